@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::MakeExt;
+use tracing_subscriber::fmt::format::debug_fn;
 use varve_config::{ConfigError, EXIT_CONFIG, Loaded, LogOutputConfig, Sources};
 use varve_server::data_dir::DataDirError;
 use varve_server::lifecycle::{self, RunningBroker};
@@ -14,10 +16,12 @@ use varve_server::start_error::StartError;
 
 use super::child::Ports;
 use super::exit::CliError;
+use super::files::set_access;
 use super::log_output::LogOutput;
 use super::output::print_text;
 use super::reload::{self, SetFilter};
 use super::spawn;
+use super::style::one_line;
 
 /// The options of `varve broker`.
 #[derive(Debug, clap::Args)]
@@ -29,7 +33,7 @@ pub(crate) struct BrokerArgs {
     /// listeners.kafka.bind=127.0.0.1:9093
     #[arg(long = "set", value_name = "KEY=VALUE")]
     sets: Vec<String>,
-    /// Check the configuration and exit
+    /// Check the configuration with its certificates and keys, and exit
     #[arg(long)]
     check: bool,
     /// Print the effective configuration and exit
@@ -50,8 +54,14 @@ pub(crate) fn run(arguments: &BrokerArgs) -> Result<(), CliError> {
         return print_text(loaded.dump(arguments.origin).trim_end());
     }
     if arguments.check {
+        varve_server::check_files(&loaded.config).map_err(|error| {
+            start_failed(error).print();
+            CliError::reported(EXIT_CONFIG)
+        })?;
         return print_text("the configuration is valid");
     }
+    // Records, credentials and the audit log are private.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     let mut output = LogOutput::start(std::io::stderr());
     let served = serve(arguments, loaded, &output);
     // The process ends even if its log is blocked.
@@ -71,6 +81,9 @@ fn serve(arguments: &BrokerArgs, loaded: Loaded, log: &LogOutput) -> Result<(), 
     let data_dir = config.data_dir.clone();
     let running = lifecycle::start(config, |metadata| log.use_names_of(metadata));
     let running = running.map_err(start_failed)?;
+    if let Err(error) = set_access(&data_dir, 0o700) {
+        tracing::info!(%error, "failed to make the data directory private; new files in it are private");
+    }
     if let Err(error) = write_ports(&data_dir, &running) {
         // The broker must start even if the disk is full, because operators free space through it.
         tracing::warn!(%error, "failed to write runtime/ports.json");
@@ -152,7 +165,19 @@ fn start_log(config: &LogOutputConfig, output: LogOutput) -> Result<SetFilter, C
         builder.init();
         Ok(Box::new(move |filter| handle.reload(filter).map_err(|error| error.to_string())))
     } else {
-        let builder = builder.with_ansi(is_terminal).with_filter_reloading();
+        // A name from a client can neither start a line nor control the terminal.
+        let fields = debug_fn(|writer, field, value| {
+            let value = one_line(&format!("{value:?}"));
+            if field.name() == "message" {
+                write!(writer, "{value}")
+            } else {
+                write!(writer, "{field}={value}")
+            }
+        });
+        let builder = builder
+            .with_ansi(is_terminal)
+            .fmt_fields(fields.delimited(" "))
+            .with_filter_reloading();
         let handle = builder.reload_handle();
         builder.init();
         Ok(Box::new(move |filter| handle.reload(filter).map_err(|error| error.to_string())))
@@ -170,8 +195,8 @@ fn start_failed(error: StartError) -> CliError {
             "check that no other broker uses this data directory, and that it is writable"
                 .to_owned()
         }
-        StartError::Trust(_) | StartError::Tls(_) => {
-            "create certificates for development, one for each broker: varve security cert dev-ca"
+        StartError::Tls { .. } => {
+            "check the files; varve security init and varve security cert dev-ca create new ones"
                 .to_owned()
         }
         StartError::Thread(_) => "raise the limits of processes and open files".to_owned(),

@@ -2,16 +2,17 @@
 
 use std::path::PathBuf;
 
-use varve_client::{Admin, Client, ClientConfig, ConfigError, ConnectError};
+use varve_client::{Admin, Client, ClientConfig, ConfigError, ConnectError, Secret};
 
 use super::exit::{CliError, is_connect_unreachable};
-use super::profile::Profile;
+use super::profile::{Profile, Profiles};
 
 /// The address of a broker with the default configuration.
 const DEFAULT_BROKER: &str = "127.0.0.1:9092";
 
 /// The options of every command that talks to a cluster.
 #[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Connection")]
 pub(crate) struct ConnectionArgs {
     /// Bootstrap brokers, separated by commas: host:port, tls://host:port or quic://host:port
     /// [default: VARVE_BROKERS, the profile, or 127.0.0.1:9092]
@@ -30,82 +31,129 @@ pub(crate) struct ConnectionArgs {
     /// PEM file with the private key of the client certificate [default: VARVE_TLS_KEY]
     #[arg(long, global = true, value_name = "FILE", requires = "tls_cert")]
     pub(crate) tls_key: Option<PathBuf>,
+    /// Log in as this user, with the password in VARVE_PASSWORD or --password-file [default: VARVE_USER]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) user: Option<String>,
+    /// File with the password of --user [default: VARVE_PASSWORD_FILE]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) password_file: Option<PathBuf>,
+    /// Log in with the OAuth token in this file [default: VARVE_TOKEN_FILE]
+    #[arg(long, global = true, value_name = "FILE", conflicts_with = "user")]
+    pub(crate) token_file: Option<PathBuf>,
+    /// File with the properties of a Java or librdkafka client
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) command_config: Option<PathBuf>,
+    /// Use this profile instead of the current one
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) profile: Option<String>,
 }
 
-/// The bootstrap brokers, and where they were set. Error messages contain both.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct BrokerList {
-    pub(crate) brokers: Vec<String>,
-    pub(crate) origin: &'static str,
+/// The cluster of a command.
+#[derive(Debug)]
+pub(crate) struct Target {
+    pub(crate) config: ClientConfig,
+    /// Where the brokers were set, for error messages.
+    origin: String,
+    /// The profile that applies.
+    pub(crate) profile: Option<String>,
 }
 
 impl ConnectionArgs {
-    /// Returns the bootstrap brokers from the first source that has any.
-    pub(crate) fn broker_list(&self) -> Result<BrokerList, CliError> {
-        let split = |list: &str| -> Vec<String> {
-            list.split(',')
-                .map(|broker| broker.trim().to_owned())
-                .filter(|b| !b.is_empty())
-                .collect()
+    /// What the options and the environment say. With `--profile`, the environment does not count.
+    pub(crate) fn given(&self) -> Result<Profile, CliError> {
+        let variable = |name| {
+            std::env::var(name).ok().filter(|value| !value.is_empty() && self.profile.is_none())
+        };
+        let file = |option: &Option<PathBuf>, name| {
+            option
+                .clone()
+                .or_else(|| variable(name).map(PathBuf::from))
+                .map(std::path::absolute)
+                .transpose()
         };
         let from_properties = self
             .properties()?
             .into_iter()
             .find(|(key, _)| is_broker_key(key))
-            .map(|(_, value)| split(&value));
-        let from_environment = std::env::var("VARVE_BROKERS").ok().map(|list| split(&list));
-        let from_profile = || -> Result<Option<Vec<String>>, CliError> {
-            let profile = Profile::load().map_err(|message| {
-                CliError::usage(message)
-                    .help("correct or remove the file, or use --brokers host:port")
-            })?;
-            Ok(profile.map(|profile| profile.brokers))
+            .map(|(_, list)| list);
+        let list = Some(self.brokers.join(","))
+            .filter(|list| !list.is_empty())
+            .or(from_properties)
+            .or_else(|| variable("VARVE_BROKERS"));
+        let brokers =
+            list.iter().flat_map(|list| list.split(',')).map(str::trim).filter(|it| !it.is_empty());
+        let password = match file(&self.password_file, "VARVE_PASSWORD_FILE")? {
+            Some(path) => Some(read(&path)?.trim_end_matches(['\r', '\n']).to_owned()),
+            None => variable("VARVE_PASSWORD"),
         };
-        let list = |brokers, origin| Ok(BrokerList { brokers, origin });
-        if !self.brokers.is_empty() {
-            return list(split(&self.brokers.join(",")), "--brokers");
+        let user = self
+            .user
+            .clone()
+            .or_else(|| variable("VARVE_USER").filter(|_| self.token_file.is_none()));
+        if user.is_some() && password.is_none() {
+            return Err(CliError::usage("the user has no password")
+                .help("set VARVE_PASSWORD, or use --password-file FILE"));
         }
-        if let Some(brokers) = from_properties {
-            return list(brokers, "-X brokers");
+        Ok(Profile {
+            brokers: brokers.map(str::to_owned).collect(),
+            ca: file(&self.ca, "VARVE_CA")?,
+            tls_cert: file(&self.tls_cert, "VARVE_TLS_CERT")?,
+            tls_key: file(&self.tls_key, "VARVE_TLS_KEY")?,
+            password: password.filter(|_| user.is_some()),
+            user,
+            token_file: file(&self.token_file, "VARVE_TOKEN_FILE")?,
+            command_config: self.command_config.as_ref().map(std::path::absolute).transpose()?,
+            ..Profile::default()
+        })
+    }
+
+    /// Completes what is given with a profile. Its credentials go only to its own brokers, unless
+    /// `--profile` names it.
+    pub(crate) fn target(&self) -> Result<Target, CliError> {
+        let given = self.given()?;
+        let stored = match &self.profile {
+            Some(name) => Profiles::load()
+                .and_then(|mut it| it.position(name).map(|index| Some(it.all.remove(index))))?,
+            None if given.command_config.is_some() => None,
+            None if given.brokers.is_empty() => Profiles::load()?.all.into_iter().next(),
+            None => Profiles::load()
+                .unwrap_or_default()
+                .all
+                .into_iter()
+                .find(|it| given.brokers.iter().all(|broker| it.brokers.contains(broker))),
+        };
+        let profile = stored.as_ref().map(|it| it.name.clone());
+        let origin = match (&profile, given.brokers.is_empty()) {
+            (Some(name), true) => format!("the profile {name}"),
+            (None, true) if given.command_config.is_some() => "--command-config".to_owned(),
+            (None, true) => "the default".to_owned(),
+            _ if !self.brokers.is_empty() => "--brokers".to_owned(),
+            _ if self.properties()?.iter().any(|(key, _)| is_broker_key(key)) => {
+                "-X brokers".to_owned()
+            }
+            _ => "VARVE_BROKERS".to_owned(),
+        };
+        let mut config = client_config(given, stored.unwrap_or_default())?;
+        // Rejects unknown names before it connects. The producer and the consumer check their values.
+        for (key, value) in self.properties()?.iter().filter(|(key, _)| !is_broker_key(key)) {
+            if let Some(error) =
+                ClientConfig::from_properties([(key, value)]).err().filter(is_unknown)
+            {
+                return Err(CliError::usage(format!("-X {key}: {error}")));
+            }
+            if is_client_property(key) {
+                config.property(key, value).map_err(CliError::usage)?;
+            }
         }
-        if let Some(brokers) = from_environment.filter(|brokers| !brokers.is_empty()) {
-            return list(brokers, "VARVE_BROKERS");
-        }
-        if let Some(brokers) = from_profile()?.filter(|brokers| !brokers.is_empty()) {
-            return list(brokers, "the profile");
-        }
-        list(vec![DEFAULT_BROKER.to_owned()], "the default")
+        Ok(Target { config, origin, profile })
     }
 
     /// Connects to the cluster.
     pub(crate) async fn connect(&self) -> Result<Client, CliError> {
-        let list = self.broker_list()?;
-        // Rejects unknown names before it connects. The client, the producer and the consumer check
-        // the values.
-        let mut named = self.properties()?;
-        named.retain(|(key, _)| !is_broker_key(key));
-        for (key, value) in &named {
-            let rejection = ClientConfig::from_properties([(key, value)]).err();
-            if let Some(error) = rejection.filter(is_unknown) {
-                return Err(CliError::usage(format!("-X {key}={value}: {error}")));
-            }
-        }
-        let mut builder = Client::builder(&list.brokers.join(",")).client_id("varve-cli");
-        let file = |option: &Option<PathBuf>, variable| {
-            option.clone().or_else(|| std::env::var_os(variable).map(PathBuf::from))
-        };
-        if let Some(ca) = file(&self.ca, "VARVE_CA") {
-            builder = builder.ca_file(ca);
-        }
-        if let Some((certificate, key)) =
-            file(&self.tls_cert, "VARVE_TLS_CERT").zip(file(&self.tls_key, "VARVE_TLS_KEY"))
-        {
-            builder = builder.client_certificate(certificate, key);
-        }
-        for (key, value) in named.iter().filter(|(key, _)| is_client_property(key)) {
-            builder = builder.property(key, value);
-        }
-        builder.build().await.map_err(|error| connect_failed(&error, &list))
+        let target = self.target()?;
+        Client::with_config(target.config.clone())
+            .await
+            .map_err(|error| connect_failed(&error, &target))
     }
 
     /// Connects to the cluster, and returns the admin API.
@@ -129,18 +177,65 @@ impl ConnectionArgs {
                 let (key, value) = property.split_once('=').ok_or_else(|| {
                     CliError::usage(format!("-X {property}: invalid format, expected KEY=VALUE"))
                 })?;
+                if ["password", "secret", "jaas.config"].iter().any(|end| key.trim().ends_with(end)) {
+                    return Err(CliError::usage(format!("-X {key}: other users of this machine can read arguments"))
+                        .help("use --user with VARVE_PASSWORD or --password-file, or a file for --command-config"));
+                }
                 Ok((key.trim().to_owned(), value.trim().to_owned()))
             })
             .collect()
     }
 }
 
+/// Credentials are not mixed: any that are given replace all that are stored.
+fn client_config(given: Profile, stored: Profile) -> Result<ClientConfig, CliError> {
+    let has_login = given.user.is_some()
+        || given.token_file.is_some()
+        || given.tls_cert.is_some()
+        || given.command_config.is_some();
+    let login = if has_login { &given } else { &stored };
+    let mut config = match &login.command_config {
+        Some(path) => ClientConfig::from_properties_text(&read(path)?)
+            .map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?,
+        None => ClientConfig::default(),
+    };
+    if config.client_id == ClientConfig::default().client_id {
+        "varve-cli".clone_into(&mut config.client_id);
+    }
+    let lists = [given.brokers.clone(), stored.brokers.clone(), config.bootstrap_servers];
+    config.bootstrap_servers = lists
+        .into_iter()
+        .find(|list| !list.is_empty())
+        .unwrap_or_else(|| vec![DEFAULT_BROKER.to_owned()]);
+    config.tls.ca_file = given.ca.clone().or(config.tls.ca_file).or(stored.ca.clone());
+    if login.tls_cert.is_some() {
+        (config.tls.certificate_file, config.tls.key_file) =
+            (login.tls_cert.clone(), login.tls_key.clone());
+    }
+    if login.user.is_some() {
+        (config.sasl.username, config.sasl.password) =
+            (login.user.clone(), login.password.as_ref().map(Secret::new));
+    } else if let Some(path) = &login.token_file {
+        config.sasl.token_url = Some(format!("file:{}", path.display()));
+    }
+    Ok(config)
+}
+
+fn read(path: &std::path::Path) -> Result<String, CliError> {
+    std::fs::read_to_string(path)
+        .map_err(|error| CliError::usage(format!("failed to read {}: {error}", path.display())))
+}
+
 /// Explains why the client failed to connect.
-fn connect_failed(error: &ConnectError, list: &BrokerList) -> CliError {
+fn connect_failed(error: &ConnectError, target: &Target) -> CliError {
     if matches!(error, ConnectError::Config(_) | ConnectError::Address { .. }) {
         return CliError::usage(error);
     }
-    let brokers = format!("(bootstrap brokers {}, from {})", list.brokers.join(","), list.origin);
+    let brokers = format!(
+        "(bootstrap brokers {}, from {})",
+        target.config.bootstrap_servers.join(","),
+        target.origin
+    );
     let reason = error.to_string();
     // The TLS alert `certificate_required` (RFC 8446, section 6.2), as rustls and quinn print it.
     if reason.contains("CertificateRequired") || reason.contains("error 116") {
@@ -150,6 +245,13 @@ fn connect_failed(error: &ConnectError, list: &BrokerList) -> CliError {
         .help("set --tls-cert FILE and --tls-key FILE");
     }
     let message = format!("{reason} {brokers}");
+    if reason.contains("may require a login") {
+        return CliError::unreachable(message)
+            .help("set --user NAME, and VARVE_PASSWORD or --password-file FILE");
+    }
+    if reason.contains("may require TLS") {
+        return CliError::unreachable(message).help("write tls://host:port, and set --ca FILE");
+    }
     if is_connect_unreachable(error) {
         return CliError::unreachable(message).help(
             "start a broker with varve dev, or set --brokers host:port; if the brokers are \

@@ -328,9 +328,7 @@ fn write_config(folder: &Path, port: u16) -> Result<(), CliError> {
     config.listeners.kafka.bind = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     config.http.bind = None;
     config.groups.initial_rebalance_delay_ms.0 = 0;
-    let text: String =
-        config.values().iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
-    Ok(std::fs::write(folder.join("broker.toml"), text)?)
+    Ok(std::fs::write(folder.join("broker.toml"), config.to_text())?)
 }
 
 fn spawn(folder: &Path) -> Result<BrokerChild, CliError> {

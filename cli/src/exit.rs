@@ -14,7 +14,7 @@ use std::fmt;
 
 use varve_client::{AdminError, ConnectError, RequestError};
 
-use super::style::Style;
+use super::style::{Style, printable};
 
 pub(crate) const EXIT_FAILED: u8 = 1;
 pub(crate) const EXIT_USAGE: u8 = 2;
@@ -64,9 +64,9 @@ impl CliError {
             return;
         }
         let style = Style::of_stderr();
-        eprintln!("{} {}", style.error("error:"), self.message);
+        eprintln!("{} {}", style.error("error:"), printable(&self.message));
         if let Some(help) = &self.help {
-            eprintln!("  {} {help}", style.dim("help:"));
+            eprintln!("  {} {}", style.dim("help:"), printable(help));
         }
     }
 }
@@ -114,6 +114,7 @@ pub(crate) fn is_connect_unreachable(error: &ConnectError) -> bool {
     match error {
         // The client was connected, but its first request failed.
         ConnectError::Setup { source, .. } => is_unreachable(source),
+        ConnectError::Token { .. } => false,
         // An error code means that a broker responded.
         _ => error.code().is_none(),
     }

@@ -14,6 +14,7 @@ mod consume;
 mod demo;
 mod dev;
 mod exit;
+mod files;
 mod format;
 mod group;
 mod lag_time;
@@ -25,6 +26,7 @@ mod output;
 mod positions;
 mod produce;
 mod profile;
+mod profile_command;
 mod progress;
 mod receipt;
 mod recover;
@@ -62,10 +64,10 @@ use output::{OutputArgs, print_json};
                   varve consume greetings -o start"
 )]
 struct Cli {
-    #[command(flatten)]
-    connection: ConnectionArgs,
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    connection: ConnectionArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -92,7 +94,10 @@ enum Command {
     /// Show and manage the cluster
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Create certificates for TLS and QUIC
+    /// Store the addresses of clusters and the credentials for them
+    #[command(subcommand)]
+    Profile(profile_command::ProfileCommand),
+    /// Set up TLS, and manage users, roles, ACLs and quotas
     #[command(subcommand)]
     Security(security::SecurityCommand),
     /// Explain configuration keys
@@ -144,7 +149,8 @@ fn main() -> ExitCode {
         Command::Group(command) => block_on(group::run(&cli.connection, &command)),
         Command::Txn(command) => block_on(txn::run(&cli.connection, &command)),
         Command::Cluster(command) => block_on(cluster::run(&cli.connection, &command)),
-        Command::Security(command) => security::run(&command),
+        Command::Security(command) => block_on(security::run(&cli.connection, &command)),
+        Command::Profile(command) => profile_command::run(&cli.connection, &command),
         Command::Config(command) => config::run(&command),
         Command::Storage(command) => storage::run(&command),
         Command::Recover(command) => recover::run(&command),

@@ -5,6 +5,7 @@ use std::io::{IsTerminal, Write};
 use serde_json::Value;
 
 use super::exit::CliError;
+use super::style::printable;
 
 /// The output format of a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -39,7 +40,12 @@ pub(crate) fn print_json(value: &Value) -> Result<(), CliError> {
 /// Prints text and a line end. If the reader has closed the pipe, the command ends with exit code
 /// 0.
 pub(crate) fn print_text(text: &str) -> Result<(), CliError> {
-    quiet_pipe(writeln!(std::io::stdout().lock(), "{text}"))
+    quiet_pipe(writeln!(std::io::stdout().lock(), "{}", printable(text)))
+}
+
+/// Prints text for the user to standard error, beside the result of a command.
+pub(crate) fn print_note(text: &str) {
+    eprintln!("{}", printable(text));
 }
 
 /// Ends the command with exit code 0 if the reader has closed the pipe, as `head` does.
@@ -67,7 +73,7 @@ pub(crate) fn confirm(question: &str, is_confirmed: bool, wide: bool) -> Result<
         }
         return Ok(());
     }
-    eprint!("{question} [y/N] ");
+    eprint!("{} [y/N] ", printable(question));
     std::io::stderr().flush()?;
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;

@@ -74,7 +74,7 @@ pub(crate) fn run(command: &RecoverCommand) -> Result<(), CliError> {
                     .help("choose another name"));
             }
             let survivor = scan(directory)?;
-            std::fs::write(file, recovery::encode_scan(&survivor)).map_err(failed_at(file))?;
+            crate::files::write_private(file, recovery::encode_scan(&survivor))?;
             let Survivor { broker, last_term, last_index, logs, .. } = survivor;
             print_text(&format!(
                 "Broker {broker} has {} logs. Its metadata ends in term {last_term}, at index {last_index}.",

@@ -1,4 +1,4 @@
-//! Colours of text on a terminal.
+//! Colours of text on a terminal, and the removal of other escape sequences.
 
 use std::io::IsTerminal;
 
@@ -43,8 +43,53 @@ impl Style {
     }
 }
 
+/// Escapes control characters as JSON does, except line ends and the colours of [`Style`]. Clients choose the
+/// names of groups, members and users, and a terminal would run the commands in them.
+pub(crate) fn printable(text: &str) -> String {
+    let is_colour = |rest: &str| {
+        ["0", "1", "2", "32", "1;31"].iter().any(|code| {
+            rest.strip_prefix("\x1b[")
+                .and_then(|it| it.strip_prefix(code))
+                .is_some_and(|it| it.starts_with('m'))
+        })
+    };
+    escape(text, |rest| rest.starts_with(['\n', '\t']) || is_colour(rest))
+}
+
+/// Escapes all control characters, so that the text stays on its line.
+pub(crate) fn one_line(text: &str) -> String {
+    escape(text, |_| false)
+}
+
+fn escape(text: &str, is_kept: impl Fn(&str) -> bool) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for (index, character) in text.char_indices() {
+        let changes_direction =
+            matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if (character.is_control() || changes_direction) && !is_kept(&text[index..]) {
+            escaped += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
 /// Whether colours are allowed. `NO_COLOR` (no-color.org) and `TERM=dumb` disable them.
 fn colours_are_wanted() -> bool {
     std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
         && std::env::var("TERM").map_or(true, |term| term != "dumb")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_own_colours_reach_the_terminal() {
+        let coloured = Style { is_coloured: true }.error("a\nb");
+        assert_eq!(printable(&coloured), coloured);
+        assert_eq!(printable("\x1b]0;x\x07\r\u{9b}2J"), r"\u001b]0;x\u0007\u000d\u009b2J");
+        assert_eq!(one_line("a\n\x1b[1m"), r"a\u000a\u001b[1m");
+    }
 }

@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 use super::exit::CliError;
 use super::output::{OutputArgs, print_json, print_text};
-use super::style::Style;
+use super::style::{Style, one_line};
 
 /// One cell of a table.
 #[derive(Clone, Debug)]
@@ -64,7 +64,7 @@ impl Cell {
 
     fn text(&self) -> String {
         match self {
-            Self::Text(text) => text.clone(),
+            Self::Text(text) => one_line(text),
             Self::Number(number) => number.to_string(),
             Self::None => "-".to_owned(),
         }

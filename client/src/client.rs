@@ -2,10 +2,11 @@
 
 use crate::config::{ClientConfig, ConfigError};
 use crate::error::ConnectError;
-use crate::net::{Cluster, Dial, Environment};
+use crate::net::{Cluster, Dial, Environment, Token};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use varve_protocol::codec::Secret;
 
 /// A handle on a cluster. Cheap to clone; clones share connections and metadata.
 #[derive(Debug, Clone)]
@@ -87,14 +88,37 @@ impl ClientBuilder {
         self
     }
 
+    /// Logs in with a password, with SCRAM-SHA-512 unless the property `sasl.mechanism` is set.
+    pub fn login(mut self, user: impl Into<String>, password: impl AsRef<[u8]>) -> Self {
+        self.config.sasl.username = Some(user.into());
+        self.config.sasl.password = Some(Secret::new(password));
+        self
+    }
+
+    /// Logs in with OAUTHBEARER, and calls `fetch` whenever it needs a new token. Errors are retried. For the
+    /// token endpoint of an OpenID provider, set the properties `sasl.oauthbearer.*` instead.
+    pub fn tokens_from<F, E>(mut self, fetch: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Token, E>> + Send + 'static,
+        E: std::fmt::Display,
+    {
+        self.environment.tokens = Some(Arc::new(move || {
+            let fetching = fetch();
+            let failed =
+                |error: E| ConnectError::Token { reason: error.to_string(), is_retriable: true };
+            Box::pin(async move { fetching.await.map_err(failed) })
+        }));
+        self
+    }
+
     /// The timeout for one request.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.config.request_timeout = timeout;
         self
     }
 
-    /// The timeout for opening a connection: resolving the host name, connecting, TLS, and the
-    /// version handshake.
+    /// The timeout for opening a connection: resolving the host name, connecting, TLS, the
+    /// version handshake and the login.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.config.connect_timeout = timeout;
         self

@@ -80,7 +80,8 @@
 //! consumer's offsets in the same transaction.
 //!
 //! # Administration
-//! [`Client::admin`] returns an [`Admin`], which manages topics, configurations, groups and offsets.
+//! [`Client::admin`] returns an [`Admin`], which manages topics, configurations, groups, offsets,
+//! users, ACLs and quotas.
 //!
 //! # Configuration
 //! Builders have a method for each setting, and `property("linger.ms", "5")` accepts Kafka's names.
@@ -95,6 +96,12 @@
 //!
 //! [`ClientBuilder::dial_with`] connects over any other transport that provides byte streams.
 //!
+//! # Logins
+//! [`ClientBuilder::login`] sets a user and a password, and [`ClientBuilder::tokens_from`] a source of tokens.
+//! [`SaslConfig`] has all settings. The client renews its sessions inside their connections (KIP-368).
+//! Wrong credentials are not retried: they end producers and consumers with
+//! [`ConnectError::Authentication`].
+//!
 //! # Testing
 //! The crate `varve-test` runs a cluster in memory with virtual time, for tests of applications
 //! that use this client. It simulates crashes, power failures and network partitions. The same seed
@@ -104,6 +111,7 @@
 //! | feature | adds |
 //! |---|---|
 //! | `tls` (default) | TLS over TCP |
+//! | `oidc` (default) | tokens from the token endpoint of an OpenID provider, and `tls` |
 //! | `quic` | QUIC, and `tls` |
 //! | `blocking` | the module `blocking`, for programs without an async runtime |
 //! | `json` | `ProducerRecord::json` and `ConsumerRecord::json` |
@@ -150,13 +158,13 @@ pub use admin::{
     CreatedTopic, ElectionType, GroupDescription, GroupListing, ListedOffset, LogDirDescription,
     LogDirPartition, MemberDescription, NewPartitions, NewTopic, OffsetSpec, PartitionDescription,
     PerSubject, PlacementChange, PlacementPlan, PlannedMove, ProducerDescription,
-    QuorumDescription, QuorumMember, Reassignment, TopicDescription, TopicListing,
-    TransactionDescription, TransactionListing,
+    QuorumDescription, QuorumMember, Quota, Reassignment, SecurityDescription, TopicDescription,
+    TopicListing, TransactionDescription, TransactionListing, UserDescription,
 };
 pub use client::{Client, ClientBuilder};
 pub use config::{
     AssignmentStrategy, ClientConfig, CommitPolicy, ConfigError, ConsumerConfig, IsolationLevel,
-    OffsetReset, Partitioner, ProducerConfig, TlsConfig, Transport,
+    OffsetReset, Partitioner, ProducerConfig, SaslConfig, SaslMechanism, TlsConfig, Transport,
 };
 pub use consumer::{
     CommitReport, Concurrency, Consumer, ConsumerBuilder, ConsumerHandle, Event, Events, RunError,
@@ -166,12 +174,14 @@ pub use error::{
     RequestError, TransactionError, TryEnqueueError,
 };
 pub use exactly_once::{ExactlyOnce, ExactlyOnceError};
-pub use net::{Dial, Dialing, Stream};
+pub use net::{Dial, Dialing, Stream, Token};
 pub use producer::{Delivery, Producer, ProducerBuilder, Reservation, Transaction};
 pub use record::{
     ConsumerRecord, PartitionBounds, ProducerRecord, RecordMetadata, Topic, TopicPartition,
 };
 pub use stats::{ConsumerStats, ProducerStats};
-pub use varve_protocol::ErrorCode;
+pub use varve_protocol::codec::Secret;
+pub use varve_protocol::messages::describe_security::{DescribedDenial, RoleMember};
 pub use varve_protocol::records::{Attributes, Compression, Header, TimestampType};
 pub use varve_protocol::vocabulary::{Acks, TopicId};
+pub use varve_protocol::{ErrorCode, acl, quota};

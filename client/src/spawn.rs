@@ -4,6 +4,8 @@
 //! |---|---|---|
 //! | connection reader, connection writer | `net::connection` | the connection closes or its last handle is dropped |
 //! | opening a connection | `net::cluster` | it is open, or has failed within `connect_timeout` |
+//! | renewing the login | `net::sasl` | the connection closes |
+//! | fetching a token, on a blocking thread | `net::oidc` | the response, or after 5 seconds |
 //! | watcher for the closed port of a QUIC broker | `net::quic` | the connection ends |
 //! | producer sender | `Producer` | closed, or dropped and drained |
 //! | connecting to a leader, and reporting the end of the connection | producer sender | the attempt has failed, or the connection closes |
@@ -36,4 +38,13 @@ where
     F::Output: Send + 'static,
 {
     tokio::spawn(future)
+}
+
+/// Runs a function that blocks on a thread of the current runtime.
+#[cfg(feature = "oidc")]
+#[expect(clippy::disallowed_methods, reason = "tasks start here")]
+pub(crate) fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    tokio::task::spawn_blocking(work)
 }

@@ -2,12 +2,17 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+pub mod acl;
 pub mod backoff;
 pub mod codec;
 pub mod error_code;
 pub mod messages;
+pub mod quota;
 pub mod records;
 pub mod release;
+#[cfg(feature = "scram")]
+pub mod scram;
+pub mod url;
 pub mod vocabulary;
 pub mod wire;
 

@@ -14,8 +14,10 @@ pub struct ClusterVersion(pub i16);
 impl ClusterVersion {
     /// The version of release 0.1.0. Every release supports all versions from this one on.
     pub const FIRST: Self = Self(4);
+    /// Adds users, roles, ACLs and quotas.
+    pub const SECURITY: Self = Self(5);
     /// The highest version that this build supports.
-    pub const NEWEST: Self = Self(4);
+    pub const NEWEST: Self = Self(5);
     /// Its name among Kafka's features.
     pub const FEATURE: &str = "cluster.version";
 

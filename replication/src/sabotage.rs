@@ -61,6 +61,12 @@ pub enum Sabotage {
     DeleteAlone,
     /// Only the most likely address of another broker is tried.
     TryOneAddress,
+    /// A topic that a request names by its ID is not authorized.
+    TrustTopicIds,
+    /// The connections of a deleted user stay open.
+    KeepDeletedUsers,
+    /// The controller handles forwarded requests with the rights of a broker.
+    TrustForwarded,
     /// The producer epoch stays the same when a transaction ends (without part 2 of KIP-890).
     KeepEpochAtEnd,
     /// InitProducerId does not fence the former producer.

@@ -216,7 +216,8 @@ impl Format {
 }
 
 /// What a data directory without a shard may contain.
-const OWN_NAMES: [&str; 8] = [
+const OWN_NAMES: [&str; 9] = [
+    "audit",
     RESERVE_FILE,
     PROBE_FILE,
     "metadata",

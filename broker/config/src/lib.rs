@@ -11,6 +11,7 @@
 
 mod cluster_keys;
 mod foreign;
+mod listeners;
 mod load;
 mod nearest;
 mod peer_names;
@@ -27,6 +28,7 @@ mod tests;
 
 pub use cluster_keys::cluster_setting;
 pub use cluster_keys::warn_about_ignored_keys;
+pub use listeners::KAFKA_LISTENER;
 pub use load::{Loaded, Origin, Sources, SourcesBuilder};
 pub use nearest::nearest;
 pub use peer_names::{ID_PLACEHOLDER, PeerNames};

@@ -17,11 +17,15 @@ use crate::{foreign, nearest};
 const SYSTEM_FILE: &str = "/etc/varve/varve.toml";
 
 /// Environment variables that start with `VARVE_` but are not configuration keys.
-const ENV_ALLOWED: [&str; 11] = [
+const ENV_ALLOWED: [&str; 15] = [
     "VARVE_BROKERS",
     "VARVE_CA",
     "VARVE_TLS_CERT",
     "VARVE_TLS_KEY",
+    "VARVE_USER",
+    "VARVE_PASSWORD",
+    "VARVE_PASSWORD_FILE",
+    "VARVE_TOKEN_FILE",
     "VARVE_PROFILE",
     "VARVE_LOG",
     "VARVE_CONFIG",
@@ -383,7 +387,7 @@ impl Loader {
         for (key, message) in self.config.invalid_values() {
             let location = self
                 .locations
-                .get(key)
+                .get(&key)
                 .cloned()
                 .unwrap_or_else(|| Location::Named(format!("the default of {key}")));
             self.problems.push(Problem {

@@ -1,5 +1,6 @@
 //! All keys of the configuration file, with their types, defaults and documentation.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -130,7 +131,7 @@ settings! {
         listeners: ListenersConfig;
         /// The HTTP port for health checks, metrics and the state of the cluster.
         http: HttpConfig;
-        /// Listeners without authentication.
+        /// Authentication and authorization.
         security: SecurityConfig;
         /// Memory limits.
         memory: MemoryConfig;
@@ -168,21 +169,12 @@ settings! {
         replica_lag_max_ms: DurationMs = DurationMs::seconds(30);
     }
 
-    /// Listeners for clients and other brokers.
-    ListenersConfig {
-        sections {
-            /// The listener for Kafka clients.
-            kafka: KafkaListenerConfig;
-            /// The listener for the other brokers of the cluster.
-            internal: InternalListenerConfig;
-        }
-    }
-
     /// The listener for the other brokers of the cluster. It is off while `cluster.voters` is
     /// empty.
     InternalListenerConfig {
         /// Address to listen on; off while `cluster.voters` is empty. An address other than
-        /// loopback needs `tls` or `security.allow_insecure_internal`.
+        /// loopback needs `tls` or `security.allow_insecure_internal`. If a listener authenticates
+        /// its clients, every address needs `tls`.
         bind: SocketAddr = loopback(9192);
         /// The `host:port` that other brokers connect to. If unset, the bound address.
         advertised: Option<String> = None;
@@ -209,18 +201,25 @@ settings! {
         /// PEM file with the CAs of the brokers. Connections without a certificate from one of them
         /// are rejected.
         ca: Option<PathBuf> = None;
+        /// PEM file with the revocation lists of these CAs.
+        crl: Option<PathBuf> = None;
         /// DNS name in the certificate of each broker; {id} is the broker id. Other brokers
         /// identify a broker by this name, not by its host name.
         peer_name: String = "broker-{id}.varve.internal".to_owned();
     }
 
-    /// The listener for Kafka clients.
+    /// The listener for Kafka clients. Each further table `listeners.NAME` with these keys adds a
+    /// listener. Clients get the addresses of the listener that they use, so give all brokers the same
+    /// names.
     KafkaListenerConfig {
-        /// Address to listen on. An address other than loopback needs `tls.client_ca` or
+        /// Address to listen on. An address other than loopback needs TLS and authentication, or
         /// `security.allow_insecure_kafka`.
         bind: SocketAddr = loopback(9092);
         /// The `host:port` that clients connect to. If unset, the bound address.
         advertised: Option<String> = None;
+        /// How clients log in: "password" (SASL PLAIN and SCRAM), "oidc" (SASL OAUTHBEARER) and
+        /// "certificate". If empty, "certificate" with `tls.client_ca`; otherwise clients are anonymous.
+        auth: Vec<String> = Vec::new();
         /// Also accepts QUIC, on the UDP port with the same number. Needs `tls.cert` and `tls.key`.
         quic: bool = false;
         /// Maximum number of open streams of one QUIC connection. Each stream counts as a
@@ -239,31 +238,93 @@ settings! {
         cert: Option<PathBuf> = None;
         /// PEM file with the private key of the certificate.
         key: Option<PathBuf> = None;
-        /// PEM file with the CAs of clients. If set, clients without a certificate from one of them
-        /// are rejected, over TCP and over QUIC.
+        /// PEM file with the CAs of clients. If set, clients need a certificate from one of them, unless
+        /// `auth` has "certificate" beside another method.
         client_ca: Option<PathBuf> = None;
+        /// PEM file with the revocation lists of these CAs.
+        crl: Option<PathBuf> = None;
         /// Also accepts clients without TLS on the same TCP port.
         plaintext: bool = false;
     }
 
     /// The HTTP port for health checks, metrics and the state of the cluster.
     HttpConfig {
-        /// Address to listen on, or "off". An address other than loopback needs
-        /// `security.allow_insecure_http`.
+        /// Address to listen on, or "off". An address other than loopback needs `tls` and a listener that
+        /// authenticates, or `security.allow_insecure_http`.
         bind: Option<SocketAddr> = Some(loopback(9644));
+        /// The names that requests may have in their `Host` header, besides IP addresses, `localhost`
+        /// and the advertised names of the listeners. "*" allows all. Probes are not checked.
+        hosts: Vec<String> = Vec::new();
+        sections {
+            /// TLS on the HTTP port.
+            tls: HttpTlsConfig;
+        }
     }
 
-    /// Listeners that other machines can reach without authentication.
+    /// TLS on the HTTP port. It is on when `cert` and `key` are set.
+    HttpTlsConfig {
+        /// PEM file with the certificate, followed by any intermediate certificates.
+        cert: Option<PathBuf> = None;
+        /// PEM file with the private key of the certificate.
+        key: Option<PathBuf> = None;
+        /// PEM file with the CAs of clients that log in with a certificate.
+        client_ca: Option<PathBuf> = None;
+        /// PEM file with the revocation lists of these CAs.
+        crl: Option<PathBuf> = None;
+    }
+
+    /// An OpenID provider, whose tokens clients use to log in.
+    OidcConfig {
+        /// The URL of the provider, exactly as its tokens have it in `iss`.
+        issuer: Option<String> = None;
+        /// What tokens must have in `aud`.
+        audience: Option<String> = None;
+        /// The URL of the provider's keys. If unset, the broker finds it through OpenID discovery.
+        jwks_url: Option<String> = None;
+        /// PEM file with the CAs of the provider. If unset, those of the system.
+        ca: Option<PathBuf> = None;
+        /// The claim with the name of the user. Dots lead into nested objects.
+        user_claim: String = "sub".to_owned();
+        /// The claim with the roles of the user, such as "realm_access.roles" for Keycloak.
+        roles_claim: String = "groups".to_owned();
+    }
+
+    /// Authentication and authorization. If any listener authenticates, clients of all listeners may do
+    /// only what ACLs allow.
     SecurityConfig {
-        /// Allows `listeners.kafka` on an address other than loopback without `tls.client_ca`.
-        /// Everyone who can reach it can then read and write all topics.
+        /// "enforce": denies what no ACL allows. "report": serves such requests, and logs them.
+        mode: String = "enforce".to_owned();
+        /// Principals that may do everything, such as "User:CN=admin" or "Group:operators". So may the
+        /// members of the role `administrators`.
+        super_users: Vec<String> = Vec::new();
+        /// File with a password. If the cluster has no administrator, the broker creates the user `admin`
+        /// with it.
+        admin_password_file: Option<PathBuf> = None;
+        /// Applies `admin_password_file` at the start even if the cluster has an administrator.
+        reset_admin: bool = false;
+        /// Map the subject of a certificate to the name of a user, like Kafka's
+        /// `ssl.principal.mapping.rules`: "RULE:^CN=([^,]+).*$/$1/L" or "DEFAULT". The first matching rule
+        /// applies. If none matches, the client is rejected.
+        principal_rules: Vec<String> = vec!["DEFAULT".to_owned()];
+        /// After this time, a client must log in with SASL again. A session also ends with its token.
+        session_max_ms: Option<DurationMs> = None;
+        /// File of the audit log. If unset, `audit/audit.log` in the data directory.
+        audit_file: Option<PathBuf> = None;
+        /// At this size, the audit log replaces the file with `.1` after its name, and starts again.
+        audit_bytes_max: ByteSize = ByteSize::mib(64);
+        /// Allows listeners for clients on an address other than loopback without TLS or without
+        /// authentication. Everyone in the network can then read their traffic, or use them.
         allow_insecure_kafka: bool = false;
         /// Allows `listeners.internal` on an address other than loopback without `tls`. Everyone
         /// who can reach it can then act as a broker of the cluster.
         allow_insecure_internal: bool = false;
-        /// Allows the HTTP port on an address other than loopback. Everyone who can reach it can
-        /// then read metrics and the state of the cluster, but cannot change anything.
+        /// Allows the HTTP port on an address other than loopback without TLS or without authentication.
+        /// Everyone in the network can then read its traffic, or metrics and the state of the cluster.
         allow_insecure_http: bool = false;
+        sections {
+            /// An OpenID provider.
+            oidc: OidcConfig;
+        }
     }
 
     /// Memory limits. Requests, responses, replication and fetch sessions each have their own
@@ -280,6 +341,12 @@ settings! {
         /// Memory for the partitions in fetch sessions, 384 bytes each. When it is used up, further
         /// clients fetch without a session.
         fetch_session_bytes_max: ByteSize = ByteSize::mib(32);
+        /// Memory for the members and the offsets of consumer groups. When it is used up, groups keep
+        /// working, but cannot grow.
+        group_bytes_max: ByteSize = ByteSize::mib(256);
+        /// Memory for transactional ids and their partitions. When half of it is used, new ids are
+        /// rejected.
+        transaction_bytes_max: ByteSize = ByteSize::mib(128);
         /// Memory for the requests of one connection. One request is always accepted.
         connection_bytes_max: ByteSize = ByteSize::mib(16);
         /// Record bytes that wait to be written, for each log shard. Batches above the limit are
@@ -299,7 +366,8 @@ settings! {
         request_bytes_max: ByteSize = ByteSize::mib(100);
         /// Maximum record bytes in a fetch response, whatever the client requests.
         fetch_bytes_max: ByteSize = ByteSize::mib(55);
-        /// Maximum number of open connections.
+        /// Maximum number of open connections of all clients. At the limit, the user with the most
+        /// connections loses one for each that another user opens.
         connections_max: u32 = 10_000;
         /// Maximum number of requests of one connection that are handled at the same time.
         connection_requests_max: u32 = 64;
@@ -410,6 +478,15 @@ settings! {
     }
 }
 
+/// Listeners for clients and other brokers.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ListenersConfig {
+    pub kafka: KafkaListenerConfig,
+    pub internal: InternalListenerConfig,
+    /// Further listeners for clients, by name.
+    pub others: BTreeMap<String, KafkaListenerConfig>,
+}
+
 impl BrokerConfig {
     /// Returns all keys, in the order of the reference.
     #[must_use]
@@ -430,5 +507,13 @@ impl BrokerConfig {
         let mut out = Vec::new();
         self.show("", &mut out);
         out
+    }
+
+    /// Returns a file with the keys that differ from their defaults.
+    #[must_use]
+    pub fn to_text(&self) -> String {
+        let defaults = Self::default().values();
+        let changed = self.values().into_iter().filter(|entry| !defaults.contains(entry));
+        changed.map(|(key, value)| format!("{key} = {value}\n")).collect()
     }
 }

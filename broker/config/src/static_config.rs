@@ -16,6 +16,7 @@ impl BrokerConfig {
         let groups = &self.groups;
         let transactions = &self.transactions;
         let limits = &self.limits;
+        let protocol = self.listeners.kafka.security_protocol();
         let or_unlimited = |value: Option<u64>| match value {
             Some(value) => value.to_string(),
             None => "-1".to_owned(),
@@ -27,7 +28,7 @@ impl BrokerConfig {
         let data_dir = data_dir.as_deref().unwrap_or(&self.data_dir).display().to_string();
         let mut fixed = StaticConfig::default();
         let values = [
-            ("advertised.listeners", format!("PLAINTEXT://{advertised}")),
+            ("advertised.listeners", format!("{protocol}://{advertised}")),
             ("auto.create.topics.enable", self.auto_create_topics.to_string()),
             ("broker.id", id.clone()),
             ("connections.max.idle.ms", limits.connection_idle_ms.0.to_string()),
@@ -37,7 +38,7 @@ impl BrokerConfig {
             ("group.max.session.timeout.ms", groups.session_timeout_max_ms.0.to_string()),
             ("group.max.size", groups.members_max.to_string()),
             ("group.min.session.timeout.ms", groups.session_timeout_min_ms.0.to_string()),
-            ("listeners", format!("PLAINTEXT://{bound}")),
+            ("listeners", format!("{protocol}://{bound}")),
             ("log.cleaner.backoff.ms", self.storage.maintenance_ms.0.to_string()),
             ("log.dir", data_dir.clone()),
             ("log.dirs", data_dir),

@@ -1,11 +1,15 @@
 //! Checks the values of the configuration file.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
+use varve_protocol::acl::{ANONYMOUS, ROLE_PREFIX, USER_PREFIX, WILDCARD};
+use varve_protocol::url::is_safe_url;
 use varve_protocol::vocabulary::ClusterId;
 
 use crate::PeerNames;
-use crate::schema::BrokerConfig;
+use crate::listeners::AUTH_METHODS;
+use crate::schema::{BrokerConfig, HttpTlsConfig, KafkaListenerConfig, ListenerTlsConfig};
 use crate::value::is_host_port;
 use crate::voter::Voter;
 
@@ -13,11 +17,16 @@ impl BrokerConfig {
     /// Checks the ranges of values, and values that depend on each other. Returns the key and the
     /// error message of each invalid value.
     #[must_use]
-    pub fn invalid_values(&self) -> Vec<(&'static str, String)> {
+    pub fn invalid_values(&self) -> Vec<(String, String)> {
         let mut found = InvalidValues::default();
         self.check_authentication(&mut found);
-        self.check_kafka_address(&mut found);
-        self.check_kafka_tls_and_quic(&mut found);
+        self.check_oidc(&mut found);
+        for (name, listener) in self.listeners.for_clients() {
+            let section = format!("listeners.{name}");
+            self.check_client_address(&section, listener, &mut found);
+            check_client_tls_and_quic(&section, listener, &mut found);
+            self.check_client_authentication(&section, listener, &mut found);
+        }
         if self.has_internal_listener() {
             self.check_internal_address(&mut found);
             self.check_internal_tls_and_quic(&mut found);
@@ -38,84 +47,150 @@ impl BrokerConfig {
 
     /// Other machines may only reach a port without authentication if the operator allows it.
     fn check_authentication(&self, found: &mut InvalidValues) {
-        let is_open = |bind: SocketAddr| !bind.ip().is_loopback();
-        let (kafka, internal) = (&self.listeners.kafka, &self.listeners.internal);
+        let (internal, security, http) = (&self.listeners.internal, &self.security, &self.http);
+        let is_internal_open = self.has_internal_listener() && internal.tls.ca.is_none();
         found.add_if(
-            "listeners.kafka.bind",
-            is_open(kafka.bind)
-                && kafka.tls.client_ca.is_none()
-                && !self.security.allow_insecure_kafka,
-            "accepts connections from other machines without authenticating clients; use a \
-             loopback address, set listeners.kafka.tls.client_ca, or set \
-             security.allow_insecure_kafka = true if everyone in the network may read and write \
-             all topics",
+            "listeners.internal.tls.ca",
+            is_internal_open && self.listeners.authenticate(),
+            "must be set, because clients have to log in, but everyone who reaches listeners.internal \
+             could act as any user; set cert, key and ca of listeners.internal.tls on all brokers",
         );
         found.add_if(
             "listeners.internal.bind",
-            self.has_internal_listener()
+            is_internal_open
                 && is_open(internal.bind)
-                && internal.tls.ca.is_none()
-                && !self.security.allow_insecure_internal,
+                && !security.allow_insecure_internal
+                && !self.listeners.authenticate(),
             "accepts connections from other machines without authenticating brokers; use a \
              loopback address, set listeners.internal.tls, or set \
              security.allow_insecure_internal = true if everyone in the network may act as a \
              broker",
         );
+        let is_http_secure = http.tls.cert.is_some() && self.listeners.authenticate();
         found.add_if(
             "http.bind",
-            self.http.bind.is_some_and(is_open) && !self.security.allow_insecure_http,
-            "accepts connections from other machines, and the HTTP port has no authentication; \
-             use a loopback address, or set security.allow_insecure_http = true if everyone in \
-             the network may read metrics and the state of the cluster",
+            http.bind.is_some_and(is_open) && !is_http_secure && !security.allow_insecure_http,
+            "accepts connections from other machines without TLS or without authentication; use a \
+             loopback address, set http.tls and let a listener authenticate its clients, or set \
+             security.allow_insecure_http = true if everyone in the network may read metrics and \
+             the state of the cluster",
+        );
+        let HttpTlsConfig { cert, key, client_ca, crl } = &http.tls;
+        check_tls_files("http", [cert, key, client_ca, crl], found);
+        found.add_if(
+            "security.mode",
+            !["enforce", "report"].contains(&security.mode.as_str()),
+            "must be \"enforce\" or \"report\"",
+        );
+        let is_principal = |it: &String| {
+            let name = it.strip_prefix(USER_PREFIX).or(it.strip_prefix(ROLE_PREFIX));
+            name.is_some_and(|name| !name.is_empty() && name != WILDCARD) && it != ANONYMOUS
+        };
+        found.add_if(
+            "security.super_users",
+            !security.super_users.iter().all(is_principal),
+            "must have principals such as \"User:admin\" or \"Group:operators\", without a wildcard and \
+             without ANONYMOUS",
+        );
+        found.add_if(
+            "security.reset_admin",
+            security.reset_admin && security.admin_password_file.is_none(),
+            "needs security.admin_password_file",
+        );
+        found.add_if(
+            "security.admin_password_file",
+            security.admin_password_file.is_some() && !self.listeners.authenticate(),
+            "has no effect, because no listener authenticates its clients; set listeners.kafka.auth = \
+             [\"password\"]",
+        );
+        found.add_if(
+            "security.session_max_ms",
+            security.session_max_ms.is_some_and(|time| time.0 < 2_000),
+            "must be at least 2s, or \"unlimited\"",
         );
     }
 
-    fn check_kafka_address(&self, found: &mut InvalidValues) {
-        let kafka = &self.listeners.kafka;
+    fn check_oidc(&self, found: &mut InvalidValues) {
+        let oidc = &self.security.oidc;
+        let is_used = self.listeners.for_clients().any(|(_, listener)| listener.accepts_tokens());
+        for (key, value) in [("issuer", &oidc.issuer), ("audience", &oidc.audience)] {
+            let message = "must be set, because a listener has \"oidc\" in its auth";
+            found.add_if(format!("security.oidc.{key}"), is_used && value.is_none(), message);
+        }
+        let (key, url) = match &oidc.jwks_url {
+            Some(url) => ("security.oidc.jwks_url", Some(url)),
+            None => ("security.oidc.issuer", oidc.issuer.as_ref()),
+        };
+        let is_unsafe = url.is_some_and(|url| !is_safe_url(url));
         found.add_if(
-            "listeners.kafka.advertised",
-            kafka.advertised.as_deref().is_some_and(|text| !is_host_port(text)),
+            key,
+            is_unsafe,
+            "must start with https://, or with http:// and a loopback address",
+        );
+    }
+
+    fn check_client_authentication(
+        &self,
+        section: &str,
+        listener: &KafkaListenerConfig,
+        found: &mut InvalidValues,
+    ) {
+        let is_encrypted = listener.tls.cert.is_some() && !listener.tls.plaintext;
+        let is_exposed = is_open(listener.bind) && !self.security.allow_insecure_kafka;
+        found.add_if(
+            format!("{section}.bind"),
+            is_exposed && !listener.authenticates(),
+            format!(
+                "accepts connections from other machines without authenticating clients; use a \
+                 loopback address, set {section}.auth or {section}.tls.client_ca, or set \
+                 security.allow_insecure_kafka = true if everyone in the network may use it"
+            ),
+        );
+        found.add_if(
+            format!("{section}.auth"),
+            is_exposed && listener.uses_sasl() && !is_encrypted,
+            format!(
+                "would send passwords, tokens and records through the network without TLS; set \
+                 {section}.tls without plaintext, or set security.allow_insecure_kafka = true"
+            ),
+        );
+        found.add_if(
+            format!("{section}.auth"),
+            listener.auth.iter().any(|method| !AUTH_METHODS.contains(&method.as_str())),
+            "can only have \"password\", \"certificate\" and \"oidc\"",
+        );
+        found.add_if(
+            format!("{section}.auth"),
+            listener.accepts_certificates() && listener.tls.client_ca.is_none(),
+            format!("has \"certificate\", which needs {section}.tls.client_ca"),
+        );
+    }
+
+    fn check_client_address(
+        &self,
+        section: &str,
+        listener: &KafkaListenerConfig,
+        found: &mut InvalidValues,
+    ) {
+        found.add_if(
+            format!("{section}.advertised"),
+            listener.advertised.as_deref().is_some_and(|text| !is_host_port(text)),
             "must have the form host:port",
         );
         found.add_if(
-            "listeners.kafka.advertised",
-            kafka.bind.ip().is_unspecified() && kafka.advertised.is_none(),
-            "must be set, because clients cannot connect to the wildcard address of \
-             listeners.kafka.bind; set it to the host:port at which they reach this broker",
+            format!("{section}.advertised"),
+            listener.bind.ip().is_unspecified() && listener.advertised.is_none(),
+            format!(
+                "must be set, because clients cannot connect to the wildcard address of \
+                 {section}.bind; set it to the host:port at which they reach this broker"
+            ),
         );
-    }
-
-    fn check_kafka_tls_and_quic(&self, found: &mut InvalidValues) {
-        let kafka = &self.listeners.kafka;
-        let is_tls = kafka.tls.cert.is_some();
+        let mut earlier =
+            self.listeners.for_clients().take_while(|(_, it)| !std::ptr::eq(*it, listener));
         found.add_if(
-            "listeners.kafka.tls.key",
-            is_tls != kafka.tls.key.is_some(),
-            "must be set together with its certificate: set both listeners.kafka.tls.cert and \
-             listeners.kafka.tls.key",
-        );
-        found.add_if(
-            "listeners.kafka.quic",
-            kafka.quic && !is_tls,
-            "needs a certificate; set listeners.kafka.tls.cert and listeners.kafka.tls.key. \
-             `varve security cert dev-ca` creates them for development",
-        );
-        found.add_if(
-            "listeners.kafka.tls.client_ca",
-            kafka.tls.client_ca.is_some() && !is_tls,
-            "has no effect without listeners.kafka.tls.cert and listeners.kafka.tls.key; set \
-             them too",
-        );
-        found.add_if(
-            "listeners.kafka.tls.plaintext",
-            kafka.tls.client_ca.is_some() && kafka.tls.plaintext,
-            "accepts clients without a certificate, but listeners.kafka.tls.client_ca requires \
-             one; set only one of the two",
-        );
-        found.add_if(
-            "listeners.kafka.quic_streams_max",
-            !(1..=10_000).contains(&kafka.quic_streams_max),
-            "must be from 1 to 10000",
+            format!("{section}.bind"),
+            listener.bind.port() != 0 && earlier.any(|(_, other)| other.bind == listener.bind),
+            "is the address of another listener; give each listener its own",
         );
     }
 
@@ -268,14 +343,68 @@ impl BrokerConfig {
     }
 }
 
+fn is_open(bind: SocketAddr) -> bool {
+    !bind.ip().is_loopback()
+}
+
+fn check_client_tls_and_quic(
+    section: &str,
+    listener: &KafkaListenerConfig,
+    found: &mut InvalidValues,
+) {
+    let ListenerTlsConfig { cert, key, client_ca, crl, plaintext } = &listener.tls;
+    check_tls_files(section, [cert, key, client_ca, crl], found);
+    found.add_if(
+        format!("{section}.quic"),
+        listener.quic && cert.is_none(),
+        format!(
+            "needs a certificate; set {section}.tls.cert and {section}.tls.key. `varve security cert \
+             dev-ca` creates them for development"
+        ),
+    );
+    found.add_if(
+        format!("{section}.tls.plaintext"),
+        client_ca.is_some() && *plaintext,
+        format!(
+            "accepts clients without a certificate, but {section}.tls.client_ca requires one; set \
+             only one of the two"
+        ),
+    );
+    found.add_if(
+        format!("{section}.quic_streams_max"),
+        !(1..=10_000).contains(&listener.quic_streams_max),
+        "must be from 1 to 10000",
+    );
+}
+
+fn check_tls_files(section: &str, files: [&Option<PathBuf>; 4], found: &mut InvalidValues) {
+    let [has_cert, has_key, has_ca, has_crl] = files.map(Option::is_some);
+    let both = format!("{section}.tls.cert and {section}.tls.key");
+    found.add_if(
+        format!("{section}.tls.key"),
+        has_cert != has_key,
+        format!("must be set together with its certificate: set both {both}"),
+    );
+    found.add_if(
+        format!("{section}.tls.client_ca"),
+        has_ca && !has_cert,
+        format!("has no effect without {both}; set them too"),
+    );
+    found.add_if(
+        format!("{section}.tls.crl"),
+        has_crl && !has_ca,
+        format!("has no effect without {section}.tls.client_ca"),
+    );
+}
+
 /// The key and the error message of each invalid value, in the order of the checks.
 #[derive(Default)]
-struct InvalidValues(Vec<(&'static str, String)>);
+struct InvalidValues(Vec<(String, String)>);
 
 impl InvalidValues {
-    fn add_if(&mut self, key: &'static str, is_invalid: bool, message: impl Into<String>) {
+    fn add_if(&mut self, key: impl Into<String>, is_invalid: bool, message: impl Into<String>) {
         if is_invalid {
-            self.0.push((key, message.into()));
+            self.0.push((key.into(), message.into()));
         }
     }
 }

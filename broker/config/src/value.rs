@@ -290,6 +290,28 @@ impl ConfigValue for String {
     }
 }
 
+impl ConfigValue for Vec<String> {
+    const EXPECTED: &'static str = "a list of strings, such as [\"a\", \"b\"]";
+
+    /// Outside of a file, `;` separates the items.
+    fn read(raw: &Raw) -> Option<Self> {
+        match raw {
+            Raw::Array(items) => items.iter().map(String::read).collect(),
+            Raw::Word(list) if list.starts_with('[') => {
+                list.parse::<toml::Value>().ok()?.try_into().ok()
+            }
+            Raw::Word(items) => {
+                Some(items.split(';').filter(|it| !it.is_empty()).map(str::to_owned).collect())
+            }
+            _ => None,
+        }
+    }
+
+    fn show(&self) -> String {
+        format!("[{}]", self.iter().map(String::show).collect::<Vec<_>>().join(", "))
+    }
+}
+
 impl ConfigValue for PathBuf {
     const EXPECTED: &'static str = "a path in quotes";
 

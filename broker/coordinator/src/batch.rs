@@ -16,6 +16,8 @@ use super::state_machine::{AppendId, LogRecord, VerifiedTransaction};
 /// Bytes of records in one append. The records of one operation are never divided, even if they
 /// exceed this.
 const APPEND_BYTES_MAX: usize = 512 << 10;
+/// Followers can receive a batch of twice this size.
+const BATCH_BYTES_MAX: usize = 512 << 20;
 /// The maximum size of a record without its key and value.
 const RECORD_OVERHEAD_BYTES: usize = 32;
 /// The size of a control batch, rounded up.
@@ -136,6 +138,9 @@ fn build_batch(
         OperationKind::Plain => None,
     };
     let size = operations.iter().map(|operation| operation.size).sum();
+    if size > BATCH_BYTES_MAX {
+        return Err(ErrorCode::MessageTooLarge);
+    }
     let mut builder = BatchBuilder::new(Compression::None).with_capacity(size);
     if let Some(VerifiedTransaction { producer_id, producer_epoch, .. }) = transaction {
         builder.set_producer(producer_id, producer_epoch, NO_SEQUENCE).set_transactional(true);

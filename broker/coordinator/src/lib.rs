@@ -17,6 +17,7 @@ mod placement;
 mod state_machine;
 mod timers;
 pub mod transactions;
+mod usage;
 mod versioned;
 
 pub use self::batch::{LogAppend, Operation};
@@ -27,3 +28,4 @@ pub use self::state_machine::{
     AppendId, Effect, LogRecord, LogReplay, Phase, StateMachine, Token, VerifiedTransaction,
 };
 pub use self::timers::Timers;
+pub use self::usage::Usage;

@@ -21,6 +21,7 @@ use varve_protocol::vocabulary::{
 use varve_storage::TransactionCheck;
 
 use super::marker::TransactionMarker;
+use crate::usage::Usage;
 
 /// A replicated state machine.
 ///
@@ -84,12 +85,11 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
         i64::MAX
     }
 
-    /// The number of its entries, such as groups. All coordinators of one kind on a broker share one
-    /// limit.
-    fn entry_count(&self) -> usize;
+    /// What its state occupies. All coordinators of one kind on a broker share the limits.
+    fn usage(&self) -> Usage;
 
-    /// The number of entries of the broker's other coordinators of this kind.
-    fn on_entries_elsewhere(&mut self, count: usize);
+    /// The usage of the broker's other coordinators of this kind.
+    fn on_usage_elsewhere(&mut self, usage: Usage);
 
     /// The next effect. Effects are executed in order.
     fn poll_effect(&mut self) -> Option<Effect<Self::Response, Self::Record, Self::Event>>;

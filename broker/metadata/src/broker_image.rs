@@ -82,11 +82,10 @@ impl BrokerImage {
         self.rack == other.rack && self.ejected_for.is_some() == other.ejected_for.is_some()
     }
 
-    /// The address that a client of the listener called `listener` is to use; else the first.
+    /// The address that a client of the listener called `listener` is to use.
     #[must_use]
     pub fn endpoint(&self, listener: &str) -> Option<&Endpoint> {
-        let named = self.endpoints.iter().find(|endpoint| endpoint.listener == listener);
-        named.or_else(|| self.endpoints.first())
+        self.endpoints.iter().find(|endpoint| endpoint.listener == listener)
     }
 }
 

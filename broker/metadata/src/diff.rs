@@ -35,6 +35,7 @@ pub fn diff(old: &MetadataImage, new: &MetadataImage) -> Delta {
         producer_ids: _,
         broker_epoch_last: _,
         topics_created: _,
+        security: _,
     } = new;
     diff_brokers(&old.brokers, brokers, &mut delta);
     diff_topics(&old.topics, topics, &mut delta);

@@ -35,6 +35,7 @@ pub enum EventKind {
     Election,
     Isr,
     Move,
+    Security,
     Topic,
 }
 
@@ -47,6 +48,7 @@ impl EventKind {
             Self::Election => "election",
             Self::Isr => "isr",
             Self::Move => "move",
+            Self::Security => "security",
             Self::Topic => "topic",
         }
     }
@@ -174,7 +176,14 @@ impl EntryEvents {
                     format!("cluster version {}", it.version)
                 });
             }
+            MetadataRecord::Acl(_)
+            | MetadataRecord::User(_)
+            | MetadataRecord::RoleMember(_)
+            | MetadataRecord::Quota(_) => {
+                self.push(EventKind::Security, Subject::Cluster, || security_change(record));
+            }
             MetadataRecord::Partition(_)
+            | MetadataRecord::Secret(_)
             | MetadataRecord::Cause(_)
             | MetadataRecord::ClusterId(_)
             | MetadataRecord::ClusterSettings(_)
@@ -191,6 +200,21 @@ impl EntryEvents {
         if *count <= LISTED_MAX {
             self.listed.push((kind, subject, change()));
         }
+    }
+}
+
+/// Does not name ACLs, users or roles, because events need another right than these do. The audit
+/// log has the names.
+fn security_change(record: &MetadataRecord) -> String {
+    match record {
+        MetadataRecord::Acl(it) if it.is_present => "ACL created".to_owned(),
+        MetadataRecord::Acl(_) => "ACL deleted".to_owned(),
+        MetadataRecord::User(it) if it.credentials.is_empty() => "user deleted".to_owned(),
+        MetadataRecord::User(_) => "password changed".to_owned(),
+        MetadataRecord::Quota(it) => {
+            format!("{} of {}: {}", it.key.name(), it.entity, it.value.get())
+        }
+        _ => "role changed".to_owned(),
     }
 }
 

@@ -15,6 +15,7 @@ use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, TopicId, To
 
 use super::broker_image::BrokerImage;
 use super::topic_image::{PartitionImage, TopicImage};
+use crate::security_image::SecurityImage;
 use crate::shared_list::SharedList;
 use crate::shared_map::SharedMap;
 use crate::topic_config::{ConfigLayers, ConfigMap, StaticConfig};
@@ -41,6 +42,7 @@ pub struct MetadataImage {
     pub(crate) broker_epoch_last: BrokerEpoch,
     /// Invariant: at least the number of `topics`.
     pub(crate) topics_created: u64,
+    pub(crate) security: SecurityImage,
 }
 
 /// The last block of producer ids that a broker was given.
@@ -100,6 +102,11 @@ impl MetadataImage {
     #[must_use]
     pub fn cluster_version(&self) -> ClusterVersion {
         self.cluster_version
+    }
+
+    #[must_use]
+    pub fn security(&self) -> &SecurityImage {
+        &self.security
     }
 
     /// A topic by name. Does not allocate.

@@ -4,12 +4,14 @@
 //! - [`record`]: the records. `codec`: batches of them on disk.
 //! - [`MetadataImage`]: the state that results. `snapshot`: the image as records. `diff`: what
 //!   changed between two images. [`events`]: the records as text for operators.
+//! - [`SecurityImage`]: users, roles and quotas. [`Acls`]: whether an operation is allowed.
 //! - [`topic_config`]: the configuration keys, and the layers that determine their values.
 //!
 //! This crate does no I/O and reads no clock. The crate `varve-broker` stores and replicates the
 //! log, and decides which records are written.
 #![forbid(unsafe_code)]
 
+mod acls;
 mod broker_fault;
 mod broker_image;
 mod broker_intent;
@@ -20,6 +22,7 @@ pub mod events;
 mod fenced_since;
 mod image;
 pub mod record;
+mod security_image;
 mod shared_list;
 mod shared_map;
 mod snapshot;
@@ -30,6 +33,7 @@ mod topic_name;
 #[cfg(test)]
 mod tests;
 
+pub use acls::{Acls, covers_host};
 pub use broker_fault::BrokerFault;
 pub use broker_image::{BrokerImage, Endpoint, StopPermit};
 pub use broker_intent::BrokerIntent;
@@ -38,6 +42,7 @@ pub use delta::Delta;
 pub use diff::diff;
 pub use fenced_since::FencedSince;
 pub use image::{ApplyError, MetadataImage};
+pub use security_image::{Decision, Requester, SecurityImage, User};
 pub use shared_list::{SharedList, SharedListIter};
 pub use topic_image::{PartitionImage, TopicImage};
 pub use topic_name::{

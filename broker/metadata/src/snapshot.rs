@@ -7,11 +7,12 @@ use super::broker_image::BrokerImage;
 use super::codec::encode_batch;
 use super::image::{MetadataImage, ProducerIdsImage};
 use super::record::{
-    ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord, ConfigRecord, ConfigTarget,
-    LostDirectoriesRecord, MetadataRecord, PartitionRecord, ProducerIdBlockRecord, TopicRecord,
-    TopicsCreatedRecord,
+    AclRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord, ConfigRecord,
+    ConfigTarget, LostDirectoriesRecord, MetadataRecord, PartitionRecord, ProducerIdBlockRecord,
+    QuotaRecord, RoleMemberRecord, SecretRecord, TopicRecord, TopicsCreatedRecord,
 };
 use super::topic_image::{PartitionImage, TopicImage};
+use crate::security_image::{SecurityImage, User};
 use crate::topic_config::ConfigMap;
 
 impl MetadataImage {
@@ -31,6 +32,7 @@ impl MetadataImage {
             cluster_settings,
             producer_ids,
             topics_created,
+            security,
             // They follow from the topics.
             ids_by_name: _,
             ids_by_folded_name: _,
@@ -69,6 +71,7 @@ impl MetadataImage {
         if *topics_created > 0 {
             records.push(TopicsCreatedRecord { count: *topics_created }.into());
         }
+        push_security_records(security, &mut records);
         records
     }
 
@@ -99,6 +102,22 @@ fn config_records(
     configs.iter().map(move |(name, value)| {
         ConfigRecord { target, name: name.clone(), value: Some(value.clone()) }.into()
     })
+}
+
+fn push_security_records(security: &SecurityImage, records: &mut Vec<MetadataRecord>) {
+    let SecurityImage { acls, users, roles, quotas, secret } = security;
+    if !secret.expose().is_empty() {
+        records.push(SecretRecord { secret: secret.clone() }.into());
+    }
+    records.extend(users.values().map(|user| User::clone(user).into()));
+    for (user, roles) in roles.iter() {
+        let member = |role| RoleMemberRecord { role, user: user.clone(), is_member: true }.into();
+        records.extend(roles.iter().cloned().map(member));
+    }
+    records.extend(acls.iter().map(|acl| AclRecord { acl: acl.clone(), is_present: true }.into()));
+    for ((key, entity), value) in quotas.iter() {
+        records.push(QuotaRecord { entity: entity.clone(), key: *key, value: *value }.into());
+    }
 }
 
 fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {

@@ -7,6 +7,7 @@ use rustls::crypto::CryptoProvider;
 /// Returns the provider based on ring. rustls deprecates it because it has no post-quantum key
 /// exchange.
 #[expect(deprecated, reason = "the alternative, aws-lc-rs, is a large C library to build")]
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+#[must_use]
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -3,6 +3,6 @@
 //! This crate moves frames. The server handles them, as a [`listener::Service`].
 #![forbid(unsafe_code)]
 
-mod crypto;
+pub mod crypto;
 pub mod listener;
 pub mod peers;

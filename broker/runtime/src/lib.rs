@@ -16,6 +16,7 @@ pub mod metrics;
 mod os;
 pub mod random;
 pub mod spawn;
+pub mod turns;
 
 pub use current::{enter, with_environment};
 pub use environment::{

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use varve_config::BrokerConfig;
+use varve_net::listener::Admission;
 use varve_partition::consumer_fetch::session::SessionCache;
 use varve_partition::replica_fetch::ReplicationThrottle;
 use varve_partition::shard::Partitions;
@@ -14,6 +15,7 @@ use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::clock;
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
+use varve_runtime::turns::Turns;
 use varve_storage::{AnyDisk, AppendOrigin, Disk};
 
 use crate::coordinator::groups::GroupCoordinator;
@@ -25,7 +27,7 @@ use crate::health_samples::HealthSamples;
 use crate::lease::Lease;
 use crate::metadata_log::MetadataHandle;
 use crate::response_cache::ResponseCache;
-use crate::security::Authorizer;
+use crate::security::Security;
 
 /// The state that all request handlers of a broker share.
 #[derive(Debug)]
@@ -62,8 +64,14 @@ pub struct Broker {
     pub(crate) health_samples: Mutex<HealthSamples>,
     /// Whether clients are disconnected, because the disk hangs or has failed.
     pub(crate) is_suspended: watch::Sender<bool>,
-    /// Decides which operations clients may perform.
-    pub(crate) authorizer: Box<dyn Authorizer>,
+    pub(crate) security: Arc<Security>,
+    /// The connections of all listeners for clients.
+    pub(crate) admission: Admission,
+    /// For requests that may list the whole cluster, or have many items.
+    pub(crate) costly_requests: Turns,
+    /// Limits the threads that decompress large requests in addition to the network workers, because
+    /// each of them needs memory.
+    pub(crate) long_validations: Semaphore,
 }
 
 impl Broker {

@@ -13,7 +13,7 @@ use thiserror::Error;
 use tokio::time::Instant;
 use varve_controller::{ChangeError, CreatedTopic, NewTopic, ProducerIdBlock, TopicError};
 use varve_metadata::topic_config::ConfigMap;
-use varve_net::listener::{Peer, Response};
+use varve_net::listener::Response;
 use varve_net::peers::{PeerError, Peers};
 use varve_partition::shard::HostFuture;
 use varve_protocol::error_code::ErrorCode;
@@ -27,14 +27,13 @@ use varve_protocol::messages::{
 };
 use varve_protocol::vocabulary::{BrokerId, ProducerId};
 use varve_protocol::wire::{
-    ApiKey, EncodedFrame, FramePiece, Message, Reader, Request, RequestHeader, ResponseHeader,
+    EncodedFrame, FramePiece, Message, Reader, Request, RequestHeader, ResponseHeader,
     encode_request,
 };
 use varve_runtime::clock;
 
-use crate::metadata_log::{ControllerGateway, KAFKA_LISTENER, MetadataHandle};
+use crate::metadata_log::{ControllerGateway, MetadataHandle};
 use crate::overview::{FAULT, SelfReport, WARNINGS};
-use crate::security::Principal;
 
 /// How long a request waits until a controller is known.
 const CONTROLLER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,27 +45,6 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a health check waits for the warnings of another broker.
 const SELF_REPORT_TIMEOUT: Duration = Duration::from_millis(300);
-
-/// Whether every broker handles this forwarded request, not only the controller.
-pub(crate) fn is_for_any_broker(request: &ForwardRequest) -> bool {
-    request.frame.starts_with(&ApiKey::DescribeConfigs.code().to_be_bytes())
-}
-
-/// Wraps the frame of a client's request for [`Forwarder::forward`].
-pub(crate) fn envelope(
-    client_id: Option<String>,
-    client: &Peer,
-    principal: &Principal,
-    frame: Bytes,
-) -> ForwardRequest {
-    ForwardRequest {
-        client_id,
-        listener: KAFKA_LISTENER.to_owned(),
-        principal: principal.to_string(),
-        peer_host: client.remote.ip().to_string(),
-        frame,
-    }
-}
 
 /// Forwards requests to the controller. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -110,7 +88,7 @@ impl Forwarder {
         client_response(forwarded).ok_or(ForwardError::NoController)
     }
 
-    async fn forward_to_controller(
+    pub(crate) async fn forward_to_controller(
         &self,
         request: &ForwardRequest,
     ) -> Result<ForwardResponse, ForwardError> {
@@ -255,7 +233,7 @@ fn client_response(forwarded: ForwardResponse) -> Option<Response> {
 }
 
 /// Puts the size back in front of a frame.
-fn framed(bytes: Bytes) -> EncodedFrame {
+pub(crate) fn framed(bytes: Bytes) -> EncodedFrame {
     let mut size = BytesMut::with_capacity(SIZE_BYTES);
     size.put_i32(i32::try_from(bytes.len()).expect("it came in a frame"));
     let len = SIZE_BYTES + bytes.len();
@@ -279,24 +257,19 @@ fn creatable(topic: NewTopic) -> CreatableTopic {
 }
 
 /// Wraps a request of this broker, in the newest version.
-fn own_request<R: Request>(request: &R) -> Option<ForwardRequest> {
+pub(crate) fn own_request<R: Request>(request: &R) -> Option<ForwardRequest> {
     let header = RequestHeader {
         api_key: R::API.code(),
         api_version: R::API.announced().max_version,
         correlation_id: 0,
         client_id: None,
     };
-    Some(ForwardRequest {
-        client_id: None,
-        listener: KAFKA_LISTENER.to_owned(),
-        principal: Principal::broker().to_string(),
-        peer_host: String::new(),
-        frame: encode_request(&header, request).ok()?.to_bytes().ok()?.slice(SIZE_BYTES..),
-    })
+    let frame = encode_request(&header, request).ok()?.to_bytes().ok()?.slice(SIZE_BYTES..);
+    Some(ForwardRequest { frame, ..ForwardRequest::default() })
 }
 
 /// Unwraps the response to an [`own_request`].
-fn own_response<R: Request>(forwarded: ForwardResponse) -> Option<R::Response> {
+pub(crate) fn own_response<R: Request>(forwarded: ForwardResponse) -> Option<R::Response> {
     let version = R::API.announced().max_version;
     let mut reader = Reader::new(forwarded.frame?);
     ResponseHeader::decode(&mut reader, R::API, version).ok()?;

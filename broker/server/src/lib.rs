@@ -9,6 +9,7 @@
 //! handlers        the requests of clients
 //! broker          the state that the handlers share
 //! coordinator     runs the state machines of groups and transactions
+//! security        logins, ACLs, quotas and the audit log
 //! forward         sends requests to the controller
 //! metadata_log    this broker's member of the quorum, and its copy of the metadata
 //! ```
@@ -29,8 +30,12 @@ pub mod overview;
 mod ports;
 pub mod recovery;
 mod response_cache;
+mod secrets;
 mod security;
 pub mod start_error;
+
+pub use handlers::permissions_table;
+pub use secrets::check_files;
 
 /// Checks and prints the files of a data directory; does not change them.
 pub mod data_dir {

@@ -3,56 +3,49 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-use varve_config::{BrokerConfig, PeerNames};
+use varve_config::{BrokerConfig, KafkaListenerConfig};
 use varve_metadata::Endpoint;
-use varve_net::listener::{Listener, ListenerKind, QuicError, Tls, TlsFiles};
-use varve_net::peers::{
-    INTERNAL_LISTENER, PeerFiles, PeerTransport, PeerTrust, QUIC_STREAMS_MAX, TrustError,
-};
-use varve_protocol::vocabulary::BrokerId;
+use varve_net::listener::{Listener, QuicError, Tls};
+use varve_net::peers::{INTERNAL_LISTENER, PeerTransport, QUIC_STREAMS_MAX};
 use varve_runtime::{Acceptor, with_environment};
 
+use crate::metadata_log::endpoint;
 use crate::start_error::StartError;
 
 /// Attempts to find a port that is free for both TCP and UDP, if the configured port is 0.
 const ATTEMPTS_MAX: usize = 16;
 
-/// The sockets for client connections, and their certificate.
-pub(crate) struct KafkaPorts {
-    pub(crate) tcp: Box<dyn Acceptor>,
+/// The sockets of one listener for clients, and its certificate.
+pub(crate) struct ClientPort {
+    tcp: Box<dyn Acceptor>,
     udp: Option<UdpSocket>,
     tls: Option<Arc<Tls>>,
-    plaintext: bool,
-    quic_streams_max: u32,
+    pub(crate) config: KafkaListenerConfig,
+    pub(crate) bound: SocketAddr,
+    pub(crate) endpoint: Endpoint,
 }
 
-impl KafkaPorts {
-    /// Loads the certificate and binds the sockets.
-    pub(crate) fn bind(config: &BrokerConfig) -> Result<KafkaPorts, StartError> {
-        let listener = &config.listeners.kafka;
-        let tls = match (&listener.tls.cert, &listener.tls.key) {
-            (Some(cert), Some(key)) => {
-                let (cert, key) = (cert.clone(), key.clone());
-                let client_ca = listener.tls.client_ca.clone();
-                let files = TlsFiles { cert, key, client_ca };
-                Some(Arc::new(Tls::open(&files, ListenerKind::Clients)?))
-            }
-            _ => None,
-        };
-        let (tcp, udp) = bind_both("listeners.kafka.bind", listener.bind, listener.quic)?;
-        let (plaintext, quic_streams_max) = (listener.tls.plaintext, listener.quic_streams_max);
-        Ok(KafkaPorts { tcp, udp, tls, plaintext, quic_streams_max })
+impl ClientPort {
+    pub(crate) fn bind(
+        name: &str,
+        config: &KafkaListenerConfig,
+        tls: Option<Arc<Tls>>,
+    ) -> Result<Self, StartError> {
+        let (tcp, udp) = bind_both(name, config.bind, config.quic)?;
+        let bound = tcp.local_addr()?;
+        let endpoint = endpoint(name, config.advertised.as_deref(), bound);
+        Ok(Self { tcp, udp, tls, config: config.clone(), bound, endpoint })
     }
 
     /// Prepares the sockets for serving. Must be called within a runtime.
     pub(crate) fn listen(self) -> Result<Listener, StartError> {
         let mut listener = Listener::new(self.tcp);
         if let (Some(udp), Some(tls)) = (self.udp, &self.tls) {
-            let opened = listener.with_quic(udp, tls, self.quic_streams_max);
-            listener = opened.map_err(|source| quic_error("listeners.kafka", source))?;
+            let opened = listener.with_quic(udp, tls, self.config.quic_streams_max);
+            listener = opened.map_err(|source| quic_error(&self.endpoint.listener, source))?;
         }
         Ok(match self.tls {
-            Some(tls) => listener.with_tls(tls, self.plaintext),
+            Some(tls) => listener.with_tls(tls, self.config.tls.plaintext),
             None => listener,
         })
     }
@@ -66,31 +59,27 @@ pub(crate) struct InternalPort {
     transport: PeerTransport,
     /// The address that is advertised to other brokers.
     endpoint: Endpoint,
+    /// The connections that may be open before their hello.
+    pub(crate) logins_max: usize,
 }
 
 impl InternalPort {
-    /// Loads the certificates and binds the internal port. Returns `None` if the cluster has a
+    /// Binds the internal port. Returns `None` if the cluster has a
     /// single broker.
-    pub(crate) fn bind(config: &BrokerConfig) -> Result<Option<InternalPort>, StartError> {
+    pub(crate) fn bind(
+        config: &BrokerConfig,
+        transport: PeerTransport,
+        logins_max: usize,
+    ) -> Result<Option<InternalPort>, StartError> {
         if config.cluster.voters.is_empty() {
             return Ok(None);
         }
         let listener = &config.listeners.internal;
-        let transport = transport(config)?;
         let is_quic = matches!(transport, PeerTransport::Quic(_));
-        let (tcp, udp) = bind_both("listeners.internal.bind", listener.bind, is_quic)?;
-        let bound = tcp.local_addr()?;
-        let (host, port) = listener
-            .advertised
-            .as_deref()
-            .and_then(|advertised| {
-                let (host, port) = advertised.rsplit_once(':')?;
-                let host = host.trim_start_matches('[').trim_end_matches(']');
-                Some((host.to_owned(), port.parse().ok()?))
-            })
-            .unwrap_or_else(|| (bound.ip().to_string(), bound.port()));
-        let endpoint = Endpoint { listener: INTERNAL_LISTENER.to_owned(), host, port };
-        Ok(Some(InternalPort { tcp, udp, transport, endpoint }))
+        let (tcp, udp) = bind_both(INTERNAL_LISTENER, listener.bind, is_quic)?;
+        let endpoint =
+            endpoint(INTERNAL_LISTENER, listener.advertised.as_deref(), tcp.local_addr()?);
+        Ok(Some(InternalPort { tcp, udp, transport, endpoint, logins_max }))
     }
 
     /// The internal address that this broker registers, in addition to its address for clients.
@@ -111,44 +100,32 @@ impl InternalPort {
         let listener = listener.with_tls(Arc::clone(&trust.listening), false);
         let Some(udp) = self.udp else { return Ok(listener) };
         let opened = listener.with_quic(udp, &trust.listening, QUIC_STREAMS_MAX);
-        opened.map_err(|source| quic_error("listeners.internal", source))
+        opened.map_err(|source| quic_error(INTERNAL_LISTENER, source))
     }
 }
 
-fn transport(config: &BrokerConfig) -> Result<PeerTransport, TrustError> {
-    let listener = &config.listeners.internal;
-    let (Some(cert), Some(key), Some(ca)) =
-        (&listener.tls.cert, &listener.tls.key, &listener.tls.ca)
-    else {
-        return Ok(PeerTransport::Tcp);
-    };
-    let names = PeerNames::parse(&listener.tls.peer_name);
-    let names = names.expect("the configuration was checked");
-    let files = PeerFiles { cert: cert.clone(), key: key.clone(), ca: ca.clone() };
-    let trust = PeerTrust::open(&files, names, BrokerId(config.node.id))?;
-    Ok(if listener.quic { PeerTransport::Quic(trust) } else { PeerTransport::Tls(trust) })
-}
-
-fn quic_error(listener: &'static str, source: QuicError) -> StartError {
-    StartError::Quic { listener, source: Box::new(source) }
+fn quic_error(name: &str, source: QuicError) -> StartError {
+    StartError::Quic { listener: format!("listeners.{name}"), source: Box::new(source) }
 }
 
 fn bind_both(
-    key: &'static str,
+    name: &str,
     address: SocketAddr,
     with_udp: bool,
 ) -> Result<(Box<dyn Acceptor>, Option<UdpSocket>), StartError> {
+    let failed =
+        |source| StartError::Bind { key: format!("listeners.{name}.bind"), address, source };
     let mut attempt = 1;
     loop {
         let tcp = with_environment(|environment| environment.listen(address));
-        let tcp = tcp.map_err(|source| StartError::Bind { key, address, source })?;
+        let tcp = tcp.map_err(failed)?;
         if !with_udp {
             return Ok((tcp, None));
         }
         match UdpSocket::bind(tcp.local_addr()?) {
             Ok(udp) => return Ok((tcp, Some(udp))),
             Err(_) if address.port() == 0 && attempt < ATTEMPTS_MAX => attempt += 1,
-            Err(source) => return Err(StartError::Bind { key, address, source }),
+            Err(source) => return Err(failed(source)),
         }
     }
 }

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use thiserror::Error;
 use varve_controller::ChangeError;
 use varve_net::listener;
-use varve_net::peers::TrustError;
 use varve_partition::shard::ShardError;
 use varve_storage::{DataDirError, EntryLogError};
 
@@ -21,23 +20,23 @@ pub enum StartError {
     #[error("failed to listen on {address} ({key}): {source}")]
     Bind {
         /// The configuration key of the address.
-        key: &'static str,
+        key: String,
         address: SocketAddr,
         source: std::io::Error,
     },
-    /// The TLS certificate of the Kafka listener cannot be used.
-    #[error("listeners.kafka.tls: {0}")]
-    Tls(#[from] listener::TlsError),
+    /// The certificates of a listener cannot be used.
+    #[error("{section}.tls: {source}")]
+    Tls { section: String, source: Box<listener::TlsError> },
+    /// A key in the section `security` is invalid, or its file.
+    #[error("security.{key}: {problem}")]
+    Security { key: &'static str, problem: String },
     /// The QUIC port of a listener cannot be opened.
     #[error("{listener}.quic: {source}")]
     Quic {
         /// The configuration section of the listener.
-        listener: &'static str,
+        listener: String,
         source: Box<listener::QuicError>,
     },
-    /// The certificates for connections between brokers cannot be used.
-    #[error(transparent)]
-    Trust(#[from] TrustError),
     /// The metadata log cannot be opened.
     #[error(transparent)]
     Metadata(#[from] OpenError),

@@ -12,9 +12,11 @@ use tokio::sync::mpsc;
 use varve_config::{BrokerConfig, Voter};
 
 use super::folder::{BrokerEntry, write_brokers};
-use super::internal_transport::InternalTransport;
+use super::internal_transport::{CERTIFICATES, InternalTransport};
 use crate::child::{BrokerChild, Ports};
 use crate::exit::CliError;
+use crate::profile::Profile;
+use crate::security::init;
 
 /// The default port of the first broker for clients.
 pub(super) const KAFKA_PORT: u16 = 9092;
@@ -37,12 +39,21 @@ struct Member {
 }
 
 /// All brokers of the cluster.
-#[derive(Debug)]
 pub(super) struct DevCluster {
     folder: PathBuf,
     members: Vec<Member>,
     /// Sends an event when a broker starts to serve clients.
     started: mpsc::Sender<Started>,
+    /// The credentials of the administrator, if clients must log in.
+    pub(super) admin: Option<Profile>,
+}
+
+/// How the brokers protect their listeners.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Protection {
+    pub(super) transport: InternalTransport,
+    /// TLS, passwords and ACLs.
+    pub(super) is_secure: bool,
 }
 
 /// The event that a broker has started to serve clients.
@@ -73,18 +84,22 @@ impl DevCluster {
         folder: &Path,
         nodes: u16,
         port: u16,
-        transport: InternalTransport,
+        protection: Protection,
         sets: &[String],
     ) -> Result<(Self, mpsc::Receiver<Started>), CliError> {
         let voters = voters(nodes)?;
-        if transport != InternalTransport::Tcp {
-            transport.make_certificates(folder, nodes)?;
+        if protection.transport != InternalTransport::Tcp || protection.is_secure {
+            protection.transport.make_certificates(folder, nodes)?;
         }
+        let admin = protection
+            .is_secure
+            .then(|| init::administrator(&folder.join(CERTIFICATES)))
+            .transpose()?;
         let mut members = Vec::new();
         for id in 1..=nodes {
             let kafka = SocketAddr::from((Ipv4Addr::LOCALHOST, nth_port(port, id)?));
             let config = folder.join(format!("broker-{id}.toml"));
-            let text = config_text(folder, id, kafka, &voters, transport);
+            let text = config_text(folder, id, kafka, &voters, protection);
             std::fs::write(&config, text)
                 .map_err(|error| CliError::failed(format!("{}: {error}", config.display())))?;
             let log = folder.join(format!("broker-{id}.log"));
@@ -93,7 +108,7 @@ impl DevCluster {
             members.push(Member { id, config, sets, log, child: None, is_serving: false, ports });
         }
         let (started, receiver) = mpsc::channel(usize::from(nodes));
-        Ok((Self { folder: folder.to_owned(), members, started }, receiver))
+        Ok((Self { folder: folder.to_owned(), members, started, admin }, receiver))
     }
 
     /// Starts all brokers without waiting until they serve clients.
@@ -257,7 +272,7 @@ fn config_text(
     id: u16,
     kafka: SocketAddr,
     voters: &[Voter],
-    transport: InternalTransport,
+    protection: Protection,
 ) -> String {
     let data_dir = folder.join(format!("broker-{id}"));
     let mut config = BrokerConfig { data_dir, ..BrokerConfig::default() };
@@ -275,16 +290,12 @@ fn config_text(
         if let Ok(bind) = voter.address.parse() {
             config.listeners.internal.bind = bind;
         }
-        transport.configure(&mut config.listeners.internal, folder, id);
+        protection.transport.configure(&mut config.listeners.internal, folder, id);
+    }
+    if protection.is_secure {
+        init::secure(&mut config, &folder.join(CERTIFICATES), id);
     }
     // By default, a new consumer group waits three seconds for more members.
     config.groups.initial_rebalance_delay_ms.0 = 0;
-    let defaults = BrokerConfig::default().values();
-    let mut text = String::from("# Written by `varve dev`, and overwritten at each start.\n");
-    for ((key, value), (_, default)) in config.values().into_iter().zip(defaults) {
-        if value != default {
-            text.push_str(&format!("{key} = {value}\n"));
-        }
-    }
-    text
+    format!("# Written by `varve dev`, and overwritten at each start.\n{}", config.to_text())
 }

@@ -5,10 +5,10 @@ use std::path::Path;
 use varve_config::InternalListenerConfig;
 
 use crate::exit::CliError;
-use crate::security::{CA, DevCertificates, broker_file, broker_key_file};
+use crate::security::certificates::{Authority, CA, broker_file, key_file};
 
 /// The directory of the certificates.
-const CERTIFICATES: &str = "certs";
+pub(super) const CERTIFICATES: &str = "certs";
 
 /// The transport between brokers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -26,14 +26,12 @@ impl InternalTransport {
     /// Creates a certificate for each of `nodes` brokers in `folder`, unless they exist.
     pub(super) fn make_certificates(self, folder: &Path, nodes: u16) -> Result<(), CliError> {
         let directory = folder.join(CERTIFICATES);
-        if directory.join(broker_key_file(nodes)).exists() {
+        if directory.join(key_file(&broker_file(nodes))).exists() {
             return Ok(());
         }
         let hosts = ["localhost".to_owned(), "127.0.0.1".to_owned()];
-        let made = DevCertificates::make(&hosts, nodes)
-            .map_err(|error| CliError::failed(format!("failed to create certificates: {error}")))?;
-        made.write(&directory, true)
-            .map_err(|(path, error)| CliError::failed(format!("{}: {error}", path.display())))
+        let authority = Authority::create(&directory)?;
+        (1..=nodes).try_for_each(|id| authority.issue_for_broker(id, &hosts))
     }
 
     /// Configures the internal listener of broker `id` for this transport.
@@ -44,7 +42,7 @@ impl InternalTransport {
         let directory = folder.join(CERTIFICATES);
         listener.quic = self == InternalTransport::Quic;
         listener.tls.cert = Some(directory.join(broker_file(id)));
-        listener.tls.key = Some(directory.join(broker_key_file(id)));
+        listener.tls.key = Some(directory.join(key_file(&broker_file(id))));
         listener.tls.ca = Some(directory.join(CA));
     }
 }

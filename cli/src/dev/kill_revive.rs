@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use super::folder::{BrokerEntry, read_brokers, read_supervisor, request_restart};
 use crate::exit::CliError;
-use crate::profile::Profile;
+use crate::profile::Profiles;
 
 /// How long to wait until a broker has exited, or serves clients again.
 const REVIVAL_LIMIT: Duration = Duration::from_secs(60);
@@ -31,8 +31,7 @@ impl BrokerSelector {
         if let Some(folder) = &self.persist {
             return Ok(folder.clone());
         }
-        let profile = Profile::load().map_err(CliError::usage)?;
-        profile.and_then(|profile| profile.dev_folder).map(PathBuf::from).ok_or_else(|| {
+        Profiles::load()?.all.into_iter().find_map(|profile| profile.dev_folder).ok_or_else(|| {
             CliError::usage("the profile has no running `varve dev`").help(
                 "use --persist DIR with the directory that `varve dev` prints after \"files\"",
             )

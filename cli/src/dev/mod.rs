@@ -12,11 +12,11 @@ use std::path::PathBuf;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use self::cluster::{DevCluster, Ended, KAFKA_PORT, Started};
+use self::cluster::{DevCluster, Ended, KAFKA_PORT, Protection, Started};
 use self::folder::{BrokerEntry, Folder, take_restart_request, write_supervisor};
 use self::internal_transport::InternalTransport;
 use super::exit::CliError;
-use super::profile::Profile;
+use super::profile::{Profile, Profiles};
 use super::style::Style;
 
 /// The default number of brokers. The cluster stays available when one of them fails.
@@ -43,6 +43,9 @@ pub(crate) struct DevArgs {
     /// Use any free ports
     #[arg(long, conflicts_with = "port")]
     any_port: bool,
+    /// Use TLS, passwords and ACLs; other commands log in as the administrator
+    #[arg(long)]
+    secure: bool,
     /// Transport between the brokers
     #[arg(long, value_enum, default_value_t, value_name = "TRANSPORT")]
     internal_transport: InternalTransport,
@@ -85,7 +88,7 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
         folder.path(),
         nodes,
         port,
-        arguments.internal_transport,
+        Protection { transport: arguments.internal_transport, is_secure: arguments.secure },
         &arguments.sets,
     )?;
     // Installs the signal handlers before the brokers start, so that an early signal stops them
@@ -101,7 +104,9 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
     });
     let ended = runtime.block_on(end(&mut cluster, &mut events.signals, outcome.is_ok()));
     if !arguments.no_profile {
-        Profile::remove_if_written_by(std::process::id());
+        let is_own = |profile: &Profile| profile.dev_folder.as_deref() == Some(folder.path());
+        // The next start removes a profile that remains.
+        let _ = Profiles::update(|profiles| Ok(profiles.all.retain(|profile| !is_own(profile))));
     }
     outcome.and(ended)
 }
@@ -136,24 +141,43 @@ fn node_count(asked: Option<u16>, folder: &Folder) -> Result<u16, CliError> {
 }
 
 /// Returns whether other commands now find these brokers.
-fn save_profile(folder: &Folder, brokers: &[BrokerEntry]) -> bool {
-    let other = Profile::load().ok().flatten().and_then(|profile| profile.dev_folder);
-    if let Some(other) = other.filter(|other| folder.is_other_in_use(other.as_ref())) {
-        eprintln!("commands without --brokers still use the `varve dev` in {other}");
-        return false;
-    }
-    let profile = Profile {
-        brokers: brokers.iter().map(|broker| broker.kafka.clone()).collect(),
-        written_by: Some(std::process::id()),
-        dev_folder: folder.path().to_str().map(str::to_owned),
-    };
-    profile.save().inspect_err(|error| eprintln!("failed to write the profile: {error}")).is_ok()
+fn save_profile(folder: &Folder, profile: Profile) -> bool {
+    let saved = Profiles::update(|profiles| {
+        let is_in_use = |other: &PathBuf| folder.is_other_in_use(other);
+        profiles.all.retain(|profile| profile.dev_folder.as_ref().is_none_or(is_in_use));
+        if let Some(other) = profiles.all.first().and_then(|current| current.dev_folder.as_ref()) {
+            eprintln!(
+                "commands without --brokers still use the `varve dev` in {}",
+                other.display()
+            );
+            return Ok(false);
+        }
+        profiles.add("dev", Profile { dev_folder: Some(folder.path().to_owned()), ..profile });
+        Ok(true)
+    });
+    saved.inspect_err(CliError::print).unwrap_or(false)
 }
 
-fn welcome(folder: &Folder, brokers: &[BrokerEntry], no_profile: bool, has_prompt: bool) {
+fn welcome(folder: &Folder, cluster: &DevCluster, no_profile: bool, has_prompt: bool) {
+    let brokers = &cluster.entries()[..];
     let style = Style::of_stdout();
     let list: Vec<&str> = brokers.iter().map(|broker| broker.kafka.as_str()).collect();
-    let option = if no_profile { format!(" --brokers {}", list.join(",")) } else { String::new() };
+    let certificates = folder.path().join(internal_transport::CERTIFICATES).display().to_string();
+    let option = match (no_profile, cluster.admin.is_some()) {
+        (false, _) => String::new(),
+        (true, false) => format!(" --brokers {}", list.join(",")),
+        (true, true) => format!(
+            " --brokers tls://{} --ca {certificates}/ca.pem --user admin --password-file {certificates}/admin-password",
+            list[0]
+        ),
+    };
+    let other_client = match cluster.admin {
+        Some(_) => format!(
+            "varve security user create app --consume greetings --for kcat{option} > app.conf\n  \
+             kcat -F app.conf -L"
+        ),
+        None => format!("kcat -b {} -L", list[0]),
+    };
     let mut text = match brokers {
         [one] => style.success(&format!("Broker ready on {}", one.kafka)),
         _ => style.success(&format!(
@@ -185,8 +209,7 @@ fn welcome(folder: &Folder, brokers: &[BrokerEntry], no_profile: bool, has_promp
          varve topic create greetings -p 3{replicas}{option}\n  \
          echo 'hello varve' | varve produce greetings{option}\n  \
          varve consume greetings -o start{option}\n  \
-         kcat -b {} -L        # every Kafka client works\n",
-        list[0],
+         {other_client}        # every Kafka client works\n",
     ));
     if brokers.len() > 1 {
         text.push_str(&format!(
@@ -337,9 +360,12 @@ async fn watch(
         }
         if !is_ready && cluster.is_serving() {
             is_ready = true;
-            let brokers = cluster.entries();
-            let has_profile = !no_profile && save_profile(folder, &brokers);
-            welcome(folder, &brokers, !has_profile, events.lines.is_some());
+            let scheme = if cluster.admin.is_some() { "tls://" } else { "" };
+            let brokers =
+                cluster.entries().iter().map(|it| format!("{scheme}{}", it.kafka)).collect();
+            let profile = Profile { brokers, ..cluster.admin.clone().unwrap_or_default() };
+            let has_profile = !no_profile && save_profile(folder, profile);
+            welcome(folder, cluster, !has_profile, events.lines.is_some());
         }
         match events.next().await {
             Event::CheckBrokers => {}

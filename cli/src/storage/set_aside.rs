@@ -21,7 +21,7 @@ pub(crate) struct SetAsideArgs {
     #[arg(value_name = "ITEM")]
     item: Option<String>,
     /// With ITEM: print only the records of the topic with this ID
-    #[arg(long, value_name = "ID", requires = "item")]
+    #[arg(long, value_name = "ID", requires = "item", allow_hyphen_values = true)]
     topic_id: Option<String>,
     /// With ITEM: the format of a record, as for `varve consume`
     #[arg(short = 'f', long, default_value = r"%o %k %v\n", value_name = "FORMAT")]

@@ -199,6 +199,21 @@ pub(super) fn again_or<T>(error: AdminError, code: i16) -> Result<ResponseOutcom
     if is_target_unavailable(code) { Ok(ResponseOutcome::Retry(error)) } else { Err(error) }
 }
 
+/// The outcome of a change with several results: the first failure, or `done`.
+pub(super) fn first_failure<'a, T>(
+    what: &'static str,
+    results: impl IntoIterator<Item = (i16, &'a Option<String>)>,
+    done: T,
+) -> Result<ResponseOutcome<T>, AdminError> {
+    match results.into_iter().find(|(code, _)| *code != 0) {
+        Some((code, message)) => again_or(
+            rejected(what, ErrorCode::from_code(code), message.as_deref(), ErrorContext::default()),
+            code,
+        ),
+        None => Ok(ResponseOutcome::Done(done)),
+    }
+}
+
 /// Whether the request may succeed at another broker, or later.
 pub(crate) fn is_target_unavailable(code: i16) -> bool {
     matches!(

@@ -43,7 +43,12 @@ impl Admin {
             count_max,
         };
         self.call(WHAT, Target::Any, request, |response, _| {
-            check(WHAT, response.error_code, None, ErrorContext::default())?;
+            check(
+                WHAT,
+                response.error_code,
+                response.error_message.as_deref(),
+                ErrorContext::default(),
+            )?;
             let events = response.events.into_iter().map(|event| ClusterEvent {
                 time_ms: event.time_ms,
                 kind: event.kind,

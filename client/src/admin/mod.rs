@@ -1,10 +1,11 @@
 //! Administration: topics, partitions, configuration, records, offsets, groups, transactions,
-//! cluster.
+//! users, ACLs, quotas, cluster.
 //!
 //! Calls for several subjects return one result for each ([`PerSubject`]). Retriable errors are
 //! retried within `api_timeout`. If an attempt to change something got no response, the next one
 //! accepts that the change has been made.
 
+mod acls;
 mod call;
 mod cluster;
 mod configs;
@@ -16,12 +17,14 @@ mod new_topic;
 mod offsets;
 mod placement;
 mod quorum;
+mod quotas;
 mod records;
 mod repeated;
 mod replicas;
 mod topic_description;
 mod topics;
 mod transactions;
+mod users;
 mod voters;
 
 pub use cluster::{BrokerDescription, ClusterDescription, LogDirDescription, LogDirPartition};
@@ -36,10 +39,12 @@ pub use new_topic::{CreatedTopic, NewPartitions, NewTopic};
 pub use offsets::{ListedOffset, OffsetSpec};
 pub use placement::{PlacementChange, PlacementPlan, PlannedMove};
 pub use quorum::{QuorumDescription, QuorumMember};
+pub use quotas::Quota;
 pub use replicas::{ElectionType, Reassignment};
 pub use topic_description::{PartitionDescription, TopicDescription};
 pub use topics::TopicListing;
 pub use transactions::{ProducerDescription, TransactionDescription, TransactionListing};
+pub use users::{SecurityDescription, UserDescription};
 
 pub(crate) use call::is_target_unavailable;
 pub(crate) use group_offsets::{FetchedOffsets, fetch_request};

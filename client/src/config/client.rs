@@ -1,6 +1,7 @@
 //! Configuration of a [`Client`](crate::Client): addresses, security and timeouts.
 
 use super::property::{ConfigError, duration_serde};
+use super::sasl::SaslConfig;
 use super::security::{TlsConfig, Transport};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -19,14 +20,16 @@ pub struct ClientConfig {
     pub transport: Transport,
     /// Certificates, for TLS and QUIC.
     pub tls: TlsConfig,
+    /// Credentials, for brokers that require a login.
+    pub sasl: SaslConfig,
     /// The name that brokers put into their logs and quotas. `client.id`.
     pub client_id: String,
     /// How long to wait for the response to one request before the connection is closed.
     /// `request.timeout.ms`.
     #[serde(with = "duration_serde")]
     pub request_timeout: Duration,
-    /// How long opening a connection may take: resolving the host name, connecting, TLS and the
-    /// version handshake. `socket.connection.setup.timeout.ms`.
+    /// How long opening a connection may take: resolving the host name, connecting, TLS, the
+    /// version handshake and the login. `socket.connection.setup.timeout.ms`.
     #[serde(with = "duration_serde")]
     pub connect_timeout: Duration,
     /// Wait before the first reconnection to a broker that failed. `reconnect.backoff.ms`.
@@ -60,6 +63,7 @@ impl Default for ClientConfig {
             bootstrap_servers: Vec::new(),
             transport: Transport::Tcp,
             tls: TlsConfig::default(),
+            sasl: SaslConfig::default(),
             client_id: "varve-client".to_owned(),
             request_timeout: Duration::from_secs(30),
             connect_timeout: Duration::from_secs(10),

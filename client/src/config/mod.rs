@@ -6,6 +6,7 @@ mod consumer;
 mod file;
 mod producer;
 mod property;
+mod sasl;
 mod security;
 mod table;
 
@@ -13,6 +14,7 @@ pub use client::ClientConfig;
 pub use consumer::{AssignmentStrategy, CommitPolicy, ConsumerConfig, IsolationLevel, OffsetReset};
 pub use producer::{Partitioner, ProducerConfig};
 pub use property::ConfigError;
+pub use sasl::{SaslConfig, SaslMechanism};
 pub use security::{TlsConfig, Transport};
 
 #[cfg(test)]

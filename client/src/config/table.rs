@@ -12,6 +12,7 @@ mod tests;
 use super::property::{ConfigError, nearest, parse_bytes, parse_duration, parse_flag};
 use super::{ClientConfig, ConsumerConfig, ProducerConfig, file};
 use std::time::Duration;
+use varve_protocol::codec::Secret;
 
 /// A configuration struct that has properties.
 trait Properties: Default + 'static {
@@ -33,6 +34,10 @@ enum Effect<C> {
     Bytes(usize, fn(&mut C) -> &mut usize),
     /// The same for a field that a request carries in 32 bits.
     Bytes32(i32, fn(&mut C) -> &mut i32),
+    /// Sets a field to the value, or unsets it if the value is empty.
+    Text(fn(&mut C) -> &mut Option<String>),
+    /// The same for a secret.
+    Password(fn(&mut C) -> &mut Option<Secret>),
     /// Parses the value and sets fields. Returns `None` if the value is not what the text
     /// describes.
     Parsed(&'static str, fn(&mut C, &str) -> Option<()>),
@@ -226,6 +231,10 @@ impl<C> Effect<C> {
                 let bytes = i32::try_from(parse_bytes(value)?).ok();
                 *field(config) = bytes.filter(|bytes| bytes >= min)?;
             }
+            Effect::Text(field) => *field(config) = (!value.is_empty()).then(|| value.to_owned()),
+            Effect::Password(field) => {
+                *field(config) = (!value.is_empty()).then(|| Secret::new(value))
+            }
             Effect::Parsed(_, parse) => parse(config, value)?,
             Effect::Ignored(reason) => {
                 tracing::debug!(property = name, reason, "ignored property without effect");
@@ -243,6 +252,7 @@ impl<C> Effect<C> {
             Effect::Bytes(min, _) => format!("bytes, {min} or more"),
             Effect::Bytes32(min, _) => format!("bytes, {min} to {}", i32::MAX),
             Effect::Parsed(expected, _) | Effect::Only(expected, _) => (*expected).to_owned(),
+            Effect::Text(_) | Effect::Password(_) => "text".to_owned(),
             Effect::Ignored(_) => "any value".to_owned(),
             Effect::Rejected(_) => "no value".to_owned(),
         }

@@ -95,6 +95,9 @@ impl Fetcher<'_> {
             Ok(connection) => Some(connection),
             Err(error) => {
                 tracing::debug!(broker = self.broker, %error, "failed to connect to broker");
+                if error.is_refused() {
+                    self.shared.report_transport_error(error.into(), <_>::default());
+                }
                 self.on_failure();
                 self.wait().await;
                 None

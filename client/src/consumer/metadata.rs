@@ -80,7 +80,7 @@ pub(super) async fn refresh(shared: Arc<ConsumerInner>) {
                     due_at = now + max_age;
                 }
             }
-            Err(error) if error.is_other_cluster() => {
+            Err(error) if error.is_refused() => {
                 shared.report_transport_error(error, ErrorContext::default());
             }
             Err(error) => tracing::debug!(%error, "failed to refresh metadata"),

@@ -112,6 +112,10 @@ fn advice(code: ErrorCode) -> Option<&'static str> {
         }
         ErrorCode::OffsetOutOfRange => "use an offset from the log start to the high watermark",
         ErrorCode::TransactionalIdNotFound => "check the transactional id",
+        ErrorCode::TopicAuthorizationFailed
+        | ErrorCode::GroupAuthorizationFailed
+        | ErrorCode::ClusterAuthorizationFailed
+        | ErrorCode::TransactionalIdAuthorizationFailed => "ask an administrator for this right",
         ErrorCode::ConcurrentTransactions => "retry",
         ErrorCode::NotController | ErrorCode::NotLeaderOrFollower | ErrorCode::NotCoordinator => {
             "retry"

@@ -64,6 +64,24 @@ pub enum ConnectError {
         /// What was found.
         reason: String,
     },
+    /// The broker has rejected the login.
+    #[error("failed to log in at {address}: {reason}; check the credentials and sasl.mechanism")]
+    Authentication {
+        /// The broker's address, as `host:port`.
+        address: String,
+        /// The broker's code.
+        code: ErrorCode,
+        /// The broker's error message.
+        reason: String,
+    },
+    /// The client has no token for OAUTHBEARER.
+    #[error("failed to get a token: {reason}; check the source of tokens and its credentials")]
+    Token {
+        /// What has failed.
+        reason: String,
+        /// False if the provider has rejected the credentials.
+        is_retriable: bool,
+    },
     /// No broker of the client's cluster responds, and a bootstrap address leads to another
     /// cluster. The client's producer IDs and offsets mean nothing there.
     #[error(
@@ -115,7 +133,9 @@ impl ConnectError {
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             ConnectError::Handshake { code, .. } => *code,
-            ConnectError::Rejected { code, .. } => Some(*code),
+            ConnectError::Rejected { code, .. } | ConnectError::Authentication { code, .. } => {
+                Some(*code)
+            }
             ConnectError::Setup { source, .. } => source.code(),
             _ => None,
         }
@@ -129,8 +149,19 @@ impl ConnectError {
             | ConnectError::UnknownBroker { .. } => true,
             ConnectError::Setup { source, .. } => source.is_retriable(),
             ConnectError::Rejected { code, .. } => code.is_retriable(),
+            ConnectError::Token { is_retriable, .. } => *is_retriable,
             _ => false,
         }
+    }
+
+    /// Whether the client can never use the cluster again: its credentials are wrong, or another cluster
+    /// has replaced its own. Producers and consumers end then.
+    pub(crate) fn is_refused(&self) -> bool {
+        use ConnectError::{Authentication, OtherCluster, Token};
+        matches!(
+            self,
+            OtherCluster { .. } | Authentication { .. } | Token { is_retriable: false, .. }
+        )
     }
 
     /// Whether only a change of configuration or of the cluster can help.
@@ -243,9 +274,9 @@ impl RequestError {
         }
     }
 
-    /// Whether another cluster has replaced the client's cluster.
-    pub(crate) fn is_other_cluster(&self) -> bool {
-        matches!(self, RequestError::Connect(ConnectError::OtherCluster { .. }))
+    /// See [`ConnectError::is_refused`].
+    pub(crate) fn is_refused(&self) -> bool {
+        matches!(self, RequestError::Connect(error) if error.is_refused())
     }
 
     /// Whether the broker may have processed the request.

@@ -226,7 +226,7 @@ impl ConsumeError {
             | ConsumeError::Closed
             | ConsumeError::Group { .. }
             | ConsumeError::Unauthorised { .. } => true,
-            ConsumeError::Transport { source, .. } => source.is_other_cluster(),
+            ConsumeError::Transport { source, .. } => source.is_refused(),
             _ => false,
         }
     }

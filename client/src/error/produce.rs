@@ -185,7 +185,7 @@ impl ProduceError {
     pub fn is_fatal(&self) -> bool {
         match self {
             ProduceError::Fenced { .. } | ProduceError::Closed { .. } => true,
-            ProduceError::Transport { source, .. } => source.is_other_cluster(),
+            ProduceError::Transport { source, .. } => source.is_refused(),
             _ => false,
         }
     }

@@ -122,8 +122,7 @@ impl Cluster {
     ) -> Result<Arc<Self>, ConnectError> {
         config.validate()?;
         let (named, bootstrap) = Address::parse_list(&config.bootstrap_servers)?;
-        let connector =
-            Connector::new(named.unwrap_or(config.transport), &config, environment.dial.clone())?;
+        let connector = Connector::new(named.unwrap_or(config.transport), &config, &environment)?;
         let cluster = Arc::new(Cluster {
             config,
             environment,
@@ -140,6 +139,14 @@ impl Cluster {
         });
         cluster.refresh(Some(&BTreeSet::new()), false).await.map_err(|error| match error {
             RequestError::Connect(error) => error,
+            RequestError::Disconnected { address, reason }
+                if cluster.connector.authenticator.is_none() =>
+            {
+                let reason = format!(
+                    "disconnected at the first request, the listener may require a login: {reason}"
+                );
+                ConnectError::Unreachable { address, reason }
+            }
             error => {
                 ConnectError::Setup { what: "fetching cluster metadata", source: Arc::new(error) }
             }

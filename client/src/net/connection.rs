@@ -17,12 +17,13 @@ use crate::error::RequestError;
 use crate::spawn::spawn;
 use bytes::Bytes;
 use frames::{Outgoing, read_frames, write_frames};
+use parking_lot::Mutex;
 use shared::{SharedConnection, State, Waiting};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use varve_protocol::wire::{
     ApiKey, FramePiece, Message, Reader, Request, RequestHeader, ResponseHeader, encode_request,
 };
@@ -43,6 +44,16 @@ pub(crate) struct Connection {
     versions: BrokerVersions,
     broker: Option<i32>,
     request_timeout: Duration,
+    /// The requests that wait for a login. Locked after the shared state.
+    held: Mutex<Option<Held>>,
+}
+
+#[derive(Debug, Default)]
+struct Held {
+    frames: Vec<Outgoing>,
+    /// How many of them have a response. They are the last ones in [`State::waiting`].
+    response_count: usize,
+    has_frames: Arc<Notify>,
 }
 
 /// A response that has not arrived yet.
@@ -83,6 +94,7 @@ impl Connection {
             versions: BrokerVersions::default(),
             broker,
             request_timeout: config.request_timeout,
+            held: Mutex::default(),
         }
     }
 
@@ -172,7 +184,7 @@ impl Connection {
             return Err(self.shared.disconnected(reason));
         }
         state.waiting.push_back(Waiting { correlation_id, answer, abandoned_until: None });
-        if let Err(error) = self.write_or_queue(&mut state, Outgoing::new(pieces, None)) {
+        if let Err(error) = self.send(&mut state, Outgoing::new(pieces, None)) {
             state.waiting.pop_back();
             return Err(error);
         }
@@ -192,8 +204,58 @@ impl Connection {
             return Err(self.shared.disconnected(reason));
         }
         let (notify, written) = oneshot::channel();
-        self.write_or_queue(&mut state, Outgoing::new(pieces, Some(notify)))?;
+        self.send(&mut state, Outgoing::new(pieces, Some(notify)))?;
         Ok(PendingWrite { submitted_at: clock::now(), written })
+    }
+
+    /// Keeps further requests back, because a login allows no others. The future ends with the first one.
+    pub(super) fn hold_requests(&self) -> impl Future<Output = ()> + use<> {
+        let has_frames = Arc::clone(&self.held.lock().insert(Held::default()).has_frames);
+        async move { has_frames.notified().await }
+    }
+
+    pub(super) fn release_requests(&self) {
+        let mut state = self.shared.state.lock();
+        for frame in self.held.lock().take().into_iter().flat_map(|held| held.frames) {
+            // On a closed connection, the callers have got their errors.
+            let _ = self.write_or_queue(&mut state, frame);
+        }
+    }
+
+    /// Sends a request ahead of those that are held, and waits for its response.
+    pub(super) async fn request_login<R: Request>(
+        &self,
+        request: &R,
+    ) -> Result<R::Response, RequestError> {
+        let version = self.version::<R>()?;
+        let (correlation_id, pieces) = self.encode(version, request)?;
+        let (answer, receiver) = oneshot::channel();
+        {
+            let mut state = self.shared.state.lock();
+            if let Some(reason) = &state.closed {
+                return Err(self.shared.disconnected(reason));
+            }
+            let position = state
+                .waiting
+                .len()
+                .saturating_sub(self.held.lock().as_ref().map_or(0, |held| held.response_count));
+            state
+                .waiting
+                .insert(position, Waiting { correlation_id, answer, abandoned_until: None });
+            self.write_or_queue(&mut state, Outgoing::new(pieces, None))?;
+        }
+        let pending =
+            PendingResponse { correlation_id, submitted_at: clock::now(), answer: receiver };
+        self.answer::<R>(version, pending, self.request_timeout).await
+    }
+
+    fn send(&self, state: &mut State, frame: Outgoing) -> Result<(), RequestError> {
+        let mut held = self.held.lock();
+        let Some(held) = held.as_mut() else { return self.write_or_queue(state, frame) };
+        held.response_count += usize::from(frame.has_response());
+        held.frames.push(frame);
+        held.has_frames.notify_one();
+        Ok(())
     }
 
     /// Writes a small frame at once if the writer is idle: waking it would cost more. Queues others.

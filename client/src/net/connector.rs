@@ -2,6 +2,8 @@
 
 use super::address::Address;
 use super::dial::{Dial, Stream};
+use super::environment::Environment;
+use super::sasl::Authenticator;
 use super::socket_addresses::resolve;
 use super::transport::{Halves, Writing};
 use crate::config::{ClientConfig, ConfigError, Transport};
@@ -28,6 +30,7 @@ pub(crate) struct Connector {
     transport_connector: TransportConnector,
     /// Makes the streams, in the place of TCP.
     dial: Option<Arc<dyn Dial>>,
+    pub(super) authenticator: Option<Arc<Authenticator>>,
 }
 
 enum TransportConnector {
@@ -47,8 +50,10 @@ impl Connector {
     pub(crate) fn new(
         transport: Transport,
         config: &ClientConfig,
-        dial: Option<Arc<dyn Dial>>,
+        environment: &Environment,
     ) -> Result<Self, ConfigError> {
+        let (dial, authenticator) =
+            (environment.dial.clone(), Authenticator::new(&config.sasl, environment)?);
         if transport == Transport::Quic && dial.is_some() {
             return Err(ConfigError::invalid(
                 "quic:// cannot be used with a custom dialer; use tcp:// or tls://",
@@ -62,15 +67,13 @@ impl Connector {
             Transport::Quic => TransportConnector::Quic(super::quic::QuicLinks::new(&config.tls)?),
             #[cfg(not(feature = "quic"))]
             missing => {
-                // Without TLS there is nothing to read.
-                let _ = config;
                 return Err(ConfigError::invalid(format!(
                     "{0}:// is not compiled in; build varve-client with its feature `{0}`",
                     missing.scheme()
                 )));
             }
         };
-        Ok(Connector { transport, transport_connector, dial })
+        Ok(Connector { transport, transport_connector, dial, authenticator })
     }
 
     /// What carries the connections.

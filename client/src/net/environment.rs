@@ -1,7 +1,8 @@
-//! The environment of a client besides monotonic time: connections, randomness, the date. Tests can
-//! replace all three to make a run reproducible.
+//! The environment of a client besides monotonic time: connections, randomness, the date, tokens. Tests can
+//! replace them to make a run reproducible.
 
 use super::dial::Dial;
+use super::token::TokenSupplier;
 use crate::clock;
 use parking_lot::Mutex;
 use std::fmt;
@@ -17,6 +18,7 @@ pub(crate) struct Environment {
     /// What is left of the seed; shared by all clients made from one builder.
     random: Option<Arc<Mutex<u64>>>,
     pub(crate) wall_clock: Option<WallClock>,
+    pub(crate) tokens: Option<TokenSupplier>,
 }
 
 impl Environment {
@@ -47,7 +49,7 @@ impl fmt::Debug for Environment {
             .field("dial", &self.dial)
             .field("is_seeded", &self.random.is_some())
             .field("has_wall_clock", &self.wall_clock.is_some())
-            .finish()
+            .finish_non_exhaustive()
     }
 }
 

@@ -41,7 +41,7 @@ impl Connection {
     }
 }
 
-/// Connects, and negotiates versions.
+/// Connects, negotiates versions, and logs in.
 async fn open_endpoint(
     connector: &Connector,
     address: &Address,
@@ -53,7 +53,11 @@ async fn open_endpoint(
     let mut connection = Connection::new(halves, address, broker, config);
     let versions = negotiate(&connection).await?;
     connection.set_versions(versions);
-    Ok(Arc::new(connection))
+    let connection = Arc::new(connection);
+    if let Some(authenticator) = &connector.authenticator {
+        authenticator.start(&connection).await?;
+    }
+    Ok(connection)
 }
 
 /// Requests the supported versions.

@@ -8,7 +8,7 @@
 //!
 //! | call | waits for | at most |
 //! |---|---|---|
-//! | opening a connection | host name, TCP, TLS, ApiVersions and the cluster ID; the next socket address starts after 250 ms | `connect_timeout` |
+//! | opening a connection | host name, TCP, TLS, ApiVersions, the login and the cluster ID; the next socket address starts after 250 ms | `connect_timeout` |
 //! | reopening a connection | the backoff after a failure, then as above | `reconnect_backoff_max` more |
 //! | request to any broker: metadata, FindCoordinator, InitProducerId | the first response; the next broker is asked after 250 ms, or up to 1 s if the cluster responds slowly | `connect_timeout` and `request_timeout` |
 //! | request to the controller, a coordinator or a leader | the response, or another broker that took over, looked up every second | `request_timeout` |
@@ -29,12 +29,16 @@ mod dial;
 mod environment;
 mod handshake;
 mod metadata;
+#[cfg(feature = "oidc")]
+mod oidc;
 #[cfg(feature = "quic")]
 mod quic;
 mod race;
+mod sasl;
 mod socket_addresses;
 #[cfg(feature = "tls")]
 mod tls;
+mod token;
 mod transport;
 mod versions;
 
@@ -45,3 +49,4 @@ pub(crate) use environment::Environment;
 #[cfg(test)]
 pub(crate) use metadata::test_topic;
 pub(crate) use metadata::{LeaderHint, MetadataCache, TopicMetadata};
+pub use token::Token;

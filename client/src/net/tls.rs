@@ -25,10 +25,7 @@ fn build(
     config: &TlsConfig,
     versions: &[&'static SupportedProtocolVersion],
 ) -> Result<ClientConfig, ConfigError> {
-    // rustls deprecates ring because it has no post-quantum key exchange.
-    #[expect(deprecated, reason = "the alternative, aws-lc-rs, is a large C library to build")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(versions)
         .expect("ring has suites for every version of TLS")
         .with_root_certificates(roots(config)?);
@@ -48,27 +45,31 @@ fn build(
     }
 }
 
+pub(super) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    // rustls deprecates ring because it has no post-quantum key exchange.
+    #[expect(deprecated, reason = "the alternative, aws-lc-rs, is a large C library to build")]
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
 fn roots(config: &TlsConfig) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
+    let (_, invalid_count) = roots.add_parsable_certificates(trusted(config.ca_file.as_deref())?);
     match &config.ca_file {
-        Some(path) => {
-            for certificate in certificates(path)? {
-                roots
-                    .add(certificate)
-                    .map_err(|error| unreadable(path, "CA certificate", &error.to_string()))?;
-            }
-        }
-        None => {
-            let found = rustls_native_certs::load_native_certs();
-            let (taken, _) = roots.add_parsable_certificates(found.certs);
-            if taken == 0 {
-                return Err(ConfigError::invalid(
-                    "this system has no CA certificates; set ssl.ca.location to the cluster's CA",
-                ));
-            }
-        }
+        Some(path) if invalid_count > 0 => Err(unreadable(path, "CA certificate", "it is invalid")),
+        _ => Ok(roots),
     }
-    Ok(roots)
+}
+
+/// The CAs in a file, or those of the system.
+pub(super) fn trusted(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
+    let found =
+        file.map_or_else(|| Ok(rustls_native_certs::load_native_certs().certs), certificates)?;
+    if found.is_empty() {
+        return Err(ConfigError::invalid(
+            "this system has no CA certificates; set ssl.ca.location to the cluster's CA",
+        ));
+    }
+    Ok(found)
 }
 
 /// At least one.

@@ -39,14 +39,19 @@ pub(super) fn highest_version(api: ApiKey) -> i16 {
         ApiKey::ApiVersions => FIRST_VERSION,
         // Only brokers use later versions of AddPartitionsToTxn.
         ApiKey::CreatePartitions | ApiKey::AddPartitionsToTxn => 3,
+        ApiKey::CreateAcls | ApiKey::DescribeAcls | ApiKey::DeleteAcls => 3,
         ApiKey::DeleteRecords
         | ApiKey::DeleteGroups
         | ApiKey::ElectLeaders
         | ApiKey::DescribeCluster
+        | ApiKey::SaslAuthenticate
         | ApiKey::DescribeQuorum => 2,
         ApiKey::IncrementalAlterConfigs
         | ApiKey::AlterPartitionReassignments
         | ApiKey::WriteTxnMarkers
+        | ApiKey::SaslHandshake
+        | ApiKey::AlterClientQuotas
+        | ApiKey::DescribeClientQuotas
         | ApiKey::ListTransactions => 1,
         // Not used by this client, or only in version 0.
         _ => 0,

@@ -193,7 +193,10 @@ impl Sender {
                 let error = result.as_ref().err().map(ToString::to_string);
                 self.shared.accumulator.lock().note_broker(broker, error);
                 let link = self.links.entry(broker_lane).or_default();
-                link.on_connected(result.ok(), clock::now());
+                link.on_connected(result.as_ref().ok().cloned(), clock::now());
+                if let Err(error) = result {
+                    self.end_if_refused(error.into());
+                }
             }
             Event::Disconnected(broker_lane) => {
                 let link = self.links.entry(broker_lane).or_default();
@@ -402,7 +405,11 @@ impl Sender {
         self.is_refreshing = false;
         let Err(error) = result else { return };
         tracing::debug!(%error, "failed to refresh metadata");
-        if error.is_other_cluster() {
+        self.end_if_refused(error);
+    }
+
+    fn end_if_refused(&self, error: RequestError) {
+        if error.is_refused() {
             let (source, context) = (Arc::new(error), Box::default());
             let error = ProduceError::Transport { source, possibly_written: false, context };
             let released = self.shared.accumulator.lock().fail_all(error);

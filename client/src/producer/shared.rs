@@ -220,7 +220,7 @@ impl ProducerInner {
                     }
                     None => ("the broker returned no metadata for the topic".to_owned(), None),
                 },
-                Ok(Err(error)) if error.is_other_cluster() => {
+                Ok(Err(error)) if error.is_refused() => {
                     let (source, context) = (Arc::new(error), Box::new(ErrorContext::topic(name)));
                     return Err(ProduceError::Transport {
                         source,

@@ -16,6 +16,7 @@ mod field;
 mod message;
 mod reader;
 mod record_set;
+mod secret;
 mod writer;
 
 pub use error::{DecodeError, EncodeError};
@@ -23,6 +24,7 @@ pub use field::{Field, FieldName, FieldValues, Float64, fit_string};
 pub use message::{Message, NEVER, Prefixed};
 pub use reader::Reader;
 pub use record_set::{FramePiece, RecordPiece, RecordSet, RecordSource};
+pub use secret::Secret;
 pub use writer::{EncodedFrame, Writer};
 
 #[doc(inline)]

@@ -10,6 +10,9 @@ const MEMORY_PER_BYTE: usize = 8;
 /// The memory that arrays may use in any frame, even in a small one.
 const MEMORY_BYTES_MIN: usize = 4 << 20;
 
+/// The fixed size of an element in [`Reader::item_bytes`].
+const ITEM_BYTES: usize = 64;
+
 /// The maximum length of a string in both encodings, as in Kafka.
 pub(super) const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
@@ -25,6 +28,9 @@ pub struct Reader {
     memory_bytes_left: usize,
     /// The memory that arrays have used.
     memory_bytes: usize,
+    /// See [`Self::item_bytes`].
+    item_bytes: usize,
+    last_string_bytes: usize,
 }
 
 impl Reader {
@@ -33,7 +39,15 @@ impl Reader {
     pub fn new(frame: Bytes) -> Reader {
         let end = frame.len();
         let memory_bytes_left = MEMORY_BYTES_MIN.max(end.saturating_mul(MEMORY_PER_BYTE));
-        Reader { frame, position: 0, end, memory_bytes_left, memory_bytes: 0 }
+        Reader {
+            frame,
+            position: 0,
+            end,
+            memory_bytes_left,
+            memory_bytes: 0,
+            item_bytes: 0,
+            last_string_bytes: 0,
+        }
     }
 
     /// Limits the memory of arrays to `bytes_max`, regardless of the size of the frame.
@@ -46,6 +60,13 @@ impl Reader {
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.memory_bytes
+    }
+
+    /// What handling the decoded arrays may cost. Each element counts with a fixed size, and with the
+    /// string before its array: a handler may repeat the name of a topic for each of its partitions.
+    #[must_use]
+    pub fn item_bytes(&self) -> usize {
+        self.item_bytes
     }
 
     /// The number of remaining bytes.
@@ -126,7 +147,10 @@ impl Reader {
             Some(length) if length > STRING_BYTES_MAX => {
                 Err(DecodeError::StringTooLong { position, length, max: STRING_BYTES_MAX })
             }
-            length => Ok(length),
+            length => {
+                self.last_string_bytes = length.unwrap_or(0);
+                Ok(length)
+            }
         }
     }
 
@@ -166,6 +190,8 @@ impl Reader {
             Some(left) => {
                 self.memory_bytes_left = left;
                 self.memory_bytes += memory_bytes;
+                let item_bytes = count.saturating_mul(ITEM_BYTES + self.last_string_bytes);
+                self.item_bytes = self.item_bytes.saturating_add(item_bytes);
             }
             None => return Err(DecodeError::TooMuchMemory { position, count, memory_bytes }),
         }

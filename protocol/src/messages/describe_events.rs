@@ -18,6 +18,8 @@ message! {
         error_code: i16 = 0, 0..;
         /// The events in the order in which they happened.
         events: Vec<DescribedEvent> = Vec::new(), 0..;
+    } tagged {
+        0 => error_message: Option<String> = None::<String>, 0..;
     }
 
     /// Part of [`DescribeEventsResponse`].

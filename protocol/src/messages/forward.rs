@@ -13,10 +13,15 @@ message! {
         listener: String = String::new(), 0..;
         /// The client's identity, such as `User:CN=app`.
         principal: String = String::new(), 0..;
-        /// The client's address.
+        /// The client's address. Empty if the broker sends a request of its own.
         peer_host: String = String::new(), 0..;
         /// The request with its header, without its length prefix.
         frame: Bytes = Bytes::new(), 0..;
+    } tagged {
+        // The roles from the client's token, without `Group:`.
+        0 => roles: Vec<String> = Vec::<String>::new(), 0..;
+        // How the forwarding broker applies ACLs: 0 not at all, 1 it reports denials, 2 it enforces them.
+        1 => acl_mode: i8 = 0, 0..;
     }
 }
 

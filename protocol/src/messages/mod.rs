@@ -51,9 +51,14 @@ macro_rules! with_apis {
         DeleteAcls = 31, 1..=3, delete_acls::{DeleteAclsRequest, DeleteAclsResponse};
         DescribeConfigs = 32, 1..=4, describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
         AlterConfigs = 33, 0..=2, alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
+        AlterReplicaLogDirs = 34, 1..=2, alter_replica_log_dirs::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
         DescribeLogDirs = 35, 1..=4, describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
         SaslAuthenticate = 36, 0..=2, sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
         CreatePartitions = 37, 0..=3, create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
+        CreateDelegationToken = 38, 1..=3, create_delegation_token::{CreateDelegationTokenRequest, CreateDelegationTokenResponse};
+        RenewDelegationToken = 39, 1..=2, renew_delegation_token::{RenewDelegationTokenRequest, RenewDelegationTokenResponse};
+        ExpireDelegationToken = 40, 1..=2, expire_delegation_token::{ExpireDelegationTokenRequest, ExpireDelegationTokenResponse};
+        DescribeDelegationToken = 41, 1..=3, describe_delegation_token::{DescribeDelegationTokenRequest, DescribeDelegationTokenResponse};
         DeleteGroups = 42, 0..=2, delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
         ElectLeaders = 43, 0..=2, elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
         IncrementalAlterConfigs = 44, 0..=1, incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
@@ -63,6 +68,7 @@ macro_rules! with_apis {
         DescribeClientQuotas = 48, 0..=1, describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
         AlterClientQuotas = 49, 0..=1, alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
         DescribeUserScramCredentials = 50, 0..=0, describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse};
+        AlterUserScramCredentials = 51, 0..=0, alter_user_scram_credentials::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
         DescribeQuorum = 55, 0..=2, describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse};
         UpdateFeatures = 57, 0..=2, update_features::{UpdateFeaturesRequest, UpdateFeaturesResponse};
         DescribeCluster = 60, 0..=2, describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
@@ -80,6 +86,8 @@ macro_rules! with_apis {
         DescribeEvents = 31000, 0..=0, describe_events::{DescribeEventsRequest, DescribeEventsResponse};
         AlterPlacement = 31001, 0..=0, alter_placement::{AlterPlacementRequest, AlterPlacementResponse};
         AlterStopPermit = 31002, 0..=0, alter_stop_permit::{AlterStopPermitRequest, AlterStopPermitResponse};
+        AlterRole = 31003, 0..=0, alter_role::{AlterRoleRequest, AlterRoleResponse};
+        DescribeSecurity = 31004, 0..=0, describe_security::{DescribeSecurityRequest, DescribeSecurityResponse};
     }
     brokers {
         AlterPartition = 56, 3..=3, alter_partition::{AlterPartitionRequest, AlterPartitionResponse};

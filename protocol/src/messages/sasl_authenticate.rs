@@ -1,13 +1,11 @@
 //! SaslAuthenticate (API key 36). Carries SASL tokens.
 
-use bytes::Bytes;
-
-use crate::codec::message;
+use crate::codec::{Secret, message};
 
 message! {
     /// Carries SASL tokens.
     pub struct SaslAuthenticateRequest, versions 0..=2, flexible 2 {
-        auth_bytes: Bytes = Bytes::new(), 0..;
+        auth_bytes: Secret = Secret::default(), 0..;
     }
 }
 
@@ -16,7 +14,7 @@ message! {
     pub struct SaslAuthenticateResponse, versions 0..=2, flexible 2 {
         error_code: i16 = 0, 0..;
         error_message: Option<String> = Some(Default::default()), 0..;
-        auth_bytes: Bytes = Bytes::new(), 0..;
+        auth_bytes: Secret = Secret::default(), 0..;
         session_lifetime_ms: i64 = 0, 1..;
     }
 }

@@ -108,6 +108,18 @@ macro_rules! oracle {
     (clients, AlterStopPermitResponse) => {
         no_oracle
     };
+    (clients, AlterRoleRequest) => {
+        no_oracle
+    };
+    (clients, AlterRoleResponse) => {
+        no_oracle
+    };
+    (clients, DescribeSecurityRequest) => {
+        no_oracle
+    };
+    (clients, DescribeSecurityResponse) => {
+        no_oracle
+    };
     ($section:ident, $message:ident) => {
         recode_by_oracle::<oracle::$message>
     };

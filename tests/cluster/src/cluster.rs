@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use thiserror::Error;
-use varve_client::{Client, ClientBuilder, ConnectError};
+use varve_client::{Client, ClientBuilder, ConnectError, Dial, Stream};
 use varve_config::{BrokerConfig, ByteSize, DurationMs, Voter};
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::ApiKey;
@@ -42,10 +42,13 @@ pub struct TestCluster {
     inner: Arc<Inner>,
 }
 
+type Configure = fn(&mut BrokerConfig, &mut Setup);
+
 struct Inner {
     simulation: Simulation,
     /// The failure domain of each broker.
     racks: Vec<String>,
+    configure: Configure,
     /// Guards the state; held briefly.
     state: Mutex<State>,
     /// Guards the message that the taps lose; held for a copy.
@@ -94,7 +97,7 @@ impl TestCluster {
     /// Configures a cluster with other settings.
     pub fn builder() -> TestClusterBuilder {
         let timing = Timing { latency_us: 200, sync_us: 100, task_delays_us: Vec::new() };
-        TestClusterBuilder { seed: 1, racks: Vec::new(), timing }.brokers(3)
+        TestClusterBuilder { seed: 1, racks: Vec::new(), timing, configure: |_, _| () }.brokers(3)
     }
 
     /// A client with the settings that [`client_builder`](Self::client_builder) has.
@@ -125,6 +128,22 @@ impl TestCluster {
             .dial_with(self.inner.simulation.dialer().with_tap(tap))
             .seed(self.inner.state.lock().random.draw())
             .wall_clock(move || WALL_MS + cluster.now().as_millis() as i64)
+    }
+
+    /// Opens a connection, for frames that the client would not send.
+    ///
+    /// # Errors
+    /// The broker does not listen.
+    #[doc(hidden)]
+    pub async fn dial(&self, broker: BrokerId) -> std::io::Result<Box<dyn Stream>> {
+        self.inner.simulation.dialer().dial(&host(self.index(broker)), KAFKA_PORT).await
+    }
+
+    /// Whether all running brokers have started, and their metadata meets the condition.
+    #[doc(hidden)]
+    pub fn has_applied(&self, condition: impl Fn(&MetadataImage) -> bool) -> bool {
+        let running_count = self.brokers().into_iter().filter(|id| self.is_running(*id)).count();
+        self.serving().filter(|broker| condition(&broker.metadata.load())).count() == running_count
     }
 
     /// The brokers' numbers.
@@ -403,7 +422,8 @@ impl Inner {
             fast_append_bytes: 64 << 10,
             ..ShardOptions::default()
         };
-        let setup = Setup { storage, reserve_bytes: 0, ..Setup::default() };
+        let mut setup = Setup { storage, reserve_bytes: 0, ..Setup::default() };
+        (self.configure)(&mut config, &mut setup);
         let disk = self.state.lock().disks[index].clone();
         self.simulation.start(index, disk, config, setup);
     }
@@ -481,6 +501,7 @@ pub struct TestClusterBuilder {
     seed: u64,
     racks: Vec<String>,
     timing: Timing,
+    configure: Configure,
 }
 
 impl TestClusterBuilder {
@@ -521,12 +542,19 @@ impl TestClusterBuilder {
         self
     }
 
+    /// Changes the settings of each broker before it starts.
+    #[doc(hidden)]
+    pub fn configure(mut self, configure: Configure) -> Self {
+        self.configure = configure;
+        self
+    }
+
     /// Starts the brokers; on return all of them serve.
     ///
     /// # Panics
     /// Outside of a tokio runtime, and if the brokers do not come up.
     pub async fn start(self) -> TestCluster {
-        let Self { seed, racks, timing } = self;
+        let Self { seed, racks, timing, configure } = self;
         let mut random = Random::new(seed);
         let simulation = Simulation::new(racks.len(), timing, random.draw());
         let disks = racks.iter().map(|_| SimDisk::new(random.draw())).collect();
@@ -535,7 +563,8 @@ impl TestClusterBuilder {
         let (expected_exits, failure) = (Vec::new(), None);
         let state =
             Mutex::new(State { disks, random, step_count: 0, voters, expected_exits, failure });
-        let inner = Arc::new(Inner { simulation, racks, state, lost_end_txn: Arc::default() });
+        let inner =
+            Arc::new(Inner { simulation, racks, configure, state, lost_end_txn: Arc::default() });
         spawn(tokio::task::unconstrained(Inner::drive(Arc::downgrade(&inner))));
         let cluster = TestCluster { inner };
         cluster.machines().for_each(|index| cluster.inner.start(index));

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use varve_protocol::ErrorCode;
+use varve_protocol::codec::Secret;
 use varve_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
 use varve_protocol::messages::describe_quorum::{PartitionData, TopicData};
 use varve_protocol::messages::fetch::{FetchPartition, FetchTopic};
@@ -22,7 +23,7 @@ use varve_protocol::messages::produce::{
 use varve_protocol::messages::{
     CreateTopicsRequest, DescribeQuorumRequest, FetchRequest, ListOffsetsRequest,
     ListOffsetsResponse, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
-    ProduceResponse,
+    ProduceResponse, SaslAuthenticateRequest, SaslHandshakeRequest,
 };
 use varve_protocol::wire::{
     Message, Reader, Request, RequestHeader, ResponseHeader, encode_request,
@@ -113,6 +114,19 @@ impl Connection {
     pub fn call<R: Request>(&mut self, version: i16, request: &R) -> io::Result<R::Response> {
         let id = self.send(version, request)?;
         self.receive::<R>(version, id)
+    }
+
+    /// Logs in with PLAIN. Returns the lifetime of the session in milliseconds.
+    ///
+    /// # Errors
+    /// Socket errors. `Other` with the broker's error.
+    pub fn log_in(&mut self, user: &str, password: &str) -> io::Result<i64> {
+        self.call(1, &SaslHandshakeRequest { mechanism: "PLAIN".to_owned() })?;
+        let auth_bytes = Secret::new(format!("\0{user}\0{password}"));
+        match self.call(1, &SaslAuthenticateRequest { auth_bytes })? {
+            response if response.error_code == 0 => Ok(response.session_lifetime_ms),
+            response => Err(io::Error::other(response.error_message.unwrap_or_default())),
+        }
     }
 
     /// Creates a topic. Succeeds if the topic already exists.
@@ -255,7 +269,7 @@ pub fn request_frame<R: Request>(version: i16, id: i32, request: &R) -> io::Resu
 ///
 /// # Errors
 /// The socket fails or times out.
-pub fn read_frame(stream: &mut TcpStream) -> io::Result<Bytes> {
+pub fn read_frame(stream: &mut impl Read) -> io::Result<Bytes> {
     let mut size = [0; 4];
     stream.read_exact(&mut size)?;
     let size = usize::try_from(i32::from_be_bytes(size)).map_err(invalid)?;

@@ -12,9 +12,17 @@ const RESPONSE_MAX: Duration = Duration::from_secs(30);
 /// # Panics
 /// If there is no response.
 pub fn get(address: SocketAddr, path: &str) -> (u16, String) {
+    get_with(address, path, "Host: localhost")
+}
+
+/// As [`get`], with these lines in the header.
+///
+/// # Panics
+/// If there is no response.
+pub fn get_with(address: SocketAddr, path: &str, headers: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).expect("the port is open");
     stream.set_read_timeout(Some(RESPONSE_MAX)).expect("a time that is not zero");
-    let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\n{headers}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("the request is taken");
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("a response comes");

@@ -10,7 +10,7 @@ use serde_json::json;
 use varve_harness::bed::{self, Fault, sandbox};
 use varve_harness::checker::{Progress, check_file};
 use varve_harness::clients::{ClientKind, run_copier};
-use varve_harness::scenarios::{crash, exactly_once, failover};
+use varve_harness::scenarios::{crash, exactly_once, failover, hostile};
 use varve_harness::{peers, responses};
 
 /// The input is not a history that can be checked (EX_DATAERR).
@@ -52,8 +52,13 @@ enum Command {
         #[arg(long, value_name = "FILE")]
         table: Option<PathBuf>,
     },
+    /// Sends hostile requests of every API to a broker, beside an ordinary producer.
+    HostileRequests {
+        #[arg(long, default_value_t = 1_000_000)]
+        requests: u64,
+    },
     CheckHistory(CheckHistory),
-    /// Sends the same requests of transactions to varve and to Apache Kafka, and prints each
+    /// Sends the same requests to varve and to Apache Kafka, and prints each
     /// difference between their responses.
     CompareAnswers {
         /// Runs the scripts whose names contain this text.
@@ -107,6 +112,11 @@ fn main() -> ExitCode {
             exit_code(printed.inspect_err(|error| eprintln!("{}: {error}", log.display())).is_ok())
         }
         Command::FaultBed { plan, .. } => fault_bed(plan, run),
+        Command::HostileRequests { requests } => run.start(|seed, folder| {
+            let harm = hostile::run(folder, requests, seed);
+            println!("{harm:#?}");
+            harm.is_bounded()
+        }),
         Command::CheckHistory(options) => check_histories(&options),
         Command::CompareAnswers { only } => compare_responses(&only, run.folder.as_deref()),
         Command::Copier { process, job } => {

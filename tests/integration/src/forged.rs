@@ -443,3 +443,39 @@ fn check_impersonation(scene: &Scene, address: SocketAddr) {
     connection.send(0, &replica_fetch(scene)).unwrap();
     assert!(connection.receive_frame().is_err());
 }
+
+/// Kafka CVE-2026-83525.
+#[test]
+fn empty_requests_of_a_broker_end_no_process() {
+    let mut cluster = Cluster::temporary(1, &[]);
+    let broker_id = 99;
+    let frames = [
+        framed(4, &BrokerRegistrationRequest { broker_id, ..Default::default() }),
+        framed(1, &BrokerHeartbeatRequest { broker_id, ..Default::default() }),
+        framed(3, &AlterPartitionRequest { broker_id, ..Default::default() }),
+        framed(0, &AllocateProducerIdsRequest { broker_id, ..Default::default() }),
+        framed(0, &QuorumMessagesRequest { from: broker_id, messages: Vec::new() }),
+        framed(0, &ReplicaFetchRequest::default()),
+        framed(0, &ReplicaProgressRequest::default()),
+        framed(0, &ForwardRequest::default()),
+        framed(
+            *ApiKey::WriteTxnMarkers.broker_versions().end(),
+            &WriteTxnMarkersRequest::default(),
+        ),
+        framed(
+            *ApiKey::AddPartitionsToTxn.broker_versions().end(),
+            &AddPartitionsToTxnRequest::default(),
+        ),
+    ];
+    let mut response_count = 0;
+    for (lane, frame) in (0..4).flat_map(|lane| frames.iter().map(move |frame| (lane, frame))) {
+        let request = PeerHelloRequest { broker_id, lane, ..Default::default() };
+        let (mut connection, _) = hello(cluster.voters()[0], &request);
+        connection.stream().set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+        connection.stream().write_all(frame).unwrap();
+        response_count += usize::from(connection.receive_frame().is_ok());
+    }
+    assert!(response_count >= 4, "{response_count}");
+    cluster.broker(1).connect().create_topic(TOPIC, 1, &[]).unwrap();
+    assert!(!cluster.broker(1).log_tail().contains("panicked"));
+}

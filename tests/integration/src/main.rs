@@ -20,6 +20,7 @@ mod producer_state;
 mod quorum;
 mod readme;
 mod rejected;
+mod security;
 mod settings;
 mod signals;
 mod simulation;

@@ -58,6 +58,7 @@ branches! {
     FactorChanged => "placement: replication factor changed",
     DeadReplicaReplaced => "placement: replica of a dead broker replaced",
     Balanced => "placement: balanced and still",
+    RightsRevoked => "access: rights revoked during faults",
     MostVotersLost => "recovery: two of three voters lost",
     AllVotersLost => "recovery: all voters lost",
     AllMetadataLost => "recovery: all metadata lost",

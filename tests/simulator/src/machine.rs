@@ -161,6 +161,7 @@ impl Machine {
         config.listeners.internal.advertised = Some(format!("{}:{INTERNAL_PORT}", self.address));
         let probe = Arc::<Probe>::default();
         let setup = Setup {
+            admin_password: None,
             release: self.release.clone(),
             storage: self.storage.clone(),
             reserve_bytes: 64 << 10,

@@ -99,6 +99,8 @@ pub struct Profile {
     pub shares_racks: bool,
     /// Whether a second cluster loses its quorum for good, and is recovered.
     pub has_disaster: bool,
+    /// Whether a second cluster with logins and ACLs runs afterwards.
+    pub has_logins: bool,
     /// The timestamps of the records.
     pub timestamps: Timestamps,
     /// The interval of the corruption check of all logs on a broker, in runs with damaged disks.
@@ -278,6 +280,7 @@ impl Profile {
             balances: false,
             shares_racks: false,
             has_disaster: false,
+            has_logins: false,
             rolls_often: pick(&[0, 1]) == 1,
             repeats_damage: pick(&[0, 1]) == 1,
             election_wait_ms: pick(&[300, 2_000, 10_000, u64::MAX]).try_into().unwrap_or(-1),
@@ -310,6 +313,7 @@ impl Profile {
         profile.balances = copy.one_in(if profile.brokers > 3 { 2 } else { 8 });
         profile.shares_racks = profile.balances && copy.one_in(2);
         profile.has_disaster = copy.one_in(8);
+        profile.has_logins = copy.one_in(12);
         profile
     }
 

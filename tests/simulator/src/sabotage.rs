@@ -180,6 +180,11 @@ impl Bug {
             .only_if(|run| run.has_disaster),
         core("let lost voters return", Sabotage::AcceptLostDirectories, 50)
             .only_if(|run| run.has_disaster),
+        core("trust the IDs of topics", Sabotage::TrustTopicIds, 10).only_if(|run| run.has_logins),
+        core("keep the connections of deleted users", Sabotage::KeepDeletedUsers, 20)
+            .only_if(|run| run.has_logins),
+        core("trust forwarded requests", Sabotage::TrustForwarded, 10)
+            .only_if(|run| run.has_logins),
         core("describe default settings", Sabotage::DescribeDefaults, 50),
         core("ignore acks", Sabotage::IgnoreAcks, 50),
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),

@@ -7,8 +7,10 @@
 //! | `connections`, `frame_order` | how raw clients send requests |
 //! | `step` | what follows a step of a broker |
 //! | `convergence` | the stable state at the end |
+//! | `access` | logins and ACLs during faults, after some runs |
 //! | `disaster` | a recovery from the loss of the quorum, after some runs |
 
+mod access;
 mod connections;
 mod convergence;
 mod disaster;
@@ -161,22 +163,35 @@ pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
         let ran = world.run().await;
         outcome(world, ran.err())
     }));
-    if outcome.violation.is_none() && Profile::of(seed, options.length).has_disaster {
-        add_disaster(&mut outcome, seed, options.keeps_lines);
+    let profile = Profile::of(seed, options.length);
+    let builder = |random: &mut Random| {
+        TestCluster::builder().seed(seed).brokers(if random.one_in(2) { 3 } else { 5 })
+    };
+    if outcome.violation.is_none() && profile.has_disaster {
+        add_cluster(&mut outcome, options.keeps_lines, async {
+            let mut random = Random::new(!seed);
+            let cluster = builder(&mut random).start().await;
+            disaster::run(&cluster, random).await.map(|kind| (kind, cluster.history()))
+        });
+    }
+    if outcome.violation.is_none() && profile.has_logins {
+        add_cluster(&mut outcome, options.keeps_lines, async {
+            let mut random = Random::new(seed.rotate_left(32));
+            let cluster = builder(&mut random).configure(access::configure).start().await;
+            access::run(&cluster, random).await.map(|()| (Branch::RightsRevoked, cluster.history()))
+        });
     }
     outcome
 }
 
-fn add_disaster(outcome: &mut Outcome, seed: u64, keeps_lines: bool) {
+/// `run` returns what it has covered, and the hash of its history.
+fn add_cluster(
+    outcome: &mut Outcome,
+    keeps_lines: bool,
+    run: impl Future<Output = Result<(Branch, u64), Violation>>,
+) {
     let logs = keeps_lines.then(Logs::collect);
-    let ran = catch_unwind(|| {
-        varve_test::run(async {
-            let mut random = Random::new(!seed);
-            let brokers = if random.one_in(2) { 3 } else { 5 };
-            let cluster = TestCluster::builder().seed(seed).brokers(brokers).start().await;
-            disaster::run(&cluster, random).await.map(|kind| (kind, cluster.history()))
-        })
-    });
+    let ran = catch_unwind(AssertUnwindSafe(|| varve_test::run(run)));
     outcome.lines.extend(logs.iter().map(Logs::take).collect::<String>().lines().map(Into::into));
     match ran.unwrap_or_else(|panic| Err(panicked(panic_message(&*panic)))) {
         Ok((kind, history)) => {

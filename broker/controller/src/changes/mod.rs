@@ -8,6 +8,7 @@ mod cluster;
 mod configs;
 mod partitions;
 mod placement;
+mod security;
 mod topics;
 
 pub use brokers::{Fencing, LivenessChange, RegisterBroker, RegisterMember, RemoveBroker};
@@ -15,4 +16,8 @@ pub use cluster::{AllocateProducerIds, EnsureClusterId, FinalizeUpgrade};
 pub use configs::AlterConfigs;
 pub use partitions::{AlterPartitions, ElectLeaders, Reassign};
 pub use placement::{ReleasePartitions, SetStopPermit, StartMoves};
+pub use security::{
+    AlterCredentials, AlterQuotas, AlterRole, CreateAcls, CredentialChange, DeleteAcls,
+    NAME_BYTES_MAX, QuotaChanges, SecurityError, check_security_version, is_user_name,
+};
 pub use topics::{CreatePartitions, CreateTopics, CreatedTopic, DeleteTopics};

@@ -20,11 +20,13 @@ use super::settings::GroupSettings;
 use super::step::{Outbox, Step};
 use super::timer::Timer;
 use crate::state_machine::{AppendId, Phase, StateMachine};
+use crate::usage::{ByteEstimate, Usage};
 
 mod members;
 mod positions;
 mod removal;
 mod restored;
+mod size;
 mod transactions;
 
 /// The groups of one partition.
@@ -36,8 +38,7 @@ pub struct Coordinator {
     /// Producers and the groups for which they have pending offsets. An entry may outlive the
     /// offsets until the producer's transaction ends.
     transactions: BTreeSet<(ProducerId, GroupId)>,
-    /// Groups of the broker's other coordinators, which share the bound with these.
-    groups_elsewhere: usize,
+    size: ByteEstimate,
     out: Outbox,
 }
 
@@ -50,7 +51,7 @@ impl Coordinator {
             phase: Phase::Resigned,
             groups: BTreeMap::new(),
             transactions: BTreeSet::new(),
-            groups_elsewhere: 0,
+            size: ByteEstimate::default(),
             out: Outbox::default(),
         }
     }
@@ -76,7 +77,7 @@ impl Coordinator {
     }
 
     fn is_full(&self) -> bool {
-        self.groups.len() + self.groups_elsewhere >= self.settings.groups_max
+        self.groups.len() + self.size.elsewhere.entries >= self.settings.groups_max
     }
 
     /// The group, if it exists.
@@ -145,6 +146,7 @@ impl StateMachine for Coordinator {
     fn on_loaded(&mut self, now: Now, replay: Replay, is_live: impl Fn(&str, TopicId) -> bool) {
         assert_eq!(self.phase, Phase::Loading, "a coordinator loads once for each election");
         self.activate(now, replay);
+        self.count_bytes(now);
         self.forget_deleted_topics(now, is_live);
     }
 
@@ -176,6 +178,7 @@ impl StateMachine for Coordinator {
             }
         }
         self.transactions.clear();
+        self.size.clear();
         self.out.timers.clear();
         for (token, response) in responses {
             self.out.effects.push_back(Effect::Response { token, response });
@@ -296,15 +299,16 @@ impl StateMachine for Coordinator {
         if self.phase == Phase::Active {
             self.forget_deleted_topics(now, is_live);
             self.expire_offsets(now);
+            self.count_bytes(now);
         }
     }
 
-    fn entry_count(&self) -> usize {
-        self.groups.len()
+    fn usage(&self) -> Usage {
+        Usage { entries: self.groups.len(), bytes: self.size.bytes() }
     }
 
-    fn on_entries_elsewhere(&mut self, count: usize) {
-        self.groups_elsewhere = count;
+    fn on_usage_elsewhere(&mut self, usage: Usage) {
+        self.size.elsewhere = usage;
     }
 
     fn poll_effect(&mut self) -> Option<Effect> {

@@ -19,6 +19,8 @@ pub struct GroupSettings {
     pub members_max: usize,
     /// Groups of all coordinators of a broker.
     pub groups_max: usize,
+    /// Bytes of these groups, with their members and offsets.
+    pub bytes_max: usize,
     /// Open transactions with offsets in one partition of the offsets topic, counted once for each
     /// of their groups.
     pub transactions_max: usize,
@@ -38,6 +40,7 @@ impl Default for GroupSettings {
             new_member_timeout_ms: 300_000,
             members_max: 10_000,
             groups_max: 100_000,
+            bytes_max: 256 << 20,
             transactions_max: 100_000,
             member_metadata_bytes_max: 4 << 20,
             offsets_retention_ms: 7 * 24 * 3_600_000,

@@ -22,6 +22,7 @@ use super::state::TransactionState;
 use super::transaction::{Decision, Transaction};
 use crate::state_machine::{self, AppendId, Phase, StateMachine, Token};
 use crate::timers::Timers;
+use crate::usage::{ByteEstimate, Usage};
 
 mod queries;
 
@@ -40,8 +41,7 @@ pub struct TransactionMachine {
     entries: BTreeMap<TransactionalId, Entry>,
     /// The entries whose removal is being appended.
     removing: usize,
-    /// Transactional IDs of the broker's other coordinators, which share the limit with these.
-    entries_elsewhere: usize,
+    size: ByteEstimate,
     effects: VecDeque<Effect>,
     timers: Timers<TransactionalId>,
     /// The running appends. Each belongs to an entry.
@@ -58,7 +58,7 @@ impl TransactionMachine {
             leader_epoch: LeaderEpoch(-1),
             entries: BTreeMap::new(),
             removing: 0,
-            entries_elsewhere: 0,
+            size: ByteEstimate::default(),
             effects: VecDeque::new(),
             timers: Timers::default(),
             appends: BTreeMap::new(),
@@ -68,7 +68,7 @@ impl TransactionMachine {
 
     /// A request of a producer.
     pub fn on_request(&mut self, now: Now, id: &str, request: Request, token: Token) {
-        match self.validate(id, &request) {
+        match self.validate(id, &request).and_then(|()| self.reserve(now, id, &request)) {
             Ok(()) => self.handle(now, &id.into(), request, vec![token]),
             Err(error) => self.respond([token], Response::Failed(error)),
         }
@@ -85,6 +85,21 @@ impl TransactionMachine {
             }
             _ => Ok(()),
         }
+    }
+
+    /// New IDs get only half of the bytes, so that the known ones can still begin transactions.
+    fn reserve(&mut self, now: Now, id: &str, request: &Request) -> Result<(), ErrorCode> {
+        let bytes_max = self.settings.bytes_max;
+        let (growth, bytes_max) = match request {
+            Request::Init(_) if !self.entries.contains_key(id) => {
+                (ID_BYTES + id.len(), bytes_max / 2)
+            }
+            Request::AddPartitions(add) => (partitions_bytes(&add.partitions), bytes_max),
+            _ => return Ok(()),
+        };
+        let fits =
+            self.size.try_add(growth, bytes_max, now.monotonic, || count_bytes(&self.entries));
+        if fits { Ok(()) } else { Err(ErrorCode::PolicyViolation) }
     }
 
     fn handle(&mut self, now: Now, id: &TransactionalId, request: Request, mut tokens: Vec<Token>) {
@@ -119,7 +134,7 @@ impl TransactionMachine {
     /// Decides about a request with an unknown transactional ID.
     fn decide_first(&self, request: &Request, now: Now) -> Result<Decision, ErrorCode> {
         let Request::Init(init) = request else { return Err(ErrorCode::InvalidProducerIdMapping) };
-        if self.entry_count() + self.entries_elsewhere >= self.settings.ids_max {
+        if self.usage().entries + self.size.elsewhere.entries >= self.settings.ids_max {
             return Err(ErrorCode::PolicyViolation);
         }
         Ok(Decision::Change(Transaction::new(init, now.wall)))
@@ -318,6 +333,7 @@ impl StateMachine for TransactionMachine {
         for (id, transaction) in replay.transactions {
             self.enter(now, &id.into(), transaction);
         }
+        self.size.set(now.monotonic, count_bytes(&self.entries));
         if sabotage::is_on(Sabotage::ForgetMarkers) {
             self.effects.retain(|effect| !matches!(effect, Effect::Event(_)));
         }
@@ -326,6 +342,7 @@ impl StateMachine for TransactionMachine {
     fn on_resigned(&mut self) {
         self.phase = Phase::Resigned;
         self.removing = 0;
+        self.size.clear();
         self.appends.clear();
         self.timers.clear();
         for entry in std::mem::take(&mut self.entries).into_values() {
@@ -375,6 +392,7 @@ impl StateMachine for TransactionMachine {
     }
 
     fn on_expiry_check(&mut self, now: Now, _is_live: impl Fn(&str, TopicId) -> bool) {
+        self.size.set(now.monotonic, count_bytes(&self.entries));
         let expiration_ms = self.settings.id_expiration_ms;
         let is_expired = |entry: &Entry| {
             let unused_since = entry.unused_since();
@@ -396,17 +414,35 @@ impl StateMachine for TransactionMachine {
         self.settings.id_expiration_ms
     }
 
-    fn entry_count(&self) -> usize {
-        self.entries.len() - self.removing
+    fn usage(&self) -> Usage {
+        Usage { entries: self.entries.len() - self.removing, bytes: self.size.bytes() }
     }
 
-    fn on_entries_elsewhere(&mut self, count: usize) {
-        self.entries_elsewhere = count;
+    fn on_usage_elsewhere(&mut self, usage: Usage) {
+        self.size.elsewhere = usage;
     }
 
     fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
+}
+
+/// The memory of an ID and of a partition, without their names.
+const ID_BYTES: usize = 512;
+const PARTITION_BYTES: usize = 64;
+
+fn count_bytes(entries: &BTreeMap<TransactionalId, Entry>) -> usize {
+    let bytes = |(id, entry): (&TransactionalId, &Entry)| {
+        let partitions = entry.transaction.as_ref().into_iter().flat_map(|it| &it.partitions);
+        let partitions =
+            partitions.map(|(topic, indexes)| indexes.len() * (PARTITION_BYTES + topic.len()));
+        ID_BYTES + id.len() + partitions.sum::<usize>()
+    };
+    entries.iter().map(bytes).sum()
+}
+
+fn partitions_bytes(partitions: &[(String, i32)]) -> usize {
+    partitions.iter().map(|(topic, _)| PARTITION_BYTES + topic.len()).sum()
 }
 
 fn validate_id(id: &str) -> Result<(), ErrorCode> {

@@ -15,6 +15,8 @@ pub struct TransactionSettings {
     pub(super) id_expiration_ms: i64,
     /// Transactional IDs of all coordinators of a broker.
     pub ids_max: usize,
+    /// Bytes of these IDs, with the partitions of their transactions.
+    pub bytes_max: usize,
     pub(super) transaction_partitions_max: usize,
 }
 
@@ -26,6 +28,7 @@ impl TransactionSettings {
             timeout_ms_max,
             id_expiration_ms: i64::MAX,
             ids_max,
+            bytes_max: usize::MAX,
             transaction_partitions_max: TRANSACTION_PARTITIONS_MAX,
         }
     }

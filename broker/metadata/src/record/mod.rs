@@ -9,6 +9,7 @@ mod cluster;
 mod configs;
 mod kind;
 mod partitions;
+mod security;
 mod topics;
 
 pub use brokers::{
@@ -21,6 +22,7 @@ pub use cluster::{
 };
 pub use configs::{ConfigRecord, ConfigTarget};
 pub use partitions::{PartitionChangeRecord, PartitionRecord};
+pub use security::{AclRecord, QuotaRecord, RoleMemberRecord, SecretRecord};
 pub use topics::{RemoveTopicRecord, TopicRecord, TopicsCreatedRecord};
 
 use bytes::Bytes;
@@ -31,6 +33,7 @@ use self::kind::RecordKind;
 use super::broker_image::BrokerImage;
 use super::delta::Delta;
 use super::image::{ApplyError, MetadataImage};
+use super::security_image::User;
 
 /// Most bodies fit into this many bytes.
 const USUAL_BODY_BYTES: usize = 96;
@@ -130,6 +133,11 @@ records! {
         /// How many topics were ever created; only in snapshots, which do not have the removed
         /// ones.
         TopicsCreated(TopicsCreatedRecord),
+        Acl(AclRecord),
+        User(User),
+        RoleMember(RoleMemberRecord),
+        Quota(QuotaRecord),
+        Secret(SecretRecord),
     }
 }
 

@@ -9,21 +9,22 @@ use std::time::Duration;
 
 use thiserror::Error;
 use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio_rustls::TlsAcceptor;
+use tokio::sync::watch;
 use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::memory::Memory;
 use varve_runtime::memory::MemoryBudget;
-use varve_runtime::metrics::{Metrics, RejectReason, TransportKind};
+use varve_runtime::metrics::{Metrics, TransportKind};
 use varve_runtime::spawn::{self, Tasks};
+use varve_runtime::turns::Turns;
 use varve_runtime::{Acceptor, Socket, set_keepalive};
 
 use super::connection::Client;
-use super::connection::{self, ListenerContext};
+use super::connection::{self, Ended, ListenerContext};
 use super::open_connection::OpenConnection;
 use super::quic::{IncomingConnection, QuicError, QuicPort};
 use super::retrying_stream::RetryingStream;
-use super::tls::{HANDSHAKE_TIMEOUT, Tls};
+use super::slots::{Admission, Ticket};
+use super::tls::{PeerCertificate, Tls};
 use super::{Peer, ServerLimits, ServerMemory, Service};
 
 /// How often unused buffers are freed, and the certificate files are checked for changes.
@@ -34,6 +35,8 @@ const LOGGED_REJECTIONS_MAX: u32 = 200;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// The time in which the service can reject waiting requests, before a suspension closes their connections.
 const SUSPENSION_GRACE: Duration = Duration::from_millis(20);
+/// The connections of other brokers that have passed the hello.
+const BROKER_CONNECTIONS_MAX: usize = 10_000;
 /// The first byte of a TLS handshake. In the Kafka protocol, it would begin a request of more than
 /// 350 MB.
 const TLS_FIRST_BYTE: u8 = 0x16;
@@ -112,6 +115,7 @@ pub struct ServeOptions {
     pub limits: ServerLimits,
     pub memory: ServerMemory,
     pub metrics: Arc<Metrics>,
+    pub admission: Admission,
     /// How long a shutdown waits for pending responses.
     pub shutdown_max: Duration,
 }
@@ -119,10 +123,11 @@ pub struct ServeOptions {
 impl ServeOptions {
     /// The options of the listener for other brokers.
     #[must_use]
-    pub fn between_brokers(memory: &Memory, metrics: Arc<Metrics>) -> Self {
+    pub fn between_brokers(memory: &Memory, metrics: Arc<Metrics>, logins_max: usize) -> Self {
         let (limits, memory) =
             (ServerLimits::BETWEEN_BROKERS, ServerMemory::between_brokers(memory));
-        Self { limits, memory, metrics, shutdown_max: Duration::ZERO }
+        let admission = Admission::new(logins_max, BROKER_CONNECTIONS_MAX, Turns::new(1));
+        Self { limits, memory, metrics, admission, shutdown_max: Duration::ZERO }
     }
 }
 
@@ -137,13 +142,21 @@ pub async fn serve<S: Service>(
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ListenerStopped> {
     let Listener { mut tcp, tls, quic, uses_keepalive, mut suspended } = listener;
-    let ServeOptions { limits, memory, metrics, shutdown_max } = options;
+    let ServeOptions { limits, memory, metrics, admission, shutdown_max } = options;
     let bound = tcp.local_addr().map_err(ListenerStopped)?;
     let tls = tls.map(Arc::new);
     let rejection_log_limit = LogRateLimit::new(LOGGED_REJECTIONS_MAX);
-    let shared =
-        Arc::new(ListenerContext { service, limits, memory, metrics, rejection_log_limit });
-    let slots = Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS)));
+    // The slots for logins limit this memory, because each of them has one small frame.
+    let login_memory = MemoryBudget::unlimited();
+    let shared = Arc::new(ListenerContext {
+        service,
+        limits,
+        memory,
+        login_memory,
+        admission,
+        metrics,
+        rejection_log_limit,
+    });
     let (stop, stopped) = watch::channel(false);
     let mut connections = Tasks::new();
     // New connections do not wait for this task, because the disk may hang.
@@ -164,13 +177,11 @@ pub async fn serve<S: Service>(
             accepted = poll_fn(|context| tcp.poll_accept(context)) => match accepted {
                 Ok(_) if *suspended.borrow() => {}
                 Ok((socket, remote)) => {
-                    let Some(slot) = take_slot(&slots, &shared, remote) else { continue };
                     let Ok(local) = prepare(&socket, uses_keepalive) else { continue };
-                    let tls = tls.clone();
-                    let stop = stopped.clone();
                     let peer = Peer { remote, local: local.unwrap_or(bound), transport: TransportKind::Tcp };
-                    let served = serve_tcp(Arc::clone(&shared), socket, peer, tls, slot, stop);
-                    connections.spawn("connection", served);
+                    let (context, tls, stop) = (Arc::clone(&shared), tls.clone(), stopped.clone());
+                    let serve = move |ticket| serve_tcp(context, socket, peer, tls, ticket, stop);
+                    connections.spawn("connection", connection::admit(&shared, peer, serve));
                 }
                 Err(error) if is_transient(&error) => tokio::time::sleep(ACCEPT_BACKOFF).await,
                 Err(error) => return Err(ListenerStopped(error)),
@@ -179,16 +190,15 @@ pub async fn serve<S: Service>(
                 let (Some(incoming), Some(quic)) = (incoming, &quic) else {
                     return Err(ListenerStopped(io::Error::other("the QUIC port's socket failed")));
                 };
-                let is_open = !*suspended.borrow();
-                let slot = is_open.then(|| take_slot(&slots, &shared, incoming.remote()));
-                let Some(slot) = slot.flatten() else {
+                if *suspended.borrow() {
                     incoming.reject();
                     continue;
-                };
+                }
                 let local = quic.local_addr().map_err(ListenerStopped)?;
-                let served =
-                    incoming.serve(Arc::clone(&shared), Arc::clone(&slots), local, stopped.clone());
-                connections.spawn("QUIC connection", async move { let _slot = slot; served.await });
+                let peer = Peer { remote: incoming.remote(), local, transport: TransportKind::Quic };
+                let (context, stop) = (Arc::clone(&shared), stopped.clone());
+                let serve = move |ticket| incoming.serve(context, peer, ticket, stop);
+                connections.spawn("QUIC connection", connection::admit(&shared, peer, serve));
             }
         }
     }
@@ -221,7 +231,7 @@ async fn maintain(memory: MemoryBudget, tls: Option<Arc<TlsPort>>) {
         spawn::blocking(move || {
             memory.buffers().free_unused();
             if let Some(port) = tls {
-                port.tls.reload();
+                port.tls.certificate.reload();
             }
         })
         .await;
@@ -233,25 +243,6 @@ async fn accept_quic(port: Option<&QuicPort>) -> Option<IncomingConnection> {
         Some(port) => port.accept().await,
         None => std::future::pending().await,
     }
-}
-
-/// Takes a slot for one more connection. If there is none, counts and logs the rejection.
-fn take_slot<S>(
-    slots: &Arc<Semaphore>,
-    shared: &ListenerContext<S>,
-    remote: SocketAddr,
-) -> Option<OwnedSemaphorePermit> {
-    if let Ok(slot) = Arc::clone(slots).try_acquire_owned() {
-        return Some(slot);
-    }
-    if let Some(suppressed) = shared.on_rejected(RejectReason::ConnectionsMax) {
-        tracing::warn!(
-            remote_addr = %remote, connections_max = shared.limits.connections_max,
-            reason = "limits.connections_max reached", suppressed,
-            "connection rejected"
-        );
-    }
-    None
 }
 
 /// Sets the options of a TCP socket, and returns its local address.
@@ -271,41 +262,32 @@ async fn serve_tcp<S: Service>(
     socket: Socket,
     peer: Peer,
     tls: Option<Arc<TlsPort>>,
-    slot: OwnedSemaphorePermit,
+    ticket: Ticket,
     mut stop: watch::Receiver<bool>,
 ) {
     let secured = match (tls, socket) {
         (Some(port), Socket::Tcp(stream)) => tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => return,
-            secured = port.secure(stream, shared.limits.idle) => secured,
+            secured = port.secure(stream, &shared.admission.handshakes) => secured,
         },
         (_, socket) => Ok(Secured::Plain(socket)),
     };
+    let over_tls = Peer { transport: TransportKind::Tls, ..peer };
     match secured {
         Ok(Secured::Plain(socket)) => {
-            let _open = OpenConnection::new(&shared.metrics, TransportKind::Tcp, slot);
-            connection::run_plain(shared, socket, peer, stop).await;
+            let _open = OpenConnection::new(&shared.metrics, TransportKind::Tcp);
+            connection::run_plain(shared, socket, peer, ticket, stop).await;
         }
-        Ok(Secured::Tls(stream)) => {
-            let _open = OpenConnection::new(&shared.metrics, TransportKind::Tls, slot);
-            let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-            let peer = Peer { transport: TransportKind::Tls, ..peer };
-            let session = shared
-                .service
-                .open(&peer, certificate.map(|certificate| certificate.clone().into_owned()));
+        Ok(Secured::Tls(stream, certificate)) => {
+            let _open = OpenConnection::new(&shared.metrics, TransportKind::Tls);
+            let client =
+                Client::pinned(over_tls, shared.service.open(&over_tls, certificate), ticket);
             let (incoming, outgoing) = tokio::io::split(stream);
-            connection::run(shared, incoming, outgoing, Client::pinned(peer, session), stop).await;
+            connection::run(shared, incoming, outgoing, client, stop).await;
         }
         Ok(Secured::Closed) => {}
-        Err(reason) => {
-            if let Some(suppressed) = shared.on_rejected(RejectReason::Handshake) {
-                tracing::warn!(
-                    remote_addr = %peer.remote, transport = "tls", reason, suppressed,
-                    "connection rejected"
-                );
-            }
-        }
+        Err(reason) => shared.on_ended(&over_tls, &Ended::Handshake(reason)),
     }
 }
 
@@ -313,34 +295,22 @@ enum Secured {
     /// The client sent nothing, as the TCP probes of load balancers do.
     Closed,
     Plain(Socket),
-    Tls(Box<tokio_rustls::server::TlsStream<RetryingStream>>),
+    Tls(Box<tokio_rustls::server::TlsStream<RetryingStream>>, PeerCertificate),
 }
 
 impl TlsPort {
     /// Detects whether the client uses TLS, and does the handshake if it does.
-    async fn secure(&self, stream: TcpStream, idle: Duration) -> Result<Secured, String> {
-        // A client without TLS may be idle at first. A TLS client starts the handshake at once.
+    async fn secure(&self, stream: TcpStream, turns: &Turns) -> Result<Secured, String> {
         let mut first = [0];
-        let timeout = if self.plaintext { idle } else { HANDSHAKE_TIMEOUT };
-        match tokio::time::timeout(timeout, stream.peek(&mut first)).await {
-            Ok(Ok(0) | Err(_)) => return Ok(Secured::Closed),
-            Ok(Ok(_)) => {}
-            Err(_) => return Err(format!("no data within {timeout:?}")),
-        }
-        if first[0] != TLS_FIRST_BYTE {
-            return if self.plaintext {
-                Ok(Secured::Plain(Socket::Tcp(stream)))
-            } else {
-                Err(self.tls.listener_kind.advice().to_owned())
-            };
-        }
-        let acceptor = TlsAcceptor::from(Arc::clone(&self.tls.tcp));
-        match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(RetryingStream::new(stream)))
-            .await
-        {
-            Ok(Ok(stream)) => Ok(Secured::Tls(Box::new(stream))),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("TLS handshake timed out after {HANDSHAKE_TIMEOUT:?}")),
+        match stream.peek(&mut first).await {
+            Ok(0) | Err(_) => Ok(Secured::Closed),
+            Ok(_) if first[0] == TLS_FIRST_BYTE => {
+                let accepted = turns.run(self.tls.accept(RetryingStream::new(stream))).await;
+                let (stream, certificate) = accepted.map_err(|error| error.to_string())?;
+                Ok(Secured::Tls(stream, certificate))
+            }
+            Ok(_) if self.plaintext => Ok(Secured::Plain(Socket::Tcp(stream))),
+            Ok(_) => Err(self.tls.listener_kind.advice().to_owned()),
         }
     }
 }

@@ -1,18 +1,27 @@
-//! A TLS certificate and its private key, read from PEM files and reloaded when the files change.
+//! The PEM files of a listener: its certificate and key, the CAs of its peers, and their revocation
+//! lists. All are reloaded together when one changes.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
-use rustls::client::ResolvesClientCert;
-use rustls::crypto::CryptoProvider;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::pki_types::{
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime,
+};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{RootCertStore, SignatureScheme};
+use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 use thiserror::Error;
+use varve_protocol::vocabulary::TimestampMs;
+use varve_runtime::clock;
+use x509_cert::der::Decode as _;
 
 /// Why a certificate or a private key cannot be used.
 #[derive(Debug, Error)]
@@ -28,91 +37,147 @@ pub enum TlsError {
     /// The certificate and the private key do not match, or the key type is not supported.
     #[error("the certificate {cert} cannot be used with the key {key}: {source}", cert = cert.display(), key = key.display())]
     Pair { cert: PathBuf, key: PathBuf, source: rustls::Error },
-    /// A CA certificate cannot be used.
-    #[error("{path} is not a CA certificate: {reason}", path = path.display())]
-    Ca { path: PathBuf, reason: String },
+    /// A CA certificate or a revocation list cannot be used.
+    #[error("{path} is not a {what}: {reason}", path = path.display())]
+    Ca { path: PathBuf, what: &'static str, reason: String },
+    /// Peers would reject the certificate.
+    #[error("{cert}: {}", .problems.join("; "), cert = cert.display())]
+    Rejected { cert: PathBuf, problems: Vec<String> },
 }
 
-/// The current certificate. Servers and clients of this broker present it in the TLS handshake.
-#[derive(Debug)]
+/// The paths of the PEM files.
+#[derive(Clone, Debug, Default)]
+pub struct TlsFiles {
+    /// The broker's certificate, followed by the intermediate certificates.
+    pub cert: PathBuf,
+    /// The private key of the certificate.
+    pub key: PathBuf,
+    /// The CAs of the peers. If set, the listener asks for their certificates.
+    pub ca: Option<PathBuf>,
+    /// The revocation lists of these CAs.
+    pub crl: Option<PathBuf>,
+    /// Whether a peer may connect without a certificate, although `ca` is set.
+    pub is_certificate_optional: bool,
+}
+
+/// Returns why peers would reject the files.
+pub(crate) type Check = Box<dyn Fn(&Loaded) -> Vec<String> + Send + Sync>;
+
+/// The current content of the files. rustls calls it in each handshake.
 pub struct Certificate {
-    cert: PathBuf,
-    key: PathBuf,
-    provider: Arc<CryptoProvider>,
-    current: ArcSwap<CertifiedKey>,
-    /// The modification times of both files at the last reload. The lock guards the comparison.
-    changed_at: parking_lot::Mutex<[Option<SystemTime>; 2]>,
+    files: TlsFiles,
+    check: Check,
+    algorithms: WebPkiSupportedAlgorithms,
+    current: ArcSwap<Loaded>,
+    /// The modification times at the last attempt, and whether it succeeded. The lock guards the
+    /// comparison.
+    attempt: parking_lot::Mutex<(Vec<Option<SystemTime>>, bool)>,
+}
+
+/// The content of the files at one time.
+#[derive(Debug)]
+pub(crate) struct Loaded {
+    pub(crate) key: Arc<CertifiedKey>,
+    pub(crate) verifiers: Option<Verifiers>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Verifiers {
+    pub(crate) of_clients: Arc<dyn ClientCertVerifier>,
+    pub(crate) of_servers: Arc<WebPkiServerVerifier>,
+    /// When the last of the CAs expires.
+    expires_at: Option<TimestampMs>,
 }
 
 impl Certificate {
-    /// Reads both files.
-    ///
-    /// # Errors
-    /// [`TlsError`].
-    pub(crate) fn open(cert: &Path, key: &Path) -> Result<Certificate, TlsError> {
-        let provider = crate::crypto::provider();
+    /// Reads the files, and warns if other users can read the key.
+    pub(crate) fn open(files: TlsFiles, check: Check) -> Result<Certificate, TlsError> {
         // Reads the times first: if a file changes during the load, the next reload reads it again.
-        let changed_at = changed_at(cert, key);
-        let current = ArcSwap::from_pointee(load(cert, key, &provider)?);
-        Ok(Certificate {
-            cert: cert.to_owned(),
-            key: key.to_owned(),
-            provider,
-            current,
-            changed_at: parking_lot::Mutex::new(changed_at),
-        })
+        let attempt = parking_lot::Mutex::new((changed_at(&files), true));
+        let current = ArcSwap::from_pointee(load(&files, &check)?);
+        warn_if_readable(&files.key);
+        let algorithms = crate::crypto::provider().signature_verification_algorithms;
+        Ok(Certificate { files, check, algorithms, current, attempt })
     }
 
-    /// The certificate chain, with the broker's own certificate first.
-    pub(crate) fn chain(&self) -> Vec<CertificateDer<'static>> {
-        self.current.load().cert.clone()
+    pub(super) fn asks_peers(&self) -> bool {
+        self.files.ca.is_some()
+    }
+
+    /// When the certificate and the CAs expire, with their files.
+    #[must_use]
+    pub fn expiries(&self) -> Vec<(&Path, TimestampMs)> {
+        let loaded = self.current.load();
+        let own = chain_expiry(&loaded.key.cert).map(|at| (self.files.cert.as_path(), at));
+        let of_ca = loaded.verifiers.as_ref().and_then(|verifiers| verifiers.expires_at);
+        own.into_iter().chain(self.files.ca.as_deref().zip(of_ca)).collect()
     }
 
     /// The bytes of the private key, from which other secrets are derived. They change only with
     /// the key.
-    ///
-    /// # Errors
-    /// [`TlsError::File`].
     pub(super) fn key_bytes(&self) -> Result<Vec<u8>, TlsError> {
-        Ok(private_key(&self.key)?.secret_der().to_vec())
+        Ok(private_key(&self.files.key)?.secret_der().to_vec())
     }
 
-    /// Reloads both files if one of them has changed. Open connections keep the previous
-    /// certificate. If the new files cannot be used, the broker logs an error and keeps the
-    /// previous certificate. Blocks on disk I/O.
-    pub(super) fn reload(&self) {
-        let found = changed_at(&self.cert, &self.key);
-        {
-            let mut known = self.changed_at.lock();
-            if *known == found {
-                return;
-            }
-            *known = found;
+    /// Reloads the files if one of them has changed. If they cannot be used, the broker logs an
+    /// error, keeps the previous content, and tries again with the next call. Blocks on disk I/O.
+    pub fn reload(&self) {
+        let (found, cert) = (changed_at(&self.files), &self.files.cert);
+        let (known, has_succeeded) = self.attempt.lock().clone();
+        if known == found && has_succeeded {
+            return;
         }
-        match load(&self.cert, &self.key, &self.provider) {
+        let loaded = load(&self.files, &self.check).and_then(|loaded| {
+            if chain_expiry(&loaded.key.cert).is_some_and(|at| at < clock::wall()) {
+                let problems = vec!["the certificate has expired".to_owned()];
+                return Err(TlsError::Rejected { cert: cert.clone(), problems });
+            }
+            Ok(loaded)
+        });
+        let is_new = known != found;
+        *self.attempt.lock() = (found, loaded.is_ok());
+        match loaded {
             Ok(loaded) => {
                 self.current.store(Arc::new(loaded));
-                tracing::info!(cert = %self.cert.display(), "reloaded TLS certificate");
+                tracing::info!(cert = %cert.display(), "reloaded TLS certificate");
             }
-            Err(error) => {
-                tracing::error!(
-                    cert = %self.cert.display(), %error,
-                    "failed to reload TLS certificate, keeping the previous one"
-                );
-            }
+            Err(error) if is_new => tracing::error!(
+                cert = %cert.display(), %error,
+                "failed to reload TLS certificate, keeping the previous one"
+            ),
+            Err(_) => {}
         }
+    }
+
+    fn with_verifiers<T>(
+        &self,
+        verify: impl FnOnce(&Verifiers) -> Result<T, rustls::Error>,
+    ) -> Result<T, rustls::Error> {
+        verify(
+            self.current
+                .load()
+                .verifiers
+                .as_ref()
+                .ok_or(rustls::CertificateError::UnknownIssuer)?,
+        )
+    }
+}
+
+impl std::fmt::Debug for Certificate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.files.fmt(f)
     }
 }
 
 impl ResolvesServerCert for Certificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.current.load_full())
+        Some(Arc::clone(&self.current.load().key))
     }
 }
 
 impl ResolvesClientCert for Certificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.current.load_full())
+        Some(Arc::clone(&self.current.load().key))
     }
 
     fn has_certs(&self) -> bool {
@@ -120,45 +185,217 @@ impl ResolvesClientCert for Certificate {
     }
 }
 
-/// Loads the CA certificates of a PEM file.
-///
-/// # Errors
-/// [`TlsError`].
-pub(crate) fn authorities(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        roots
-            .add(certificate)
-            .map_err(|error| TlsError::Ca { path: path.to_owned(), reason: error.to_string() })?;
-    }
-    Ok(Arc::new(roots))
+/// The methods that the verifiers of clients and of servers have in common.
+macro_rules! verify_signatures {
+    () => {
+        verify_signatures!(verify_tls12_signature);
+        verify_signatures!(verify_tls13_signature);
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.algorithms.supported_schemes()
+        }
+    };
+    ($verify:ident) => {
+        fn $verify(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, rustls::Error> {
+            $verify(message, certificate, signature, &self.algorithms)
+        }
+    };
 }
 
-fn load(cert: &Path, key: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
-    let chain = certificates(cert)?;
-    CertifiedKey::from_der(chain, private_key(key)?, provider).map_err(|source| TlsError::Pair {
-        cert: cert.to_owned(),
-        key: key.to_owned(),
-        source,
+impl ClientCertVerifier for Certificate {
+    verify_signatures!();
+
+    fn client_auth_mandatory(&self) -> bool {
+        !self.files.is_certificate_optional
+    }
+
+    /// The CAs can change. Without hints, a client may present any certificate.
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        self.with_verifiers(|it| it.of_clients.verify_client_cert(own, between, now))
+    }
+}
+
+impl ServerCertVerifier for Certificate {
+    verify_signatures!();
+
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        self.with_verifiers(|it| it.of_servers.verify_server_cert(own, between, name, ocsp, now))
+    }
+}
+
+/// The certificates that a peer has presented in its handshake.
+#[derive(Clone, Debug)]
+pub struct PeerChain {
+    /// Invariant: not empty.
+    chain: Arc<[CertificateDer<'static>]>,
+    expires_at: Option<TimestampMs>,
+    source: Arc<Certificate>,
+    /// The files with which the chain was verified last.
+    verified_with: Arc<Loaded>,
+}
+
+impl PeerChain {
+    /// `verified_with` is from before the handshake, so that a reload during it is noticed.
+    pub(super) fn new(
+        chain: &[CertificateDer<'static>],
+        (source, verified_with): (Arc<Certificate>, Arc<Loaded>),
+    ) -> Option<Self> {
+        let expires_at = chain_expiry(chain);
+        (!chain.is_empty()).then(|| Self { chain: chain.into(), expires_at, source, verified_with })
+    }
+
+    /// The peer's own certificate.
+    #[must_use]
+    pub fn own(&self) -> &CertificateDer<'static> {
+        &self.chain[0]
+    }
+
+    /// Verifies the chain again if it has expired, or if the files have changed.
+    ///
+    /// # Errors
+    /// Why a handshake with it would fail now.
+    pub fn check(&mut self) -> Result<(), String> {
+        let has_expired = self.expires_at.is_some_and(|at| at < clock::wall());
+        if has_expired { self.verify() } else { self.check_after_reload() }
+    }
+
+    /// Like [`Self::check`], but the expiry alone does not count.
+    ///
+    /// # Errors
+    /// Why a handshake with it would fail now.
+    pub fn check_after_reload(&mut self) -> Result<(), String> {
+        let is_current = Arc::ptr_eq(&self.source.current.load(), &self.verified_with);
+        if is_current { Ok(()) } else { self.verify() }
+    }
+
+    fn verify(&mut self) -> Result<(), String> {
+        self.verified_with = self.source.current.load_full();
+        let verified = self.source.verify_client_cert(self.own(), &self.chain[1..], unix_now());
+        verified.map_err(|error| format!("the certificate is no longer valid: {error}"))?;
+        // A certificate of the chain may have expired that the verification does not need.
+        let now = clock::wall();
+        self.expires_at =
+            self.chain.iter().filter_map(expiry).filter(|at| *at >= now).min().or(Some(now));
+        Ok(())
+    }
+}
+
+impl Certificate {
+    /// The argument for [`PeerChain::new`].
+    pub(super) fn before_handshake(self: &Arc<Self>) -> (Arc<Self>, Arc<Loaded>) {
+        (Arc::clone(self), self.current.load_full())
+    }
+}
+
+pub(crate) fn unix_now() -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(u64::try_from(clock::wall().0).unwrap_or(0)))
+}
+
+/// Warns if all users of the machine can read a file with a secret.
+pub fn warn_if_readable(path: &Path) {
+    if std::fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
+        tracing::warn!(file = %path.display(), "found a secret that all users can read; run chmod o-r on it");
+    }
+}
+
+fn load(files: &TlsFiles, check: &Check) -> Result<Loaded, TlsError> {
+    let TlsFiles { cert, key, ca, crl, .. } = files;
+    let pair = CertifiedKey::from_der(
+        read_all(cert, "certificate")?,
+        private_key(key)?,
+        &crate::crypto::provider(),
+    );
+    let pair =
+        pair.map_err(|source| TlsError::Pair { cert: cert.clone(), key: key.clone(), source })?;
+    let verifiers = ca.as_deref().map(|ca| load_verifiers(ca, crl.as_deref())).transpose()?;
+    let loaded = Loaded { key: Arc::new(pair), verifiers };
+    match check(&loaded) {
+        problems if problems.is_empty() => Ok(loaded),
+        problems => Err(TlsError::Rejected { cert: cert.clone(), problems }),
+    }
+}
+
+fn load_verifiers(ca: &Path, crl: Option<&Path>) -> Result<Verifiers, TlsError> {
+    let authorities: Vec<CertificateDer<'static>> = read_all(ca, "certificate")?;
+    let expires_at = authorities.iter().filter_map(expiry).max();
+    let mut roots = RootCertStore::empty();
+    for authority in authorities {
+        let (path, what) = (ca.to_owned(), "CA certificate");
+        roots.add(authority).map_err(|error| TlsError::Ca {
+            path,
+            what,
+            reason: error.to_string(),
+        })?;
+    }
+    let what = "revocation list";
+    let lists: Vec<CertificateRevocationListDer<'static>> =
+        crl.map(|crl| read_all(crl, what)).transpose()?.unwrap_or_default();
+    let invalid = |error: rustls::server::VerifierBuilderError| TlsError::Ca {
+        path: crl.unwrap_or(ca).to_owned(),
+        what,
+        reason: error.to_string(),
+    };
+    // A CA without a list has revoked nothing.
+    let (roots, provider) = (Arc::new(roots), crate::crypto::provider());
+    let of_clients =
+        WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
+    let of_clients = of_clients.with_crls(lists.clone()).allow_unknown_revocation_status().build();
+    let of_servers = WebPkiServerVerifier::builder_with_provider(roots, provider);
+    let of_servers = of_servers.with_crls(lists).allow_unknown_revocation_status().build();
+    Ok(Verifiers {
+        of_clients: of_clients.map_err(invalid)?,
+        of_servers: of_servers.map_err(invalid)?,
+        expires_at,
     })
 }
 
-/// Loads the certificates of a PEM file. Fails if there is none.
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let wrong = |source| TlsError::File { path: path.to_owned(), what: "certificate", source };
-    let found: Result<Vec<_>, _> = CertificateDer::pem_file_iter(path).map_err(wrong)?.collect();
+/// Loads the items of a PEM file. Fails if there is none.
+///
+/// # Errors
+/// [`TlsError::File`].
+pub fn read_all<T: PemObject>(path: &Path, what: &'static str) -> Result<Vec<T>, TlsError> {
+    let wrong = |source| TlsError::File { path: path.to_owned(), what, source };
+    let found: Result<Vec<_>, _> = T::pem_file_iter(path).map_err(wrong)?.collect();
     let found = found.map_err(wrong)?;
     if found.is_empty() { Err(wrong(pem::Error::NoItemsFound)) } else { Ok(found) }
 }
 
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_file(path).map_err(|source| TlsError::File {
-        path: path.to_owned(),
-        what: "private key",
-        source,
-    })
+    Ok(read_all(path, "private key")?.swap_remove(0))
 }
 
-fn changed_at(cert: &Path, key: &Path) -> [Option<SystemTime>; 2] {
-    [cert, key].map(|path| std::fs::metadata(path).and_then(|found| found.modified()).ok())
+fn expiry(certificate: &CertificateDer<'_>) -> Option<TimestampMs> {
+    let certificate = x509_cert::Certificate::from_der(certificate).ok()?;
+    let end = certificate.tbs_certificate().validity().not_after.to_unix_duration();
+    i64::try_from(end.as_millis()).ok().map(TimestampMs)
+}
+
+fn chain_expiry(chain: &[CertificateDer<'_>]) -> Option<TimestampMs> {
+    chain.iter().filter_map(expiry).min()
+}
+
+fn changed_at(files: &TlsFiles) -> Vec<Option<SystemTime>> {
+    let paths = [&files.cert, &files.key].into_iter().chain(&files.ca).chain(&files.crl);
+    paths.map(|path| std::fs::metadata(path).and_then(|found| found.modified()).ok()).collect()
 }

@@ -11,15 +11,18 @@ use tokio::time::Instant;
 use tracing::Instrument;
 use varve_protocol::wire::EncodedFrame;
 use varve_runtime::log_rate_limit::LogRateLimit;
-use varve_runtime::memory::MemoryPermit;
+use varve_runtime::memory::{MemoryBudget, MemoryPermit};
 use varve_runtime::metrics::{ConnectionMetrics, Counter, RejectReason};
 use varve_runtime::spawn::Tasks;
 use varve_runtime::{Executor, Socket, clock};
 
 use super::frame_reader::{Frame, FrameError, FrameReader};
+use super::slots::{Admission, Revoked, Ticket};
 use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress, Transferred};
 use super::transport::{Incoming, Outgoing};
-use super::{Handled, Peer, Response, ResponseFuture, ServerLimits, ServerMemory, Service};
+use super::{
+    Handled, Peer, Response, ResponseFuture, ServerLimits, ServerMemory, Service, SessionEnd,
+};
 
 /// Why a connection was closed.
 #[derive(Debug, Error)]
@@ -44,6 +47,17 @@ pub(super) enum Ended {
     /// The client sent no request for too long.
     #[error("idle for {0} s")]
     Idle(u64),
+    /// The TLS or QUIC handshake failed.
+    #[error("{0}")]
+    Handshake(String),
+    #[error(transparent)]
+    Revoked(#[from] Revoked),
+    #[error("limits.connections_max reached")]
+    ConnectionsMax,
+    #[error("the address exceeds its quota connection_creation_rate")]
+    ConnectionRate,
+    #[error("{}", .0.message)]
+    Session(SessionEnd),
     /// The broker shuts down.
     #[error("the broker is shutting down")]
     ShuttingDown,
@@ -62,6 +76,13 @@ impl Ended {
                 Some(RejectReason::TooSlow)
             }
             Ended::Idle(_) => Some(RejectReason::Idle),
+            Ended::Handshake(_) => Some(RejectReason::Handshake),
+            Ended::Revoked(Revoked::LoginTimeout) => Some(RejectReason::Authentication),
+            Ended::Revoked(Revoked::Evicted) | Ended::ConnectionsMax => {
+                Some(RejectReason::ConnectionsMax)
+            }
+            Ended::ConnectionRate => Some(RejectReason::Quota),
+            Ended::Session(end) => Some(end.reason),
             Ended::Frame(_) | Ended::Write(_) | Ended::ShuttingDown => None,
         }
     }
@@ -75,6 +96,8 @@ struct Waiting {
     bytes: usize,
     /// The connection reads no further request until this one has its response.
     is_blocking: bool,
+    /// The request ends when the peer closes the connection.
+    ends_with_peer: bool,
     /// The response budget had room when this request became the oldest one, so its response may be
     /// prepared.
     has_begun: bool,
@@ -86,6 +109,9 @@ pub(super) struct ListenerContext<S> {
     pub(super) service: S,
     pub(super) limits: ServerLimits,
     pub(super) memory: ServerMemory,
+    /// For the requests of connections that have not logged in.
+    pub(super) login_memory: MemoryBudget,
+    pub(super) admission: Admission,
     pub(super) metrics: Arc<varve_runtime::metrics::Metrics>,
     pub(super) rejection_log_limit: LogRateLimit<RejectReason>,
 }
@@ -95,14 +121,57 @@ impl<S> ListenerContext<S> {
         &self.metrics.connections
     }
 
-    /// Counts a rejected connection. Returns `None` if it must not be logged. Otherwise returns how
-    /// many log messages with this reason were suppressed since the last one.
-    pub(super) fn on_rejected(&self, reason: RejectReason) -> Option<u64> {
-        self.connections().rejected(reason);
-        self.rejection_log_limit.check(&reason, clock::monotonic())
+    /// Counts and logs the end of a connection.
+    pub(super) fn on_ended(&self, peer: &Peer, ended: &Ended) {
+        let (remote_addr, transport) = (peer.remote, peer.transport.name());
+        let suppressed = ended.reason().and_then(|reason| {
+            self.connections().rejected(reason);
+            self.rejection_log_limit.check(&reason, clock::monotonic())
+        });
+        let is_rejection =
+            matches!(ended, Ended::Handshake(_) | Ended::ConnectionsMax | Ended::ConnectionRate);
+        let event = if is_rejection { "connection rejected" } else { "connection closed" };
+        match suppressed {
+            Some(suppressed) => {
+                tracing::warn!(%remote_addr, transport, reason = %ended, suppressed, "{event}")
+            }
+            None => tracing::debug!(%remote_addr, transport, reason = %ended, "{event}"),
+        }
     }
 }
 
+/// Takes a slot for a new connection at once. The returned future runs `serve` until it ends or
+/// loses the slot.
+pub(super) fn admit<S: Service, F: Future<Output = ()>, C: FnOnce(Ticket) -> F>(
+    shared: &Arc<ListenerContext<S>>,
+    peer: Peer,
+    serve: C,
+) -> impl Future<Output = ()> + use<S, F, C> {
+    let (shared, address) = (Arc::clone(shared), peer.remote.ip());
+    let ticket = shared.admission.admit(address);
+    async move {
+        let Some(delay) = shared.service.connection_delay(address) else {
+            return shared.on_ended(&peer, &Ended::ConnectionRate);
+        };
+        let revoked = ticket.watch().revoked();
+        let served = async {
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
+            serve(ticket).await;
+        };
+        tokio::select! {
+            biased;
+            () = served => {}
+            revoked = revoked => shared.on_ended(&peer, &revoked.into()),
+        }
+    }
+}
+
+/// How often the session of a quiet connection is checked.
+const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// After a request whose start has taken this long, other tasks run before the next one.
+const LONG_CALL: Duration = Duration::from_micros(500);
 /// Responses up to this size are covered by the memory of their request and are not counted
 /// separately.
 const SMALL_RESPONSE_BYTES: u64 = 2 << 10;
@@ -113,14 +182,15 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Client<S: Service> {
     peer: Peer,
     session: S::State,
+    ticket: Ticket,
     /// Whether the connection can continue on another executor.
     can_move: bool,
 }
 
 impl<S: Service> Client<S> {
     /// A client whose connection stays on its executor.
-    pub(super) fn pinned(peer: Peer, session: S::State) -> Self {
-        Self { peer, session, can_move: false }
+    pub(super) fn pinned(peer: Peer, session: S::State, ticket: Ticket) -> Self {
+        Self { peer, session, ticket, can_move: false }
     }
 }
 
@@ -140,9 +210,11 @@ pub(super) async fn run_plain<S: Service>(
     shared: Arc<ListenerContext<S>>,
     socket: Socket,
     peer: Peer,
+    ticket: Ticket,
     stop: tokio::sync::watch::Receiver<bool>,
 ) {
-    let mut client = Client { peer, session: shared.service.open(&peer, None), can_move: true };
+    let mut client =
+        Client { peer, session: shared.service.open(&peer, None), ticket, can_move: true };
     let mut moved = Tasks::new();
     match socket {
         Socket::Tcp(stream) => {
@@ -183,18 +255,7 @@ async fn run_session<S: Service>(
         Ok(executor) => return Some(executor),
         Err(ended) => ended,
     };
-    let transport = peer.transport.name();
-    if let Some(suppressed) = ended.reason().and_then(|reason| shared.on_rejected(reason)) {
-        tracing::warn!(
-            remote_addr = %peer.remote, transport, reason = %ended, suppressed,
-            "connection closed"
-        );
-    } else {
-        tracing::debug!(
-            remote_addr = %peer.remote, transport, reason = %ended,
-            "connection closed"
-        );
-    }
+    shared.on_ended(&peer, &ended);
     // Ignore the timeout: a peer that does not respond is disconnected anyway.
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, outgoing.finish()).await;
     None
@@ -204,6 +265,10 @@ struct Connection<'a, S: Service, R, W> {
     shared: &'a ListenerContext<S>,
     peer: Peer,
     session: &'a mut S::State,
+    ticket: &'a mut Ticket,
+    limits: ServerLimits,
+    /// How long the connection has had no pending request.
+    idle: Duration,
     /// Whether the connection can continue on another executor.
     can_move: bool,
     reader: FrameReader<'a, R>,
@@ -220,6 +285,8 @@ enum Event {
     Frame(Frame),
     Response(Option<Response>),
     Unmuted,
+    /// Nothing has happened for this long.
+    Quiet(Duration),
     Stop,
 }
 
@@ -232,16 +299,23 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
     ) -> Self {
         // A connection moves at most once.
         let (peer, can_move) = (client.peer, std::mem::take(&mut client.can_move));
+        let (budget, limits) = match client.ticket.is_logged_in() {
+            true => (&shared.memory.requests, shared.limits),
+            false => (&shared.login_memory, shared.limits.before_login()),
+        };
         let reader = FrameReader::new(
             incoming,
-            &shared.memory.requests,
-            &shared.limits,
+            budget,
+            &limits,
             &shared.connections().of(peer.transport).received_bytes,
         );
         Self {
             shared,
             peer,
             session: &mut client.session,
+            ticket: &mut client.ticket,
+            limits,
+            idle: Duration::ZERO,
             can_move,
             reader,
             outgoing,
@@ -257,7 +331,13 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         mut stop: tokio::sync::watch::Receiver<bool>,
     ) -> Result<Arc<dyn Executor>, Ended> {
         loop {
-            match self.next_event(&mut stop).await? {
+            self.finish_login()?;
+            let event = self.next_event(&mut stop).await?;
+            self.check_session(false)?;
+            if !matches!(event, Event::Quiet(_)) {
+                self.idle = Duration::ZERO;
+            }
+            match event {
                 Event::Frame(frame) => self.on_frame(frame).await?,
                 Event::Response(response) => {
                     self.on_response(response).await?;
@@ -266,12 +346,42 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                     }
                 }
                 Event::Unmuted => self.muted_until = None,
+                Event::Quiet(time) => self.on_quiet(time)?,
                 Event::Stop => {
                     self.drain().await?;
                     return Err(Ended::ShuttingDown);
                 }
             }
         }
+    }
+
+    /// Gives the connection the full limits once it has logged in.
+    fn finish_login(&mut self) -> Result<(), Ended> {
+        if self.ticket.is_logged_in() || self.reader.has_partial_frame() {
+            return Ok(());
+        }
+        let Some(owner) = self.shared.service.owner(&self.peer, self.session) else {
+            return Ok(());
+        };
+        if !self.ticket.log_in(owner) {
+            return Err(Ended::ConnectionsMax);
+        }
+        self.muted_until = self.shared.service.first_mute(self.session).map(Instant::from);
+        self.limits = self.shared.limits;
+        self.reader.set_limits(&self.shared.memory.requests, &self.limits);
+        Ok(())
+    }
+
+    fn check_session(&mut self, has_responded: bool) -> Result<(), Ended> {
+        self.shared.service.check(self.session, has_responded).map_err(Ended::Session)
+    }
+
+    fn on_quiet(&mut self, time: Duration) -> Result<(), Ended> {
+        if self.muted_until.is_none() {
+            self.idle += time;
+        }
+        let idle_max = self.shared.service.idle_max(self.session, &self.limits);
+        if self.idle >= idle_max { Err(Ended::Idle(idle_max.as_secs())) } else { Ok(()) }
     }
 
     /// The executor on which the connection must continue. It moves only between two requests.
@@ -285,7 +395,8 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         &mut self,
         stop: &mut tokio::sync::watch::Receiver<bool>,
     ) -> Result<Event, Ended> {
-        let limits = &self.shared.limits;
+        let limits = &self.limits;
+        let ends_with_peer = self.waiting.back().is_some_and(|last| last.ends_with_peer);
         let is_blocked = self.waiting.back().is_some_and(|last| last.is_blocking);
         let muted_until = self.muted_until;
         // A request that has begun to arrive holds memory, so it is still received.
@@ -295,7 +406,8 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             && self.waiting.len() < limits.requests_max
             && (self.waiting.is_empty() || self.waiting_bytes < limits.connection_bytes_max);
         let is_alone = self.waiting.is_empty();
-        let idle = self.shared.service.idle_max(self.session, limits);
+        let idle_max = self.shared.service.idle_max(self.session, limits);
+        let quiet = idle_max.saturating_sub(self.idle).min(SESSION_CHECK_INTERVAL);
         let oldest = self.waiting.front_mut();
         let responses = &self.shared.memory.responses;
         tokio::select! {
@@ -309,11 +421,13 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 }
                 (&mut oldest.pending).instrument(oldest.span.clone()).await
             }, if !is_alone => Ok(Event::Response(response)),
-            frame = self.reader.next_of(is_alone), if has_room => Ok(Event::Frame(frame?)),
+            frame = async {
+                if has_room { self.reader.next_of(is_alone).await } else { Err(self.reader.closed().await) }
+            }, if has_room || ends_with_peer => Ok(Event::Frame(frame?)),
             _ = stop.wait_for(|stop| *stop) => Ok(Event::Stop),
             () = async { tokio::time::sleep_until(muted_until.expect("checked")).await },
                 if muted_until.is_some() => Ok(Event::Unmuted),
-            () = tokio::time::sleep(idle), if is_alone && muted_until.is_none() => Err(Ended::Idle(idle.as_secs())),
+            () = tokio::time::sleep(quiet), if is_alone => Ok(Event::Quiet(quiet)),
         }
     }
 
@@ -323,13 +437,21 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         // A frame has at least eight bytes and starts with the API key.
         let api_key = bytes.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
         let span = tracing::debug_span!("request", api_key);
-        let handled = span.in_scope(|| self.shared.service.call(&self.peer, self.session, bytes));
+        let (service, began) = (&self.shared.service, clock::now());
+        let handled = span.in_scope(|| service.call(&self.peer, self.session, bytes));
+        self.muted_until =
+            self.muted_until.max(service.muted_until(self.session).map(Instant::from));
+        if clock::since(began) > LONG_CALL {
+            tokio::task::yield_now().await;
+        }
+        let ends_with_peer = matches!(handled, Handled::Waiting(_));
         let wait = |pending, is_blocking, permit| Waiting {
             pending,
             api_key,
             span,
             bytes: length,
             is_blocking,
+            ends_with_peer,
             has_begun: false,
             _permit: permit,
         };
@@ -346,7 +468,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 self.wait(wait(pending, false, permit));
                 Ok(())
             }
-            Handled::Blocking(pending) => {
+            Handled::Blocking(pending) | Handled::Waiting(pending) => {
                 self.wait(wait(pending, true, permit));
                 Ok(())
             }
@@ -433,6 +555,6 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         total.add(sent.value() - counted);
         written?;
         service.on_sent(api_key, clock::since(began));
-        Ok(())
+        if self.waiting.is_empty() { self.check_session(true) } else { Ok(()) }
     }
 }

@@ -10,11 +10,18 @@ const SHARD_FILES_MAX: u64 = 4_000;
 /// With fewer open files, a shard would open and close segments all the time.
 const SHARD_FILES_MIN: u64 = 8;
 
+/// Connections of clients that have not logged in. Each can hold a TLS handshake and a small frame.
+const LOGINS_MAX: u64 = 2_048;
+
 /// How the file descriptors are divided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DescriptorPlan {
     /// The maximum number of client connections.
     pub connections_max: usize,
+    /// The maximum number of further client connections that have not logged in.
+    pub logins_max: usize,
+    /// The same for the internal listener, and the maximum number of HTTP connections.
+    pub side_port_max: usize,
     /// The maximum number of open segment files per shard.
     pub shard_files_max: usize,
     /// The maximum number of files per shard that responses keep open in addition.
@@ -39,7 +46,8 @@ impl DescriptorPlan {
     }
 
     /// Divides `allowed` descriptors: one part for the rest of the process, at most a quarter for
-    /// segments, half as many for responses, and the remainder for clients (at least one).
+    /// segments, half as many for responses, and the remainder for connections. A quarter of
+    /// those are for logins, and a sixteenth each for the internal and the HTTP port.
     fn divide(allowed: u64, connections_max: u32, shards: u32) -> Self {
         let shards = u64::from(shards.max(1));
         let others = (allowed / 8).clamp(OTHERS_MIN, OTHERS_MAX);
@@ -47,10 +55,16 @@ impl DescriptorPlan {
         let files = (rest / 4 / shards).clamp(SHARD_FILES_MIN, SHARD_FILES_MAX);
         let response_files = files / 2;
         let for_files = (files + response_files) * shards;
-        let connections = rest.saturating_sub(for_files).clamp(1, connections_max.into());
+        let sockets = rest.saturating_sub(for_files);
+        let logins = (sockets / 4).clamp(4, LOGINS_MAX);
+        let side_port = (sockets / 16).clamp(8, LOGINS_MAX / 2);
+        let connections =
+            sockets.saturating_sub(logins + 2 * side_port).clamp(1, connections_max.into());
         let count = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         Self {
             connections_max: count(connections),
+            logins_max: count(logins),
+            side_port_max: count(side_port),
             shard_files_max: count(files),
             response_files_max: count(response_files),
         }
@@ -65,16 +79,22 @@ mod tests {
     fn check(allowed: u64, shards: u32, connections_max: usize, shard_files_max: usize) {
         let plan = DescriptorPlan::divide(allowed, 10_000, shards);
         let response_files_max = shard_files_max / 2;
-        assert_eq!(plan, DescriptorPlan { connections_max, shard_files_max, response_files_max });
+        assert_eq!(
+            plan,
+            DescriptorPlan { connections_max, shard_files_max, response_files_max, ..plan }
+        );
+        let sockets = plan.connections_max + plan.logins_max + 2 * plan.side_port_max;
+        let files = (shard_files_max + response_files_max) * shards as usize;
+        assert!(((sockets + files) as u64) < allowed);
     }
 
     #[test]
     fn client_connections_leave_descriptors_for_logs() {
         check(1 << 20, 2, 10_000, 4_000);
-        check(20_000, 2, 10_000, 2_436);
-        check(20_000, 8, 10_000, 609);
-        check(1_024, 2, 560, 112);
-        check(256, 2, 120, 24);
+        check(20_000, 2, 8_610, 2_436);
+        check(20_000, 8, 8_614, 609);
+        check(1_024, 2, 350, 112);
+        check(256, 2, 74, 24);
         check(64, 2, 1, 8);
         check(u64::MAX, 1, 10_000, 4_000);
     }

@@ -124,6 +124,27 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
         }
     }
 
+    /// Changes the limits between two frames.
+    pub(super) fn set_limits(&mut self, budget: &'a MemoryBudget, limits: &ServerLimits) {
+        assert!(self.arrival.is_none(), "no frame holds memory of the previous budget");
+        (self.budget, self.limits) = (budget, *limits);
+    }
+
+    /// Returns when the peer has closed the connection. It reads only into the first buffer, so it
+    /// does not notice a close behind further requests.
+    pub(super) async fn closed(&mut self) -> FrameError {
+        while self.arrival.is_none() && self.buffer.len() < FIRST_BYTES {
+            self.make_room(FIRST_BYTES).await;
+            match self.incoming.receive(&mut self.buffer).await {
+                Ok(0) => return FrameError::Closed,
+                Ok(count) => self.received.add(count as u64),
+                Err(error) => return error.into(),
+            }
+            self.transfer_progress = TransferProgress::begin(clock::monotonic());
+        }
+        std::future::pending().await
+    }
+
     /// Whether a frame has begun to arrive.
     pub fn is_within_frame(&self) -> bool {
         !self.buffer.is_empty()
@@ -171,8 +192,8 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
             return Err(self.guess_protocol(size));
         }
         let size_max = self.limits.frame_bytes_max;
-        // The smallest request contains the API key, the version and the correlation ID.
-        let usable = usize::try_from(size).ok().filter(|size| (8..=size_max).contains(size));
+        let allowed = self.limits.frame_bytes_min..=size_max;
+        let usable = usize::try_from(size).ok().filter(|size| allowed.contains(size));
         match usable {
             Some(size) => Ok(Some(size)),
             None if !self.has_had_frame => Err(self.guess_protocol(size)),

@@ -7,7 +7,7 @@
 //! - `quic`: the QUIC port beside the TCP port. Each stream is one connection.
 //! - `connection`: one task per connection. It reads requests while earlier ones wait for their
 //!   responses, and writes the responses in the order of the requests.
-//! - `open_connection`: counts an open connection, and holds its slot.
+//! - `slots`: shares the connections between addresses and users. `open_connection`: counts one.
 //! - `frame_reader`: splits the received bytes into frames, and takes memory from the budget first.
 //! - `transfer_progress`: detects peers that send or read too slowly.
 //! - `transport`: the receiving and the sending half of a connection over TCP, TLS or a QUIC
@@ -27,6 +27,7 @@ mod open_connection;
 mod quic;
 mod response_writer;
 mod retrying_stream;
+mod slots;
 mod tls;
 mod transfer_progress;
 mod transport;
@@ -37,29 +38,29 @@ mod wake_threshold;
 mod tests;
 
 use std::future::Future;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use varve_protocol::wire::EncodedFrame;
 use varve_runtime::Executor;
 
 pub use accept::{Listener, ListenerStopped, ServeOptions, serve};
-pub use certificate::Certificate;
-pub use certificate::TlsError;
-pub(crate) use certificate::authorities;
+pub use certificate::{Certificate, PeerChain, TlsError, TlsFiles, read_all, warn_if_readable};
+pub(crate) use certificate::{Loaded, unix_now};
 pub use descriptors::DescriptorPlan;
 pub use frame_reader::{Frame, FrameError, FrameReader};
 pub use quic::QuicError;
 pub(crate) use quic::{DATAGRAM_BYTES_MAX, widen};
-pub use tls::{ListenerKind, PeerCertificate, Tls, TlsFiles};
+pub use slots::{Admission, LOGIN_TIMEOUT, Owner, Ticket};
+pub use tls::{ListenerKind, PeerCertificate, Tls};
 pub use transport::{Incoming, Outgoing};
 
 use varve_config::BrokerConfig;
 use varve_runtime::memory::{Memory, MemoryBudget};
-use varve_runtime::metrics::TransportKind;
+use varve_runtime::metrics::{RejectReason, TransportKind};
 
 /// The two addresses of a connection, and its transport.
 #[derive(Clone, Copy, Debug)]
@@ -99,10 +100,19 @@ pub enum Handled {
     /// The response follows later. The connection reads no request until this response has been
     /// sent, so later requests cannot overtake this one.
     Blocking(ResponseFuture),
+    /// Like `Blocking`, for a request that may wait for long. It ends when its connection closes.
+    Waiting(ResponseFuture),
     /// The request has no response.
     NoResponse,
     /// Sends the responses to earlier requests, then closes the connection for this reason.
     Close(String),
+}
+
+/// Why the service ends a connection between two requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionEnd {
+    pub reason: RejectReason,
+    pub message: String,
 }
 
 /// Handles the requests of a listener.
@@ -112,6 +122,36 @@ pub trait Service: Send + Sync + 'static {
 
     /// Called when a connection opens. `certificate` is the client's certificate.
     fn open(&self, peer: &Peer, certificate: PeerCertificate) -> Self::State;
+
+    /// How long a new connection of this address waits before it is served. `None` closes it.
+    fn connection_delay(&self, _: IpAddr) -> Option<Duration> {
+        Some(Duration::ZERO)
+    }
+
+    /// Whom the connection is counted for. `None` until it has logged in. Until then, it has a
+    /// deadline, small frames, and one request at a time.
+    fn owner(&self, peer: &Peer, _: &Self::State) -> Option<Owner> {
+        Some(Owner::of_address(peer.remote.ip()))
+    }
+
+    /// Whether the connection may continue. Called before each request, before and after each
+    /// response, and every few seconds.
+    ///
+    /// # Errors
+    /// Why it is closed, without its pending responses.
+    fn check(&self, _: &mut Self::State, _has_responded: bool) -> Result<(), SessionEnd> {
+        Ok(())
+    }
+
+    /// Until when no request is read after the login.
+    fn first_mute(&self, _: &Self::State) -> Option<Instant> {
+        None
+    }
+
+    /// Until when no request is read, because the last one has exceeded a quota (KIP-219).
+    fn muted_until(&self, _: &Self::State) -> Option<Instant> {
+        None
+    }
 
     /// How long a connection with this session may be idle, without a pending request.
     fn idle_max(&self, _: &Self::State, limits: &ServerLimits) -> Duration {
@@ -134,13 +174,16 @@ pub trait Service: Send + Sync + 'static {
     fn on_sent(&self, _api_key: i16, _took: Duration) {}
 }
 
+/// The maximum size of a request before the login.
+pub const LOGIN_FRAME_BYTES_MAX: usize = 64 << 10;
+
 /// The limits of a listener.
 #[derive(Clone, Copy, Debug)]
 pub struct ServerLimits {
     /// The maximum size of a request, in bytes.
     pub frame_bytes_max: usize,
-    /// The maximum number of open connections.
-    pub connections_max: usize,
+    /// The minimum size. A request has at least its API key, its version and its correlation ID.
+    pub frame_bytes_min: usize,
     /// The maximum number of pending requests per connection.
     pub requests_max: usize,
     /// The maximum size of all pending requests of a connection, in bytes. One request is always
@@ -177,10 +220,7 @@ impl ServerMemory {
     /// receive.
     #[must_use]
     pub fn between_brokers(memory: &Memory) -> ServerMemory {
-        ServerMemory {
-            requests: memory.replication.clone(),
-            responses: MemoryBudget::new(u64::MAX / 2),
-        }
+        ServerMemory { requests: memory.replication.clone(), responses: MemoryBudget::unlimited() }
     }
 }
 
@@ -190,7 +230,7 @@ impl ServerLimits {
     pub const BETWEEN_BROKERS: ServerLimits = ServerLimits {
         // The largest batch that `limits.request_bytes_max` can allow, plus the request around it.
         frame_bytes_max: (1 << 30) + (64 << 20),
-        connections_max: 10_000,
+        frame_bytes_min: 8,
         requests_max: 64,
         connection_bytes_max: 16 << 20,
         // A follower reads records directly into their final buffer.
@@ -201,13 +241,26 @@ impl ServerLimits {
         transfer: Duration::from_secs(30),
     };
 
+    /// The limits of a connection that has not logged in. Large tokens fit into a frame. After a
+    /// handshake of version 0, SASL messages are frames without a header.
+    fn before_login(&self) -> ServerLimits {
+        let frame_bytes_max = self.frame_bytes_max.min(LOGIN_FRAME_BYTES_MAX);
+        ServerLimits {
+            frame_bytes_max,
+            frame_bytes_min: 1,
+            requests_max: 1,
+            reserved_at_once: 0,
+            ..*self
+        }
+    }
+
     /// The configured limits for clients.
     #[must_use]
     pub fn for_clients(config: &BrokerConfig) -> ServerLimits {
         let bytes = |size: u64| usize::try_from(size).unwrap_or(usize::MAX);
         ServerLimits {
             frame_bytes_max: bytes(config.limits.request_bytes_max.0),
-            connections_max: config.limits.connections_max as usize,
+            frame_bytes_min: 8,
             requests_max: config.limits.connection_requests_max as usize,
             connection_bytes_max: bytes(config.memory.connection_bytes_max.0),
             // Kafka's producers send up to 1 MiB of records, and the request around them.

@@ -1,27 +1,21 @@
-//! An open connection: its count in the metrics, and its slot below `limits.connections_max`.
+//! An open connection: its count in the metrics.
 
 use std::sync::Arc;
 
-use tokio::sync::OwnedSemaphorePermit;
 use varve_runtime::metrics::{Metrics, TransportKind};
 
-/// A connection that the metrics count as open, and its slot.
+/// A connection that the metrics count as open.
 pub(super) struct OpenConnection {
     metrics: Arc<Metrics>,
     transport: TransportKind,
-    _slot: OwnedSemaphorePermit,
 }
 
 impl OpenConnection {
-    pub(super) fn new(
-        metrics: &Arc<Metrics>,
-        transport: TransportKind,
-        slot: OwnedSemaphorePermit,
-    ) -> OpenConnection {
+    pub(super) fn new(metrics: &Arc<Metrics>, transport: TransportKind) -> OpenConnection {
         let counts = metrics.connections.of(transport);
         counts.accepted.increment();
         counts.open.add(1);
-        OpenConnection { metrics: Arc::clone(metrics), transport, _slot: slot }
+        OpenConnection { metrics: Arc::clone(metrics), transport }
     }
 }
 

@@ -18,16 +18,17 @@ use quinn::{
 };
 use rustls::pki_types::CertificateDer;
 use thiserror::Error;
-use tokio::sync::{Semaphore, watch};
-use varve_runtime::metrics::{RejectReason, TransportKind};
+use tokio::sync::watch;
+use varve_runtime::metrics::TransportKind;
 use varve_runtime::spawn::Tasks;
 
-use super::certificate::TlsError;
+use super::certificate::{Certificate, PeerChain, TlsError};
 use super::connection::Client;
-use super::connection::{self, ListenerContext};
+use super::connection::{self, Ended, ListenerContext};
 use super::open_connection::OpenConnection;
-use super::tls::{HANDSHAKE_TIMEOUT, Tls};
-use super::{Peer, PeerCertificate, Service};
+use super::slots::Ticket;
+use super::tls::Tls;
+use super::{LOGIN_FRAME_BYTES_MAX, Peer, PeerCertificate, Service};
 
 /// Open handshakes above which a client must validate its address. That costs the client a round
 /// trip.
@@ -37,7 +38,7 @@ const INCOMING_MAX: usize = 1_024;
 /// Bytes buffered for one client that is not accepted yet, and for all of them together.
 const INCOMING_BYTES_MAX: u64 = 64 << 10;
 const INCOMING_BYTES_TOTAL_MAX: u64 = 8 << 20;
-/// Bytes of one stream, and of one connection, that are received but not yet read.
+/// Bytes of one stream, and of one connection after its login, that are received but not yet read.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Bytes of one connection that are sent but not yet acknowledged.
@@ -84,6 +85,7 @@ pub(crate) fn widen(socket: &UdpSocket) {
 pub(super) struct QuicPort {
     endpoint: Endpoint,
     handshakes: Arc<AtomicUsize>,
+    certificate: Arc<Certificate>,
 }
 
 impl QuicPort {
@@ -107,14 +109,18 @@ impl QuicPort {
         // attacker could make brokers that share a certificate reset each other's connections (RFC
         // 9000, 21.11).
         let address = socket.local_addr()?;
-        let secret = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &tls.key_bytes()?);
+        let secret = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &tls.certificate.key_bytes()?);
         let derived = ring::hmac::sign(&secret, format!("varve QUIC reset {address}").as_bytes());
         let reset = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, derived.as_ref());
         let mut config = EndpointConfig::new(Arc::new(reset));
         config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("within QUIC's bounds");
         widen(&socket);
         let endpoint = Endpoint::new(config, Some(server), socket, Arc::new(TokioRuntime))?;
-        Ok(QuicPort { endpoint, handshakes: Arc::default() })
+        Ok(QuicPort {
+            endpoint,
+            handshakes: Arc::default(),
+            certificate: Arc::clone(&tls.certificate),
+        })
     }
 
     pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -134,6 +140,7 @@ impl QuicPort {
             return Some(IncomingConnection {
                 incoming,
                 handshake: Handshake::begin(&self.handshakes),
+                certificate: Arc::clone(&self.certificate),
             });
         }
     }
@@ -151,6 +158,7 @@ impl QuicPort {
 pub(super) struct IncomingConnection {
     incoming: quinn::Incoming,
     handshake: Handshake,
+    certificate: Arc<Certificate>,
 }
 
 impl IncomingConnection {
@@ -162,32 +170,35 @@ impl IncomingConnection {
         self.incoming.refuse();
     }
 
-    /// Completes the handshake, then serves the client's streams until the connection closes.
+    /// Completes the handshake, then serves the client's streams until the connection closes. Each
+    /// stream logs in for itself. The connection has logged in with its first stream.
     pub(super) async fn serve<S: Service>(
         self,
         shared: Arc<ListenerContext<S>>,
-        slots: Arc<Semaphore>,
-        local: SocketAddr,
+        peer: Peer,
+        mut ticket: Ticket,
         mut stop: watch::Receiver<bool>,
     ) {
-        let remote = self.remote();
-        let connection = match self.accept_handshake().await {
-            Ok(connection) => connection,
-            Err(reason) => {
-                if let Some(suppressed) = shared.on_rejected(RejectReason::Handshake) {
-                    tracing::warn!(
-                        remote_addr = %remote, transport = "quic", reason, suppressed,
-                        "connection rejected"
-                    );
-                }
-                return;
-            }
-        };
-        tracing::debug!(remote_addr = %remote, transport = "quic", "connection accepted");
-        let certificate = certificate(&connection);
+        let (connection, certificate) =
+            match shared.admission.handshakes.run(self.accept_handshake()).await {
+                Ok(accepted) => accepted,
+                Err(error) => return shared.on_ended(&peer, &Ended::Handshake(explain(error))),
+            };
+        tracing::debug!(remote_addr = %peer.remote, transport = "quic", "connection accepted");
+        let first_owner =
+            shared.service.owner(&peer, &shared.service.open(&peer, certificate.clone()));
+        let (logged_in, mut owner) = watch::channel(first_owner);
         let mut streams = Tasks::new();
         let end = loop {
             let accepted = tokio::select! {
+                Ok(owner) = owner.wait_for(Option::is_some), if !ticket.is_logged_in() => {
+                    if !owner.clone().is_some_and(|owner| ticket.log_in(owner)) {
+                        shared.on_ended(&peer, &Ended::ConnectionsMax);
+                        break code::CONNECTIONS_MAX;
+                    }
+                    connection.set_receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES));
+                    continue;
+                }
                 accepted = connection.accept_bi() => accepted,
                 _ = stop.wait_for(|stop| *stop) => break code::ENDED,
                 () = tokio::time::sleep(shared.limits.idle) => {
@@ -195,52 +206,46 @@ impl IncomingConnection {
                     break code::IDLE;
                 }
             };
-            let (mut outgoing, mut incoming) = match accepted {
+            let (outgoing, incoming) = match accepted {
                 Ok(halves) => halves,
                 Err(error) => {
                     tracing::debug!(
-                        remote_addr = %remote, transport = "quic", reason = %error,
+                        remote_addr = %peer.remote, transport = "quic", reason = %error,
                         "connection closed"
                     );
                     break code::ENDED;
                 }
             };
-            let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
-                shared.connections().rejected(RejectReason::ConnectionsMax);
-                // An error means that the stream is closed already.
-                let _ = outgoing.reset(VarInt::from_u32(code::CONNECTIONS_MAX));
-                let _ = incoming.stop(VarInt::from_u32(code::CONNECTIONS_MAX));
-                continue;
-            };
-            let open = OpenConnection::new(&shared.metrics, TransportKind::Quic, slot);
             // The client's address may have changed since the handshake.
-            let remote = connection.remote_address();
-            let peer = Peer { remote, local, transport: TransportKind::Quic };
-            let client = Client::pinned(peer, shared.service.open(&peer, certificate.clone()));
-            let (shared, stop) = (Arc::clone(&shared), stop.clone());
-            streams.spawn("connection", async move {
-                let _open = open;
-                connection::run(shared, incoming, outgoing, client, stop).await;
-            });
+            let peer = Peer { remote: connection.remote_address(), ..peer };
+            let session = shared.service.open(&peer, certificate.clone());
+            let (context, stop, logged_in) = (Arc::clone(&shared), stop.clone(), logged_in.clone());
+            let serve = move |ticket: Ticket| async move {
+                let _open = OpenConnection::new(&context.metrics, TransportKind::Quic);
+                let owner = ticket.watch().owner();
+                let report = async { owner.await.map(|owner| logged_in.send_replace(Some(owner))) };
+                let client = Client::pinned(peer, session, ticket);
+                tokio::join!(connection::run(context, incoming, outgoing, client, stop), report);
+            };
+            streams.spawn("connection", connection::admit(&shared, peer, serve));
         };
-        streams.join_all().await;
+        if end != code::CONNECTIONS_MAX {
+            streams.join_all().await;
+        }
         connection.close(VarInt::from_u32(end), b"");
     }
 
-    async fn accept_handshake(self) -> Result<quinn::Connection, String> {
-        let IncomingConnection { incoming, handshake: _handshake } = self;
-        let connecting = incoming.accept().map_err(explain)?;
-        match tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting).await {
-            Ok(connected) => connected.map_err(explain),
-            Err(_) => Err(format!("QUIC handshake timed out after {HANDSHAKE_TIMEOUT:?}")),
-        }
+    async fn accept_handshake(
+        self,
+    ) -> Result<(quinn::Connection, PeerCertificate), ConnectionError> {
+        let IncomingConnection { incoming, handshake: _handshake, certificate } = self;
+        let files = certificate.before_handshake();
+        let connection = incoming.accept()?.await?;
+        let chain = connection
+            .peer_identity()
+            .and_then(|it| it.downcast::<Vec<CertificateDer<'static>>>().ok());
+        Ok((connection, chain.and_then(|chain| PeerChain::new(&chain, files))))
     }
-}
-
-/// The certificate that the client presented in the handshake.
-fn certificate(connection: &quinn::Connection) -> PeerCertificate {
-    let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    chain.into_iter().next()
 }
 
 fn explain(error: ConnectionError) -> String {
@@ -276,7 +281,7 @@ fn transport(streams_max: u32) -> TransportConfig {
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None)
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
-        .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
+        .receive_window(VarInt::from_u32(LOGIN_FRAME_BYTES_MAX as u32))
         .send_window(SEND_WINDOW_BYTES)
         .max_idle_timeout(Some(silence))
         .ack_frequency_config(Some(AckFrequencyConfig::default()))

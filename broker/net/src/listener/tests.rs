@@ -67,10 +67,14 @@ fn echo(frame: &Bytes) -> EncodedFrame {
     EncodedFrame { len: bytes.len(), pieces: vec![FramePiece::Bytes(bytes.into())] }
 }
 
+fn admission() -> Admission {
+    Admission::new(8, 3, varve_runtime::turns::Turns::new(1))
+}
+
 fn limits() -> ServerLimits {
     ServerLimits {
         frame_bytes_max: 1 << 20,
-        connections_max: 2,
+        frame_bytes_min: 1,
         requests_max: 4,
         connection_bytes_max: 1 << 20,
         reserved_at_once: 64 << 10,
@@ -119,7 +123,13 @@ fn with_service(
         serve(
             Listener::new(Box::new(listener)),
             service,
-            ServeOptions { limits, memory, metrics: served, shutdown_max: Duration::from_secs(5) },
+            ServeOptions {
+                admission: admission(),
+                limits,
+                memory,
+                metrics: served,
+                shutdown_max: Duration::from_secs(5),
+            },
             shutdown,
         )
         .await
@@ -224,7 +234,7 @@ fn a_stalled_request_closes_the_connection() {
 /// until they timed out.
 #[test]
 fn requests_that_only_announce_their_size_take_no_memory() {
-    let limits = ServerLimits { connections_max: 3, transfer: Duration::from_secs(60), ..limits() };
+    let limits = ServerLimits { transfer: Duration::from_secs(60), ..limits() };
     with_server(limits, |address| {
         let silent = [connect(address), connect(address)].map(|mut stream| {
             stream.write_all(&frame(0, 1 << 20)[..100_000]).unwrap();
@@ -319,13 +329,15 @@ fn connections_are_accepted_while_the_disk_hangs() {
     let files = TlsFiles {
         cert: folder.path().join("cert.pem"),
         key: folder.path().join("key.pem"),
-        client_ca: None,
+        ca: None,
+        crl: None,
+        is_certificate_optional: false,
     };
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = rcgen::CertificateParams::default().self_signed(&key).unwrap();
     std::fs::write(&files.cert, certificate.pem()).unwrap();
     std::fs::write(&files.key, key.serialize_pem()).unwrap();
-    let tls = Arc::new(Tls::open(&files, ListenerKind::Clients).unwrap());
+    let tls = Arc::new(Tls::open(files).unwrap());
 
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().max_blocking_threads(1).build().unwrap();
@@ -348,7 +360,13 @@ fn connections_are_accepted_while_the_disk_hangs() {
         let memory = memory(1 << 20, 1 << 20);
         let listener = Listener::new(Box::new(tcp)).with_tls(tls, true);
         let (metrics, shutdown_max) = (Arc::new(Metrics::new()), Duration::from_secs(5));
-        let options = ServeOptions { limits: limits(), memory, metrics, shutdown_max };
+        let options = ServeOptions {
+            admission: admission(),
+            limits: limits(),
+            memory,
+            metrics,
+            shutdown_max,
+        };
         let shutdown = async { drop(is_done.await) };
         serve(listener, Echo, options, shutdown).await.unwrap();
         client.unwrap().join().unwrap();
@@ -403,8 +421,13 @@ async fn a_suspension_closes_connections_during_a_shutdown() {
         suspend.send_replace(true);
     };
     let (memory, metrics) = (memory(1 << 20, 1 << 20), Arc::new(Metrics::new()));
-    let options =
-        ServeOptions { limits: limits(), memory, metrics, shutdown_max: Duration::from_secs(60) };
+    let options = ServeOptions {
+        admission: admission(),
+        limits: limits(),
+        memory,
+        metrics,
+        shutdown_max: Duration::from_secs(60),
+    };
     let served =
         serve(Listener::new(Box::new(tcp)).with_suspension(suspended), service, options, shutdown);
     tokio::time::timeout(Duration::from_secs(10), served).await.unwrap().unwrap();

@@ -49,7 +49,7 @@ pub use identity::{Lane, LocalIdentity, LogExtent};
 pub use pool::{Peers, PeersOptions};
 pub use quic::STREAMS_MAX as QUIC_STREAMS_MAX;
 pub use reconnect::Reconnect;
-pub use trust::{PeerFiles, PeerTrust, TrustError, check_certificate};
+pub use trust::{PeerTrust, check_certificate};
 pub use wire::{PeerConnection, PeerIncoming, PeerOutgoing};
 
 /// The name of the listener for other brokers.

@@ -6,22 +6,19 @@
 //! without new certificates. The connecting side checks the name during the handshake, the
 //! listening side with the hello.
 
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quinn::crypto::rustls::QuicClientConfig;
-use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{ClientConfig, RootCertStore};
-use thiserror::Error;
+use rustls::ClientConfig;
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::client::{Resumption, verify_server_name};
+use rustls::pki_types::CertificateDer;
+use rustls::server::ParsedCertificate;
 use varve_config::PeerNames;
 use varve_protocol::vocabulary::BrokerId;
-use varve_runtime::clock;
 
 use super::hello::HelloError;
-use crate::listener::{Certificate, ListenerKind, Tls, authorities};
+use crate::listener::{Certificate, ListenerKind, Loaded, Tls, TlsError, TlsFiles, unix_now};
 
 /// Checks whether the owner of a certificate is `broker`.
 ///
@@ -46,25 +43,6 @@ pub fn check_certificate(
     Err(HelloError::OtherCertificate { broker, name: names.of(broker) })
 }
 
-/// The PEM files for TLS between brokers.
-#[derive(Clone, Debug)]
-pub struct PeerFiles {
-    /// This broker's certificate chain.
-    pub cert: PathBuf,
-    /// Its private key.
-    pub key: PathBuf,
-    /// The CAs of all brokers.
-    pub ca: PathBuf,
-}
-
-/// Why other brokers would reject this one, or it them: all reasons that were found.
-#[derive(Debug, Error)]
-#[error("listeners.internal.tls: {}", .problems.join("; "))]
-pub struct TrustError {
-    /// One sentence each.
-    pub problems: Vec<String>,
-}
-
 /// The certificate of this broker, and the checks for those of others.
 #[derive(Clone, Debug)]
 pub struct PeerTrust {
@@ -81,33 +59,21 @@ impl PeerTrust {
     /// would reject is an error here, instead of a connection problem later.
     ///
     /// # Errors
-    /// [`TrustError`].
+    /// [`TlsError`].
     pub fn open(
-        files: &PeerFiles,
+        files: TlsFiles,
         names: PeerNames,
         broker: BrokerId,
-    ) -> Result<PeerTrust, TrustError> {
-        let certificate = Certificate::open(&files.cert, &files.key);
-        let roots = authorities(&files.ca);
-        let (certificate, roots) = match (certificate, roots) {
-            (Ok(certificate), Ok(roots)) => (Arc::new(certificate), roots),
-            (certificate, roots) => {
-                let problems = [certificate.err(), roots.err()].into_iter().flatten();
-                return Err(TrustError { problems: problems.map(|it| it.to_string()).collect() });
-            }
-        };
-        let mut problems = rejections(&certificate.chain(), &roots, &names, broker);
-        for problem in &mut problems {
-            *problem = format!("{}: {problem}", files.cert.display());
-        }
-        if !problems.is_empty() {
-            return Err(TrustError { problems });
-        }
-        let dialing = Arc::new(dialing(&certificate, &roots));
-        let authorities = (files.ca.clone(), roots);
-        let listening = Tls::new(certificate, Some(&authorities), ListenerKind::Brokers)
-            .map_err(|error| TrustError { problems: vec![error.to_string()] })?;
-        Ok(PeerTrust { listening: Arc::new(listening), names, dialing })
+    ) -> Result<PeerTrust, TlsError> {
+        let own_names = names.clone();
+        let check = Box::new(move |loaded: &Loaded| rejections(loaded, &own_names, broker));
+        let certificate = Arc::new(Certificate::open(files, check)?);
+        let dialing = Arc::new(dialing(&certificate));
+        Ok(PeerTrust {
+            listening: Arc::new(Tls::new(certificate, ListenerKind::Brokers)),
+            names,
+            dialing,
+        })
     }
 
     /// The configuration for outgoing QUIC connections.
@@ -120,42 +86,29 @@ impl PeerTrust {
 }
 
 /// Why others would reject this certificate.
-fn rejections(
-    chain: &[CertificateDer<'static>],
-    roots: &Arc<RootCertStore>,
-    names: &PeerNames,
-    broker: BrokerId,
-) -> Vec<String> {
+fn rejections(loaded: &Loaded, names: &PeerNames, broker: BrokerId) -> Vec<String> {
+    let verifiers = loaded.verifiers.as_ref().expect("brokers have a CA");
+    let (own, between) =
+        loaded.key.cert.split_first().expect("a file without certificates is not loaded");
     let mut problems = Vec::new();
-    let Some((own, between)) = chain.split_first() else { return problems };
-    if check_certificate(names, broker, Some(own)).is_err() {
-        problems.push(format!(
+    match names.server_name(broker).filter(|_| check_certificate(names, broker, Some(own)).is_ok())
+    {
+        None => problems.push(format!(
             "the certificate does not have the name {}, by which other brokers verify broker \
              {broker} (listeners.internal.tls.peer_name)",
             names.of(broker)
-        ));
+        )),
+        Some(name) => {
+            if let Err(error) =
+                verifiers.of_servers.verify_server_cert(own, between, &name, &[], unix_now())
+            {
+                problems.push(format!(
+                    "brokers that connect to this broker will reject the certificate: {error}"
+                ));
+            }
+        }
     }
-    let provider = crate::crypto::provider();
-    let now_ms = u64::try_from(clock::wall().0).unwrap_or(0);
-    let now = UnixTime::since_unix_epoch(Duration::from_millis(now_ms));
-    let algorithms = provider.signature_verification_algorithms.all;
-    let listening = ParsedCertificate::try_from(own).and_then(|own| {
-        verify_server_cert_signed_by_trust_anchor(&own, roots, between, now, algorithms)
-    });
-    if let Err(error) = listening {
-        problems.push(format!(
-            "brokers that connect to this broker will reject the certificate: {error}"
-        ));
-    }
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), provider).build();
-    let connecting = match verifier {
-        Ok(verifier) => verifier
-            .verify_client_cert(own, between, now)
-            .map(drop)
-            .map_err(|error| error.to_string()),
-        Err(error) => Err(error.to_string()),
-    };
-    if let Err(error) = connecting {
+    if let Err(error) = verifiers.of_clients.verify_client_cert(own, between, unix_now()) {
         problems.push(format!(
             "brokers that this broker connects to will reject the certificate: {error}"
         ));
@@ -163,12 +116,13 @@ fn rejections(
     problems
 }
 
-fn dialing(certificate: &Arc<Certificate>, roots: &Arc<RootCertStore>) -> ClientConfig {
-    let provider = crate::crypto::provider();
-    let mut config = ClientConfig::builder_with_provider(provider)
+fn dialing(certificate: &Arc<Certificate>) -> ClientConfig {
+    let mut config = ClientConfig::builder_with_provider(crate::crypto::provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("ring has suites for every version of TLS")
-        .with_root_certificates(Arc::clone(roots))
+        // It passes each certificate to the standard verifier, with the current CAs.
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::clone(certificate) as _)
         .with_client_cert_resolver(Arc::clone(certificate) as _);
     // Each connection authenticates both sides again.
     config.resumption = Resumption::disabled();

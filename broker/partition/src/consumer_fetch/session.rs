@@ -28,6 +28,7 @@ const EVICTION_MS: i64 = 120_000;
 /// The memory that a session needs for one partition: its entries in two maps, its watch, and its
 /// share of the topic name.
 const PARTITION_BYTES: u64 = 384;
+const NAME_BYTES_MAX: usize = 255;
 const NO_SESSION: i32 = 0;
 const INITIAL_EPOCH: i32 = 0;
 const FINAL_EPOCH: i32 = -1;
@@ -72,6 +73,8 @@ pub struct ReadConditions {
 pub struct SessionRequest {
     pub id: i32,
     pub epoch: i32,
+    /// The principal of the client. Others cannot use or end its session.
+    pub owner: Arc<str>,
     /// Whether the request has topic ids instead of names.
     pub uses_ids: bool,
     pub conditions: ReadConditions,
@@ -121,6 +124,7 @@ struct CachedPartition {
 struct FetchSession {
     /// The epoch of the next request.
     epoch: i32,
+    owner: Arc<str>,
     uses_ids: bool,
     conditions: ReadConditions,
     /// In the order in which partitions are read. A partition whose records were just sent moves to
@@ -138,6 +142,7 @@ struct FetchSession {
 
 #[derive(Debug)]
 struct Entry {
+    owner: Arc<str>,
     session: Arc<Mutex<FetchSession>>,
     created_at: MonotonicMs,
     used_at: MonotonicMs,
@@ -180,22 +185,30 @@ impl SessionCache {
         request: SessionRequest,
         now: MonotonicMs,
     ) -> Result<(RequestSession, Vec<MarkedPartition>), ErrorCode> {
-        let SessionRequest { id, epoch, uses_ids, conditions, partitions, forgotten } = request;
+        let SessionRequest { id, mut epoch, owner, uses_ids, conditions, partitions, forgotten } =
+            request;
+        // The memory for a session does not cover longer names, which no topic and no rack has.
+        let is_long = |(key, _): &(PartitionKey, _)| matches!(&key.topic, TopicKey::Name(name) if name.len() > NAME_BYTES_MAX);
+        if conditions.rack.len() > NAME_BYTES_MAX || partitions.iter().any(is_long) {
+            epoch = FINAL_EPOCH;
+        }
         if epoch == INITIAL_EPOCH || epoch == FINAL_EPOCH {
             if id != NO_SESSION {
-                self.sessions.lock().remove(&id);
+                let mut sessions = self.sessions.lock();
+                sessions.extract_if(id..=id, |_, entry| entry.owner == owner).for_each(drop);
             }
             let kind = match epoch {
                 FINAL_EPOCH => SessionKind::Sessionless,
                 _ => SessionKind::New,
             };
-            let mut session = FetchSession::new(uses_ids);
+            let mut session = FetchSession::new(owner, uses_ids);
             session.update(conditions, partitions, &[]);
             return Ok(RequestSession::begin(kind, Arc::new(Mutex::new(session))));
         }
         let (session, is_in_use) = {
             let mut sessions = self.sessions.lock();
-            let entry = sessions.get_mut(&id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
+            let entry = sessions.get_mut(&id).filter(|entry| entry.owner == owner);
+            let entry = entry.ok_or(ErrorCode::FetchSessionIdNotFound)?;
             entry.used_at = now;
             // `Waiter::take_changed` returns each change only once, so two requests at the same
             // time would miss changes.
@@ -264,7 +277,9 @@ impl SessionCache {
         now: MonotonicMs,
         mut draw: impl FnMut() -> i32,
     ) -> Option<i32> {
-        let size = session.lock().order.len();
+        let locked = session.lock();
+        let (size, owner) = (locked.order.len(), Arc::clone(&locked.owner));
+        drop(locked);
         let mut sessions = self.sessions.lock();
         while sessions.len() >= self.sessions_max || !self.has_memory(size) {
             if !evict(&mut sessions, size, now) {
@@ -278,7 +293,7 @@ impl SessionCache {
             }
         };
         let memory = self.memory.hold(size as u64 * PARTITION_BYTES);
-        sessions.insert(id, Entry { session, created_at: now, used_at: now, size, memory });
+        sessions.insert(id, Entry { owner, session, created_at: now, used_at: now, size, memory });
         Some(id)
     }
 
@@ -326,8 +341,9 @@ impl RequestSession {
 }
 
 impl FetchSession {
-    fn new(uses_ids: bool) -> Self {
+    fn new(owner: Arc<str>, uses_ids: bool) -> Self {
         Self {
+            owner,
             epoch: next_epoch(INITIAL_EPOCH),
             uses_ids,
             conditions: ReadConditions::default(),

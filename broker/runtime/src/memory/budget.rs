@@ -38,10 +38,19 @@ impl MemoryBudget {
     /// Creates a budget of `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: u64) -> MemoryBudget {
+        Self::with_buffers(bytes_max, bytes_max / WAITING_BUFFERS_DIVISOR)
+    }
+
+    /// A budget that only counts, and keeps no buffers.
+    #[must_use]
+    pub fn unlimited() -> MemoryBudget {
+        Self::with_buffers(u64::MAX / 2, 0)
+    }
+
+    fn with_buffers(bytes_max: u64, waiting_bytes_max: u64) -> MemoryBudget {
         let ledger = Mutex::new(MemoryReservations::new(bytes_max));
         let (has_room, room_waiters) = (Notify::new(), AtomicUsize::new(0));
-        let waiting_bytes_max = usize::try_from(bytes_max / WAITING_BUFFERS_DIVISOR);
-        let buffers = ReceiveBuffers::new(waiting_bytes_max.unwrap_or(usize::MAX));
+        let buffers = ReceiveBuffers::new(usize::try_from(waiting_bytes_max).unwrap_or(usize::MAX));
         MemoryBudget { pool: Arc::new(Pool { ledger, has_room, room_waiters, buffers }) }
     }
 

@@ -52,10 +52,14 @@ pub enum RejectReason {
     TooSlow,
     /// The client sent no request for too long.
     Idle,
+    /// The login failed or took too long, or the session has ended.
+    Authentication,
+    /// The address or the user is far above a quota.
+    Quota,
 }
 
 impl RejectReason {
-    const ALL: [(Self, &'static str); 7] = [
+    const ALL: [(Self, &'static str); 9] = [
         (Self::ConnectionsMax, "connections_max"),
         (Self::FrameSize, "frame_size"),
         (Self::Malformed, "malformed"),
@@ -63,6 +67,8 @@ impl RejectReason {
         (Self::Stalled, "stalled"),
         (Self::TooSlow, "too_slow"),
         (Self::Idle, "idle"),
+        (Self::Authentication, "authentication"),
+        (Self::Quota, "quota"),
     ];
 }
 

@@ -5,7 +5,7 @@
 //! coordinator fails over together with its partition.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
@@ -49,8 +49,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
     /// Starts the coordinators of the partitions that this broker leads, and follows the metadata
     /// until [`CoordinatorRuntime::close`].
     pub(crate) fn start(kind: K, metadata: MetadataHandle, partitions: Partitions) -> Self {
-        let entry_count = AtomicUsize::new(0);
-        let context = CoordinatorContext { kind, metadata, partitions, entry_count };
+        let context = CoordinatorContext { kind, metadata, partitions, usage: Mutex::default() };
         let runtime = Self {
             shared: Arc::new(RuntimeState {
                 context: Arc::new(context),

@@ -10,12 +10,13 @@ use std::future::Future;
 use std::ops::{Deref, DerefMut};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
-use varve_coordinator::{AppendId, CoordinatorCore, LogAppend, Output, Phase, StateMachine, Token};
+use varve_coordinator::{
+    AppendId, CoordinatorCore, LogAppend, Output, Phase, StateMachine, Token, Usage,
+};
 use varve_metadata::MetadataImage;
 use varve_partition::shard::error_codes::produce_error;
 use varve_partition::shard::{PartitionHandle, Partitions, Waiter};
@@ -48,8 +49,8 @@ pub(super) struct CoordinatorContext<K> {
     pub(super) kind: K,
     pub(super) metadata: MetadataHandle,
     pub(super) partitions: Partitions,
-    /// The number of entries of all their state machines.
-    pub(super) entry_count: AtomicUsize,
+    /// Of all their state machines. Guarded for a sum.
+    pub(super) usage: Mutex<Usage>,
 }
 
 /// The coordinator of one partition.
@@ -69,7 +70,7 @@ pub(super) struct CoordinatorShard<K: CoordinatorKind> {
 struct Inner<M: StateMachine> {
     core: CoordinatorCore<M, oneshot::Sender<M::Response>>,
     /// How many of its entries are included in the shared count.
-    counted: usize,
+    counted: Usage,
     expiry_checked_at: MonotonicMs,
     is_closing: bool,
 }
@@ -125,7 +126,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         machine.on_cluster_settings(&context.metadata.layers(&context.metadata.load()));
         let inner = Inner {
             core: CoordinatorCore::new(machine),
-            counted: 0,
+            counted: Usage::default(),
             expiry_checked_at: clock::monotonic(),
             is_closing: false,
         };
@@ -216,9 +217,10 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         let receiver = {
             let mut inner = self.lock();
             let (response, receiver) = oneshot::channel();
-            let all = self.context.entry_count.load(Ordering::Relaxed);
-            let elsewhere = all.saturating_sub(inner.counted);
-            inner.core.machine_mut().on_entries_elsewhere(elsewhere);
+            let (all, own) = (*self.context.usage.lock(), inner.counted);
+            let elsewhere =
+                Usage { entries: all.entries - own.entries, bytes: all.bytes - own.bytes };
+            inner.core.machine_mut().on_usage_elsewhere(elsewhere);
             let before = inner.next_deadline();
             inner.core.ask(response, |machine, token| input(machine, clock::both(), token));
             self.after_step(&mut inner, before);
@@ -247,12 +249,12 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
                 Output::Event(event) => self.context.kind.on_event(event),
             }
         }
-        let count = inner.core.machine().entry_count();
-        let counted = std::mem::replace(&mut inner.counted, count);
-        if count > counted {
-            self.context.entry_count.fetch_add(count - counted, Ordering::Relaxed);
-        } else if count < counted {
-            self.context.entry_count.fetch_sub(counted - count, Ordering::Relaxed);
+        let usage = inner.core.machine().usage();
+        let counted = std::mem::replace(&mut inner.counted, usage);
+        if usage != counted {
+            let mut all = self.context.usage.lock();
+            all.entries = all.entries + usage.entries - counted.entries;
+            all.bytes = all.bytes + usage.bytes - counted.bytes;
         }
     }
 
@@ -371,7 +373,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         self.drain(&mut inner);
         self.phase_changed.notify_waiters();
         self.report(&LogEvent::Loaded {
-            entries: inner.core.machine().entry_count(),
+            entries: inner.core.machine().usage().entries,
             records: log.records,
             duration_ms: now.monotonic - began,
         });

@@ -1,14 +1,14 @@
 //! The context of a request: its client, its version, and what is recorded while it is handled.
 
 use std::future::Future;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI16, AtomicU32, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::quota::QuotaKey;
 use varve_runtime::clock;
 
-use crate::security::Principal;
+use crate::security::{Denial, Gate, SHORT_THROTTLE_MAX};
 
 /// The client and the version of a request, and its measurements.
 #[derive(Debug)]
@@ -17,12 +17,10 @@ pub(crate) struct RequestContext {
     pub(crate) api_version: i16,
     /// The client ID. Empty if the client has none.
     pub(crate) client_id: String,
-    /// The authenticated identity of the client.
-    pub(crate) principal: Principal,
-    /// The listener on which the client connected.
-    pub(crate) listener: &'static str,
-    /// The client's address.
-    pub(crate) peer: SocketAddr,
+    /// Who the client is, and what it may do.
+    pub(crate) gate: Gate,
+    /// When the session of the client ends. No request waits beyond that.
+    pub(crate) expires_at: Option<Instant>,
     /// Whether this Metadata request repeats one of the same connection at once.
     pub(crate) is_repeated: bool,
     /// The first error code in the response, for the metrics.
@@ -38,19 +36,12 @@ pub(crate) struct RequestContext {
 }
 
 impl RequestContext {
-    pub(crate) fn new(
-        api_version: i16,
-        client_id: Option<String>,
-        principal: Principal,
-        listener: &'static str,
-        peer: SocketAddr,
-    ) -> Self {
+    pub(crate) fn new(api_version: i16, client_id: Option<String>, gate: Gate) -> Self {
         Self {
             api_version,
             client_id: client_id.unwrap_or_default(),
-            principal,
-            listener,
-            peer,
+            gate,
+            expires_at: None,
             is_repeated: false,
             first_error: AtomicI16::new(0),
             closes_connection: AtomicBool::new(false),
@@ -58,6 +49,39 @@ impl RequestContext {
             queued_ns: AtomicU64::new(0),
             remote_ns: AtomicU64::new(0),
         }
+    }
+
+    /// The listener on which the client connected.
+    pub(crate) fn listener(&self) -> &str {
+        &self.gate.caller.listener
+    }
+
+    /// The client's quota, per second.
+    pub(crate) fn quota(&self, key: QuotaKey) -> Option<f64> {
+        self.gate.caller.quota(&self.client_id, key)
+    }
+
+    /// Counts `amount` against a quota, and throttles the client while it is over it.
+    pub(crate) fn charge(&self, key: QuotaKey, amount: f64) -> Duration {
+        let over = self.gate.caller.charge(&self.client_id, key, amount);
+        let time =
+            if key == QuotaKey::RequestPercentage { over.min(SHORT_THROTTLE_MAX) } else { over };
+        self.throttle(time);
+        time
+    }
+
+    /// Counts partitions that are about to be created or deleted (KIP-599). Clients that do not know
+    /// the error are only throttled.
+    pub(crate) fn admit_mutations(&self, count: i64, knows_error: bool) -> Result<(), Denial> {
+        let key = QuotaKey::ControllerMutationRate;
+        if knows_error && !self.charge(key, 0.0).is_zero() {
+            let message = Some("the client exceeds its quota controller_mutation_rate".to_owned());
+            return Err(Denial { code: ErrorCode::ThrottlingQuotaExceeded, message });
+        }
+        // The controller rejects a count that no cluster could hold.
+        let possible = 0..=i64::from(self.gate.caller.security.config.limits.partitions_max);
+        self.charge(key, if possible.contains(&count) { count as f64 } else { 0.0 });
+        Ok(())
     }
 
     /// Closes the connection instead of sending a response. To the client, it looks as if this
@@ -73,8 +97,7 @@ impl RequestContext {
     /// Throttles the client for this long (KIP-219). The response reports it, and the connection
     /// reads no further request in this time. If it is called several times, the longest time
     /// counts. If another broker has forwarded the request, that broker mutes the connection.
-    #[cfg_attr(not(test), expect(dead_code, reason = "there are no quotas yet"))]
-    pub(crate) fn throttle(&self, time: Duration) {
+    fn throttle(&self, time: Duration) {
         let time_ms = u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
         self.throttle_time_ms.fetch_max(time_ms, Ordering::Relaxed);
     }
@@ -126,26 +149,14 @@ impl RequestContext {
     }
 
     pub(crate) fn first_error(&self) -> i16 {
-        self.first_error.load(Ordering::Relaxed)
+        match self.first_error.load(Ordering::Relaxed) {
+            0 => self.gate.first_code(),
+            code => code,
+        }
     }
 }
 
 fn add(counter: &AtomicU64, waited: Duration) {
     let waited = u64::try_from(waited.as_nanos()).unwrap_or(u64::MAX);
     counter.fetch_add(waited, Ordering::Relaxed);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn longest_throttle_time_counts() {
-        let peer = SocketAddr::from(([127, 0, 0, 1], 9092));
-        let context = RequestContext::new(0, None, Principal::anonymous(), "kafka", peer);
-        assert_eq!(context.throttle_time(), Duration::ZERO);
-        context.throttle(Duration::from_millis(250));
-        context.throttle(Duration::from_millis(100));
-        assert_eq!(context.throttle_time(), Duration::from_millis(250));
-    }
 }

@@ -3,31 +3,46 @@
 //!
 //! Every API for clients in the table of [`varve_protocol::messages`] must have a [`Handler`].
 
+use std::future::poll_fn;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use varve_net::listener::{Handled, Peer, PeerCertificate, Response, ResponseFuture, Service};
-use varve_protocol::messages::{self, ApiVersionsRequest, ForwardRequest, ProduceRequest};
+use varve_config::KafkaListenerConfig;
+use varve_controller::check_security_version;
+use varve_net::listener::{
+    Handled, Owner, Peer, PeerCertificate, Response, ResponseFuture, Service, SessionEnd,
+};
+use varve_protocol::messages::{
+    self, ApiVersionsRequest, ForwardRequest, ForwardResponse, ProduceRequest,
+};
+use varve_protocol::quota::QuotaKey;
 use varve_protocol::wire::{ApiKey, EncodedFrame, Message, Reader, RequestHeader, encode_response};
 use varve_runtime::clock;
 use varve_runtime::memory::MemoryPermit;
-use varve_runtime::metrics::{NamedConnection, Phase};
+use varve_runtime::metrics::{Phase, RejectReason};
 
 use super::cluster::api_versions;
 use super::context::RequestContext;
 use super::handler::{HandledBy, Handler};
-use super::leader_wait::Repetitions;
-use super::records::produce;
+use super::permissions::{Permissions, Verdict};
+use super::records::produce::{self, StartedProduce};
+use super::session::Session;
 use crate::broker::Broker;
 use crate::forward::{self, ForwardError, Forwarder};
-use crate::metadata_log::KAFKA_LISTENER;
-use crate::security::{Access, Principal, authorize};
+use crate::security::{Caller, Gate, Login, Principal};
 
 /// The limit for the decoded arrays of one request: enough for more than a hundred thousand partitions.
 const DECODED_BYTES_MAX: usize = 32 << 20;
 /// The memory for handling a request and for its response, per byte of the decoded arrays.
 const HANDLED_FACTOR: u64 = 4;
+/// The limit for [`Reader::item_bytes`]: half a million items, or fewer with long names.
+const ITEM_BYTES_MAX: usize = 32 << 20;
+/// The memory for handling a request and for its response, per byte of its items.
+const ITEM_FACTOR: u64 = 2;
+/// A request with items of this size is costly, whatever its API.
+const COSTLY_ITEM_BYTES: usize = 256 << 10;
 /// Less memory than this is not counted separately from the request.
 const DECODED_BYTES_FREE: u64 = 2 << 10;
 
@@ -38,8 +53,14 @@ const CHANGE_BYTES_MAX: usize = 4 << 20;
 /// connection wait as long.
 const CONTROLLER_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Handles the requests of clients.
-pub(crate) struct Dispatcher {
+/// Handles the requests of one listener for clients.
+pub(crate) struct ClientService {
+    dispatcher: Dispatcher,
+    name: Arc<str>,
+    listener: KafkaListenerConfig,
+}
+
+struct Dispatcher {
     broker: Arc<Broker>,
 }
 
@@ -52,108 +73,158 @@ struct IncomingRequest {
     began: Instant,
 }
 
-impl Dispatcher {
-    pub(crate) fn new(broker: Arc<Broker>) -> Self {
-        Self { broker }
+impl ClientService {
+    pub(crate) fn new(broker: Arc<Broker>, name: &str, listener: KafkaListenerConfig) -> Self {
+        Self { dispatcher: Dispatcher { broker }, name: name.into(), listener }
     }
 }
 
-impl Service for Dispatcher {
-    type State = ClientState;
+impl Service for ClientService {
+    type State = Session;
 
-    fn open(&self, _: &Peer, certificate: PeerCertificate) -> ClientState {
-        let principal = Principal::of_certificate(certificate.as_ref());
-        ClientState { principal, software: None, metadata_requests: Repetitions::default() }
+    fn connection_delay(&self, address: IpAddr) -> Option<Duration> {
+        self.dispatcher.broker.security.connection_delay(address)
     }
 
-    fn call(&self, peer: &Peer, session: &mut ClientState, frame: Bytes) -> Handled {
-        let principal = session.principal.clone();
-        self.dispatch(peer, principal, Some(session), frame)
+    fn open(&self, peer: &Peer, certificate: PeerCertificate) -> Session {
+        let anonymous = Caller::anonymous(
+            &self.dispatcher.broker.security,
+            Arc::clone(&self.name),
+            peer.remote.ip(),
+        );
+        Session::new(Login::new(&self.listener, anonymous, certificate))
+    }
+
+    fn owner(&self, peer: &Peer, session: &Session) -> Option<Owner> {
+        let login = session.login.lock();
+        login.is_admitted().then(|| match &login.caller().principal {
+            Principal::User(principal) => Owner::Principal(Arc::clone(principal)),
+            _ => Owner::of_address(peer.remote.ip()),
+        })
+    }
+
+    fn check(&self, session: &mut Session, has_responded: bool) -> Result<(), SessionEnd> {
+        let checked = session.login.lock().check(has_responded);
+        checked.map_err(|message| SessionEnd { reason: RejectReason::Authentication, message })
+    }
+
+    fn first_mute(&self, session: &Session) -> Option<Instant> {
+        session.first_mute()
+    }
+
+    fn muted_until(&self, session: &Session) -> Option<Instant> {
+        session.muted_until.filter(|until| *until > clock::now())
+    }
+
+    fn call(&self, _: &Peer, session: &mut Session, frame: Bytes) -> Handled {
+        self.dispatcher.on_frame(session, frame).unwrap_or_else(Handled::Close)
     }
 
     fn on_sent(&self, api_key: i16, took: Duration) {
-        self.broker.metrics.requests.observe_phase(api_key, Phase::Send, took);
+        self.dispatcher.broker.metrics.requests.observe_phase(api_key, Phase::Send, took);
     }
 }
 
-/// The state of a connection.
-#[derive(Debug)]
-pub(crate) struct ClientState {
-    principal: Principal,
-    /// The client library and its version, once the client has reported them.
-    software: Option<NamedConnection>,
-    metadata_requests: Repetitions,
+/// Handles a request that another broker has forwarded, with the rights of its client.
+pub(crate) async fn handle_forwarded(
+    broker: Arc<Broker>,
+    request: ForwardRequest,
+) -> ForwardResponse {
+    let caller = Arc::new(Caller::of_forwarded(&broker.security, &request));
+    let is_own = caller.principal == Principal::Broker;
+    let dispatcher = Dispatcher { broker };
+    let Ok((route, incoming)) = dispatcher.read_header(caller, request.frame) else {
+        return forward::respond(0, None);
+    };
+    let metadata = &dispatcher.broker.metadata;
+    let handled = match route.handled_by {
+        // Brokers ask each other for their warnings.
+        HandledBy::AnyBroker if is_own && incoming.api == ApiKey::DescribeConfigs => {
+            (route.serve)(&dispatcher, incoming)
+        }
+        HandledBy::AnyBroker => return forward::respond(0, None),
+        _ if metadata.is_controller() => (route.serve)(&dispatcher, incoming),
+        _ => return forward::not_controller(),
+    };
+    let response = response_of(handled).await;
+    // Read after the change, so that the index includes it.
+    forward::respond(metadata.applied_index(), response.as_ref())
+}
+
+/// The error is the reason to close the connection.
+type Served = Result<Handled, String>;
+
+async fn response_of(served: Served) -> Option<Response> {
+    match served.ok()? {
+        Handled::Ready(response) => Some(Response::from(response)),
+        Handled::Later(response) | Handled::Blocking(response) | Handled::Waiting(response) => {
+            response.await
+        }
+        Handled::NoResponse | Handled::Close(_) => None,
+    }
 }
 
 impl Dispatcher {
-    /// Handles a request that another broker has forwarded to this broker as the controller.
-    pub(crate) fn call_forwarded(
-        &self,
-        client: &Peer,
-        principal: Principal,
-        frame: Bytes,
-    ) -> Handled {
-        self.dispatch(client, principal, None, frame)
+    fn on_frame(&self, session: &mut Session, frame: Bytes) -> Served {
+        let mut login = session.login.lock();
+        if login.expects_bare_message() {
+            return Ok(session.on_bare_message(&frame));
+        }
+        let (route, mut incoming) = self.read_header(Arc::clone(login.caller()), frame.clone())?;
+        let api = incoming.api;
+        if !login.is_admitted() {
+            session.client_id.clone_from(&incoming.context.client_id);
+        }
+        if matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
+            && !login.mechanisms().is_empty()
+        {
+            drop(login);
+            return self.sasl(session, incoming);
+        }
+        login.on_request(api == ApiKey::ApiVersions, incoming.began)?;
+        incoming.context.expires_at = login.expires_at();
+        drop(login);
+        match (api, self.broker.forwarder.as_ref().filter(|_| self.must_forward(route))) {
+            // There is no error after which every client asks another broker.
+            (ApiKey::Metadata | ApiKey::FindCoordinator, _) if self.broker.must_hand_over() => {
+                Err("the data directory has failed".to_owned())
+            }
+            (ApiKey::ApiVersions, _) => self.api_versions(session, incoming),
+            (ApiKey::Produce, _) => self.produce(session, incoming),
+            (_, Some(forwarder)) => {
+                let request = ForwardRequest { frame, ..incoming.context.gate.caller.envelope() };
+                Ok(self.forward(forwarder, request, route, incoming))
+            }
+            (_, None) => {
+                incoming.context.is_repeated =
+                    api == ApiKey::Metadata && session.metadata_requests.on_request(incoming.began);
+                (route.serve)(self, incoming)
+            }
+        }
     }
 
-    /// Forwarded requests have no session.
-    fn dispatch(
+    fn read_header(
         &self,
-        peer: &Peer,
-        principal: Principal,
-        mut session: Option<&mut ClientState>,
+        caller: Arc<Caller>,
         frame: Bytes,
-    ) -> Handled {
-        let size = frame.len();
-        let mut body = Reader::new(frame.clone()).with_memory_max(DECODED_BYTES_MAX);
-        let header = match RequestHeader::decode(&mut body) {
-            Ok(header) => header,
-            Err(error) => return Handled::Close(format!("invalid request header: {error}")),
-        };
+    ) -> Result<(Route, IncomingRequest), String> {
+        let (size, began) = (frame.len(), clock::now());
+        let mut body = Reader::new(frame).with_memory_max(DECODED_BYTES_MAX);
+        let header = RequestHeader::decode(&mut body)
+            .map_err(|error| format!("invalid request header: {error}"))?;
         let RequestHeader { api_key, api_version, correlation_id, client_id } = header;
-        let Some(api) = ApiKey::from_code(api_key) else {
-            return Handled::Close(format!("unknown API key {api_key}"));
-        };
-        // There is no error after which every client asks another broker.
-        if matches!(api, ApiKey::Metadata | ApiKey::FindCoordinator) && self.broker.must_hand_over()
-        {
-            return Handled::Close("the data directory has failed".to_owned());
-        }
+        let api = ApiKey::from_code(api_key).ok_or_else(|| format!("unknown API key {api_key}"))?;
         self.broker.metrics.requests.observe_size(api_key, size);
-        let Some(route) = route(api) else {
-            return Handled::Close(format!("{} is not supported", api.name()));
-        };
-        if route.handled_by == HandledBy::Controller && size > CHANGE_BYTES_MAX {
-            let api = api.name();
-            return Handled::Close(format!("{api} has more than {CHANGE_BYTES_MAX} bytes"));
+        let route = route(api).ok_or_else(|| format!("{} is not supported", api.name()))?;
+        if route.handled_by != HandledBy::AnyBroker && size > CHANGE_BYTES_MAX {
+            return Err(format!("{} has more than {CHANGE_BYTES_MAX} bytes", api.name()));
         }
-        let forwarder = self.broker.forwarder.as_ref();
-        let forwarder = forwarder.filter(|_| session.is_some() && self.must_forward(route));
-        let forwarded = forwarder.map(|forwarder| (forwarder, client_id.clone()));
-        let mut context =
-            RequestContext::new(api_version, client_id, principal, KAFKA_LISTENER, peer.remote);
-        let began = clock::now();
-        if let Some(session) = session.as_mut().filter(|_| api == ApiKey::Metadata) {
-            context.is_repeated = session.metadata_requests.on_request(began);
+        if api != ApiKey::ApiVersions && !is_supported(api, api_version) {
+            return Err(format!("{} v{api_version} is not supported", api.name()));
         }
-        let incoming = IncomingRequest { api, correlation_id, context, body, began };
-        let announced = api.announced();
-        let is_announced = (announced.min_version..=announced.max_version).contains(&api_version);
-        if api == ApiKey::ApiVersions && !is_announced {
-            return self.respond_now(incoming, 0, &api_versions::unsupported_version());
-        }
-        if !is_announced || !api.codec_versions().contains(&api_version) {
-            return Handled::Close(format!("{} v{api_version} is not supported", api.name()));
-        }
-        match forwarded {
-            Some((forwarder, client_id)) => {
-                let request =
-                    forward::envelope(client_id, peer, &incoming.context.principal, frame);
-                self.forward(forwarder, request, route, incoming)
-            }
-            None if api == ApiKey::ApiVersions => self.api_versions(session, incoming),
-            None => (route.serve)(self, incoming),
-        }
+        let context =
+            RequestContext::new(api_version, client_id, Gate::new(caller, api.name(), route.needs));
+        Ok((route, IncomingRequest { api, correlation_id, context, body, began }))
     }
 
     fn must_forward(&self, route: Route) -> bool {
@@ -161,6 +232,9 @@ impl Dispatcher {
         match route.handled_by {
             HandledBy::AnyBroker => false,
             HandledBy::Controller => !metadata.is_controller(),
+            HandledBy::ControllerWithSecurity => {
+                !metadata.is_controller() && check_security_version(&metadata.load()).is_ok()
+            }
             HandledBy::ControllerIfKnown => {
                 !metadata.is_controller() && metadata.controller().is_some()
             }
@@ -177,12 +251,12 @@ impl Dispatcher {
         incoming: IncomingRequest,
     ) -> Handled {
         let forwarder = Arc::clone(forwarder);
-        let dispatcher = Dispatcher::new(Arc::clone(&self.broker));
+        let dispatcher = Dispatcher { broker: Arc::clone(&self.broker) };
         Handled::Later(Box::pin(async move {
             let queued = clock::since(incoming.began);
             let forwarded = forwarder.forward(&request);
             let forwarded = async {
-                if route.handled_by == HandledBy::Controller {
+                if route.handled_by != HandledBy::ControllerIfKnown {
                     return forwarded.await;
                 }
                 // The controller may have died a moment ago.
@@ -206,11 +280,7 @@ impl Dispatcher {
                         api = incoming.api.name(), %error,
                         "failed to forward request to the controller, handling it here"
                     );
-                    match (route.serve)(&dispatcher, incoming) {
-                        Handled::Ready(response) => Some(Response::from(response)),
-                        Handled::Later(response) | Handled::Blocking(response) => response.await,
-                        Handled::NoResponse | Handled::Close(_) => None,
-                    }
+                    response_of((route.serve)(&dispatcher, incoming)).await
                 }
             }
         }))
@@ -221,12 +291,18 @@ impl Dispatcher {
 #[derive(Clone, Copy)]
 struct Route {
     handled_by: HandledBy,
-    serve: fn(&Dispatcher, IncomingRequest) -> Handled,
+    needs: &'static str,
+    serve: fn(&Dispatcher, IncomingRequest) -> Served,
 }
 
 impl Route {
     fn of<R: Handler<M> + Send + 'static, M: Message + 'static>() -> Self {
-        Self { handled_by: R::HANDLED_BY, serve: Dispatcher::serve::<R, M> }
+        Self { handled_by: R::HANDLED_BY, needs: R::NEEDS, serve: Dispatcher::serve::<R, M> }
+    }
+
+    fn with_session<R: Permissions>() -> Self {
+        let serve = |_: &_, _| Err("the request needs a connection".to_owned());
+        Self { handled_by: HandledBy::AnyBroker, needs: R::NEEDS, serve }
     }
 }
 
@@ -234,13 +310,10 @@ impl Route {
 /// ApiVersions changes the state of the connection.
 macro_rules! route_of {
     (ProduceRequest) => {
-        Route { handled_by: HandledBy::AnyBroker, serve: Dispatcher::produce }
+        Route::with_session::<ProduceRequest>()
     };
     (ApiVersionsRequest) => {
-        Route {
-            handled_by: HandledBy::AnyBroker,
-            serve: |dispatcher, incoming| dispatcher.api_versions(None, incoming),
-        }
+        Route::with_session::<ApiVersionsRequest>()
     };
     ($request:ident) => {
         Route::of::<messages::$request, _>()
@@ -263,94 +336,156 @@ macro_rules! routes {
 
 varve_protocol::with_apis!(routes);
 
+fn is_supported(api: ApiKey, version: i16) -> bool {
+    let announced = api.announced();
+    (announced.min_version..=announced.max_version).contains(&version)
+        && api.codec_versions().contains(&version)
+}
+
+/// Whether the client decides how long the request waits.
+fn may_wait_long(api: ApiKey) -> bool {
+    matches!(api, ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup)
+}
+
+/// Whether a small request does little work. Others can list the whole cluster.
+fn is_cheap(api: ApiKey) -> bool {
+    use ApiKey::*;
+    may_wait_long(api)
+        || matches!(
+            api,
+            Heartbeat
+                | OffsetCommit
+                | AddPartitionsToTxn
+                | AddOffsetsToTxn
+                | TxnOffsetCommit
+                | EndTxn
+        )
+}
+
+impl IncomingRequest {
+    fn decode<R: Message>(&mut self) -> Result<R, String> {
+        let (api, version) = (self.api.name(), self.context.api_version);
+        let request = Message::decode(&mut self.body, version)
+            .map_err(|error| format!("{api} v{version}: {error}"))?;
+        match self.body.item_bytes() <= ITEM_BYTES_MAX {
+            true => Ok(request),
+            false => Err(format!(
+                "{api} has too many items for the length of their names; split the request"
+            )),
+        }
+    }
+}
+
 impl Dispatcher {
-    fn serve<R, M>(&self, mut incoming: IncomingRequest) -> Handled
+    fn serve<R, M>(&self, mut incoming: IncomingRequest) -> Served
     where
         R: Handler<M> + Send + 'static,
         M: Message + 'static,
     {
-        let version = incoming.context.api_version;
-        let request: R = match Message::decode(&mut incoming.body, version) {
-            Ok(request) => request,
-            Err(error) => return malformed(incoming.api, version, &error),
-        };
-        if let Err(denied) = self.authorize(&incoming.context, request.accesses()) {
-            return denied;
-        }
+        let request: R = incoming.decode()?;
         let broker = Arc::clone(&self.broker);
-        let decoded = self.hold_decoded(&incoming.body);
-        let IncomingRequest { api, correlation_id, context, began, .. } = incoming;
-        Handled::Later(Box::pin(async move {
-            let _decoded = decoded;
+        let mut decoded = self.hold_decoded(&incoming.body);
+        let IncomingRequest { api, correlation_id, context, began, body } = incoming;
+        let is_costly = !is_cheap(api) || body.item_bytes() > COSTLY_ITEM_BYTES;
+        let mut busy = context.quota(QuotaKey::RequestPercentage).map(|_| clock::since(began));
+        let work = async move {
             // Requests of a connection are handled in order, so the time until now was spent in the
             // queue.
             context.note_queued(clock::since(began));
-            let mut response = request.handle(&broker, &context).await;
+            let mut response = {
+                let mut handling = std::pin::pin!(authorize_and_handle(request, &broker, &context));
+                let step = poll_fn(|task| {
+                    let step_began = busy.map(|_| clock::now());
+                    let polled = handling.as_mut().poll(task);
+                    busy = busy.zip(step_began).map(|(busy, began)| busy + clock::since(began));
+                    // A session or a group has what a waiting request needs, within its own limit.
+                    decoded.take_if(|_| may_wait_long(api));
+                    polled
+                });
+                step.await
+            };
+            busy.map(|busy| {
+                context.charge(QuotaKey::RequestPercentage, 100.0 * busy.as_secs_f64())
+            });
             let request = CompletedRequest { api, correlation_id, context: &context, began };
-            request.encode(&broker, version, &mut response)
-        }))
-    }
-
-    /// Checks whether the client may perform the operations of the request. If not, its connection
-    /// is closed.
-    fn authorize<'a>(
-        &self,
-        context: &RequestContext,
-        accesses: impl Iterator<Item = Access<'a>>,
-    ) -> Result<(), Handled> {
-        authorize(&*self.broker.authorizer, &context.principal, accesses).map_err(Handled::Close)
+            request.encode(&broker, context.api_version, &mut response)
+        };
+        let work: ResponseFuture = Box::pin(work);
+        let work = match is_costly.then(|| self.broker.costly_requests.clone()) {
+            Some(turns) => Box::pin(async move { turns.run(work).await }),
+            None => work,
+        };
+        Ok(if may_wait_long(api) { Handled::Waiting(work) } else { Handled::Later(work) })
     }
 
     /// Counts the memory for the decoded request and for handling it.
     fn hold_decoded(&self, body: &Reader) -> Option<MemoryPermit> {
-        let bytes = body.memory_bytes() as u64 * HANDLED_FACTOR;
+        let bytes = (body.memory_bytes() as u64 * HANDLED_FACTOR)
+            .max(body.item_bytes() as u64 * ITEM_FACTOR);
         (bytes > DECODED_BYTES_FREE).then(|| self.broker.memory.requests.hold(bytes))
     }
 
-    fn api_versions(
-        &self,
-        session: Option<&mut ClientState>,
-        mut incoming: IncomingRequest,
-    ) -> Handled {
+    fn api_versions(&self, session: &mut Session, mut incoming: IncomingRequest) -> Served {
         let version = incoming.context.api_version;
-        let request: ApiVersionsRequest = match Message::decode(&mut incoming.body, version) {
-            Ok(request) => request,
-            Err(error) => return malformed(incoming.api, version, &error),
-        };
+        if !is_supported(ApiKey::ApiVersions, version) {
+            return self.respond_now(incoming, 0, &api_versions::unsupported_version());
+        }
+        let request: ApiVersionsRequest = incoming.decode()?;
         let response = api_versions::handle(&self.broker.metadata, &incoming.context, &request);
-        if let Some(session) = session
-            && let Some((name, version)) = api_versions::software(&incoming.context, &request)
-        {
+        if let Some((name, version)) = api_versions::software(&incoming.context, &request) {
             let software = &self.broker.metrics.connections.software;
             session.software = Some(software.connected(name, version));
         }
         self.respond_now(incoming, version, &response)
     }
 
+    fn sasl(&self, session: &Session, mut incoming: IncomingRequest) -> Served {
+        let version = incoming.context.api_version;
+        if incoming.api == ApiKey::SaslHandshake {
+            let response = session.on_handshake(&incoming.decode()?, version);
+            incoming.context.note_codes([response.error_code]);
+            return self.respond_now(incoming, version, &response);
+        }
+        let (response, broker) =
+            (session.on_authenticate(incoming.decode()?), Arc::clone(&self.broker));
+        let IncomingRequest { api, correlation_id, context, began, .. } = incoming;
+        Ok(Handled::Blocking(Box::pin(async move {
+            let mut response = broker.admission.handshakes.run(response).await;
+            context.note_codes([response.error_code]);
+            CompletedRequest { api, correlation_id, context: &context, began }.encode(
+                &broker,
+                version,
+                &mut response,
+            )
+        })))
+    }
+
     /// Sends the batches to their shards before the next request of the connection is read, which keeps their
     /// order. Only the acknowledgements are awaited later.
-    fn produce(&self, mut incoming: IncomingRequest) -> Handled {
-        let version = incoming.context.api_version;
-        let request: ProduceRequest = match Message::decode(&mut incoming.body, version) {
-            Ok(request) => request,
-            Err(error) => return malformed(incoming.api, version, &error),
-        };
-        if let Err(denied) = self.authorize(&incoming.context, produce::accesses(&request)) {
-            return denied;
-        }
+    fn produce(&self, session: &mut Session, mut incoming: IncomingRequest) -> Served {
+        let request: ProduceRequest = incoming.decode()?;
         let has_response = request.acks != 0;
         let decoded = self.hold_decoded(&incoming.body);
         let IncomingRequest { api, correlation_id, context, began, body } = incoming;
+        let over = context.charge(QuotaKey::ProducerByteRate, body.position() as f64);
         drop(body);
-        let started = produce::start(&self.broker, &context, request);
-        let is_blocked = started.is_blocked();
+        let started = produce::try_start(&self.broker, &context, request);
+        let over = over.max(
+            context.charge(QuotaKey::RequestPercentage, 100.0 * clock::since(began).as_secs_f64()),
+        );
+        session.muted_until = (!over.is_zero()).then(|| clock::now() + over);
+        let is_blocked = started.as_ref().map_or(true, StartedProduce::is_blocked);
         let broker = Arc::clone(&self.broker);
         let handled: ResponseFuture = Box::pin(async move {
             let _decoded = decoded;
+            let started = match started {
+                Ok(started) => started,
+                Err(request) => Box::pin(produce::start_in_turn(&broker, &context, request)).await,
+            };
             let mut response = started.finish(&broker, &context).await;
             let request = CompletedRequest { api, correlation_id, context: &context, began };
             if has_response {
-                return request.encode(&broker, version, &mut response);
+                return request.encode(&broker, context.api_version, &mut response);
             }
             request.observe(&broker);
             // Without a response, only the end of the connection can report an error.
@@ -358,7 +493,7 @@ impl Dispatcher {
             let nothing = || Response { frame, mute: context.throttle_time() };
             (context.first_error() == 0).then(nothing)
         });
-        if is_blocked { Handled::Blocking(handled) } else { Handled::Later(handled) }
+        Ok(if is_blocked { Handled::Blocking(handled) } else { Handled::Later(handled) })
     }
 
     fn respond_now<M: Message>(
@@ -366,15 +501,33 @@ impl Dispatcher {
         incoming: IncomingRequest,
         version: i16,
         response: &M,
-    ) -> Handled {
+    ) -> Served {
         let IncomingRequest { api, correlation_id, context, began, .. } = incoming;
         let request = CompletedRequest { api, correlation_id, context: &context, began };
         request.observe(&self.broker);
-        match request.encode_frame(version, response) {
-            Some(frame) => Handled::Ready(frame),
-            None => Handled::Close(format!("failed to encode the response to {}", api.name())),
-        }
+        let frame = request.encode_frame(version, response);
+        frame
+            .map(Handled::Ready)
+            .ok_or_else(|| format!("failed to encode the response to {}", api.name()))
     }
+}
+
+/// This is the only call of a handler.
+async fn authorize_and_handle<R: Handler<M>, M>(
+    mut request: R,
+    broker: &Arc<Broker>,
+    context: &RequestContext,
+) -> M {
+    let correction = match request.authorize(context) {
+        Verdict::Denied(response) => return response,
+        Verdict::Allowed => None,
+        Verdict::Partly(correction) => Some(correction),
+    };
+    let mut response = request.handle(broker, context).await;
+    if let Some(correct) = correction {
+        correct(&mut response, &context.gate);
+    }
+    response
 }
 
 /// A request whose response is ready.
@@ -422,8 +575,4 @@ impl CompletedRequest<'_> {
             .inspect_err(|error| tracing::error!(api, version, %error, "failed to encode response"))
             .ok()
     }
-}
-
-fn malformed(api: ApiKey, version: i16, error: &varve_protocol::wire::DecodeError) -> Handled {
-    Handled::Close(format!("{} v{version}: {error}", api.name()))
 }

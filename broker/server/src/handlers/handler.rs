@@ -5,21 +5,19 @@ use std::sync::Arc;
 use varve_protocol::wire::Request;
 
 use super::context::RequestContext;
+use super::permissions::Permissions;
 use crate::broker::Broker;
-use crate::security::Access;
 
 /// The handler of a request. Nothing here has a default, so the compiler reports what is missing.
 ///
 /// `Response` differs from the declared response only if the handler returns it already encoded.
-pub(crate) trait Handler<Response = <Self as Request>::Response>: Request {
+pub(crate) trait Handler<Response = <Self as Request>::Response>:
+    Permissions<Response>
+{
     /// Which broker handles the request. Other brokers forward it.
     const HANDLED_BY: HandledBy;
 
-    /// The operations and resources that the client must be allowed. The dispatcher checks them
-    /// before it calls [`Self::handle`].
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>>;
-
-    /// Handles the request. The dispatcher adds the throttle time to the response.
+    /// Handles what the client may do of the request. The dispatcher adds the throttle time to the response.
     fn handle(
         self,
         broker: &Arc<Broker>,
@@ -35,6 +33,9 @@ pub(crate) enum HandledBy {
     /// The controller, because the request changes the metadata (KIP-590). The request waits for an
     /// election.
     Controller,
+    /// Like `Controller`, once the cluster version has users, ACLs and quotas. Until then the
+    /// controller may not know the request, and each broker rejects it.
+    ControllerWithSecurity,
     /// The controller, if one is known and responds soon. For requests that only read.
     ControllerIfKnown,
 }

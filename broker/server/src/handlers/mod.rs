@@ -11,11 +11,15 @@ mod groups;
 mod handler;
 mod leader_wait;
 mod message;
+mod permissions;
 pub(crate) mod records;
+mod repeats;
 mod security;
+mod session;
 pub(crate) mod topics;
 pub(crate) mod transactions;
 
 pub(crate) use context::RequestContext;
-pub(crate) use dispatcher::Dispatcher;
+pub(crate) use dispatcher::{ClientService, handle_forwarded};
 pub(crate) use handler::{HandledBy, Handler};
+pub use permissions::permissions_table;

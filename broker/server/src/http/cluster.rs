@@ -3,22 +3,41 @@
 
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::extract::{Path, RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Value, json};
+use varve_protocol::acl::Resource;
 use varve_runtime::spawn;
 
+use super::access::Viewer;
 use super::monitored_broker::{BrokerState, MonitoredBroker};
 use super::response::json_response;
 use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview, PartitionState};
 
+/// Stands for the name of a topic that the client may not describe. No topic has it.
+const HIDDEN: &str = "(hidden)";
+
+/// Hidden topics still count for the health of the cluster.
+fn overview(observed: &dyn MonitoredBroker, viewer: &Viewer) -> Option<ClusterOverview> {
+    let mut overview = observed.overview()?;
+    for partition in
+        overview.partitions.iter_mut().filter(|it| !viewer.sees(Resource::topic(&it.topic)))
+    {
+        HIDDEN.clone_into(&mut partition.topic);
+    }
+    Some(overview)
+}
+
 /// Creates a response from this broker's view of the cluster, on a thread that may block.
 async fn with_overview(
     observed: Arc<dyn MonitoredBroker>,
+    viewer: Viewer,
     respond: impl FnOnce(&ClusterOverview) -> Response + Send + 'static,
 ) -> Response {
-    spawn::blocking(move || observed.overview().as_ref().map_or_else(starting, respond)).await
+    spawn::blocking(move || overview(&*observed, &viewer).as_ref().map_or_else(starting, respond))
+        .await
 }
 
 fn starting() -> Response {
@@ -27,15 +46,23 @@ fn starting() -> Response {
 }
 
 /// Returns 200 if the cluster is healthy, otherwise 503.
-pub(super) async fn health(State(observed): BrokerState) -> Response {
-    let source = Arc::clone(&observed);
-    let Some(mut overview) = spawn::blocking(move || source.overview()).await else {
+pub(super) async fn health(
+    State(observed): BrokerState,
+    Extension(viewer): Extension<Viewer>,
+) -> Response {
+    let (source, sees_everything) = (Arc::clone(&observed), viewer.sees_everything());
+    let Some(mut overview) = spawn::blocking(move || overview(&*source, &viewer)).await else {
         return starting();
     };
     let asked: Vec<_> =
         overview.brokers.iter().map(|broker| observed.self_report(broker)).collect();
     for (broker, report) in overview.brokers.iter_mut().zip(asked) {
         broker.report = report.await;
+        // A warning can name a topic.
+        broker
+            .report
+            .warnings
+            .retain(|warning| sees_everything || !warning.contains("varve topic "));
     }
     spawn::blocking(move || {
         let health = overview.health();
@@ -47,8 +74,12 @@ pub(super) async fn health(State(observed): BrokerState) -> Response {
 }
 
 /// Returns 200 if the broker can be stopped safely, otherwise 409.
-pub(super) async fn safe_to_stop(State(observed): BrokerState, Path(id): Path<i32>) -> Response {
-    with_overview(observed, move |overview| match overview.safe_to_stop(id) {
+pub(super) async fn safe_to_stop(
+    State(observed): BrokerState,
+    Extension(viewer): Extension<Viewer>,
+    Path(id): Path<i32>,
+) -> Response {
+    with_overview(observed, viewer, move |overview| match overview.safe_to_stop(id) {
         Some(verdict) if verdict.is_safe() => json_response(StatusCode::OK, &verdict.json()),
         Some(verdict) => json_response(StatusCode::CONFLICT, &verdict.json()),
         None => {
@@ -59,8 +90,11 @@ pub(super) async fn safe_to_stop(State(observed): BrokerState, Path(id): Path<i3
     .await
 }
 
-pub(super) async fn brokers(State(observed): BrokerState) -> Response {
-    with_overview(observed, |overview| {
+pub(super) async fn brokers(
+    State(observed): BrokerState,
+    Extension(viewer): Extension<Viewer>,
+) -> Response {
+    with_overview(observed, viewer, |overview| {
         let broker = |broker: &BrokerOverview| {
             let holds = |one: &&PartitionOverview| one.replicas.contains(&broker.id);
             let leads = |one: &&PartitionOverview| one.leader == Some(broker.id);
@@ -84,6 +118,7 @@ pub(super) async fn brokers(State(observed): BrokerState) -> Response {
 /// Returns all partitions, or only those in the state given by `?state=`.
 pub(super) async fn partitions(
     State(observed): BrokerState,
+    Extension(viewer): Extension<Viewer>,
     RawQuery(query): RawQuery,
 ) -> Response {
     let words = query.unwrap_or_default();
@@ -100,12 +135,15 @@ pub(super) async fn partitions(
             Some(*state)
         }
     };
-    with_overview(observed, move |overview| json_response(StatusCode::OK, &listed(overview, state)))
-        .await
+    with_overview(observed, viewer, move |overview| {
+        json_response(StatusCode::OK, &listed(overview, state))
+    })
+    .await
 }
 
 fn listed(overview: &ClusterOverview, state: Option<PartitionState>) -> Value {
-    let is_wanted = |one: &&PartitionOverview| state.is_none_or(|state| one.is(state));
+    let is_wanted =
+        |one: &&PartitionOverview| one.topic != HIDDEN && state.is_none_or(|state| one.is(state));
     let partition = |one: &PartitionOverview| {
         let states = PartitionState::ALL.iter().filter(|(state, _)| one.is(*state));
         json!({

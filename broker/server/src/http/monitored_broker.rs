@@ -7,6 +7,7 @@ use varve_partition::shard::FollowerLag;
 use varve_runtime::BoxFuture;
 use varve_runtime::metrics::{Exposition, Metrics};
 
+use super::access::{Rejection, Viewer, Visitor};
 use super::health::Health;
 use crate::overview::{BrokerOverview, ClusterOverview, SelfReport};
 
@@ -22,6 +23,9 @@ pub enum Detail {
 /// The data source of the HTTP port. The broker implements it.
 pub trait MonitoredBroker: Send + Sync + 'static {
     fn metrics(&self) -> &Metrics;
+
+    /// Decides what a client may see beyond the probes.
+    fn admit(&self, visitor: Visitor) -> BoxFuture<Result<Viewer, Rejection>>;
 
     /// The health of this broker.
     fn health(&self) -> &Health;

@@ -1,12 +1,13 @@
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use varve_partition::shard::FollowerLag;
 use varve_runtime::BoxFuture;
-use varve_runtime::metrics::{Kind, Metrics};
+use varve_runtime::metrics::{Exposition, Kind, Metrics};
 
 use super::*;
 use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview, SelfReport};
@@ -24,6 +25,9 @@ struct Node {
 impl MonitoredBroker for Node {
     fn metrics(&self) -> &Metrics {
         &self.metrics
+    }
+    fn admit(&self, _: Visitor) -> BoxFuture<Result<Viewer, Rejection>> {
+        Box::pin(std::future::ready(Ok(Viewer::default())))
     }
     fn health(&self) -> &Health {
         &self.health
@@ -73,7 +77,7 @@ impl MonitoredBroker for Node {
 fn ask(address: SocketAddr, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).expect("the port is open");
     stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a time that is not zero");
-    let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("sent");
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("a response");
@@ -88,7 +92,8 @@ fn with_port(node: &Arc<Node>, test: impl FnOnce(SocketAddr)) {
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let observed = Arc::clone(node) as Arc<dyn MonitoredBroker>;
     std::thread::scope(|scope| {
-        let server = scope.spawn(move || serve(listener, observed, stopped));
+        let options = PortOptions { tls: None, hosts: Hosts::default(), connections_max: 8 };
+        let server = scope.spawn(move || serve(listener, options, observed, stopped));
         test(address);
         stop.send(()).expect("the server waits for it");
         server.join().expect("no panic").expect("served");

@@ -9,9 +9,11 @@
 //!   data for the HTTP port.
 //! - `set_aside`: watches the data that is set aside. `warnings`: what an operator should see.
 
+mod audit_file;
 mod catch_up;
 mod decommission;
 mod disk_probe;
+mod first_admin;
 pub(crate) mod labels;
 mod observer;
 mod page_cache;

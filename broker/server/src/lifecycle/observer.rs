@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use varve_partition::shard::FollowerLag;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 use varve_runtime::metrics::{Exposition, Kind, Metrics};
@@ -13,7 +14,7 @@ use crate::broker::Broker;
 use crate::coordinator::groups::RebalanceCause;
 use crate::http::{
     self, CommittedGauge, Detail, FollowerGauge, Gauges, GroupGauges, Health, MonitoredBroker,
-    PartitionGauges,
+    PartitionGauges, Rejection, Viewer, Visitor,
 };
 use crate::overview::{BrokerOverview, ClusterOverview, SelfReport};
 
@@ -29,6 +30,8 @@ const HEARTBEAT_SILENCE_MS_MAX: i64 = 3_000;
 pub(super) struct BrokerMonitor {
     pub(super) metrics: Arc<Metrics>,
     pub(super) health: Arc<Health>,
+    /// Whether any listener authenticates its clients.
+    pub(super) authenticates: bool,
     pub(super) broker: OnceLock<Arc<Broker>>,
 }
 
@@ -39,6 +42,19 @@ impl MonitoredBroker for BrokerMonitor {
 
     fn health(&self) -> &Health {
         &self.health
+    }
+
+    fn admit(&self, visitor: Visitor) -> BoxFuture<Result<Viewer, Rejection>> {
+        let (authenticates, broker) = (self.authenticates, self.broker.get().cloned());
+        Box::pin(async move {
+            match broker {
+                _ if !authenticates => Ok(Viewer::default()),
+                Some(broker) => Viewer::admit(Arc::clone(&broker.security), visitor).await,
+                None => {
+                    Err((StatusCode::SERVICE_UNAVAILABLE, "this broker is starting".to_owned()))
+                }
+            }
+        })
     }
 
     fn monotonic_ms(&self) -> u64 {
@@ -101,6 +117,8 @@ impl MonitoredBroker for BrokerMonitor {
             broker.memory.write(&mut out);
             broker.metadata.write_quorum(&mut out);
             broker.write_clock(&mut out);
+            broker.write_expiries(&mut out);
+            broker.security.audit.write_metrics(&mut out);
             if let Some(overview) = self.overview() {
                 http::write_cluster(&overview, &mut out);
             }
@@ -118,6 +136,18 @@ impl Broker {
                     expires.";
         out.family(name, Kind::Gauge, help);
         out.count(name, &[], u64::from(is_wrong));
+    }
+
+    fn write_expiries(&self, out: &mut Exposition) {
+        let name = "varve_certificate_expiry_timestamp_seconds";
+        out.family(
+            name,
+            Kind::Gauge,
+            "When the certificate in a file expires, or the last of its CAs.",
+        );
+        for (file, at) in self.security.expiries() {
+            out.position(name, &[("file", &file.to_string_lossy())], at.0 / 1_000);
+        }
     }
 
     fn gauges(&self, lags: Vec<FollowerLag>) -> Gauges {

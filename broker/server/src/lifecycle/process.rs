@@ -10,10 +10,11 @@ use tokio::sync::oneshot;
 use varve_config::BrokerConfig;
 use varve_runtime::with_environment;
 
+use super::audit_file::AuditFile;
 use super::signals::ShutdownSignals;
 use super::start::{Bound, Launched, ServingEnded, Setup};
 use crate::broker::Broker;
-use crate::http::{self, MonitoredBroker};
+use crate::http::{self, MonitoredBroker, PortOptions};
 use crate::metadata_log::MetadataHandle;
 use crate::start_error::StartError;
 
@@ -26,6 +27,7 @@ pub struct RunningBroker {
     runtime: Runtime,
     launched: Launched,
     http: Option<HttpPort>,
+    audit: AuditFile,
     signals: ShutdownSignals,
 }
 
@@ -54,12 +56,16 @@ pub fn start(
     let (launched, http, signals) = runtime.block_on(async {
         let signals = ShutdownSignals::catch()?;
         let bound = Bound::new(Arc::clone(&config), Setup::default())?;
-        let http = config.http.bind.map(|address| HttpPort::start(address, bound.monitor()));
+        let http = config
+            .http
+            .bind
+            .map(|address| HttpPort::start(address, bound.http_options(), bound.monitor()));
         let http = http.transpose()?;
         let launched = bound.launch(http.as_ref().map(|http| http.address), on_joined).await?;
         Ok::<_, StartError>((launched, http, signals.over().await))
     })?;
-    Ok(RunningBroker { runtime, launched, http, signals })
+    let audit = AuditFile::start(&config, Arc::clone(&launched.broker().security.audit))?;
+    Ok(RunningBroker { runtime, launched, http, audit, signals })
 }
 
 impl RunningBroker {
@@ -87,7 +93,7 @@ impl RunningBroker {
     /// # Errors
     /// [`ServingEnded`].
     pub fn run_until(self, shutdown: impl Future<Output = ()>) -> Result<(), ServingEnded> {
-        let Self { runtime, launched, http, mut signals } = self;
+        let Self { runtime, launched, http, audit, mut signals } = self;
         let served = runtime.block_on(launched.run_until(async {
             let signal = tokio::select! {
                 signal = signals.next() => Some(signal),
@@ -102,20 +108,28 @@ impl RunningBroker {
             let _ = http.thread.join();
         }
         runtime.shutdown_timeout(Duration::from_secs(1));
+        audit.finish();
         tracing::info!("shutdown complete");
         served
     }
 }
 
 impl HttpPort {
-    fn start(address: SocketAddr, broker: Arc<dyn MonitoredBroker>) -> Result<Self, StartError> {
+    fn start(
+        address: SocketAddr,
+        options: PortOptions,
+        broker: Arc<dyn MonitoredBroker>,
+    ) -> Result<Self, StartError> {
         let listener = TcpListener::bind(address);
-        let listener =
-            listener.map_err(|source| StartError::Bind { key: "http.bind", address, source })?;
+        let listener = listener.map_err(|source| StartError::Bind {
+            key: "http.bind".to_owned(),
+            address,
+            source,
+        })?;
         let address = listener.local_addr()?;
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new().name("http".to_owned()).spawn(move || {
-            if let Err(error) = http::serve(listener, broker, stopped) {
+            if let Err(error) = http::serve(listener, options, broker, stopped) {
                 tracing::error!(%error, "HTTP listener failed");
             }
         })?;

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use tokio::sync::{oneshot, watch};
-use varve_net::listener::{self, DescriptorPlan, ServeOptions, ServerLimits, ServerMemory};
+use varve_net::listener::{self, ServeOptions, ServerLimits, ServerMemory};
 use varve_partition::shard::Shards;
 use varve_runtime::clock;
 use varve_runtime::spawn::Tasks;
@@ -15,7 +16,7 @@ use super::labels::keep_labels;
 use super::scrub::scrub;
 use super::space::monitor_disk_space;
 use crate::broker::Broker;
-use crate::handlers::Dispatcher;
+use crate::handlers::ClientService;
 use crate::http::Health;
 use crate::membership::{Membership, until_true};
 
@@ -28,7 +29,6 @@ const PUBLISHER_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The serving part of a broker. It runs as one task.
 pub(super) struct Serving {
-    pub(super) descriptors: DescriptorPlan,
     pub(super) broker: Arc<Broker>,
     pub(super) shards: Shards,
     pub(super) tasks: Tasks,
@@ -47,7 +47,7 @@ impl Serving {
     /// Serves until `stopped` is true, then shuts down in order.
     pub(super) async fn run(
         mut self,
-        listener: listener::Listener,
+        listeners: Vec<(listener::Listener, ClientService)>,
         stopped: watch::Receiver<bool>,
     ) {
         self.tasks.spawn_critical(
@@ -64,16 +64,12 @@ impl Serving {
         let catching_up = watch_catch_up(self.broker.metadata.clone(), Arc::clone(&self.health));
         self.tasks.spawn_critical("catch-up watch", catching_up);
         self.health.set_listening(true);
-        let service = Dispatcher::new(Arc::clone(&self.broker));
         let config = &self.broker.config;
         let shutdown_max = Duration::from_millis(config.limits.shutdown_ms.0);
-        let connections_max = self.descriptors.connections_max;
-        let limits = ServerLimits { connections_max, ..ServerLimits::for_clients(config) };
-        let memory = ServerMemory::for_clients(&self.broker.memory);
-        let metrics = Arc::clone(&self.broker.metrics);
         let (groups, transactions) = (self.broker.groups.clone(), self.broker.transactions.clone());
         let membership = self.membership.as_ref();
         let health = Arc::clone(&self.health);
+        let (close, closed) = watch::channel(false);
         let shutdown = async move {
             until_true(stopped).await;
             // The broker reports "not ready" first, so that load balancers stop sending clients
@@ -87,9 +83,24 @@ impl Serving {
             // delay the shutdown.
             groups.close();
             transactions.close();
+            close.send_replace(true);
+            std::future::pending().await
         };
-        let options = ServeOptions { limits, memory, metrics, shutdown_max };
-        let served = listener::serve(listener, service, options, shutdown).await;
+        let serve = |(listener, service)| {
+            let options = ServeOptions {
+                limits: ServerLimits::for_clients(config),
+                memory: ServerMemory::for_clients(&self.broker.memory),
+                metrics: Arc::clone(&self.broker.metrics),
+                admission: self.broker.admission.clone(),
+                shutdown_max,
+            };
+            listener::serve(listener, service, options, until_true(closed.clone()))
+        };
+        let served = tokio::select! {
+            biased;
+            served = shutdown => served,
+            served = try_join_all(listeners.into_iter().map(serve)) => served,
+        };
         if let Err(error) = served {
             tracing::error!(%error, "failed to accept connections");
         }

@@ -8,29 +8,32 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use thiserror::Error;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use varve_config::BrokerConfig;
 use varve_controller::BrokerRegistration;
-use varve_net::listener::DescriptorPlan;
-use varve_net::listener::ServerLimits;
+use varve_net::listener::{Admission, DescriptorPlan, ServerLimits};
 use varve_net::peers::PeersOptions;
 use varve_net::peers::{LocalIdentity, internal_address};
 use varve_partition::consumer_fetch::session::SessionCache;
 use varve_partition::shard::{ShardObserver, ShardSettings, Shards};
+use varve_protocol::codec::Secret;
 use varve_protocol::release::Release;
 use varve_protocol::vocabulary::{BrokerId, ClusterId, DirectoryId, IncarnationId, MonotonicMs};
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::spawn::{self, Tasks, Thread};
+use varve_runtime::turns::Turns;
 use varve_runtime::{Resources, ThreadKind, clock, random, with_environment};
 use varve_storage::config::{CompactionMemory, ShardOptions};
 use varve_storage::{DataDir, Disk, RESERVE_BYTES, SpaceLimits};
 
 use super::decommission::until_decommissioned;
 use super::disk_probe::probe_disk;
+use super::first_admin::ensure_administrator;
 use super::observer::BrokerMonitor;
 use super::page_cache;
 use super::serving::Serving;
@@ -38,7 +41,8 @@ use crate::broker::Broker;
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::marker_writer::MarkerWriter;
 use crate::coordinator::transactions::{MarkerSender, TransactionCoordinator};
-use crate::http::MonitoredBroker;
+use crate::handlers::ClientService;
+use crate::http::{Hosts, MonitoredBroker, PortOptions};
 use crate::lease::Lease;
 use crate::membership::{Membership, PeersTransport};
 use crate::metadata_log::store::{SNAPSHOT_ENTRY_BYTES_MIN, is_marked_restored};
@@ -46,13 +50,17 @@ use crate::metadata_log::{
     HostReady, MetadataHandle, MetadataObserver, MetadataOptions, OpenError, OpenedMetadata,
     Reconciled, StartedMetadata, count_replica_changes, log_epochs,
 };
-use crate::ports::{InternalPort, KafkaPorts};
+use crate::ports::{ClientPort, InternalPort};
 use crate::response_cache::ResponseCache;
-use crate::security::AllowAll;
+use crate::secrets::Secrets;
+use crate::security::Security;
 use crate::start_error::StartError;
 
 /// By default, half of the processors run log shards, but at most this many.
 const DEFAULT_SHARDS_MAX: usize = 32;
+
+/// How long a start waits for the first administrator. The attempts continue after that.
+const FIRST_ADMIN_WAIT: Duration = Duration::from_secs(3);
 
 /// What the configuration file does not set. A simulator makes the sizes tiny, and observes.
 #[derive(Clone, Debug)]
@@ -65,6 +73,8 @@ pub struct Setup {
     pub reserve_bytes: u64,
     /// A snapshot of the metadata is due after at least this many bytes of entries.
     pub snapshot_bytes_min: u64,
+    /// Replaces `security.admin_password_file`.
+    pub admin_password: Option<Secret>,
     pub metadata_observer: Option<Arc<dyn MetadataObserver>>,
     pub shard_observer: Option<Arc<dyn ShardObserver>>,
 }
@@ -76,6 +86,7 @@ impl Default for Setup {
             storage: ShardOptions::default(),
             reserve_bytes: RESERVE_BYTES,
             snapshot_bytes_min: SNAPSHOT_ENTRY_BYTES_MIN,
+            admin_password: None,
             metadata_observer: None,
             shard_observer: None,
         }
@@ -100,7 +111,9 @@ pub(super) struct Bound {
     data_dir: DataDir,
     /// The number of shards that the configuration asks for.
     shard_count: u32,
-    kafka: KafkaPorts,
+    /// `listeners.kafka` comes first.
+    ports: Vec<ClientPort>,
+    secrets: Secrets,
     monitor: Arc<BrokerMonitor>,
 }
 
@@ -170,9 +183,20 @@ impl Bound {
             config.limits.connections_max,
             shard_count.max(data_dir.shard_count()),
         );
-        let kafka = KafkaPorts::bind(&config)?;
+        let mut secrets = Secrets::read(&config)?;
+        secrets.security.admin_password =
+            setup.admin_password.clone().or(secrets.security.admin_password);
+        let ports = config.listeners.for_clients().zip(&secrets.clients);
+        let ports =
+            ports.map(|((name, listener), tls)| ClientPort::bind(name, listener, tls.clone()));
+        let ports = ports.collect::<Result<_, _>>()?;
         let (metrics, health) = (Arc::new(Metrics::new()), Arc::default());
-        let monitor = Arc::new(BrokerMonitor { metrics, health, broker: OnceLock::new() });
+        let monitor = Arc::new(BrokerMonitor {
+            metrics,
+            health,
+            authenticates: config.listeners.authenticate(),
+            broker: OnceLock::new(),
+        });
         Ok(Self {
             config,
             setup,
@@ -181,7 +205,8 @@ impl Bound {
             descriptors,
             data_dir,
             shard_count,
-            kafka,
+            ports,
+            secrets,
             monitor,
         })
     }
@@ -189,6 +214,11 @@ impl Bound {
     /// The data for the HTTP port.
     pub(super) fn monitor(&self) -> Arc<dyn MonitoredBroker> {
         Arc::clone(&self.monitor) as _
+    }
+
+    pub(super) fn http_options(&self) -> PortOptions {
+        let (tls, hosts) = (self.secrets.http.clone(), Hosts::of(&self.config));
+        PortOptions { tls, hosts, connections_max: self.descriptors.side_port_max }
     }
 
     /// `http` is only logged.
@@ -204,7 +234,11 @@ impl Bound {
 
     async fn join(self) -> Result<Joined, StartError> {
         let (config, metrics) = (&self.config, &self.monitor.metrics);
-        let internal = InternalPort::bind(config)?;
+        let internal = InternalPort::bind(
+            config,
+            self.secrets.brokers.clone(),
+            self.descriptors.side_port_max,
+        )?;
         // No other broker can correct the settings of a backup, and the logs may be newer.
         let is_cleanup_paused =
             config.cluster.voters.len() <= 1 && is_marked_restored(&self.data_dir.disk());
@@ -259,7 +293,7 @@ impl Bound {
     }
 
     fn open_metadata(&self, internal: Option<&InternalPort>) -> Result<OpenedMetadata, StartError> {
-        let kafka_addr = self.kafka.tcp.local_addr()?;
+        let kafka_addr = self.ports[0].bound;
         let mut options =
             MetadataOptions::of_broker(&self.config, kafka_addr, IncarnationId(random::id()));
         options.fsync_duration = Arc::clone(&self.monitor.metrics.storage.quorum_fsync_duration);
@@ -268,6 +302,10 @@ impl Bound {
         options.registration.release = self.setup.release.clone();
         // The ID for a new data directory. An existing directory keeps its own ID.
         options.registration.directory = DirectoryId(random::id());
+        options
+            .registration
+            .endpoints
+            .extend(self.ports[1..].iter().map(|port| port.endpoint.clone()));
         options.registration.endpoints.extend(internal.map(|port| port.endpoint().clone()));
         Ok(OpenedMetadata::open(self.data_dir.disk(), options)?)
     }
@@ -307,6 +345,14 @@ impl Joined {
         metrics.recovery.took_ms.set(u64::try_from(took_ms).unwrap_or(0));
         metrics.recovery.finish();
         let sessions_max = config.limits.fetch_sessions_max as usize;
+        let (processors, descriptors) = (bound.resources.processors, bound.descriptors);
+        let security = Security::new(
+            Arc::clone(config),
+            metadata.clone(),
+            bound.secrets.security.clone(),
+            processors,
+        );
+        let turns = || Turns::new(processors / 2);
         let broker = Arc::new(Broker {
             fetch_sessions: SessionCache::new(sessions_max, memory.fetch_sessions.clone()),
             metadata_responses: ResponseCache::default(),
@@ -331,7 +377,10 @@ impl Joined {
             lease: Lease::default(),
             health_samples: Mutex::default(),
             is_suspended: watch::Sender::new(false),
-            authorizer: Box::new(AllowAll),
+            security: Arc::new(security),
+            admission: Admission::new(descriptors.logins_max, descriptors.connections_max, turns()),
+            costly_requests: turns(),
+            long_validations: Semaphore::new(processors.max(2)),
         });
         // This is the only place that sets it, so it cannot fail.
         let _ = bound.monitor.broker.set(Arc::clone(&broker));
@@ -380,7 +429,7 @@ impl Joined {
 impl Recovered {
     async fn serve(self, http: Option<SocketAddr>) -> Result<Launched, StartError> {
         let Self { bound, cluster, broker, shards, reconciled } = self;
-        let ClusterTasks { registration, membership, tasks, publisher_ended, writer_ended } =
+        let ClusterTasks { registration, membership, mut tasks, publisher_ended, writer_ended } =
             cluster;
         // This task ends with the process.
         let counting = count_replica_changes(broker.metadata.clone(), Arc::clone(&broker.metrics));
@@ -389,8 +438,15 @@ impl Recovered {
             membership.serve(&broker, &registration);
             membership.wait_until_unfenced().await;
         }
+        if broker.security.files.admin_password.is_some() {
+            let (creating, created) = with_end(ensure_administrator(Arc::clone(&broker)));
+            tasks.spawn("first administrator", creating);
+            let _ = tokio::time::timeout(FIRST_ADMIN_WAIT, created).await;
+        }
+        if let Some(provider) = &broker.security.files.provider {
+            tasks.spawn("token keys", Arc::clone(provider).keep_keys());
+        }
         let serving = Serving {
-            descriptors: bound.descriptors,
             broker: Arc::clone(&broker),
             shards,
             tasks,
@@ -400,12 +456,21 @@ impl Recovered {
             membership,
             data_dir: bound.data_dir,
         };
-        let kafka_addr = bound.kafka.tcp.local_addr()?;
+        let kafka_addr = bound.ports[0].bound;
         let (stop, stopped) = watch::channel(false);
         let probing = probe_disk(broker.disk.clone(), Arc::clone(&broker.metrics), stopped.clone());
         Thread::start("disk-probe", ThreadKind::Disk)?.run("disk probe", probing);
-        let listener = bound.kafka.listen()?.with_suspension(broker.is_suspended.subscribe());
-        let (serving, ended) = with_end(serving.run(listener, stopped));
+        let mut listeners = Vec::new();
+        for port in bound.ports {
+            let (name, protocol) = (&port.endpoint.listener, port.config.security_protocol());
+            if !listeners.is_empty() {
+                tracing::info!(listener = name, address = %port.bound, protocol, "listener started");
+            }
+            let service = ClientService::new(Arc::clone(&broker), name, port.config.clone());
+            listeners
+                .push((port.listen()?.with_suspension(broker.is_suspended.subscribe()), service));
+        }
+        let (serving, ended) = with_end(serving.run(listeners, stopped));
         spawn::critical("serving", serving);
         let listener = &broker.config.listeners.kafka;
         tracing::info!(

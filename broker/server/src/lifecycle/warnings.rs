@@ -56,6 +56,7 @@ impl Broker {
         }
         warnings.extend(self.voter_warning().map(str::to_owned));
         warnings.extend(self.only_replica_warning());
+        warnings.extend(self.security.warnings());
         warnings
     }
 

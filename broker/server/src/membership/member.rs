@@ -85,9 +85,10 @@ impl Membership {
         let Endpoint { host, port: number, .. } = port.endpoint();
         let transport = port.transport().name();
         tracing::info!(host, port = number, transport, "internal listener started");
+        let logins_max = port.logins_max;
         let listener = port.listen()?;
         let shutdown = until_true(stopped);
-        let options = ServeOptions::between_brokers(memory, Arc::clone(metrics));
+        let options = ServeOptions::between_brokers(memory, Arc::clone(metrics), logins_max);
         let served = listener::serve(listener, service, options, shutdown);
         // A broker that others cannot reach must not keep sending heartbeats.
         spawn::critical("internal port", async move {

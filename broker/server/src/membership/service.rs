@@ -4,7 +4,6 @@
 //! opened it. A later request on behalf of another broker closes the connection. Requests that need
 //! logs or topics wait until the broker has started; quorum messages do not.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +11,9 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use varve_config::PeerNames;
 use varve_controller::AllocateProducerIds;
-use varve_net::listener::{Handled, Peer, PeerCertificate, Response, ServerLimits, Service};
+use varve_net::listener::{
+    Handled, Owner, Peer, PeerCertificate, PeerChain, Response, ServerLimits, Service, SessionEnd,
+};
 use varve_net::peers::{
     HelloError, Lane, LocalIdentity, LogExtent, PeerHost, PeerIdentity, check_certificate,
 };
@@ -31,15 +32,14 @@ use varve_protocol::vocabulary::{
 };
 use varve_protocol::wire::{ApiKey, Reader, RequestHeader};
 use varve_runtime::log_rate_limit::LogRateLimit;
+use varve_runtime::metrics::RejectReason;
 use varve_runtime::{Executor, clock};
 
 use super::incoming::{Header, IncomingRequest, check_sender, later, respond, started};
 use super::{decide, transaction_requests};
 use crate::broker::Broker;
-use crate::forward;
-use crate::handlers::Dispatcher;
+use crate::handlers::handle_forwarded;
 use crate::metadata_log::MetadataHandle;
-use crate::security::Principal;
 
 /// How long a connection may be open without a hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -158,7 +158,7 @@ impl InternalService {
             ApiKey::QuorumMessages => self.on_quorum(peer, incoming),
             ApiKey::ReplicaFetch => self.on_fetch(peer, session, incoming),
             ApiKey::ReplicaProgress => self.on_progress(peer, incoming),
-            ApiKey::Forward => self.on_forward(peer, remote, incoming),
+            ApiKey::Forward => self.on_forward(peer, incoming),
             ApiKey::AllocateProducerIds => self.on_allocate(peer, incoming),
             ApiKey::BrokerRegistration => self.on_registration(peer, incoming),
             ApiKey::BrokerHeartbeat => self.on_heartbeat(peer, incoming),
@@ -240,9 +240,11 @@ impl InternalService {
         session: &PeerSession,
     ) -> Result<(), HelloError> {
         match &self.names {
-            Some(names) => {
-                check_certificate(names, BrokerId(hello.broker_id), session.certificate.as_ref())
-            }
+            Some(names) => check_certificate(
+                names,
+                BrokerId(hello.broker_id),
+                session.certificate.as_ref().map(PeerChain::own),
+            ),
             None => Ok(()),
         }
     }
@@ -311,12 +313,7 @@ impl InternalService {
     }
 
     /// Starts at once, whatever else the connection waits for.
-    fn on_forward(
-        &self,
-        peer: PeerIdentity,
-        remote: &Peer,
-        incoming: IncomingRequest,
-    ) -> Result<Handled, String> {
+    fn on_forward(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Result<Handled, String> {
         let header = incoming.header;
         let request: ForwardRequest = incoming.decode()?;
         // A broker that is not registered has no clients.
@@ -324,27 +321,8 @@ impl InternalService {
             return Err(format!("broker {} is not registered", peer.broker));
         }
         let broker = self.parts.broker.clone();
-        // Used only in the log; the connection belongs to the forwarding broker.
-        let ip = request.peer_host.parse().unwrap_or(remote.remote.ip());
-        let client = Peer { remote: SocketAddr::new(ip, 0), ..*remote };
-        let principal = Principal::parse(&request.principal);
         Ok(later(async move {
-            let broker = started(broker).await?;
-            let is_ours = broker.metadata.is_controller() || forward::is_for_any_broker(&request);
-            let response = if is_ours {
-                let metadata = broker.metadata.clone();
-                let handled =
-                    Dispatcher::new(broker).call_forwarded(&client, principal, request.frame);
-                let response = match handled {
-                    Handled::Ready(frame) => Some(Response::from(frame)),
-                    Handled::Later(handled) | Handled::Blocking(handled) => handled.await,
-                    Handled::NoResponse | Handled::Close(_) => None,
-                };
-                // Read after the change, so that the index includes it.
-                forward::respond(metadata.applied_index(), response.as_ref())
-            } else {
-                forward::not_controller()
-            };
+            let response = handle_forwarded(started(broker).await?, request).await;
             respond::<ForwardRequest>(header, &response)
         }))
     }
@@ -451,6 +429,17 @@ impl Service for InternalService {
 
     fn open(&self, _: &Peer, certificate: PeerCertificate) -> PeerSession {
         PeerSession { certificate, ..PeerSession::default() }
+    }
+
+    fn owner(&self, peer: &Peer, session: &PeerSession) -> Option<Owner> {
+        session.peer.map(|_| Owner::of_address(peer.remote.ip()))
+    }
+
+    /// A revocation ends the connection. An expiry alone does not, because it would stop a cluster
+    /// whose certificates expire together.
+    fn check(&self, session: &mut PeerSession, _: bool) -> Result<(), SessionEnd> {
+        let checked = session.certificate.as_mut().map_or(Ok(()), PeerChain::check_after_reload);
+        checked.map_err(|message| SessionEnd { reason: RejectReason::Authentication, message })
     }
 
     /// Identified connections may be idle, as most lanes usually are. The transport detects an

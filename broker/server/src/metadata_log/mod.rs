@@ -46,7 +46,8 @@ pub(crate) use producer_ids::ProducerIds;
 pub use publisher::{HostReady, MetadataPublisher};
 pub use reconcile::{ReconcileError, Reconciled, reconcile};
 pub(crate) use replica_changes::count_replica_changes;
-pub use start::{KAFKA_LISTENER, MetadataOptions, NoTransport, OpenedMetadata, StartedMetadata};
+pub(crate) use start::endpoint;
+pub use start::{MetadataOptions, NoTransport, OpenedMetadata, StartedMetadata};
 pub use store::{
     AppendError, LogOwner, METADATA_DIRECTORY, MetadataStore, OpenError, StoreOptions,
 };

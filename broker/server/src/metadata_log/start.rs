@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
-use varve_config::BrokerConfig;
+use varve_config::{BrokerConfig, KAFKA_LISTENER};
 use varve_controller::plan::{BrokerRegistration, MetadataLimits, PlanSettings};
 use varve_controller::{
     Change, ChangeError, Ejections, EnsureClusterId, FailedLogs, IdSource, Liveness, RegisterBroker,
@@ -37,8 +37,6 @@ use super::store::{
 };
 use super::writer::MetadataWriter;
 
-/// The name of the listener for clients.
-pub const KAFKA_LISTENER: &str = "kafka";
 /// Followers start an election after half a second to a second without a message from the leader.
 pub(crate) const ELECTION_TICKS: usize = 10;
 pub(crate) const HEARTBEAT_TICKS: usize = 2;
@@ -90,14 +88,6 @@ impl MetadataOptions {
     #[must_use]
     pub fn of_broker(config: &BrokerConfig, bound: SocketAddr, incarnation: IncarnationId) -> Self {
         let advertised = config.listeners.kafka.advertised.as_deref();
-        let (host, port) = advertised
-            .and_then(|advertised| {
-                let (host, port) = advertised.rsplit_once(':')?;
-                // An IPv6 address is written in brackets before a port, and without them alone.
-                let host = host.trim_start_matches('[').trim_end_matches(']');
-                Some((host.to_owned(), port.parse().ok()?))
-            })
-            .unwrap_or_else(|| (bound.ip().to_string(), bound.port()));
         let shown = advertised.map_or_else(|| bound.to_string(), str::to_owned);
         let partitions_max = usize::try_from(config.limits.partitions_max).unwrap_or(usize::MAX);
         let defaults = MetadataLimits::default();
@@ -106,7 +96,7 @@ impl MetadataOptions {
                 id: BrokerId(config.node.id),
                 incarnation,
                 rack: config.rack.clone(),
-                endpoints: vec![Endpoint { listener: KAFKA_LISTENER.to_owned(), host, port }],
+                endpoints: vec![endpoint(KAFKA_LISTENER, advertised, bound)],
                 directory: DirectoryId::ZERO,
                 release: Release::default(),
             },
@@ -123,6 +113,17 @@ impl MetadataOptions {
             observer: None,
         }
     }
+}
+
+/// The address that a listener registers.
+pub(crate) fn endpoint(listener: &str, advertised: Option<&str>, bound: SocketAddr) -> Endpoint {
+    let advertised = advertised.and_then(|advertised| {
+        let (host, port) = advertised.rsplit_once(':')?;
+        // An IPv6 address is written in brackets before a port, and without them alone.
+        Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
+    });
+    let (host, port) = advertised.unwrap_or_else(|| (bound.ip().to_string(), bound.port()));
+    Endpoint { listener: listener.to_owned(), host, port }
 }
 
 /// Every broker that its file names votes; a file that names none is that of a cluster of one.

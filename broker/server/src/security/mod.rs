@@ -1,13 +1,28 @@
-//! Identity and permissions of clients.
+//! Who a client is, and what it may do.
 //!
-//! - `principal`: who sends a request. It comes with the connection, and with a request that another broker
-//!   forwards.
-//! - `access`: operations and resources. `authorizer`: decides whether they are allowed.
+//! - `authority`: what all connections share.
+//! - `login`: the SASL states of one connection. `mechanism`: the steps of PLAIN, SCRAM and
+//!   OAUTHBEARER. `token`: verifies JWTs. `provider`: fetches their keys. `subject`: maps
+//!   certificates to users.
+//! - `caller`: who sends a request. `gate`: the checks of one request.
+//! - `quotas`: counts what clients use. `audit`: logins, denials and changes.
 
-mod access;
-mod authorizer;
-mod principal;
+mod audit;
+mod authority;
+mod caller;
+mod gate;
+mod login;
+mod mechanism;
+mod provider;
+mod quotas;
+mod subject;
+mod token;
 
-pub(crate) use access::{Access, Operation, Resource};
-pub(crate) use authorizer::{AllowAll, Authorizer, authorize};
-pub(crate) use principal::Principal;
+pub(crate) use audit::Audit;
+pub(crate) use authority::{Proof, Refusal, Security, SecurityFiles};
+pub(crate) use caller::{AclMode, Caller, Principal};
+pub(crate) use gate::{Denial, Gate};
+pub(crate) use login::{Login, SaslReply};
+pub(crate) use provider::Provider;
+pub(crate) use quotas::SHORT_THROTTLE_MAX;
+pub(crate) use subject::PrincipalRules;

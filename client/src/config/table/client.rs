@@ -1,9 +1,9 @@
 //! The properties of a client, and those that only other clients have.
 
-use super::Effect::{Bytes, Ignored, Millis, Only, Parsed, Rejected};
+use super::Effect::{Bytes, Ignored, Millis, Only, Parsed, Password, Rejected, Text};
 use super::{Properties, Row};
 use crate::config::property::{NO_LIMIT, parse_duration};
-use crate::config::{ClientConfig, Transport};
+use crate::config::{ClientConfig, SaslMechanism, Transport};
 use std::path::PathBuf;
 
 impl Properties for ClientConfig {
@@ -48,13 +48,64 @@ impl Properties for ClientConfig {
         Row(&["receive.message.max.bytes"], Bytes(1000, |config| &mut config.response_bytes_max)),
         Row(
             &["security.protocol"],
-            Parsed("PLAINTEXT, SSL or QUIC (SASL is not supported)", |config, value| {
-                config.transport = match value.to_ascii_uppercase().as_str() {
-                    "PLAINTEXT" => Transport::Tcp,
-                    "SSL" => Transport::Tls,
+            Parsed("PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL or QUIC", |config, value| {
+                let value = value.to_ascii_uppercase();
+                config.transport = match value.as_str() {
+                    "PLAINTEXT" | "SASL_PLAINTEXT" => Transport::Tcp,
+                    "SSL" | "SASL_SSL" => Transport::Tls,
                     "QUIC" => Transport::Quic,
                     _ => return None,
                 };
+                config.sasl.is_required = value.starts_with("SASL");
+                Some(())
+            }),
+        ),
+        Row(
+            &["sasl.mechanism", "sasl.mechanisms"],
+            Parsed("PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER", |config, value| {
+                config.sasl.mechanism = Some(SaslMechanism::parse(value)?);
+                Some(())
+            }),
+        ),
+        Row(
+            &["sasl.jaas.config"],
+            Parsed(
+                "a login module with username and password, or with clientId and clientSecret",
+                |config, value| {
+                    config.sasl.read_jaas(value);
+                    Some(())
+                },
+            ),
+        ),
+        Row(&["sasl.username"], Text(|config| &mut config.sasl.username)),
+        Row(&["sasl.password"], Password(|config| &mut config.sasl.password)),
+        Row(&["sasl.oauthbearer.token.endpoint.url"], Text(|config| &mut config.sasl.token_url)),
+        Row(
+            &["sasl.oauthbearer.client.id", "sasl.oauthbearer.client.credentials.client.id"],
+            Text(|config| &mut config.sasl.client_id),
+        ),
+        Row(
+            &[
+                "sasl.oauthbearer.client.secret",
+                "sasl.oauthbearer.client.credentials.client.secret",
+            ],
+            Password(|config| &mut config.sasl.client_secret),
+        ),
+        Row(&["sasl.oauthbearer.scope"], Text(|config| &mut config.sasl.scope)),
+        Row(
+            &["sasl.oauthbearer.extensions"],
+            Parsed("key=value, separated by commas", |config, value| {
+                for pair in value.split_terminator(',') {
+                    let (key, value) = pair.trim().split_once('=')?;
+                    config.sasl.extensions.insert(key.to_owned(), value.to_owned());
+                }
+                Some(())
+            }),
+        ),
+        Row(
+            &["https.ca.location"],
+            Parsed("a PEM file with the CAs of the token endpoint, or probe", |config, value| {
+                config.sasl.provider_ca_file = path(value).filter(|_| value != "probe");
                 Some(())
             }),
         ),
@@ -230,18 +281,53 @@ impl Properties for ClientConfig {
             &["ssl.engine.location", "ssl.engine.factory.class", "ssl_engine_callback_data"],
             Rejected("private keys are read from files; set `ssl.key.location`"),
         ),
+        Row(&["sasl.kerberos.*"], Ignored("GSSAPI is not supported")),
         Row(
             &[
-                "sasl.*",
-                "enable.sasl.oauthbearer.unsecure.jwt",
-                "oauthbearer_token_refresh_cb",
-                "https.ca.location",
-                "https.ca.pem",
+                "sasl.login.connect.*",
+                "sasl.login.read.*",
+                "sasl.login.refresh.*",
+                "sasl.login.retry.*",
             ],
-            Rejected(
-                "SASL is not supported; use `security.protocol=SSL` with a client certificate \
-                 (`ssl.certificate.location` and `ssl.key.location`)",
+            Ignored(
+                "the client replaces a token after 80 % of its lifetime, and waits 5 s for the provider",
             ),
+        ),
+        Row(
+            &[
+                "sasl.login.callback.handler.class",
+                "sasl.oauthbearer.method",
+                "sasl.oauthbearer.jwt.*",
+                "sasl.oauthbearer.header.urlencode",
+            ],
+            Ignored("`sasl.oauthbearer.token.endpoint.url` selects the source of tokens"),
+        ),
+        Row(
+            &[
+                "sasl.oauthbearer.clock.skew.seconds",
+                "sasl.oauthbearer.expected.*",
+                "sasl.oauthbearer.jwks.*",
+                "sasl.oauthbearer.scope.claim.name",
+                "sasl.oauthbearer.sub.claim.name",
+            ],
+            Ignored("only brokers read tokens"),
+        ),
+        Row(&["sasl.oauthbearer.grant.type"], Only("client_credentials", OWN_TOKENS)),
+        Row(&["enable.sasl.oauthbearer.unsecure.jwt"], Only("false", OWN_TOKENS)),
+        Row(
+            &[
+                "sasl.client.callback.handler.class",
+                "sasl.login.class",
+                "sasl.oauthbearer.assertion.*",
+                "sasl.oauthbearer.config",
+                "sasl.oauthbearer.metadata.authentication.type",
+                "oauthbearer_token_refresh_cb",
+            ],
+            Rejected(OWN_TOKENS),
+        ),
+        Row(
+            &["https.ca.pem"],
+            Rejected("write the certificates to a file and set `https.ca.location`"),
         ),
         Row(
             &["interceptor.classes", "interceptors", "plugin.library.paths"],
@@ -287,6 +373,7 @@ impl Properties for ClientConfig {
     ];
 }
 
+const OWN_TOKENS: &str = "supply tokens with `ClientBuilder::tokens_from`, or in a file";
 const CONVERT_STORE: &str =
     "only PEM files are supported; convert the store: `keytool` to PKCS #12, then `openssl pkcs12`";
 

@@ -70,26 +70,44 @@ fn a_file_of_librdkafka_is_read() {
 }
 
 #[test]
-fn files_with_sasl_are_rejected_by_every_configuration() {
-    check_error::<ClientConfig>(
-        "security.protocol=SASL_SSL",
-        "invalid value `SASL_SSL` of property `security.protocol`: expected PLAINTEXT, SSL or QUIC \
-         (SASL is not supported)",
-    );
-    let expected = "property `sasl.mechanism` is not supported: SASL is not supported; use \
-                    `security.protocol=SSL` with a client certificate (`ssl.certificate.location` \
-                    and `ssl.key.location`)";
-    check_error::<ProducerConfig>(CLOUD, expected);
-    check_error::<ConsumerConfig>(CLOUD, expected);
-    let error = ClientConfig::from_properties_text(CLOUD).unwrap_err().to_string();
-    assert!(error.contains("SASL is not supported"), "{error}");
+fn the_file_of_a_hosted_cluster_has_a_login() {
+    let config = ClientConfig::from_properties_text(CLOUD).unwrap();
+    assert_eq!(config.sasl.choose_mechanism(false), Ok(Some(crate::SaslMechanism::Plain)));
+    assert_eq!((config.transport, config.sasl.username.as_deref()), (Transport::Tls, Some("key")));
+    assert_eq!(config.sasl.password, Some(Secret::new("secret")));
+    assert!(ProducerConfig::from_properties_text(CLOUD).is_ok());
 }
 
 #[test]
-fn errors_leave_out_secrets() {
-    for name in ["sasl.password", "sasl.jaas.config", "ssl.key.password", "ssl.keystore.password"] {
-        let error = ClientConfig::default().property(name, "hunter2").unwrap_err();
-        assert!(!format!("{error} {error:?}").contains("hunter2"), "{error:?}");
+fn a_login_needs_all_its_parts() {
+    for (text, missing) in [
+        ("security.protocol=SASL_SSL", "sasl.username and sasl.password"),
+        ("sasl.username=ann", "sasl.password"),
+        ("sasl.mechanism=OAUTHBEARER", "token.endpoint.url"),
+        ("sasl.oauthbearer.token.endpoint.url=https://id.example", "client.secret"),
+        ("sasl.oauthbearer.token.endpoint.url=http://id.example", "https://"),
+    ] {
+        let error = ClientConfig::from_properties_text(text)
+            .unwrap()
+            .sasl
+            .choose_mechanism(false)
+            .unwrap_err();
+        assert!(error.to_string().contains(missing), "{text}: {error}");
+    }
+}
+
+#[test]
+fn errors_and_debug_forms_leave_out_secrets() {
+    for name in [
+        "sasl.password",
+        "sasl.jaas.config",
+        "sasl.oauthbearer.client.secret",
+        "ssl.key.password",
+        "ssl.keystore.password",
+    ] {
+        let mut config = ClientConfig::default();
+        let result = config.property(name, "password=hunter2");
+        assert!(!format!("{result:?} {config:?}").contains("hunter2"), "{name}");
     }
 }
 
@@ -255,8 +273,7 @@ fn the_documentation_has_the_same_tables() {
     tables.add::<ClientConfig>("client");
     tables.add::<ProducerConfig>("producer");
     tables.add::<ConsumerConfig>("consumer");
-    for table in [tables.used, tables.ignored, tables.rejected] {
-        let is_contained = DOCUMENTATION.contains(&table);
-        assert!(is_contained, "docs/client-properties.md needs this table:\n{table}");
-    }
+    let tables = [tables.used, tables.ignored, tables.rejected];
+    let is_contained = tables.iter().all(|table| DOCUMENTATION.contains(table));
+    assert!(is_contained, "docs/client-properties.md needs these tables:\n{}", tables.join("\n"));
 }

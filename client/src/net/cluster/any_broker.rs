@@ -147,11 +147,14 @@ fn combine_errors(
     let mut tried = Vec::with_capacity(errors.len());
     for ((_, address), error) in candidates.iter().zip(errors) {
         let error = match error {
-            error if error.is_other_cluster() && bootstrap.contains(address) => return error,
-            RequestError::Connect(error) => cluster_id::as_unreachable(error).into(),
+            RequestError::Connect(error) if !bootstrap.contains(address) => {
+                cluster_id::as_unreachable(error).into()
+            }
             error => error,
         };
         let reason = match error {
+            error @ RequestError::Connect(ConnectError::Token { .. }) => return error,
+            error if error.is_refused() => return error,
             RequestError::Connect(ConnectError::Unreachable { reason, .. }) => reason,
             RequestError::Connect(error) if !is_only => error.to_string(),
             error => return error,

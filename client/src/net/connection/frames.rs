@@ -33,6 +33,10 @@ impl Outgoing {
         Outgoing { pieces, written, socket: None }
     }
 
+    pub(super) fn has_response(&self) -> bool {
+        self.written.is_none()
+    }
+
     pub(super) fn is_small(&self) -> bool {
         self.pieces.iter().map(Bytes::len).sum::<usize>() <= SMALL_FRAME_BYTES
     }

@@ -227,7 +227,7 @@ impl Transactions {
             ProduceError::TransactionFailed { code, reason } => {
                 TransactionError::Failed { code: *code, reason: reason.clone() }
             }
-            ProduceError::Transport { source, .. } if source.is_other_cluster() => {
+            ProduceError::Transport { source, .. } if source.is_refused() => {
                 TransactionError::Transport { what: "sending records", source: Arc::clone(source) }
             }
             error => TransactionError::Failed { code: error.code(), reason: error.to_string() },

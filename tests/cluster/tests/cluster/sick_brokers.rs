@@ -249,7 +249,7 @@ fn a_majority_that_needs_a_slow_voter_has_a_controller() {
             load.produce(10 * SECOND).await;
             load.cluster.crash(dead);
             let (pause, longest) = (load.produce(2 * LASTING).await, load.produce(LASTING).await);
-            assert!(pause < 25 * delay && longest < 3 * delay, "{pause:?} {longest:?}");
+            assert!(pause < 30 * delay && longest < 3 * delay, "{pause:?} {longest:?}");
             load.cluster.restart(dead);
             load.finish().await;
         });

@@ -33,11 +33,8 @@ const COORDINATED_IDS: usize = 10;
 /// `tests/peers/kafka` uses the port that is this much higher or lower for the controller.
 const CONTROLLER_PORT_DISTANCE: u16 = 5_000;
 
-/// Starts a varve whose coordinators are ready.
-pub(super) fn start_varve(folder: &Path) -> BrokerProcess {
-    let broker = BrokerProcess::start(&folder.join("varve"), &VARVE_SETTINGS);
-    wait_for_coordinators(broker.address());
-    broker
+pub(super) fn start_varve(folder: &Path, further: &[(&str, &str)]) -> BrokerProcess {
+    BrokerProcess::start(&folder.join("varve"), &[&VARVE_SETTINGS, further].concat())
 }
 
 /// An Apache Kafka with one node. It ends when it is dropped.
@@ -48,11 +45,11 @@ pub(super) struct Kafka {
 }
 
 impl Kafka {
-    /// Starts a broker whose coordinators are ready.
+    /// Starts a broker with these further properties.
     ///
     /// # Errors
     /// Apache Kafka is not available on this machine.
-    pub(super) fn start(folder: &Path) -> Result<Self, String> {
+    pub(super) fn start(folder: &Path, further: &[&str]) -> Result<Self, String> {
         let fetched = script().arg("jars").stdout(Stdio::null()).output();
         let fetched = fetched.map_err(|error| format!("tests/peers/kafka: {error}"))?;
         if !fetched.status.success() {
@@ -64,9 +61,8 @@ impl Kafka {
         let broker = Self { folder, address };
         let mut start = script();
         start.arg("start").arg(&broker.folder).arg(address.port().to_string());
-        let started = start.args(KAFKA_SETTINGS).stdout(Stdio::null()).status();
+        let started = start.args(KAFKA_SETTINGS).args(further).stdout(Stdio::null()).status();
         assert!(started.is_ok_and(|status| status.success()), "Apache Kafka did not start");
-        wait_for_coordinators(address);
         Ok(broker)
     }
 }
@@ -97,8 +93,7 @@ fn free_port() -> u16 {
 
 /// Coordinators create their topics when they are first used. Until they are ready, they reject all
 /// requests.
-fn wait_for_coordinators(address: SocketAddr) {
-    let mut connection = Connection::open(address).expect("the broker accepts connections");
+pub(super) fn wait_for_coordinators(connection: &mut Connection) {
     for index in 0..COORDINATED_IDS {
         let id = format!("coordinated-{index}");
         let producer = init_producer_id(Some(&id));

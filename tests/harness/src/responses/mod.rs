@@ -1,4 +1,4 @@
-//! Compares the responses of varve and Apache Kafka to the requests of transactions.
+//! Compares the responses of varve and Apache Kafka to the requests of transactions, and to denied requests.
 //!
 //! Each script sends the same requests to both brokers, in every version that both announce. Ids
 //! that the brokers choose are replaced before the responses are compared. After each rejected request,
@@ -8,6 +8,7 @@
 mod brokers;
 mod differences;
 mod facts;
+mod permissions;
 mod report;
 mod requests;
 mod script_run;
@@ -16,21 +17,19 @@ mod value;
 mod versions;
 
 use std::collections::BTreeSet;
-use std::iter;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::thread::JoinHandle;
 
-use varve_protocol::messages::ApiVersionsRequest;
 use varve_protocol::messages::api_versions::ApiVersion;
 use varve_protocol::wire::ApiKey;
 
 use crate::connection::Connection;
 use crate::spawn;
-use brokers::{Kafka, start_varve};
+use brokers::{Kafka, start_varve, wait_for_coordinators};
 use script_run::{ScriptRun, Step};
 use scripts::Script;
-use versions::{CommonVersions, TransactionVersion, Versions};
+use versions::{CommonVersions, TransactionVersion, Versions, announced};
 
 pub use facts::MEANINGLESS_WITH_ERROR;
 pub use report::Report;
@@ -67,7 +66,11 @@ impl Run {
 /// The names of the comparisons that contain `only`.
 pub fn names(only: &str) -> Vec<&'static str> {
     let scripts = scripts::ALL.iter().map(|script| script.name);
-    iter::once(ANNOUNCED_VERSIONS).chain(scripts).filter(|name| name.contains(only)).collect()
+    [ANNOUNCED_VERSIONS, permissions::NAME]
+        .into_iter()
+        .chain(scripts)
+        .filter(|name| name.contains(only))
+        .collect()
 }
 
 /// Starts both brokers in `folder`, and compares their responses to the scripts whose names contain
@@ -79,25 +82,34 @@ pub fn names(only: &str) -> Vec<&'static str> {
 /// # Panics
 /// If a broker does not start, or rejects a request that must succeed.
 pub fn compare(folder: &Path, only: &str) -> Result<Report, String> {
-    let kafka = Kafka::start(folder)?;
-    let varve = start_varve(folder);
+    let mut report = Report::default();
+    if names(only) != [permissions::NAME] {
+        compare_scripts(folder, only, &mut report)?;
+    }
+    if names(only).contains(&permissions::NAME) {
+        permissions::compare(&folder.join(permissions::NAME), &mut report)?;
+    }
+    Ok(report)
+}
+
+fn compare_scripts(folder: &Path, only: &str, report: &mut Report) -> Result<(), String> {
+    let (kafka, varve) = (Kafka::start(folder, &[])?, start_varve(folder, &[]));
+    for address in [kafka.address, varve.address()] {
+        wait_for_coordinators(
+            &mut Connection::open(address).expect("the broker accepts connections"),
+        );
+    }
     let (ours, theirs) = (announced(varve.address()), announced(kafka.address));
     let common = CommonVersions::new(&ours, &theirs);
     let runs = runs(&common, only);
     let players = [kafka.address, varve.address()].map(|address| play(runs.clone(), address));
     let [kafka_steps, varve_steps] = players.map(|player| player.join().expect("a script failed"));
-    let mut report = Report::default();
     let (ours, theirs) = (describe_versions(&ours), describe_versions(&theirs));
     report.add(ANNOUNCED_VERSIONS, "ApiVersions", &theirs, &ours);
     for ((run, kafka), varve) in runs.iter().zip(&kafka_steps).zip(&varve_steps) {
         report.add(run.script.name, &run.label(), kafka, varve);
     }
-    Ok(report)
-}
-
-fn announced(address: SocketAddr) -> Vec<ApiVersion> {
-    let mut connection = Connection::open(address).expect("the broker accepts connections");
-    connection.call(2, &ApiVersionsRequest::default()).expect("a response").api_keys
+    Ok(())
 }
 
 /// The announced versions of the APIs in the scripts, as if each was the response to a request.

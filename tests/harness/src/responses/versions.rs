@@ -1,10 +1,14 @@
 //! The versions of the requests in a script.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
+use varve_protocol::messages::ApiVersionsRequest;
 use varve_protocol::messages::api_versions::ApiVersion;
 use varve_protocol::wire::ApiKey;
+
+use crate::connection::Connection;
 
 /// The first versions that only clients with `transaction.version` 2 use (KIP-890).
 const FIRST_OF_VERSION_2: &[(ApiKey, i16)] =
@@ -17,6 +21,11 @@ pub(super) enum TransactionVersion {
     V1,
     /// The brokers add the partitions, and each transaction has its own epoch.
     V2,
+}
+
+pub(super) fn announced(address: SocketAddr) -> Vec<ApiVersion> {
+    let mut connection = Connection::open(address).expect("the broker accepts connections");
+    connection.call(2, &ApiVersionsRequest::default()).expect("a response").api_keys
 }
 
 /// The versions that both brokers announce and the codec supports.

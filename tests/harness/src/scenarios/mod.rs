@@ -4,6 +4,7 @@
 pub mod crash;
 pub mod exactly_once;
 pub mod failover;
+pub mod hostile;
 mod leader_fault;
 
 use std::time::Duration;

@@ -88,8 +88,8 @@ fn check_strangers(transport: PeerTransport) {
     // connects.
     let lacks = "does not have the name broker-4.varve.internal";
     for (certificate, parts) in [
-        ("client", &[lacks, "connect to this broker will"][..]),
-        ("broker", &[lacks, "this broker connects to will"]),
+        ("client", &[lacks][..]),
+        ("broker", &[lacks]),
         ("broker-3", &[lacks]),
         ("nobody", &["nobody.pem", "failed to read"]),
     ] {

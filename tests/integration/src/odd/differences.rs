@@ -24,6 +24,10 @@ pub(super) static ALL: &[Difference] = &[
         172,
         "two records of the same offset are rejected; Kafka stores them, and its log has a hole",
     ),
+    differs(
+        239,
+        "a group that a request names twice gets one response, so that repeats multiply no work",
+    ),
     differs(325, FOLLOWERS),
     differs(326, FOLLOWERS),
     differs(

@@ -280,7 +280,7 @@ impl Reader {
 
     fn check_configuration(&self, text: &str) {
         fs::write(self.folder.path().join("varve.toml"), text).unwrap();
-        self.command("varve broker --check -c varve.toml");
+        self.command("varve broker --dump-config -c varve.toml");
     }
 }
 

@@ -281,11 +281,56 @@ static UNSEEN: &[(&str, &str, &str)] = &[
     ),
 ];
 
+/// Settings that are observed in `src/security`, with the file.
+static OF_SECURITY: &[(&str, &[&str])] = &[
+    ("acls", &["http.hosts", "security.mode", "security.audit_file", "security.audit_bytes_max"]),
+    (
+        "certificates",
+        &[
+            "listeners.kafka.tls.crl",
+            "listeners.internal.tls.crl",
+            "http.tls.cert",
+            "http.tls.key",
+            "http.tls.client_ca",
+            "http.tls.crl",
+            "security.principal_rules",
+            "security.super_users",
+        ],
+    ),
+    ("limits", &["memory.group_bytes_max", "memory.transaction_bytes_max"]),
+    (
+        "logins",
+        &[
+            "listeners.kafka.auth",
+            "security.admin_password_file",
+            "security.reset_admin",
+            "security.session_max_ms",
+        ],
+    ),
+    (
+        "tokens",
+        &[
+            "security.oidc.issuer",
+            "security.oidc.audience",
+            "security.oidc.jwks_url",
+            "security.oidc.ca",
+            "security.oidc.user_claim",
+            "security.oidc.roles_claim",
+        ],
+    ),
+];
+
 #[test]
 fn every_key_of_the_file_has_an_effect() {
     let proven = EFFECTS.iter().flat_map(|effect| effect.changed).map(|(key, _)| *key);
     let unseen = UNSEEN.iter().map(|(key, ..)| *key);
-    let named: BTreeSet<String> = proven.chain(unseen).map(str::to_owned).collect();
+    for (file, keys) in OF_SECURITY {
+        keys.iter().for_each(|key| {
+            check_used(&[(key, "", &format!("tests/integration/src/security/{file}.rs"))])
+        });
+    }
+    let secure = OF_SECURITY.iter().flat_map(|(_, keys)| *keys).copied();
+    let named: BTreeSet<String> = proven.chain(unseen).chain(secure).map(str::to_owned).collect();
     let keys: BTreeSet<String> = BrokerConfig::keys().into_iter().map(|key| key.name).collect();
     let missing: Vec<_> = keys.difference(&named).collect();
     assert!(missing.is_empty(), "say in EFFECTS what these keys change: {missing:?}");

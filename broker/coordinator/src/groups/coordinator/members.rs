@@ -20,7 +20,7 @@ use crate::state_machine::{Phase, Token};
 impl Coordinator {
     pub fn on_join(&mut self, now: Now, mut join: Join, token: Token) {
         let rejection = self.require_active().and_then(|()| self.validate_join(&join));
-        if let Err(error) = rejection {
+        if let Err(error) = rejection.and_then(|()| self.reserve_for_join(now, &join)) {
             let response = JoinResponse::error(error, &join.member_id);
             self.out
                 .effects
@@ -73,12 +73,12 @@ impl Coordinator {
     }
 
     pub fn on_sync(&mut self, now: Now, sync: Sync, token: Token) {
-        let mut step = step(&self.settings, &mut self.out, now);
         let rejection = if sync.group_id.is_empty() {
             Some(ErrorCode::InvalidGroupId)
         } else {
-            self.phase.require_active().err()
+            self.phase.require_active().and_then(|()| self.reserve_for_sync(now, &sync)).err()
         };
+        let mut step = step(&self.settings, &mut self.out, now);
         if let Some(error) = rejection {
             step.sync(token, SyncResponse::error(error));
             return;

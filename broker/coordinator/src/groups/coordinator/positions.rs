@@ -21,7 +21,8 @@ impl Coordinator {
     /// OffsetCommit: one error code for all positions.
     pub fn on_commit(&mut self, now: Now, commit: Commit, token: Token) {
         assert!(!commit.offsets.is_empty(), "a commit has positions");
-        if let Err(error) = self.accept_commit(now, &commit) {
+        let accepted = self.accept_commit(now, &commit);
+        if let Err(error) = accepted.and_then(|()| self.reserve_for_commit(now, &commit, false)) {
             self.out
                 .effects
                 .push_back(Effect::Response { token, response: Response::Commit(error) });

@@ -36,6 +36,7 @@ impl Coordinator {
     ) {
         let TransactionalCommit { commit, producer_id, producer_epoch } = request;
         let accepted = self.accept_transactional_commit(&commit, producer_id);
+        let accepted = accepted.and_then(|()| self.reserve_for_commit(now, &commit, true));
         let mut step = step(&self.settings, &mut self.out, now);
         if accepted.is_err() || commit.offsets.is_empty() {
             return step

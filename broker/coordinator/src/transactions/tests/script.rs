@@ -69,6 +69,7 @@ impl Script {
             timeout_ms_max: TIMEOUT_MS,
             id_expiration_ms: EXPIRATION_MS,
             ids_max: 3,
+            bytes_max: 1 << 20,
             transaction_partitions_max: 4,
         };
         let mut world = Self {

@@ -94,6 +94,7 @@ impl TestCache {
         let request = SessionRequest {
             id,
             epoch,
+            owner: "User:ann".into(),
             uses_ids: false,
             conditions: self.conditions.clone(),
             partitions: partitions
@@ -185,6 +186,7 @@ fn a_change_during_a_fetch_is_not_lost() {
     let request = |epoch, partitions| SessionRequest {
         id: 1,
         epoch,
+        owner: "User:ann".into(),
         uses_ids: false,
         conditions: ReadConditions::default(),
         partitions,
@@ -239,6 +241,7 @@ fn ids_and_epochs_are_checked() {
     let by_id = SessionRequest {
         id: 1,
         epoch: 2,
+        owner: "User:ann".into(),
         uses_ids: true,
         conditions: ReadConditions::default(),
         partitions: Vec::new(),

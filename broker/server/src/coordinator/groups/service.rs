@@ -73,6 +73,7 @@ fn settings_of(config: &BrokerConfig) -> GroupSettings {
         session_timeout_ms_max: ms(groups.session_timeout_max_ms),
         members_max: usize::try_from(groups.members_max).unwrap_or(usize::MAX).max(1),
         groups_max: usize::try_from(groups.groups_max).unwrap_or(usize::MAX),
+        bytes_max: config.memory.group_bytes_max.as_usize(),
         ..GroupSettings::default()
     }
 }

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use varve_coordinator::{
-    AppendId, Effect, LogRecord, LogReplay, Phase, StateMachine, Timers, Token,
+    AppendId, Effect, LogRecord, LogReplay, Phase, StateMachine, Timers, Token, Usage,
 };
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Now, TopicId};
@@ -120,11 +120,11 @@ impl StateMachine for Counter {
         }
     }
 
-    fn entry_count(&self) -> usize {
-        1
+    fn usage(&self) -> Usage {
+        Usage { entries: 1, bytes: 0 }
     }
 
-    fn on_entries_elsewhere(&mut self, _: usize) {}
+    fn on_usage_elsewhere(&mut self, _: Usage) {}
 
     fn poll_effect(&mut self) -> Option<Effect<Total, Added, i64>> {
         self.effects.pop_front()

@@ -46,10 +46,12 @@ pub struct TransactionCoordinator {
 
 fn settings_of(config: &BrokerConfig) -> TransactionSettings {
     let transactions = &config.transactions;
-    TransactionSettings::new(
+    let mut settings = TransactionSettings::new(
         i32::try_from(transactions.timeout_max_ms.0).unwrap_or(i32::MAX),
         usize::try_from(transactions.ids_max).unwrap_or(usize::MAX),
-    )
+    );
+    settings.bytes_max = config.memory.transaction_bytes_max.as_usize();
+    settings
 }
 
 impl TransactionCoordinator {
@@ -134,7 +136,7 @@ impl TransactionCoordinator {
     async fn make_room(&self) -> bool {
         let _removing = self.removing.lock().await;
         // Errors come from partitions that another broker coordinates, or whose log is loading.
-        let counts = self.runtime.each(|machine| machine.entry_count()).into_iter().flatten();
+        let counts = self.runtime.each(|machine| machine.usage().entries).into_iter().flatten();
         if counts.sum::<usize>() < self.ids_max {
             return true;
         }

@@ -22,7 +22,6 @@ use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
-use crate::security::{Access, Operation, Resource};
 
 /// A new controller, or a new topic, waits for the sizes of the logs in this many checks.
 const SIZE_CHECKS_MAX: usize = 15;
@@ -40,11 +39,6 @@ enum Rejection {
 
 impl Handler for AlterPlacementRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let is_read = self.action == action::DESCRIBE;
-        (if is_read { Operation::Describe } else { Operation::Alter }).on([Resource::Cluster])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let response = context.remotely(respond(broker, self)).await.unwrap_or_else(|rejection| {

@@ -14,14 +14,9 @@ use crate::balancing::with_situation;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::overview::ClusterOverview;
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for AlterStopPermitRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Alter.on([Resource::Cluster])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let id = self.broker_id;

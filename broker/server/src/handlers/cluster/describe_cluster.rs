@@ -3,17 +3,16 @@
 use std::sync::Arc;
 
 use varve_metadata::BrokerImage;
+use varve_protocol::acl::Resource;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::describe_cluster::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
 };
 
 use crate::broker::Broker;
-use crate::handlers::security::authorized_operations::CLUSTER_OPERATIONS;
 use crate::handlers::topics::metadata::controller_id;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
-use crate::security::Access;
 
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
@@ -21,12 +20,11 @@ const CONTROLLERS: i8 = 2;
 impl Handler for DescribeClusterRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        std::iter::empty()
-    }
-
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let response = respond(&broker.metadata, context.listener, &self);
+        let mut response = respond(&broker.metadata, context.listener(), &self);
+        if self.include_cluster_authorized_operations && response.error_code == 0 {
+            response.cluster_authorized_operations = context.gate.operations(Resource::CLUSTER);
+        }
         context.note_codes([response.error_code]);
         response
     }
@@ -70,13 +68,10 @@ pub(crate) fn respond(
     };
     let is_wanted =
         |broker: &&Arc<BrokerImage>| !broker.is_fenced || request.include_fenced_brokers;
-    let cluster_authorized_operations =
-        if request.include_cluster_authorized_operations { CLUSTER_OPERATIONS } else { i32::MIN };
     DescribeClusterResponse {
         cluster_id: image.cluster_id().to_owned(),
         controller_id: controller_id(metadata, &image),
         brokers: image.brokers().filter(is_wanted).filter_map(describe).collect(),
-        cluster_authorized_operations,
         cluster_version: image.cluster_version().0,
         ..DescribeClusterResponse::default()
     }

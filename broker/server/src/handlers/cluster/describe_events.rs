@@ -8,15 +8,10 @@ use varve_protocol::messages::{DescribeEventsRequest, DescribeEventsResponse};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for DescribeEventsRequest {
     /// A broker that has just started may have received a snapshot instead of the entries.
     const HANDLED_BY: HandledBy = HandledBy::ControllerIfKnown;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::DescribeConfigs.on([Resource::Cluster])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, _: &RequestContext) -> Self::Response {
         let is_wanted = |event: &Event| {

@@ -15,14 +15,9 @@ use varve_storage::Disk;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for DescribeLogDirsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Describe.on([Resource::Cluster])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, _context: &RequestContext) -> Self::Response {
         let size = |partition: &TopicIdPartition| {

@@ -20,14 +20,9 @@ use varve_runtime::clock;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for DescribeQuorumRequest {
     const HANDLED_BY: HandledBy = HandledBy::ControllerIfKnown;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Describe.on([Resource::Cluster])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let response = respond(&broker.metadata, clock::wall().0, &self);
@@ -51,6 +46,7 @@ pub(crate) fn respond(
         let error = match (is_log, is_controller) {
             (false, _) => ErrorCode::UnknownTopicOrPartition,
             (true, false) => ErrorCode::NotLeaderOrFollower,
+            (true, true) if is_described => ErrorCode::InvalidRequest,
             (true, true) => {
                 is_described = true;
                 return describe_log(metadata, &image, &status, now_ms);

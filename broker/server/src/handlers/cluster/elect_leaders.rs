@@ -15,14 +15,9 @@ use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for ElectLeadersRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Alter.on([Resource::Cluster])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let response = context.remotely(respond(&broker.metadata, self)).await;

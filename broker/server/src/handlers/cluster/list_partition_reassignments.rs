@@ -11,14 +11,9 @@ use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for ListPartitionReassignmentsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Describe.on([Resource::Cluster])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, _context: &RequestContext) -> Self::Response {
         respond(&broker.metadata.load(), &self)

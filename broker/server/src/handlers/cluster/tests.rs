@@ -13,17 +13,13 @@ use crate::metadata_log::tests::world::with_topic;
 fn the_cluster_is_described() {
     with_topic(async |handle| {
         let respond = |endpoint_type| {
-            let request = DescribeClusterRequest {
-                endpoint_type,
-                include_cluster_authorized_operations: true,
-                ..DescribeClusterRequest::default()
-            };
+            let request =
+                DescribeClusterRequest { endpoint_type, ..DescribeClusterRequest::default() };
             describe_cluster::respond(&handle, "kafka", &request)
         };
         let response = respond(1);
         assert_eq!((response.error_code, response.controller_id), (0, 1));
         assert_eq!(response.cluster_id, handle.image().cluster_id());
-        assert_eq!(response.cluster_authorized_operations, 8096);
         assert_eq!(response.brokers.len(), 1);
         assert_eq!(respond(2).error_code, ErrorCode::MismatchedEndpointType.code());
         assert_eq!(respond(9).error_code, ErrorCode::UnsupportedEndpointType.code());

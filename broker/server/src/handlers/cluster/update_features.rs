@@ -13,17 +13,15 @@ use super::api_versions::FIXED_FEATURES;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
-use crate::security::{Access, Operation, Resource};
+use crate::security::AclMode;
 
 impl Handler for UpdateFeaturesRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Alter.on([Resource::Cluster])
-    }
-
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        if let Err((code, message)) = context.remotely(update(&broker.metadata, &self)).await {
+        if let Err((code, message)) =
+            context.remotely(update(&broker.metadata, context.gate.caller.mode, &self)).await
+        {
             context.note_error(code);
             return UpdateFeaturesResponse {
                 error_code: code.code(),
@@ -40,6 +38,7 @@ impl Handler for UpdateFeaturesRequest {
 /// Makes all updates or none.
 async fn update(
     metadata: &MetadataHandle,
+    mode: AclMode,
     request: &UpdateFeaturesRequest,
 ) -> Result<(), (ErrorCode, String)> {
     let mut version = None;
@@ -63,6 +62,14 @@ async fn update(
         }
     }
     let Some(version) = version else { return Ok(()) };
+    if mode == AclMode::Enforce
+        && metadata.load().cluster_version() < ClusterVersion::SECURITY
+        && version >= ClusterVersion::SECURITY
+    {
+        let message = "this version has ACLs, so all clients would be denied at once; set security.mode = \
+                       \"report\" on all brokers first, and follow \"Turn ACLs on\" in docs/security.md";
+        return Err((ErrorCode::InvalidUpdateVersion, message.to_owned()));
+    }
     match metadata.submit(FinalizeUpgrade { version, validate_only: request.validate_only }).await {
         Ok(outcome) => {
             outcome.map_err(|error| (ErrorCode::InvalidUpdateVersion, error.to_string()))

@@ -13,14 +13,9 @@ use varve_protocol::vocabulary::BrokerId;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for AddRaftVoterRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Alter.on([Resource::Cluster])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let voter_change = VoterChange {
@@ -40,10 +35,6 @@ impl Handler for AddRaftVoterRequest {
 
 impl Handler for RemoveRaftVoterRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Alter.on([Resource::Cluster])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let voter_change = VoterChange {

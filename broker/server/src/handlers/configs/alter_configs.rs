@@ -18,18 +18,9 @@ use super::config_resource::ResourceError;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for AlterConfigsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let resources = self
-            .resources
-            .iter()
-            .map(|resource| Resource::of_config(resource.resource_type, &resource.resource_name));
-        Operation::AlterConfigs.on(resources)
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let response = context.remotely(respond(&broker.metadata, self)).await;
@@ -63,14 +54,6 @@ pub(crate) async fn respond(
 
 impl Handler for IncrementalAlterConfigsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let resources = self
-            .resources
-            .iter()
-            .map(|resource| Resource::of_config(resource.resource_type, &resource.resource_name));
-        Operation::AlterConfigs.on(resources)
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let response = context.remotely(respond_incremental(&broker.metadata, self)).await;

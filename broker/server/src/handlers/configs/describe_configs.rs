@@ -20,18 +20,9 @@ use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
 use crate::overview::{FAULT, WARNINGS};
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for DescribeConfigsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let resources = self
-            .resources
-            .iter()
-            .map(|resource| Resource::of_config(resource.resource_type, &resource.resource_name));
-        Operation::DescribeConfigs.on(resources)
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let wanted: Vec<_> = self.resources.iter().map(wanted_report_keys).collect();

@@ -12,17 +12,12 @@ use super::config_resource::{BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
-use crate::security::{Access, Operation, Resource};
 
 /// Earlier versions list only client metrics.
 const TYPES_VERSION_MIN: i16 = 1;
 
 impl Handler for ListConfigResourcesRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::DescribeConfigs.on([Resource::Cluster])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let response = respond(&broker.metadata, context.api_version, &self);

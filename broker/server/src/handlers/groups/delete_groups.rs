@@ -9,14 +9,9 @@ use varve_protocol::messages::delete_groups::{
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for DeleteGroupsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Delete.on(self.groups_names.iter().map(|name| Resource::Group(name)))
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let mut results = Vec::with_capacity(self.groups_names.len());

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use varve_coordinator::groups::{Group, StateName};
+use varve_protocol::acl::Resource;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::describe_groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
 };
 
 use crate::broker::Broker;
-use crate::handlers::security::authorized_operations::GROUP_OPERATIONS;
+use crate::handlers::repeats::retain_first;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// The first version with an error code for groups that do not exist (KIP-1043).
 const NOT_FOUND_VERSION_MIN: i16 = 6;
@@ -19,15 +19,14 @@ const NOT_FOUND_VERSION_MIN: i16 = 6;
 impl Handler for DescribeGroupsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Describe.on(self.groups.iter().map(|name| Resource::Group(name)))
-    }
-
-    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let operations =
-            if self.include_authorized_operations { GROUP_OPERATIONS } else { i32::MIN };
+    async fn handle(mut self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        retain_first(&mut self.groups, Clone::clone);
         let mut groups = Vec::with_capacity(self.groups.len());
         for group_id in self.groups {
+            let operations = match self.include_authorized_operations {
+                true => context.gate.operations(Resource::group(&group_id)),
+                false => i32::MIN,
+            };
             let found = broker.groups.step(&group_id, |core, _| {
                 let group = core.group(&group_id)?;
                 Ok(group.filter(|group| group.state() != StateName::Dead).map(describe_group))

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use varve_coordinator::groups::partition_of;
 use varve_metadata::{CONSUMER_OFFSETS, Endpoint, MetadataImage, TRANSACTION_STATE};
 use varve_protocol::error_code::ErrorCode;
@@ -10,10 +11,10 @@ use varve_protocol::messages::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse,
 };
 use varve_protocol::vocabulary::BrokerId;
+use varve_runtime::clock;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// How long a request waits until the internal topic exists and its partition has a leader.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
@@ -34,17 +35,6 @@ const MALFORMED: &str = "This most likely occurs because of a request being malf
 impl Handler for FindCoordinatorRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let keys = std::iter::once(&self.key)
-            .chain(&self.coordinator_keys)
-            .filter(|key| !key.is_empty())
-            .map(|key| match self.key_type {
-                1 => Resource::TransactionalId(key),
-                _ => Resource::Group(key),
-            });
-        Operation::Describe.on(keys)
-    }
-
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let topic = if self.key_type == TRANSACTION { TRANSACTION_STATE } else { CONSUMER_OFFSETS };
         // A client that lost its coordinator sends this request before the cluster can have elected a
@@ -59,7 +49,7 @@ impl Handler for FindCoordinatorRequest {
             },
         );
         context.remotely(settled).await;
-        let found = respond(broker, context.listener, context.api_version, self).await;
+        let found = respond(broker, context.listener(), context.api_version, self).await;
         let several = found.coordinators.iter().map(|coordinator| coordinator.error_code);
         context.note_codes(std::iter::once(found.error_code).chain(several));
         found
@@ -73,10 +63,11 @@ async fn respond(
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
     let FindCoordinatorRequest { key, key_type, coordinator_keys, .. } = request;
+    let deadline = Instant::from(clock::now()) + LEADER_WAIT;
     if version >= BATCH_VERSION_MIN {
         let mut coordinators = Vec::with_capacity(coordinator_keys.len());
         for key in coordinator_keys {
-            let mut found = find(broker, listener, key_type, key).await;
+            let mut found = find(broker, listener, key_type, key, deadline).await;
             if key_type == SHARE {
                 found.error_message = Some(String::new());
             }
@@ -84,7 +75,7 @@ async fn respond(
         }
         return FindCoordinatorResponse { coordinators, ..Default::default() };
     }
-    let found = find(broker, listener, key_type, key).await;
+    let found = find(broker, listener, key_type, key, deadline).await;
     let is_ok = found.error_code == ErrorCode::None.code();
     FindCoordinatorResponse {
         error_code: found.error_code,
@@ -97,13 +88,19 @@ async fn respond(
     }
 }
 
-async fn find(broker: &Broker, listener: &str, key_type: i8, key: String) -> Coordinator {
+async fn find(
+    broker: &Broker,
+    listener: &str,
+    key_type: i8,
+    key: String,
+    deadline: Instant,
+) -> Coordinator {
     let topic = match key_type {
         GROUP => CONSUMER_OFFSETS,
         TRANSACTION => TRANSACTION_STATE,
         _ => return reject(key, ErrorCode::InvalidRequest, MALFORMED),
     };
-    let found = tokio::time::timeout(LEADER_WAIT, leader_of(broker, topic, &key)).await.ok();
+    let found = tokio::time::timeout_at(deadline, leader_of(broker, topic, &key)).await.ok();
     match found.and_then(|leader| address(&broker.metadata.load(), leader, listener)) {
         Some((id, endpoint)) => Coordinator {
             key,

@@ -18,7 +18,6 @@ use varve_protocol::messages::{
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 fn reject(context: &RequestContext) -> i16 {
     context.note_error(ErrorCode::UnsupportedVersion);
@@ -27,10 +26,6 @@ fn reject(context: &RequestContext) -> i16 {
 
 impl Handler for ConsumerGroupHeartbeatRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Read.on([Resource::Group(&self.group_id)])
-    }
 
     async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let message = "the consumer group protocol of KIP-848 is not supported yet: set \
@@ -45,10 +40,6 @@ impl Handler for ConsumerGroupHeartbeatRequest {
 
 impl Handler for ConsumerGroupDescribeRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Describe.on(self.group_ids.iter().map(|name| Resource::Group(name)))
-    }
 
     /// ConsumerGroupDescribe. Clients send DescribeGroups after this response.
     async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
@@ -66,10 +57,6 @@ impl Handler for ConsumerGroupDescribeRequest {
 
 impl Handler for ShareGroupHeartbeatRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Read.on([Resource::Group(&self.group_id)])
-    }
 
     async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let message = "share groups are not supported yet: use a consumer group";

@@ -8,14 +8,9 @@ use varve_protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for HeartbeatRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Read.on([Resource::Group(&self.group_id)])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let beat = Heartbeat {

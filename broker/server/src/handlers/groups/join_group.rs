@@ -12,7 +12,6 @@ use varve_runtime::random;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// The first version in which a new member gets its ID first, and then joins again with it
 /// (KIP-394).
@@ -24,10 +23,6 @@ const SKIP_ASSIGNMENT_VERSION_MIN: i16 = 9;
 
 impl Handler for JoinGroupRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Read.on([Resource::Group(&self.group_id)])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let version = context.api_version;
@@ -75,7 +70,7 @@ fn join(context: &RequestContext, request: JoinGroupRequest) -> Join {
             request.rebalance_timeout_ms
         },
         client_id,
-        client_host: format!("/{}", context.peer.ip()),
+        client_host: format!("/{}", context.gate.caller.host),
         requires_known_member_id: version >= KNOWN_MEMBER_VERSION_MIN,
         supports_skipping_assignment: version >= SKIP_ASSIGNMENT_VERSION_MIN,
         reason: request.reason,

@@ -10,17 +10,12 @@ use varve_protocol::messages::leave_group::{
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// The first version with several members per request (KIP-345).
 const BATCH_VERSION_MIN: i16 = 3;
 
 impl Handler for LeaveGroupRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Read.on([Resource::Group(&self.group_id)])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let is_batch = context.api_version >= BATCH_VERSION_MIN;

@@ -1,5 +1,6 @@
 //! ListGroups (API 16): returns the groups that this broker coordinates.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use varve_coordinator::groups::{Group, StateName};
@@ -8,17 +9,12 @@ use varve_protocol::messages::list_groups::{ListGroupsRequest, ListGroupsRespons
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::Access;
 
 /// The only supported group type.
 const CLASSIC: &str = "classic";
 
 impl Handler for ListGroupsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        std::iter::empty()
-    }
 
     async fn handle(self, broker: &Arc<Broker>, _context: &RequestContext) -> Self::Response {
         let types = &self.types_filter;
@@ -27,12 +23,11 @@ impl Handler for ListGroupsRequest {
         if !wants_classic {
             return ListGroupsResponse::default();
         }
-        let states = &self.states_filter;
+        let states: HashSet<_> =
+            self.states_filter.iter().map(|state| state.to_ascii_lowercase()).collect();
         let is_wanted = |state: StateName| {
-            let name = state.as_str();
             state != StateName::Dead
-                && (states.is_empty()
-                    || states.iter().any(|state| state.eq_ignore_ascii_case(name)))
+                && (states.is_empty() || states.contains(&state.as_str().to_ascii_lowercase()))
         };
         let list = |group: &Group| ListedGroup {
             group_id: group.id().to_owned(),

@@ -13,19 +13,12 @@ use varve_protocol::vocabulary::{Offset, PartitionIndex};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// The first version with a separate error code for groups that do not exist.
 const NOT_FOUND_VERSION_MIN: i16 = 9;
 
 impl Handler for OffsetCommitRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let group = [Resource::Group(&self.group_id)];
-        let topics = self.topics.iter().map(|topic| Resource::topic(&topic.name, topic.topic_id));
-        Operation::Read.on(group).chain(Operation::Read.on(topics))
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let image = broker.metadata.committed();

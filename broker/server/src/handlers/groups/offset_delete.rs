@@ -10,16 +10,9 @@ use varve_protocol::messages::offset_delete::{
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for OffsetDeleteRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let group = [Resource::Group(&self.group_id)];
-        let topics = self.topics.iter().map(|topic| Resource::Topic(&topic.name));
-        Operation::Delete.on(group).chain(Operation::Read.on(topics))
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let deleted = broker.with_lease(delete(broker, &self.group_id, self.topics));

@@ -3,6 +3,7 @@
 //! With `require_stable`, a partition whose offset an open transaction may still change gets an error
 //! instead (KIP-447).
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use varve_coordinator::groups::{Committed, Offsets, PendingOffsets};
@@ -14,8 +15,8 @@ use varve_protocol::messages::offset_fetch::{
 };
 
 use crate::broker::Broker;
+use crate::handlers::repeats::retain_first;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// The first version with several groups per request (KIP-709).
 const BATCH_VERSION_MIN: i16 = 8;
@@ -59,20 +60,6 @@ impl Position {
 impl Handler for OffsetFetchRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let groups = std::iter::once(&self.group_id)
-            .chain(self.groups.iter().map(|group| &group.group_id))
-            .filter(|group| !group.is_empty())
-            .map(|group| Resource::Group(group));
-        let topics = self.topics.iter().flatten().map(|topic| Resource::Topic(&topic.name));
-        let group_topics = self
-            .groups
-            .iter()
-            .flat_map(|group| group.topics.iter().flatten())
-            .map(|topic| Resource::topic(&topic.name, topic.topic_id));
-        Operation::Describe.on(groups.chain(topics).chain(group_topics))
-    }
-
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let has_waited = !broker.is_up_to_date();
         context.remotely(broker.until_up_to_date()).await;
@@ -97,8 +84,9 @@ impl Handler for OffsetFetchRequest {
 async fn respond(
     broker: &Arc<Broker>,
     version: i16,
-    request: OffsetFetchRequest,
+    mut request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
+    retain_first(&mut request.groups, |group| group.group_id.clone());
     if version < BATCH_VERSION_MIN {
         return handle_single(broker, version, request).await;
     }
@@ -209,12 +197,17 @@ fn pick(
     wanted: &[(String, Vec<i32>)],
     is_live: impl Fn(&str, &Committed) -> bool,
 ) -> Found {
-    let position = |topic: &str, partition: i32| {
-        let committed = offsets.get(topic, partition).filter(|it| is_live(topic, it));
-        committed.map_or_else(Position::none, Position::of)
-    };
+    // A stored offset can have kilobytes of metadata, so it is returned once.
+    let mut seen = HashSet::new();
     let topics = wanted.iter().map(|(topic, partitions)| {
-        let partitions = partitions.iter().map(|index| (*index, position(topic, *index)));
+        let partitions = partitions.iter().filter_map(|index| {
+            match offsets.get(topic, *index).filter(|it| is_live(topic, it)) {
+                Some(committed) => {
+                    seen.insert((topic, *index)).then(|| (*index, Position::of(committed)))
+                }
+                None => Some((*index, Position::none())),
+            }
+        });
         (topic.clone(), partitions.collect())
     });
     topics.collect()

@@ -8,17 +8,12 @@ use varve_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// The first version in which the request must contain the protocol (KIP-559).
 const PROTOCOL_VERSION_MIN: i16 = 5;
 
 impl Handler for SyncGroupRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Read.on([Resource::Group(&self.group_id)])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let response = sync(broker, context, self).await;

@@ -17,17 +17,12 @@ use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicIdPartition};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// Stands for the high watermark.
 const HIGH_WATERMARK: i64 = -1;
 
 impl Handler for DeleteRecordsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Delete.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         // Start all deletions before waiting for the first one, so that the followers process them in

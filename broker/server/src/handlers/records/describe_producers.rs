@@ -16,14 +16,9 @@ use varve_storage::ProducerSummary;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for DescribeProducersRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Read.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let mut topics = Vec::with_capacity(self.topics.len());

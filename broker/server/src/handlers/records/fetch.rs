@@ -13,25 +13,32 @@ use varve_partition::consumer_fetch::session::{
 };
 use varve_partition::leadership::{LeaderHints, hosted_partition};
 use varve_partition::shard::{PartitionHandle, ReplicaRole};
+use varve_protocol::acl::Operation;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse,
     LeaderIdAndEpoch, NodeEndpoint, PartitionData,
 };
+use varve_protocol::quota::QuotaKey;
 use varve_protocol::records::{BatchHeader, Compression, HEADER_BYTES};
 use varve_protocol::vocabulary::{
     BrokerId, IsolationLevel, Offset, PartitionIndex, TopicId, TopicIdPartition,
 };
 use varve_protocol::wire::RecordSet;
 use varve_replication::sabotage::{self, Sabotage};
+use varve_runtime::memory::MemoryBudget;
 use varve_runtime::{clock, random};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
+use crate::security::Gate;
 
 /// Memory per partition until the response is written, without its records.
 const PARTITION_BYTES: u64 = 1_024;
+/// A fetch returns after this time, whatever it asks for.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// How often a waiting fetch with many partitions checks whether others wait for its memory.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The first version with fetch sessions.
 const SESSION_VERSION_MIN: i16 = 7;
 /// The first version whose clients support zstd.
@@ -42,20 +49,21 @@ const TOPIC_ID_VERSION_MIN: i16 = 13;
 impl Handler for FetchRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let topics = self.topics.iter().map(|topic| Resource::topic(&topic.topic, topic.topic_id));
-        Operation::Read.on(topics)
-    }
-
     async fn handle(mut self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let is_replica = self.replica_id >= 0 || self.replica_state.replica_id >= 0;
         let version = context.api_version;
         let wait = Duration::from_millis(u64::try_from(self.max_wait_ms).unwrap_or(0));
+        let remaining = context.expires_at.map(|at| at.saturating_duration_since(clock::now()));
+        let wait = wait.min(remaining.unwrap_or(WAIT_MAX)).min(WAIT_MAX);
         let bytes_min = usize::try_from(self.min_bytes).unwrap_or(0);
         let Some(isolation) = IsolationLevel::from_wire(self.isolation_level) else {
             return reject(context, version, self);
         };
         let limit = usize::try_from(broker.config.limits.fetch_bytes_max.0).unwrap_or(usize::MAX);
+        // The first batch is returned whatever its size, so every quota allows progress (KAFKA-9677).
+        let limit = context
+            .quota(QuotaKey::ConsumerByteRate)
+            .map_or(limit, |rate| limit.min(rate as usize));
         let bounds = Bounds {
             bytes_max: usize::try_from(self.max_bytes).unwrap_or(0).min(limit),
             is_read_committed: isolation == IsolationLevel::ReadCommitted
@@ -70,7 +78,7 @@ impl Handler for FetchRequest {
             // partitions again.
             metadata_index: broker.metadata.applied_index(),
         };
-        let session = session_request(version, self, conditions);
+        let session = session_request(context, self, conditions);
         let resolved = broker.fetch_sessions.resolve(session, clock::monotonic());
         let (session, partitions) = match resolved {
             Ok(resolved) => resolved,
@@ -84,9 +92,15 @@ impl Handler for FetchRequest {
             (count > 16).then(|| broker.memory.requests.hold(count as u64 * PARTITION_BYTES))
         };
         let count = partitions.len();
-        let _held = hold(count);
-        let find = |partitions| find_targets(broker, &session, partitions, is_replica, &rack);
-        let until = WaitUntil { bytes_min, timeout: wait };
+        let held = hold(count);
+        let find = |partitions| {
+            find_targets(broker, &context.gate, &session, partitions, is_replica, &rack)
+        };
+        let until = WaitUntil {
+            bytes_min,
+            timeout: wait,
+            memory: held.as_ref().map(|_| &broker.memory.requests),
+        };
         let outcomes = read_until(context, &session, partitions, find, bounds, until).await;
         let _held_for_changed = hold(outcomes.len().saturating_sub(count));
         let mut results = Vec::with_capacity(outcomes.len());
@@ -104,7 +118,7 @@ impl Handler for FetchRequest {
             let key = &target.marked.key;
             data.partition_index = key.partition;
             if LeaderHints::is_due(data.error_code) {
-                add_current_leader(broker, key, &mut data, &mut hints);
+                add_current_leader(broker, &context.gate, key, &mut data, &mut hints);
             }
             if data.error_code != 0 {
                 context.note_error(ErrorCode::from_code(data.error_code));
@@ -113,11 +127,13 @@ impl Handler for FetchRequest {
             }
             results.push((target.marked, data));
         }
+        let bytes: usize = results.iter().map(|(_, data)| data.records.len()).sum();
+        context.charge(QuotaKey::ConsumerByteRate, bytes as f64);
         let draw = || random::number() as i32;
         let now = clock::monotonic();
         let (session_id, changed) = broker.fetch_sessions.finish(session, results, now, draw);
         let image = broker.metadata.load();
-        let endpoints = hints.endpoints(&image, context.listener);
+        let endpoints = hints.endpoints(&image, context.listener());
         let node_endpoints = endpoints.map(|(id, endpoint, rack)| NodeEndpoint {
             node_id: id.0,
             host: endpoint.host.clone(),
@@ -133,6 +149,7 @@ impl Handler for FetchRequest {
 /// Finds partitions on this broker, and watches them.
 fn find_targets(
     broker: &Broker,
+    gate: &Gate,
     session: &RequestSession,
     partitions: Vec<MarkedPartition>,
     is_replica: bool,
@@ -145,7 +162,8 @@ fn find_targets(
             // Followers use a separate listener, so a replica ID on this listener is not trusted.
             Err(ErrorCode::ClusterAuthorizationFailed)
         } else {
-            find(&image, key).and_then(|name| hosted_partition(&image, &broker.partitions, &name))
+            find(gate, &image, key)
+                .and_then(|name| hosted_partition(&image, &broker.partitions, &name))
         };
         if let Ok(handle) = &partition {
             session.keep_watch(slot, handle.watch(session.waiter(), slot));
@@ -159,12 +177,13 @@ fn find_targets(
 /// Adds the current leader of a partition to its response, if it is known (KIP-951).
 fn add_current_leader(
     broker: &Broker,
+    gate: &Gate,
     key: &PartitionKey,
     data: &mut PartitionData,
     hints: &mut LeaderHints,
 ) {
     let image = broker.metadata.load();
-    let Ok(name) = find(&image, key) else { return };
+    let Ok(name) = find(gate, &image, key) else { return };
     if let Some((leader, epoch)) = hints.note(&image, &broker.partitions, &name) {
         data.current_leader = LeaderIdAndEpoch { leader_id: leader.0, leader_epoch: epoch.0 };
     }
@@ -240,9 +259,24 @@ struct ReadResult {
 
 /// When a fetch stops waiting for records.
 #[derive(Clone, Copy)]
-struct WaitUntil {
+struct WaitUntil<'a> {
     bytes_min: usize,
     timeout: Duration,
+    /// The budget of which the fetch holds a part. It stops when other requests wait for that.
+    memory: Option<&'a MemoryBudget>,
+}
+
+impl WaitUntil<'_> {
+    async fn time_over(self) {
+        let shortage = async {
+            let Some(memory) = self.memory else { return std::future::pending().await };
+            tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+            while !memory.is_short() {
+                tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(self.timeout, shortage).await;
+    }
 }
 
 /// Reads until there are `bytes_min` bytes or an error, or until the time is over. After the first
@@ -253,9 +287,9 @@ async fn read_until(
     mut partitions: Vec<MarkedPartition>,
     find: impl Fn(Vec<MarkedPartition>) -> Vec<Target>,
     bounds: Bounds,
-    until: WaitUntil,
+    until: WaitUntil<'_>,
 ) -> Vec<(Target, PartitionData)> {
-    let time_over = tokio::time::sleep(until.timeout);
+    let time_over = until.time_over();
     tokio::pin!(time_over);
     let mut is_over = until.timeout.is_zero() || session.is_empty();
     let mut results: BTreeMap<u64, ReadResult> = BTreeMap::new();
@@ -293,10 +327,11 @@ async fn read_until(
 }
 
 fn session_request(
-    version: i16,
+    context: &RequestContext,
     request: FetchRequest,
     conditions: ReadConditions,
 ) -> SessionRequest {
+    let version = context.api_version;
     let uses_ids = version >= TOPIC_ID_VERSION_MIN;
     let key_of = |name: String, id: TopicId| {
         if uses_ids { TopicKey::Id(id) } else { TopicKey::Name(name.into()) }
@@ -326,6 +361,7 @@ fn session_request(
     SessionRequest {
         id: request.session_id,
         epoch: if has_sessions { request.session_epoch } else { -1 },
+        owner: context.gate.caller.principal.as_str().into(),
         uses_ids,
         conditions,
         partitions,
@@ -333,12 +369,20 @@ fn session_request(
     }
 }
 
-fn find(image: &MetadataImage, key: &PartitionKey) -> Result<TopicIdPartition, ErrorCode> {
-    let topic_id = match &key.topic {
-        TopicKey::Name(name) => image.topic_id(name).ok_or(ErrorCode::UnknownTopicOrPartition)?,
-        TopicKey::Id(id) => image.topic_by_id(*id).ok_or(ErrorCode::UnknownTopicId)?.id,
+/// Each read checks its partitions again. After any change of the metadata, a session reads all of them.
+fn find(
+    gate: &Gate,
+    image: &MetadataImage,
+    key: &PartitionKey,
+) -> Result<TopicIdPartition, ErrorCode> {
+    let topic = match &key.topic {
+        TopicKey::Name(name) => gate.topic(image, Operation::Read, name),
+        TopicKey::Id(id) => gate.topic_by_id(image, Operation::Read, *id),
     };
-    Ok(TopicIdPartition { topic_id, partition: PartitionIndex(key.partition) })
+    Ok(TopicIdPartition {
+        topic_id: topic.map_err(|denial| denial.code)?.id,
+        partition: PartitionIndex(key.partition),
+    })
 }
 
 fn topic_name(broker: &Broker, key: &PartitionKey) -> Option<Arc<str>> {

@@ -12,19 +12,12 @@ use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 use crate::broker::Broker;
 use crate::handlers::transactions::fencing_error;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// The first version with PRODUCER_FENCED.
 const FENCED_VERSION_MIN: i16 = 4;
 
 impl Handler for InitProducerIdRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let id = self.transactional_id.iter().map(|id| Resource::TransactionalId(id));
-        let cluster = self.transactional_id.is_none().then_some(Resource::Cluster);
-        Operation::Write.on(id).chain(Operation::IdempotentWrite.on(cluster))
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let result = context.remotely(init(broker, &self)).await;

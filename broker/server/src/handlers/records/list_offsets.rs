@@ -19,7 +19,6 @@ use varve_storage::{ReadError, TimestampOffset};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// The end of the records that a consumer with this isolation level can read.
 const LATEST: i64 = -1;
@@ -39,10 +38,6 @@ const OFFSET_NOT_AVAILABLE_VERSION_MIN: i16 = 5;
 
 impl Handler for ListOffsetsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Describe.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         // Followers use a separate listener, so a replica ID on this listener is not trusted. As in

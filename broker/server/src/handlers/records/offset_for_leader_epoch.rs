@@ -13,14 +13,9 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicIdPar
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for OffsetForLeaderEpochRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Describe.on(self.topics.iter().map(|topic| Resource::Topic(&topic.topic)))
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         // Followers use a separate listener, so a replica ID on this listener is not trusted.

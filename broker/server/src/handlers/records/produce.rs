@@ -1,8 +1,8 @@
 //! Produce (API 0): validates batches, appends them through their shards, and returns the results.
 //!
-//! [`start`] runs on a network worker and never waits. It validates every batch and queues the
-//! valid ones. While it decompresses the records of a large request, another thread runs the other
-//! tasks of the worker, for example heartbeats between brokers. A batch is not copied: it stays a
+//! [`try_start`] runs on a network worker and never waits. It validates every batch and queues the
+//! valid ones. Requests that decompress to more than a few megabytes take turns. Meanwhile another
+//! thread runs the other tasks of the worker, for example heartbeats between brokers. A batch is not copied: it stays a
 //! slice of the request's frame until the log has written it. `produced_batches` verifies
 //! transactional batches first.
 
@@ -10,20 +10,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
 use varve_metadata::TopicImage;
 use varve_partition::leadership::{LeaderHints, leader_partition};
 use varve_partition::shard::error_codes::batch_error;
 use varve_partition::shard::{AppendResponse, PartitionHandle, ProduceError};
+use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData,
     PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
     TopicProduceResponse,
 };
+use varve_protocol::quota::QuotaKey;
 use varve_protocol::records::{
-    BatchError, BatchHeader, BatchOrigin, Compression, DecompressLimits, TimestampType,
-    ValidatedBatch, ValidationLimits, validate_batch,
+    BatchError, BatchHeader, BatchOrigin, Compression, DecompressError, DecompressLimits,
+    TimestampType, ValidatedBatch, ValidationLimits, validate_batch,
 };
 use varve_protocol::vocabulary::{
     Acks, LeaderEpoch, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
@@ -37,7 +38,7 @@ use varve_storage::config::LogConfig;
 use crate::broker::Broker;
 use crate::handlers::RequestContext;
 use crate::handlers::transactions::{NotAppended, ProducedBatches, StartedBatches};
-use crate::security::{Access, Operation, Resource};
+use crate::security::Denial;
 
 /// The first version whose clients support zstd.
 const ZSTD_VERSION_MIN: i16 = 7;
@@ -48,21 +49,50 @@ const ADMIN_CLIENT_ID: &str = "__admin_client";
 /// A request with at least this many bytes of records can keep a network worker busy for long, if
 /// they are compressed. Smaller ones are faster without a change of threads.
 const LARGE_REQUEST_BYTES: usize = 128 << 10;
-/// Limits how many threads validate large requests in addition to the network workers, because each
-/// of them needs memory for decompression.
-static LONG_VALIDATIONS: Semaphore = Semaphore::const_new(2);
+/// A smaller request may decompress to this many times its size, plus these bytes, without a turn.
+const QUICK_RATIO_MAX: usize = 32;
+const QUICK_FREE_BYTES: usize = 1 << 20;
+/// With a turn, each batch may decompress by the ratio of [`DecompressLimits`], but the whole request
+/// to at most this size. The batches share the bytes that they may have beyond the ratio.
+const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
+const FREE_BYTES: usize = 32 << 20;
+/// The indexes of invalid records in the response for one batch.
+const RECORD_ERRORS_MAX: usize = 1_000;
 
 /// Why a batch is rejected before it is appended.
+#[derive(Clone)]
 struct PartitionError {
     code: ErrorCode,
     message: String,
     /// The indexes of the invalid records, if the error concerns single records.
     records: Vec<i32>,
+    /// The batch has exceeded the limits for decompression.
+    is_too_costly: bool,
+}
+
+impl From<Denial> for PartitionError {
+    fn from(Denial { code, message }: Denial) -> Self {
+        let is_unknown =
+            matches!(code, ErrorCode::UnknownTopicId | ErrorCode::UnknownTopicOrPartition);
+        Self::new(
+            code,
+            message.unwrap_or_else(|| {
+                if is_unknown { "unknown topic" } else { code.message() }.to_owned()
+            }),
+        )
+    }
+}
+
+impl From<BatchError> for PartitionError {
+    fn from(error: BatchError) -> Self {
+        let is_too_costly = matches!(error, BatchError::Decompress(DecompressError::Ratio { .. }));
+        Self { is_too_costly, ..Self::new(batch_error(&error), error.to_string()) }
+    }
 }
 
 impl PartitionError {
     fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), records: Vec::new() }
+        Self { code, message: message.into(), records: Vec::new(), is_too_costly: false }
     }
 }
 
@@ -95,44 +125,114 @@ pub(crate) struct StartedProduce {
     began: Instant,
 }
 
-/// The operations and resources that the client must be allowed.
-pub(crate) fn accesses(request: &ProduceRequest) -> impl Iterator<Item = Access<'_>> {
-    let topics =
-        request.topic_data.iter().map(|topic| Resource::topic(&topic.name, topic.topic_id));
-    let id = request.transactional_id.iter().map(|id| Resource::TransactionalId(id));
-    Operation::Write.on(topics.chain(id))
+/// Validates the batches and queues the valid ones. Returns the request if it must wait for its turn.
+pub(crate) fn try_start(
+    broker: &Arc<Broker>,
+    context: &RequestContext,
+    request: ProduceRequest,
+) -> Result<StartedProduce, ProduceRequest> {
+    let is_large =
+        batches(&request).map(|records| records.len()).sum::<usize>() >= LARGE_REQUEST_BYTES;
+    let limits = DecompressLimits {
+        ratio_max: QUICK_RATIO_MAX,
+        ..shared_limits(&request, QUICK_FREE_BYTES)
+    };
+    let quick = ProduceValidator {
+        broker,
+        context,
+        limits,
+        effort: if is_large { Effort::None } else { Effort::Quick },
+    };
+    let started = start(&quick, &request).or_else(|| {
+        let _turn = broker.long_validations.try_acquire().ok()?;
+        Some(start_slowly(broker, context, &request))
+    });
+    started.ok_or(request)
 }
 
-/// Validates the batches and queues the valid ones.
-pub(crate) fn start(
+/// Like [`try_start`], after the earlier requests of all clients that decompress much.
+pub(crate) async fn start_in_turn(
     broker: &Arc<Broker>,
     context: &RequestContext,
     request: ProduceRequest,
 ) -> StartedProduce {
-    let ProduceRequest { transactional_id, acks: wire_acks, timeout_ms, topic_data } = request;
-    let acks = Acks::from_wire(wire_acks);
+    let _turn = broker.long_validations.acquire().await;
+    let began = clock::now();
+    let started = start_slowly(broker, context, &request);
+    context.charge(QuotaKey::RequestPercentage, 100.0 * clock::since(began).as_secs_f64());
+    started
+}
+
+fn start_slowly(
+    broker: &Arc<Broker>,
+    context: &RequestContext,
+    request: &ProduceRequest,
+) -> StartedProduce {
     let validator = ProduceValidator {
         broker,
         context,
-        acks: acks.ok_or(wire_acks),
-        is_transactional: transactional_id.is_some(),
-        is_large: records_bytes(&topic_data) >= LARGE_REQUEST_BYTES,
+        limits: shared_limits(request, FREE_BYTES),
+        effort: Effort::Full,
     };
+    spawn::long_work(|| start(&validator, request))
+        .expect("a full effort rejects what is too costly")
+}
+
+fn batches(request: &ProduceRequest) -> impl Iterator<Item = &Bytes> {
+    let partitions = request.topic_data.iter().flat_map(|topic| &topic.partition_data);
+    partitions.filter_map(|partition| partition.records.as_ref())
+}
+
+/// The limits for each batch that keep the work for the whole request linear in its size.
+fn shared_limits(request: &ProduceRequest, free_bytes: usize) -> DecompressLimits {
+    let (count, size) =
+        batches(request).fold((0, 0), |(count, size), it| (count + 1, size + it.len()));
+    let own = DecompressLimits::default();
+    DecompressLimits {
+        ratio_max: own.ratio_max.min(DECOMPRESSED_BYTES_MAX / size.max(1)),
+        ratio_free_bytes: own.ratio_free_bytes.min(free_bytes / count.max(1)),
+        ..own
+    }
+}
+
+/// The flag of a batch decides, not the field of the request (CVE-2018-17196).
+fn check_transactional_id(
+    context: &RequestContext,
+    request: &ProduceRequest,
+) -> Result<(), Denial> {
+    let is_transactional =
+        |it: &Bytes| BatchHeader::parse(it).is_ok_and(|it| it.attributes.is_transactional());
+    match request.transactional_id.as_deref().filter(|_| batches(request).any(is_transactional)) {
+        Some(id) => context.gate.check(Operation::Write, Resource::transactional_id(id)),
+        None => Ok(()),
+    }
+}
+
+/// Returns `None`, and queues nothing, if a batch needs more effort than the validator may make.
+fn start(validator: &ProduceValidator<'_>, request: &ProduceRequest) -> Option<StartedProduce> {
+    let ProduceValidator { broker, context, .. } = *validator;
+    let ProduceRequest { transactional_id, timeout_ms, topic_data, .. } = request;
+    let acks = Acks::from_wire(request.acks);
     let mut topics = Vec::with_capacity(topic_data.len());
     let mut targets = Vec::new();
     let mut batches = ProducedBatches::new(context.api_version);
-    let image = broker.metadata.load();
+    let (image, id_checked) = (broker.metadata.load(), check_transactional_id(context, request));
     for TopicProduceData { name, topic_id, partition_data } in topic_data {
-        let found = if context.api_version >= TOPIC_ID_VERSION_MIN {
-            image.topic_by_id(topic_id).ok_or(ErrorCode::UnknownTopicId)
-        } else {
-            image.topic(&name).ok_or(ErrorCode::UnknownTopicOrPartition)
-        };
+        let found = id_checked.clone().and_then(|()| match context.api_version {
+            TOPIC_ID_VERSION_MIN.. => context.gate.topic_by_id(&image, Operation::Write, *topic_id),
+            _ => context.gate.topic(&image, Operation::Write, name),
+        });
+        let found = found.map_err(PartitionError::from);
         for PartitionProduceData { index, records } in partition_data {
-            let checked = match found {
-                Ok(topic) => validator.check(topic, index, records),
-                Err(code) => Err(PartitionError::new(code, "unknown topic")),
-            };
+            let index = *index;
+            let checked = found
+                .clone()
+                .and_then(|topic| validator.check(request, topic, index, records.clone()));
+            if validator.effort != Effort::Full
+                && checked.as_ref().is_err_and(|it| it.is_too_costly)
+            {
+                return None;
+            }
             let checked = checked.map(|(handle, batch)| {
                 let bytes = batch.bytes.len();
                 let records = batch.header.record_count;
@@ -141,31 +241,25 @@ pub(crate) fn start(
                 TargetState::Started { handle, epoch, bytes, records }
             });
             let state = checked.unwrap_or_else(TargetState::Rejected);
-            let partition = found.ok().map(|topic| TopicIdPartition {
+            let partition = found.as_ref().ok().map(|topic| TopicIdPartition {
                 topic_id: topic.id,
                 partition: PartitionIndex(index),
             });
             targets.push(Target { topic: topics.len(), index, partition, state });
         }
         // Metrics use the current name of the topic, not the requested one.
-        let name = found.map_or(name, |topic| topic.name.to_string());
-        topics.push((name, topic_id));
+        topics.push((found.map_or(name.as_str(), |topic| &topic.name).to_owned(), *topic_id));
     }
     drop(image);
-    let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
+    let timeout = Duration::from_millis(u64::try_from(*timeout_ms).unwrap_or(0));
     let acks = match acks.unwrap_or(Acks::All) {
         Acks::All if sabotage::is_on(Sabotage::IgnoreAcks) => Acks::Leader,
         // A replaced leader would acknowledge records without end, and all of them would be lost.
         Acks::Leader if !broker.is_up_to_date() => Acks::All,
         acks => acks,
     };
-    let batches = batches.start(transactional_id, acks, timeout);
-    StartedProduce { topics, targets, batches, began: clock::now() }
-}
-
-fn records_bytes(topics: &[TopicProduceData]) -> usize {
-    let partitions = topics.iter().flat_map(|topic| &topic.partition_data);
-    partitions.filter_map(|partition| partition.records.as_ref()).map(Bytes::len).sum()
+    let batches = batches.start(transactional_id.clone(), acks, timeout);
+    Some(StartedProduce { topics, targets, batches, began: clock::now() })
 }
 
 impl StartedProduce {
@@ -247,7 +341,7 @@ impl StartedProduce {
             responses[target.topic].partition_responses.push(response);
         }
         let image = broker.metadata.load();
-        let endpoints = hints.endpoints(&image, context.listener);
+        let endpoints = hints.endpoints(&image, context.listener());
         let node_endpoints = endpoints.map(|(id, endpoint, rack)| NodeEndpoint {
             node_id: id.0,
             host: endpoint.host.clone(),
@@ -271,7 +365,13 @@ fn rejected(index: i32, rejection: PartitionError) -> PartitionProduceResponse {
         index,
         error_code: rejection.code.code(),
         base_offset: -1,
-        record_errors: rejection.records.iter().copied().map(per_record).collect(),
+        record_errors: rejection
+            .records
+            .iter()
+            .copied()
+            .take(RECORD_ERRORS_MAX)
+            .map(per_record)
+            .collect(),
         error_message: Some(rejection.message),
         ..PartitionProduceResponse::default()
     }
@@ -306,28 +406,37 @@ fn partition_response(
 struct ProduceValidator<'a> {
     broker: &'a Broker,
     context: &'a RequestContext,
-    acks: Result<Acks, i16>,
-    is_transactional: bool,
-    /// Whether the request has at least [`LARGE_REQUEST_BYTES`].
-    is_large: bool,
+    /// For each batch.
+    limits: DecompressLimits,
+    effort: Effort,
+}
+
+/// How much a validator decompresses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effort {
+    None,
+    Quick,
+    Full,
 }
 
 impl ProduceValidator<'_> {
     fn check(
         &self,
+        request: &ProduceRequest,
         topic: &TopicImage,
         index: i32,
         records: Option<Bytes>,
     ) -> Result<(PartitionHandle, ValidatedBatch), PartitionError> {
-        self.acks.map_err(|acks| {
-            PartitionError::new(
-                ErrorCode::InvalidRequiredAcks,
-                format!("invalid acks {acks}, must be -1, 0 or 1"),
-            )
-        })?;
+        if Acks::from_wire(request.acks).is_none() {
+            let message = format!("invalid acks {}, must be -1, 0 or 1", request.acks);
+            return Err(PartitionError::new(ErrorCode::InvalidRequiredAcks, message));
+        }
         if topic.is_internal && self.context.client_id != ADMIN_CLIENT_ID {
             let message = format!("clients cannot write to the internal topic {}", topic.name);
             return Err(PartitionError::new(ErrorCode::InvalidTopicException, message));
+        }
+        if topic.is_internal {
+            self.context.gate.check(Operation::ClusterAction, Resource::CLUSTER)?;
         }
         let partition = PartitionIndex(index);
         let name = TopicIdPartition { topic_id: topic.id, partition };
@@ -347,7 +456,7 @@ impl ProduceValidator<'_> {
                            yet";
             PartitionError::new(ErrorCode::NotLeaderOrFollower, message)
         })?;
-        let batch = self.validate(records.unwrap_or_default(), &config)?;
+        let batch = self.validate(request, records.unwrap_or_default(), &config)?;
         if topic.is_internal && batch.header.attributes.is_transactional() {
             // The coordinator of the partition would not know these records when their marker comes.
             let message =
@@ -369,47 +478,48 @@ impl ProduceValidator<'_> {
 
     fn validate(
         &self,
+        request: &ProduceRequest,
         records: Bytes,
         config: &LogConfig,
     ) -> Result<ValidatedBatch, PartitionError> {
-        let takes_long = self.is_large && uses_compression(&records, config);
-        match takes_long.then(|| LONG_VALIDATIONS.try_acquire()) {
-            Some(Ok(_permit)) => spawn::long_work(|| self.validate_here(records, config)),
-            _ => self.validate_here(records, config),
+        // Compression at a high level takes a hundred times as long as decompression.
+        let received = BatchHeader::parse(&records).ok().and_then(|header| header.compression());
+        let is_recompressed = config.compression.is_some_and(|own| Some(own) != received);
+        let is_compressed = received.is_some_and(|codec| codec != Compression::None);
+        if (is_recompressed && self.effort != Effort::Full)
+            || (is_compressed && self.effort == Effort::None)
+        {
+            return Err(PartitionError {
+                is_too_costly: true,
+                ..PartitionError::new(ErrorCode::RequestTimedOut, "")
+            });
         }
-    }
-
-    fn validate_here(
-        &self,
-        records: Bytes,
-        config: &LogConfig,
-    ) -> Result<ValidatedBatch, PartitionError> {
         if records.is_empty() {
             let message = "a partition needs exactly one record batch, found none";
             return Err(PartitionError::new(ErrorCode::InvalidRecord, message));
         }
-        let limits = ValidationLimits { decompress: limits(), origin: BatchOrigin::Client };
-        let batch = validate_batch(records, &limits)
-            .inspect_err(|error| {
-                if matches!(error, BatchError::Crc { .. }) {
-                    self.broker.metrics.storage.crc_failed(CrcSource::Produce, 1);
-                }
-            })
-            .map_err(|error| PartitionError::new(batch_error(&error), error.to_string()))?;
+        let limits = ValidationLimits { decompress: self.limits, origin: BatchOrigin::Client };
+        let batch = validate_batch(records, &limits).inspect_err(|error| {
+            if matches!(error, BatchError::Crc { .. }) {
+                self.broker.metrics.storage.crc_failed(CrcSource::Produce, 1);
+            }
+        })?;
         let is_old = self.context.api_version < ZSTD_VERSION_MIN;
         if is_old && batch.compression() == Compression::Zstd {
             let message = "zstd needs version 7 of Produce";
             return Err(PartitionError::new(ErrorCode::UnsupportedCompressionType, message));
         }
         if batch.header.attributes.is_transactional() {
-            self.check_transactional(&batch)?;
+            check_transactional(request, &batch)?;
         }
         check_records(&batch, config)?;
         let batch = match config.compression {
             Some(compression) if compression != batch.compression() => {
-                let mut batch = batch
-                    .recompressed(compression, config.compression_level, &limits.decompress)
-                    .map_err(|error| PartitionError::new(batch_error(&error), error.to_string()))?;
+                let mut batch = batch.recompressed(
+                    compression,
+                    config.compression_level,
+                    &limits.decompress,
+                )?;
                 batch.bytes = self.broker.memory.requests.hold_bytes(batch.bytes);
                 batch
             }
@@ -424,27 +534,21 @@ impl ProduceValidator<'_> {
         }
         Ok(batch)
     }
-
-    fn check_transactional(&self, batch: &ValidatedBatch) -> Result<(), PartitionError> {
-        if !self.is_transactional {
-            let message = "transactional records need a transactional id";
-            return Err(PartitionError::new(
-                ErrorCode::TransactionalIdAuthorizationFailed,
-                message,
-            ));
-        }
-        if !batch.header.has_producer() {
-            let message = "transactional records need a producer id";
-            return Err(PartitionError::new(ErrorCode::InvalidRecord, message));
-        }
-        Ok(())
-    }
 }
 
-/// Whether the records must be decompressed or compressed.
-fn uses_compression(records: &[u8], config: &LogConfig) -> bool {
-    let received = BatchHeader::parse(records).ok().and_then(|header| header.compression());
-    [received, config.compression].iter().flatten().any(|codec| *codec != Compression::None)
+fn check_transactional(
+    request: &ProduceRequest,
+    batch: &ValidatedBatch,
+) -> Result<(), PartitionError> {
+    if request.transactional_id.is_none() {
+        let message = "transactional records need a transactional id";
+        return Err(PartitionError::new(ErrorCode::TransactionalIdAuthorizationFailed, message));
+    }
+    if !batch.header.has_producer() {
+        let message = "transactional records need a producer id";
+        return Err(PartitionError::new(ErrorCode::InvalidRecord, message));
+    }
+    Ok(())
 }
 
 /// Checks the requirements of the topic for single records.

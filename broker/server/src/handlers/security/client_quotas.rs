@@ -1,22 +1,23 @@
-//! DescribeClientQuotas and AlterClientQuotas (APIs 48 and 49; KIP-546). varve does not support
-//! quotas. Describe requests are validated as in Kafka and return an empty list. Alter requests are
-//! rejected.
+//! DescribeClientQuotas and AlterClientQuotas (APIs 48 and 49; KIP-546).
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use varve_controller::{AlterQuotas, QuotaChanges};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::alter_client_quotas::{
-    AlterClientQuotasRequest, AlterClientQuotasResponse, EntryResult,
+    self as alter, AlterClientQuotasRequest, AlterClientQuotasResponse, EntryResult, OpData,
 };
 use varve_protocol::messages::describe_client_quotas::{
-    DescribeClientQuotasRequest, DescribeClientQuotasResponse,
+    ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse, EntityData,
+    EntryData, ValueData,
 };
+use varve_protocol::quota::{QuotaEntity, QuotaKey};
 
+use super::items::{ItemResult, finish, invalid, rejected, submit_each};
 use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// Why a quota filter is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -47,13 +48,12 @@ impl QuotaFilterError {
 impl Handler for DescribeClientQuotasRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::DescribeConfigs.on([Resource::Cluster])
-    }
-
-    async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         match check(&self) {
-            Ok(()) => DescribeClientQuotasResponse::default(),
+            Ok(()) => DescribeClientQuotasResponse {
+                entries: Some(describe(broker, &self)),
+                ..Default::default()
+            },
             Err(error) => {
                 context.note_error(error.code());
                 DescribeClientQuotasResponse {
@@ -90,25 +90,77 @@ fn check(request: &DescribeClientQuotasRequest) -> Result<(), QuotaFilterError> 
     Ok(())
 }
 
-impl Handler for AlterClientQuotasRequest {
-    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::AlterConfigs.on([Resource::Cluster])
-    }
-
-    async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let code = ErrorCode::UnsupportedVersion;
-        let rejected =
-            |entry: varve_protocol::messages::alter_client_quotas::EntryData| EntryResult {
-                error_code: code.code(),
-                error_message: Some("This broker has no quotas; nothing was changed.".to_owned()),
-                entity: entry.entity,
-            };
-        let entries: Vec<_> = self.entries.into_iter().map(rejected).collect();
-        if !entries.is_empty() {
-            context.note_error(code);
+fn describe(broker: &Broker, request: &DescribeClientQuotasRequest) -> Vec<EntryData> {
+    let image = broker.metadata.load();
+    let mut found: BTreeMap<&QuotaEntity, Vec<ValueData>> = BTreeMap::new();
+    for ((key, entity), value) in image.security().quotas.iter() {
+        let has = |wanted: &ComponentData| {
+            entity.parts().any(|(kind, name)| {
+                kind == wanted.entity_type
+                    && match wanted.match_type {
+                        0 => name.is_some() && name == wanted.match_name.as_deref(),
+                        1 => name.is_none(),
+                        _ => true,
+                    }
+            })
+        };
+        let has_no_more = !request.strict || entity.parts().count() == request.components.len();
+        if has_no_more && request.components.iter().all(has) {
+            found
+                .entry(entity)
+                .or_default()
+                .push(ValueData { key: key.name().to_owned(), value: *value });
         }
-        AlterClientQuotasResponse { entries, ..AlterClientQuotasResponse::default() }
     }
+    let part = |(kind, name): (&str, Option<&str>)| EntityData {
+        entity_type: kind.to_owned(),
+        entity_name: name.map(str::to_owned),
+    };
+    found
+        .into_iter()
+        .map(|(entity, values)| EntryData { entity: entity.parts().map(part).collect(), values })
+        .collect()
+}
+
+impl Handler for AlterClientQuotasRequest {
+    const HANDLED_BY: HandledBy = HandledBy::ControllerWithSecurity;
+
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let Self { entries, validate_only } = self;
+        let changes: Vec<_> = entries.iter().map(parse).collect();
+        let outcomes = submit_each(broker, context, changes.clone(), |entities| AlterQuotas {
+            entities,
+            validate_only,
+        })
+        .await;
+        let results =
+            entries.into_iter().zip(changes).zip(outcomes).map(|((entry, change), outcome)| {
+                let change = change.ok().filter(|_| !validate_only).map(|(entity, values)| {
+                    let values = values.iter().map(|(key, value)| {
+                        format!("{}={}", key.name(), value.unwrap_or(f64::INFINITY))
+                    });
+                    format!("set the quotas of {entity}: {}", values.collect::<Vec<_>>().join(", "))
+                });
+                let (error_code, error_message) =
+                    finish(context, outcome.and_then(|it| it.map_err(rejected)), change);
+                EntryResult { error_code, error_message, entity: entry.entity }
+            });
+        AlterClientQuotasResponse {
+            entries: results.collect(),
+            ..AlterClientQuotasResponse::default()
+        }
+    }
+}
+
+fn parse(entry: &alter::EntryData) -> ItemResult<QuotaChanges> {
+    let parts =
+        entry.entity.iter().map(|part| (part.entity_type.clone(), part.entity_name.clone()));
+    let value = |op: &OpData| {
+        let key = QuotaKey::parse(&op.key).ok_or_else(|| invalid("unknown quota key"))?;
+        Ok((key, (!op.remove).then(|| op.value.get())))
+    };
+    Ok((
+        QuotaEntity::from_wire(parts).map_err(invalid)?,
+        entry.ops.iter().map(value).collect::<ItemResult<_>>()?,
+    ))
 }

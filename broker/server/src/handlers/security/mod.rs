@@ -1,7 +1,8 @@
 //! Handlers for authentication, authorization and quotas.
 
-pub(crate) mod acls;
-pub(crate) mod authorized_operations;
-pub(crate) mod client_quotas;
-pub(crate) mod describe_user_scram_credentials;
-pub(crate) mod sasl;
+mod acls;
+mod client_quotas;
+mod disabled;
+mod items;
+mod roles;
+mod users;

@@ -14,18 +14,9 @@ use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for DeleteTopicsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let topics = self.topics.iter().map(|topic| {
-            Resource::topic(topic.name.as_deref().unwrap_or_default(), topic.topic_id)
-        });
-        let names = self.topic_names.iter().map(|name| Resource::Topic(name));
-        Operation::Delete.on(topics.chain(names))
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let metadata = &broker.metadata;

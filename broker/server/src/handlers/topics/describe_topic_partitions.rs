@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use varve_metadata::{MetadataImage, TopicImage, check_topic_name};
+use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::describe_topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
@@ -15,10 +16,9 @@ use varve_protocol::vocabulary::{PartitionIndex, TopicId};
 
 use super::metadata::describe_partition;
 use crate::broker::Broker;
-use crate::handlers::security::authorized_operations::TOPIC_OPERATIONS;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
-use crate::security::{Access, Operation, Resource};
+use crate::security::Gate;
 
 /// The maximum number of partitions per response. Same as Kafka's default of
 /// `max.request.partition.size.limit`.
@@ -27,12 +27,8 @@ const PARTITIONS_MAX: i32 = 2_000;
 impl Handler for DescribeTopicPartitionsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Describe.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
-    }
-
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let response = respond(&broker.metadata, self);
+        let response = respond(&broker.metadata, &context.gate, self);
         context.note_codes(response.topics.iter().map(|topic| topic.error_code));
         response
     }
@@ -40,6 +36,7 @@ impl Handler for DescribeTopicPartitionsRequest {
 
 pub(crate) fn respond(
     metadata: &MetadataHandle,
+    gate: &Gate,
     request: DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
     let image = metadata.load();
@@ -49,7 +46,8 @@ pub(crate) fn respond(
         None => ("", 0),
     };
     let names: BTreeSet<&str> = if wants_all {
-        image.topics().map(|topic| &*topic.name).filter(|name| *name >= cursor_topic).collect()
+        let names = image.topics().map(|topic| &*topic.name).filter(|name| *name >= cursor_topic);
+        names.filter(|name| gate.shows(Operation::Describe, Resource::topic(name))).collect()
     } else {
         let names = request.topics.iter().map(|topic| topic.name.as_str());
         names.filter(|name| *name >= cursor_topic).collect()
@@ -73,20 +71,16 @@ pub(crate) fn respond(
             next_cursor = cursor_at(0);
             break;
         }
-        let Some(topic) = image.topic(name) else {
-            let code = match check_topic_name(name) {
-                Ok(()) => ErrorCode::UnknownTopicOrPartition,
-                Err(_) => ErrorCode::InvalidTopicException,
-            };
-            topics.push(DescribeTopicPartitionsResponseTopic {
-                topic_authorized_operations: TOPIC_OPERATIONS,
-                ..failed(code, name.to_owned())
-            });
-            continue;
+        let topic = match gate.topic(&image, Operation::Describe, name) {
+            Ok(topic) => topic,
+            Err(denial) => {
+                topics.push(not_found(gate, denial.code, name));
+                continue;
+            }
         };
         let from = if name == cursor_topic { cursor_partition } else { 0 };
         let end = topic.partition_count().min(from.saturating_add(room));
-        topics.push(describe(&image, topic, from..end));
+        topics.push(describe(gate, &image, topic, from..end));
         if end < topic.partition_count() {
             next_cursor = cursor_at(end);
             break;
@@ -100,6 +94,19 @@ pub(crate) fn respond(
     }
 }
 
+fn not_found(gate: &Gate, code: ErrorCode, name: &str) -> DescribeTopicPartitionsResponseTopic {
+    let code = match (code, check_topic_name(name)) {
+        (ErrorCode::TopicAuthorizationFailed, _) => return failed(code, name.to_owned()),
+        (_, Ok(())) => code,
+        (_, Err(_)) => ErrorCode::InvalidTopicException,
+    };
+    let topic_authorized_operations = gate.operations(Resource::topic(name));
+    DescribeTopicPartitionsResponseTopic {
+        topic_authorized_operations,
+        ..failed(code, name.to_owned())
+    }
+}
+
 fn failed(code: ErrorCode, name: String) -> DescribeTopicPartitionsResponseTopic {
     DescribeTopicPartitionsResponseTopic {
         error_code: code.code(),
@@ -110,6 +117,7 @@ fn failed(code: ErrorCode, name: String) -> DescribeTopicPartitionsResponseTopic
 }
 
 fn describe(
+    gate: &Gate,
     image: &MetadataImage,
     topic: &TopicImage,
     wanted: std::ops::Range<i32>,
@@ -125,7 +133,7 @@ fn describe(
         topic_id: topic.id,
         is_internal: topic.is_internal,
         partitions: partitions.collect(),
-        topic_authorized_operations: TOPIC_OPERATIONS,
+        topic_authorized_operations: gate.operations(Resource::topic(&topic.name)),
         ..DescribeTopicPartitionsResponseTopic::default()
     }
 }

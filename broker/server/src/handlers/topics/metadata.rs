@@ -1,7 +1,7 @@
 //! Metadata (API 3): returns brokers, topics and leaders. Also creates topics that do not exist, if
 //! auto-creation is enabled.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use varve_controller::NewTopic;
@@ -9,6 +9,7 @@ use varve_metadata::{
     CONSUMER_OFFSETS, MetadataImage, PartitionImage, TRANSACTION_STATE, TopicImage,
     check_topic_name,
 };
+use varve_protocol::acl::{Operation, Resource, ResourceType};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
@@ -18,21 +19,14 @@ use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicId};
 
 use crate::broker::Broker;
 use crate::handlers::leader_wait::{ping_leaders, wait_for_new_leader};
-use crate::handlers::security::authorized_operations::{CLUSTER_OPERATIONS, TOPIC_OPERATIONS};
+use crate::handlers::repeats::retain_first;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::{EnsureTopicError, InternalTopic, MetadataHandle};
 use crate::response_cache::{EncodedResponse, ResponseCache, encode};
-use crate::security::{Access, Operation, Resource};
+use crate::security::Gate;
 
 impl Handler<EncodedResponse> for MetadataRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let topics = self.topics.iter().flatten().map(|topic| {
-            Resource::topic(topic.name.as_deref().unwrap_or_default(), topic.topic_id)
-        });
-        Operation::Describe.on(topics)
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> EncodedResponse {
         if context.is_repeated {
@@ -44,9 +38,8 @@ impl Handler<EncodedResponse> for MetadataRequest {
             is_led_by(image, &self, recently_disconnected)
         });
         context.remotely(settled).await;
-        let (cache, version) = (&broker.metadata_responses, context.api_version);
         let response =
-            respond_cached(&broker.metadata, cache, context.listener, version, self).await;
+            respond_cached(&broker.metadata, &broker.metadata_responses, context, self).await;
         context.note_codes([response.error_code]);
         response
     }
@@ -67,11 +60,20 @@ fn named_partitions<'a>(
     image: &'a MetadataImage,
     request: &'a MetadataRequest,
 ) -> impl Iterator<Item = &'a PartitionImage> {
-    let find = move |wanted: &MetadataRequestTopic| match &wanted.name {
-        Some(name) => image.topic(name),
-        None => image.topic_by_id(wanted.topic_id),
+    named_topics(image, request).flat_map(|topic| &topic.partitions)
+}
+
+/// The existing topics that the request names, each once.
+fn named_topics<'a>(
+    image: &'a MetadataImage,
+    request: &'a MetadataRequest,
+) -> impl Iterator<Item = &'a Arc<TopicImage>> {
+    let find = move |wanted: &MetadataRequestTopic| match wanted.topic_id {
+        TopicId::ZERO => image.topic(wanted.name.as_deref()?),
+        id => image.topic_by_id(id),
     };
-    request.topics.iter().flatten().filter_map(find).flat_map(|topic| &topic.partitions)
+    let mut seen = HashSet::new();
+    request.topics.iter().flatten().filter_map(find).filter(move |topic| seen.insert(topic.id))
 }
 
 /// The first version with topic IDs.
@@ -85,20 +87,23 @@ const CREATED_TOPICS_MAX: usize = 1_000;
 pub(super) async fn respond_cached(
     metadata: &MetadataHandle,
     cache: &ResponseCache,
-    listener: &str,
-    version: i16,
+    context: &RequestContext,
     request: MetadataRequest,
 ) -> EncodedResponse {
+    let (gate, listener, version) = (&context.gate, context.listener(), context.api_version);
     let may_create = request.allow_auto_topic_creation
         && metadata.layers(&metadata.load()).broker_boolean("auto.create.topics.enable");
-    let mut creation_errors = Vec::new();
+    let mut creation_errors = HashMap::new();
     if may_create && !wants_all(version, &request) {
-        creation_errors = create_missing(metadata, request.topics.as_deref()).await;
+        creation_errors = create_missing(metadata, context, request.topics.as_deref()).await;
     }
 
     let image = metadata.load();
-    let cluster_authorized_operations =
-        if request.include_cluster_authorized_operations { CLUSTER_OPERATIONS } else { i32::MIN };
+    let cluster_authorized_operations = if request.include_cluster_authorized_operations {
+        gate.operations(Resource::CLUSTER)
+    } else {
+        i32::MIN
+    };
     let mut response = MetadataResponse {
         brokers: describe_brokers(metadata, &image, listener),
         cluster_id: Some(image.cluster_id().to_owned()),
@@ -106,10 +111,14 @@ pub(super) async fn respond_cached(
         cluster_authorized_operations,
         ..MetadataResponse::default()
     };
-    let is_cached = creation_errors.is_empty() && is_large(&image, version, &request);
+    let is_cached = creation_errors.is_empty()
+        && is_large(&image, version, &request)
+        && is_same_for_all(gate, &image, version, &request);
     let key = is_cached.then(|| (version, encode(&request, version), encode(&response, version)));
     let describe = || {
-        response.topics = describe_topics(&image, version, request, &creation_errors);
+        // A change of the ACLs since the check above must not get into the cache.
+        let gate = (!is_cached).then_some(gate);
+        response.topics = describe_topics(gate, &image, version, request, &creation_errors);
         EncodedResponse::new(&response, version)
     };
     match key {
@@ -118,6 +127,25 @@ pub(super) async fn respond_cached(
             cache.remove_outdated(&image);
             describe()
         }
+    }
+}
+
+/// Whether the client gets the same topics as one that may do everything. Only such responses are cached.
+fn is_same_for_all(
+    gate: &Gate,
+    image: &MetadataImage,
+    version: i16,
+    request: &MetadataRequest,
+) -> bool {
+    let allows = |name: &str| gate.would_allow(Operation::Describe, Resource::topic(name));
+    let is_allowed = |wanted: &MetadataRequestTopic| match wanted.topic_id {
+        TopicId::ZERO => allows(wanted.name.as_deref().unwrap_or_default()),
+        id => image.topic_by_id(id).is_none_or(|topic| allows(&topic.name)),
+    };
+    match wants_all(version, request) {
+        _ if request.include_topic_authorized_operations && !gate.allows_everything() => false,
+        true => gate.allows_everything() || image.topics().all(|topic| allows(&topic.name)),
+        false => request.topics.iter().flatten().all(is_allowed),
     }
 }
 
@@ -138,34 +166,47 @@ fn wants_all(version: i16, request: &MetadataRequest) -> bool {
     }
 }
 
+/// Without a gate, the client may do everything.
 fn describe_topics(
+    gate: Option<&Gate>,
     image: &MetadataImage,
     version: i16,
     request: MetadataRequest,
-    creation_errors: &[(String, ErrorCode)],
+    creation_errors: &HashMap<String, ErrorCode>,
 ) -> Vec<MetadataResponseTopic> {
-    let topic_operations =
-        if request.include_topic_authorized_operations { TOPIC_OPERATIONS } else { i32::MIN };
+    let has_operations = request.include_topic_authorized_operations;
+    let describe = |topic: &Arc<TopicImage>| {
+        let operations = match gate {
+            _ if !has_operations => i32::MIN,
+            Some(gate) => gate.operations(Resource::topic(&topic.name)),
+            None => ResourceType::Topic.operations().iter().map(|it| 1 << *it as i8).sum(),
+        };
+        describe_topic(image, topic, operations)
+    };
     if wants_all(version, &request) {
-        let describe = |topic: &Arc<TopicImage>| describe_topic(image, topic, topic_operations);
-        image.topics_by_name().into_iter().map(describe).collect()
-    } else {
-        let mut seen = HashSet::new();
-        let wanted = request.topics.unwrap_or_default().into_iter();
-        // A topic that is requested twice is returned once.
-        let wanted = wanted.filter(|topic| seen.insert((topic.topic_id, topic.name.clone())));
-        wanted
-            .map(|topic| find_topic(image, version, topic, topic_operations, creation_errors))
-            .collect()
+        let is_shown = |it: &&Arc<TopicImage>| {
+            gate.is_none_or(|gate| gate.shows(Operation::Describe, Resource::topic(&it.name)))
+        };
+        return image.topics_by_name().into_iter().filter(is_shown).map(describe).collect();
     }
+    let mut wanted = request.topics.unwrap_or_default();
+    retain_first(&mut wanted, |it| {
+        (it.topic_id, it.name.clone().filter(|_| it.topic_id == TopicId::ZERO))
+    });
+    let respond = |wanted: MetadataRequestTopic| match find_topic(gate, image, version, &wanted) {
+        Ok(topic) => describe(topic),
+        Err(code) => failed(version, wanted, code, creation_errors),
+    };
+    wanted.into_iter().map(respond).collect()
 }
 
 /// Creates the requested topics that do not exist. Returns those that could not be created.
 async fn create_missing(
     metadata: &MetadataHandle,
+    context: &RequestContext,
     topics: Option<&[MetadataRequestTopic]>,
-) -> Vec<(String, ErrorCode)> {
-    let missing: Vec<_> = {
+) -> HashMap<String, ErrorCode> {
+    let mut missing: Vec<_> = {
         let image = metadata.load();
         let names = topics.unwrap_or_default().iter();
         let names = names.filter(|topic| topic.topic_id == TopicId::ZERO);
@@ -174,7 +215,20 @@ async fn create_missing(
             |name: &&str| check_topic_name(name).is_ok() && image.topic(name).is_none();
         names.filter(is_missing).take(CREATED_TOPICS_MAX).map(str::to_owned).collect()
     };
-    let mut errors = Vec::new();
+    let mut errors = HashMap::new();
+    missing.retain(|name| {
+        let resource = Resource::topic(name);
+        let count = metadata.layers(&metadata.load()).broker_integer("num.partitions");
+        let admitted = || {
+            context
+                .gate
+                .check_or_cluster(Operation::Create, resource, Operation::Create)
+                .map_err(|it| it.code)?;
+            context.admit_mutations(count, true).map_err(|_| ErrorCode::UnknownTopicOrPartition)
+        };
+        context.gate.shows(Operation::Describe, resource)
+            && admitted().map_err(|code| errors.insert(name.clone(), code)).is_ok()
+    });
     if missing.is_empty() {
         return errors;
     }
@@ -193,7 +247,7 @@ async fn create_missing(
                 match result {
                     // A concurrent request may have created the topic.
                     Ok(_) | Err(varve_controller::TopicError::Exists(_)) => {}
-                    Err(error) => errors.push((name, error.code())),
+                    Err(error) => drop(errors.insert(name, error.code())),
                 }
             }
         }
@@ -205,44 +259,50 @@ async fn create_missing(
     errors
 }
 
-fn find_topic(
-    image: &MetadataImage,
+fn find_topic<'a>(
+    gate: Option<&Gate>,
+    image: &'a MetadataImage,
     version: i16,
-    wanted: MetadataRequestTopic,
-    topic_operations: i32,
-    creation_errors: &[(String, ErrorCode)],
+    wanted: &MetadataRequestTopic,
+) -> Result<&'a Arc<TopicImage>, ErrorCode> {
+    let found = match (wanted.topic_id, wanted.name.as_deref()) {
+        // Kafka returns this error too.
+        (TopicId::ZERO, None) => return Err(ErrorCode::UnknownServerError),
+        (TopicId::ZERO, Some(name)) => match gate {
+            Some(gate) => gate.topic(image, Operation::Describe, name),
+            None => return image.topic(name).ok_or(ErrorCode::UnknownTopicOrPartition),
+        },
+        _ if version < TOPIC_ID_VERSION_MIN => return Err(ErrorCode::InvalidRequest),
+        (id, _) => match gate {
+            Some(gate) => gate.topic_by_id(image, Operation::Describe, id),
+            None => return image.topic_by_id(id).ok_or(ErrorCode::UnknownTopicId),
+        },
+    };
+    found.map_err(|denial| denial.code)
+}
+
+fn failed(
+    version: i16,
+    MetadataRequestTopic { topic_id, name }: MetadataRequestTopic,
+    code: ErrorCode,
+    creation_errors: &HashMap<String, ErrorCode>,
 ) -> MetadataResponseTopic {
-    let MetadataRequestTopic { topic_id, name, .. } = wanted;
-    let error = |error: ErrorCode, name: Option<String>, topic_id: TopicId| MetadataResponseTopic {
-        error_code: error.code(),
-        // Before version 12, the name must not be null.
-        name: if version < TOPIC_ID_VERSION_MIN { Some(name.unwrap_or_default()) } else { name },
+    let name = name.unwrap_or_default();
+    let code = match code {
+        ErrorCode::UnknownTopicOrPartition if check_topic_name(&name).is_err() => {
+            ErrorCode::InvalidTopicException
+        }
+        ErrorCode::UnknownTopicOrPartition => creation_errors.get(&name).copied().unwrap_or(code),
+        code => code,
+    };
+    // Before version 12, the name must not be null.
+    let name = Some(name).filter(|_| topic_id == TopicId::ZERO || version < TOPIC_ID_VERSION_MIN);
+    MetadataResponseTopic {
+        error_code: code.code(),
+        name,
         topic_id,
         ..MetadataResponseTopic::default()
-    };
-    if topic_id != TopicId::ZERO {
-        if version < TOPIC_ID_VERSION_MIN {
-            return error(ErrorCode::InvalidRequest, name, topic_id);
-        }
-        return match image.topic_by_id(topic_id) {
-            Some(topic) => describe_topic(image, topic, topic_operations),
-            None => error(ErrorCode::UnknownTopicId, None, topic_id),
-        };
     }
-    let Some(name) = name else {
-        // The request has neither a name nor an ID. Kafka returns this error too.
-        return error(ErrorCode::UnknownServerError, Some(String::new()), topic_id);
-    };
-    if let Some(topic) = image.topic(&name) {
-        return describe_topic(image, topic, topic_operations);
-    }
-    let code = if check_topic_name(&name).is_err() {
-        ErrorCode::InvalidTopicException
-    } else {
-        let created = creation_errors.iter().find(|(failed, _)| *failed == name);
-        created.map_or(ErrorCode::UnknownTopicOrPartition, |(_, code)| *code)
-    };
-    error(code, Some(name), TopicId::ZERO)
 }
 
 fn describe_topic(

@@ -17,9 +17,11 @@ use varve_protocol::vocabulary::TopicId;
 use varve_protocol::wire::decode_body;
 
 use super::{create_partitions, create_topics, delete_topics, metadata};
+use crate::handlers::RequestContext;
 use crate::metadata_log::tests::world::{MemoryHost, MemoryLog, with_metadata_of, with_topic};
 use crate::metadata_log::{InternalTopic, MetadataHandle};
 use crate::response_cache::ResponseCache;
+use crate::security::Gate;
 
 fn creatable(name: &str, num_partitions: i32, replication_factor: i16) -> CreatableTopic {
     let name = name.to_owned();
@@ -220,7 +222,7 @@ async fn request_metadata(
         allow_auto_topic_creation: create,
         ..MetadataRequest::default()
     };
-    respond(handle, "kafka", version, request).await
+    respond(handle, version, request).await
 }
 
 #[test]
@@ -254,7 +256,7 @@ fn metadata_of_all_and_of_none() {
     with_topic(async |handle| {
         let respond = async |version, topics| {
             let request = MetadataRequest { topics, ..MetadataRequest::default() };
-            respond(&handle, "kafka", version, request).await.topics.len()
+            respond(&handle, version, request).await.topics.len()
         };
         assert_eq!(respond(0, Some(Vec::new())).await, 1, "v0 had no null");
         assert_eq!(respond(1, Some(Vec::new())).await, 0);
@@ -269,7 +271,7 @@ fn large_metadata_is_cached_until_it_changes() {
         let cache = ResponseCache::default();
         let respond = async || {
             let request = MetadataRequest { topics: None, ..MetadataRequest::default() };
-            metadata::respond_cached(&handle, &cache, "kafka", 12, request).await.body
+            metadata::respond_cached(&handle, &cache, &context(&handle, 12), request).await.body
         };
         let check = async |topic_count: usize, is_cached: bool| {
             let (first, second) = (respond().await, respond().await);
@@ -295,7 +297,7 @@ fn metadata_by_id() {
             let topic = MetadataRequestTopic { topic_id, name: name.map(str::to_owned) };
             let request =
                 MetadataRequest { topics: Some(vec![topic]), ..MetadataRequest::default() };
-            let response = respond(&handle, "kafka", version, request).await;
+            let response = respond(&handle, version, request).await;
             (response.topics[0].error_code, response.topics[0].name.clone())
         };
         let known = || Some("odd-a".to_owned());
@@ -346,7 +348,7 @@ fn metadata_returns_authorized_operations_on_request() {
             include_topic_authorized_operations: true,
             ..MetadataRequest::default()
         };
-        let response = respond(&handle, "kafka", 10, request).await;
+        let response = respond(&handle, 10, request).await;
         assert_eq!(response.cluster_authorized_operations, 8096);
         assert_eq!(response.topics[0].topic_authorized_operations, 3576);
     });
@@ -355,11 +357,15 @@ fn metadata_returns_authorized_operations_on_request() {
 /// Returns the response as the client decodes it.
 async fn respond(
     metadata: &crate::metadata_log::MetadataHandle,
-    listener: &str,
     version: i16,
     request: MetadataRequest,
 ) -> MetadataResponse {
     let cache = crate::response_cache::ResponseCache::default();
-    let response = metadata::respond_cached(metadata, &cache, listener, version, request).await;
+    let response =
+        metadata::respond_cached(metadata, &cache, &context(metadata, version), request).await;
     varve_protocol::wire::decode_body(response.body, version).unwrap()
+}
+
+fn context(metadata: &MetadataHandle, version: i16) -> RequestContext {
+    RequestContext::new(version, None, Gate::open(metadata))
 }

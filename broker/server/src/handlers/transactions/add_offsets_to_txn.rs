@@ -11,19 +11,12 @@ use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 use super::{FENCED_VERSION_MIN, fencing_error};
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// The first version with TRANSACTION_ABORTABLE.
 const ABORTABLE_VERSION_MIN: i16 = 4;
 
 impl Handler for AddOffsetsToTxnRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let id = [Resource::TransactionalId(&self.transactional_id)];
-        let group = [Resource::Group(&self.group_id)];
-        Operation::Write.on(id).chain(Operation::Read.on(group))
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let added = context.remotely(add(broker, &self)).await;

@@ -16,16 +16,9 @@ use super::{FENCED_VERSION_MIN, fencing_error};
 use crate::broker::Broker;
 use crate::coordinator::transactions::marker_writer::PartitionName;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for AddPartitionsToTxnRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let id = [Resource::TransactionalId(&self.v3_and_below_transactional_id)];
-        let topics = self.v3_and_below_topics.iter().map(|topic| Resource::Topic(&topic.name));
-        Operation::Write.on(id).chain(Operation::Write.on(topics))
-    }
 
     /// Handles a client's request, which has one transaction.
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {

@@ -11,18 +11,14 @@ use varve_protocol::messages::describe_transactions::{
 
 use crate::broker::Broker;
 use crate::coordinator::transactions::marker_writer::group_by_topic;
+use crate::handlers::repeats::retain_first;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 impl Handler for DescribeTransactionsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let ids = self.transactional_ids.iter().map(|id| Resource::TransactionalId(id));
-        Operation::Describe.on(ids)
-    }
-
-    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+    async fn handle(mut self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        retain_first(&mut self.transactional_ids, Clone::clone);
         let mut transaction_states = Vec::with_capacity(self.transactional_ids.len());
         for transactional_id in self.transactional_ids {
             let described = match transactional_id.as_str() {

@@ -9,17 +9,12 @@ use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 use super::{FENCED_VERSION_MIN, fencing_error};
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// From this version, each transaction has its own producer epoch (`transaction.version` 2).
 const EPOCH_VERSION_MIN: i16 = 5;
 
 impl Handler for EndTxnRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Write.on([Resource::TransactionalId(&self.transactional_id)])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let EndTxnRequest { transactional_id, producer_id, producer_epoch, committed } = self;

@@ -14,7 +14,6 @@ use varve_runtime::{clock, spawn};
 use crate::broker::Broker;
 use crate::coordinator::transactions::{self, TransactionCoordinator};
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::Access;
 
 /// A state of Kafka that varve does not use. Clients can filter by it.
 const PREPARE_EPOCH_FENCE: &str = "PrepareEpochFence";
@@ -25,10 +24,6 @@ const COMPILED_PATTERN_BYTES_MAX: usize = 256 << 10;
 
 impl Handler for ListTransactionsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        std::iter::empty()
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let coordinator = broker.transactions.clone();
@@ -46,8 +41,11 @@ impl Handler for ListTransactionsRequest {
 
 fn list(
     coordinator: &TransactionCoordinator,
-    request: ListTransactionsRequest,
+    mut request: ListTransactionsRequest,
 ) -> Result<ListTransactionsResponse, ErrorCode> {
+    let unknown_state_filters = unknown_states(request.state_filters.clone());
+    request.state_filters.sort_unstable();
+    request.producer_id_filters.sort_unstable();
     let pattern = read_pattern(request.transactional_id_pattern.as_deref())?;
     let is_match = |id: &str| pattern.as_ref().is_none_or(|pattern| pattern.is_match(id));
     let listed = coordinator.list()?.into_iter();
@@ -62,7 +60,7 @@ fn list(
     Ok(ListTransactionsResponse {
         error_code: ErrorCode::None.code(),
         transaction_states: transaction_states.collect(),
-        unknown_state_filters: unknown_states(request.state_filters),
+        unknown_state_filters,
         ..ListTransactionsResponse::default()
     })
 }
@@ -80,7 +78,7 @@ fn read_pattern(pattern: Option<&str>) -> Result<Option<Regex>, ErrorCode> {
     compiled.map(Some).map_err(|_| ErrorCode::InvalidRegularExpression)
 }
 
-/// Whether a transaction passes the other filters. An empty filter accepts all.
+/// Whether a transaction passes the other filters, which are sorted. An empty filter accepts all.
 fn is_wanted(
     listing: &TransactionListing,
     request: &ListTransactionsRequest,
@@ -89,8 +87,9 @@ fn is_wanted(
     let (states, producers) = (&request.state_filters, &request.producer_id_filters);
     let duration_ms =
         listing.started_at.map_or(i64::MAX, |started_at| now.0.saturating_sub(started_at.0));
-    (states.is_empty() || states.iter().any(|state| state == listing.state.name()))
-        && (producers.is_empty() || producers.contains(&listing.producer_id.0))
+    (states.is_empty()
+        || states.binary_search_by(|it| it.as_str().cmp(listing.state.name())).is_ok())
+        && (producers.is_empty() || producers.binary_search(&listing.producer_id.0).is_ok())
         && (request.duration_filter < 0 || duration_ms > request.duration_filter)
 }
 
@@ -127,7 +126,7 @@ mod tests {
             assert_eq!(is_wanted(&listing, &request, TimestampMs(3_000)), expected);
         };
         check(&[], &[], -1, true);
-        check(&["Ongoing", "Empty"], &[7], 1_999, true);
+        check(&["Empty", "Ongoing"], &[7], 1_999, true);
         check(&["ongoing"], &[], -1, false);
         check(&[], &[8], -1, false);
         check(&[], &[], 2_000, false);

@@ -19,7 +19,6 @@ use super::partition_check::{CheckRetries, PartitionCheck, TransactionalProducer
 use crate::broker::Broker;
 use crate::coordinator::transactions::marker_writer::coordinator_epoch;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// The first version whose clients retry after COORDINATOR_LOAD_IN_PROGRESS. Some older ones fail.
 const LOADING_VERSION_MIN: i16 = 2;
@@ -30,13 +29,6 @@ const ADDING_VERSION_MIN: i16 = 5;
 
 impl Handler for TxnOffsetCommitRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        let id = [Resource::TransactionalId(&self.transactional_id)];
-        let group = [Resource::Group(&self.group_id)];
-        let topics = self.topics.iter().map(|topic| Resource::Topic(&topic.name));
-        Operation::Write.on(id).chain(Operation::Read.on(group)).chain(Operation::Read.on(topics))
-    }
 
     async fn handle(mut self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let image = broker.metadata.committed();

@@ -17,17 +17,12 @@ use varve_runtime::spawn;
 use crate::broker::Broker;
 use crate::coordinator::transactions::marker_writer::{MarkerWriter, PartitionName};
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Access, Operation, Resource};
 
 /// The markers that are written at the same time.
 const CONCURRENT_MAX: usize = 64;
 
 impl Handler for WriteTxnMarkersRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
-
-    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
-        Operation::Alter.on([Resource::Cluster])
-    }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let response = context.remotely(write(&broker.marker_writer, self)).await;

@@ -1,0 +1,219 @@
+//! Users, roles, ACLs and quotas in the metadata image.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use varve_protocol::acl::{
+    ADMINISTRATORS, ANY_USER, Acl, Operation, Permission, ROLE_PREFIX, Resource, ResourceType,
+    USER_PREFIX,
+};
+use varve_protocol::codec::{Float64, NEVER, Secret, message};
+use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
+use varve_protocol::scram::{Credential, ScramMechanism};
+
+use crate::acls::Acls;
+
+/// Who may log in, and what they may do. Each part is copied only when it changes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SecurityImage {
+    pub acls: Arc<Acls>,
+    /// By name. Invariant: each has a credential.
+    pub users: Arc<BTreeMap<String, Arc<User>>>,
+    /// The roles of each user, without prefixes. Invariant: no set is empty.
+    pub roles: Arc<BTreeMap<String, BTreeSet<String>>>,
+    pub quotas: Arc<BTreeMap<(QuotaKey, QuotaEntity), Float64>>,
+    /// Hides which users exist. It is created with the first user.
+    pub secret: Secret,
+}
+
+message! {
+    /// A user with a password, and the record of its creation, change or deletion.
+    #[derive(Eq)]
+    pub struct User, versions 0..=0, flexible NEVER {
+        name: String = String::new(), 0..;
+        /// Random. It tells this user from a deleted one with the same name.
+        id: i64 = 0, 0..;
+        /// At most one for each mechanism, the newest last. A record without any deletes the user.
+        credentials: Vec<Credential> = Vec::new(), 0..;
+    }
+}
+
+impl User {
+    #[must_use]
+    pub fn credential(&self, mechanism: ScramMechanism) -> Option<&Credential> {
+        self.credentials.iter().find(|credential| credential.mechanism == mechanism)
+    }
+}
+
+/// Who asks for an operation.
+#[derive(Clone, Copy, Debug)]
+pub struct Requester<'a> {
+    /// `User:` and the name.
+    pub principal: &'a str,
+    /// The roles from its token, without a prefix. None of them makes it an administrator.
+    pub token_roles: &'a [String],
+    pub host: IpAddr,
+    /// The principals that the file of the broker allows everything.
+    pub super_users: &'a [String],
+}
+
+/// What decides about an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision<'a> {
+    SuperUser,
+    Acl(&'a Acl),
+    NoAcl,
+}
+
+impl Decision<'_> {
+    #[must_use]
+    pub fn is_allowed(self) -> bool {
+        matches!(self, Self::SuperUser | Self::Acl(Acl { permission: Permission::Allow, .. }))
+    }
+}
+
+impl fmt::Display for Decision<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::SuperUser => f.write_str("administrator or super user"),
+            Self::Acl(acl) => acl.fmt(f),
+            Self::NoAcl => f.write_str("no ACL allows it"),
+        }
+    }
+}
+
+impl SecurityImage {
+    #[must_use]
+    pub fn decide(
+        &self,
+        requester: &Requester<'_>,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Decision<'_> {
+        if self.is_super_user(requester) {
+            return Decision::SuperUser;
+        }
+        let roles = self.role_principals(requester);
+        let principals =
+            [requester.principal, ANY_USER].into_iter().chain(roles.iter().map(String::as_str));
+        self.acls
+            .decide(principals, requester.host, operation, resource)
+            .map_or(Decision::NoAcl, Decision::Acl)
+    }
+
+    /// Whether the operation is allowed on at least one name of this type.
+    #[must_use]
+    pub fn allows_any(
+        &self,
+        requester: &Requester<'_>,
+        operation: Operation,
+        kind: ResourceType,
+    ) -> bool {
+        let roles = self.role_principals(requester);
+        let principals =
+            [requester.principal, ANY_USER].into_iter().chain(roles.iter().map(String::as_str));
+        self.is_super_user(requester)
+            || self.acls.allow_any(principals, requester.host, operation, kind)
+    }
+
+    /// No ACL applies to a super user, not even one that denies.
+    #[must_use]
+    pub fn is_super_user(&self, requester: &Requester<'_>) -> bool {
+        let user = requester.principal.strip_prefix(USER_PREFIX).unwrap_or_default();
+        let is_own = |principal: &String| match principal.strip_prefix(ROLE_PREFIX) {
+            Some(role) => {
+                self.has_role(user, role) || requester.token_roles.iter().any(|it| it == role)
+            }
+            None => principal == requester.principal,
+        };
+        self.has_role(user, ADMINISTRATORS) || requester.super_users.iter().any(is_own)
+    }
+
+    fn role_principals(&self, requester: &Requester<'_>) -> Vec<String> {
+        let stored =
+            requester.principal.strip_prefix(USER_PREFIX).and_then(|user| self.roles.get(user));
+        let roles = stored.into_iter().flatten().chain(requester.token_roles);
+        roles.map(|role| [ROLE_PREFIX, role].concat()).collect()
+    }
+
+    #[must_use]
+    pub fn has_role(&self, user: &str, role: &str) -> bool {
+        self.roles.get(user).is_some_and(|roles| roles.contains(role))
+    }
+
+    /// The names of the users that may do everything.
+    pub fn administrators(&self) -> impl Iterator<Item = &str> {
+        let members = self.roles.iter().filter(|(_, roles)| roles.contains(ADMINISTRATORS));
+        members.map(|(user, _)| user.as_str())
+    }
+
+    /// Whether any entity has a quota with this key.
+    #[must_use]
+    pub fn has_quota(&self, key: QuotaKey) -> bool {
+        let first = self.quotas.range((key, QuotaEntity::default())..).next();
+        first.is_some_and(|((found, _), _)| *found == key)
+    }
+
+    /// The quota of a client that has the names in `client`. Also returns the entity that shares it:
+    /// the names of the client in those parts that the matching entity has (KIP-55).
+    #[must_use]
+    pub fn quota(&self, key: QuotaKey, client: &QuotaEntity) -> Option<(f64, QuotaEntity)> {
+        let choices = |own: &EntityName| {
+            let skipped = if *own == EntityName::Absent { 2 } else { 0 };
+            [own.clone(), EntityName::Default, EntityName::Absent].into_iter().skip(skipped)
+        };
+        let shared = |found: &EntityName, own: &EntityName| match found {
+            EntityName::Absent => EntityName::Absent,
+            _ => own.clone(),
+        };
+        for user in choices(&client.user) {
+            for client_id in choices(&client.client_id) {
+                for ip in choices(&client.ip) {
+                    let entity =
+                        QuotaEntity { user: user.clone(), client_id: client_id.clone(), ip };
+                    let Some(((_, found), value)) = self.quotas.get_key_value(&(key, entity))
+                    else {
+                        continue;
+                    };
+                    let sharing = QuotaEntity {
+                        user: shared(&found.user, &client.user),
+                        client_id: shared(&found.client_id, &client.client_id),
+                        ip: shared(&found.ip, &client.ip),
+                    };
+                    return Some((value.get(), sharing));
+                }
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_most_specific_quota_applies() {
+        use EntityName::{Absent, Default as Any, Named};
+        let (user, id) = (|| Named("u".into()), || Named("".into()));
+        let entity = |(user, client_id)| QuotaEntity { user, client_id, ip: Absent };
+        let order = [
+            ((user(), id()), (user(), id())),
+            ((user(), Any), (user(), id())),
+            ((user(), Absent), (user(), Absent)),
+            ((Any, id()), (user(), id())),
+            ((Any, Any), (user(), id())),
+            ((Any, Absent), (user(), Absent)),
+            ((Absent, id()), (Absent, id())),
+            ((Absent, Any), (Absent, id())),
+        ];
+        let (mut image, key) = (SecurityImage::default(), QuotaKey::ProducerByteRate);
+        for (rank, (stored, sharing)) in (1..).map(f64::from).zip(order.into_iter().rev()) {
+            Arc::make_mut(&mut image.quotas).insert((key, entity(stored)), rank.into());
+            assert_eq!(image.quota(key, &entity((user(), id()))), Some((rank, entity(sharing))));
+        }
+        assert!(image.has_quota(key) && !image.has_quota(QuotaKey::ConsumerByteRate));
+    }
+}

@@ -1,0 +1,248 @@
+//! Shares a limited number of connections between addresses and users.
+//!
+//! ```text
+//! accepted ─► a slot for logins ── logged in ─► a slot for connections
+//! ```
+//! While slots are free, anybody can take any number. When they are used up, whoever has the most
+//! loses one. So neither a stranger nor a user can lock others out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use varve_runtime::turns::Turns;
+
+/// A connection must have logged in this long after it was accepted.
+pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Whom a connection is counted for.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Owner {
+    Address(IpAddr),
+    Principal(Arc<str>),
+}
+
+impl Owner {
+    /// One machine can have all IPv6 addresses of a /64 network.
+    #[must_use]
+    pub fn of_address(address: IpAddr) -> Self {
+        Self::Address(match address.to_canonical() {
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+            address => address,
+        })
+    }
+}
+
+/// The slots of one or more listeners. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Admission {
+    logins: Arc<Mutex<Pool>>,
+    connections: Arc<Mutex<Pool>>,
+    /// For TLS handshakes.
+    pub handshakes: Turns,
+}
+
+impl Admission {
+    #[must_use]
+    pub fn new(logins_max: usize, connections_max: usize, handshakes: Turns) -> Self {
+        let pool = |count_max| Arc::new(Mutex::new(Pool { count_max, ..Pool::default() }));
+        Self { logins: pool(logins_max.max(1)), connections: pool(connections_max), handshakes }
+    }
+
+    /// Admits a new connection. If necessary, the address with the most unfinished logins loses its
+    /// oldest one.
+    #[must_use]
+    pub fn admit(&self, address: IpAddr) -> Ticket {
+        let (stage, owner) = (watch::Sender::new(Stage::LoggingIn), Owner::of_address(address));
+        let mut logins = self.logins.lock();
+        if let Some((_, largest)) = logins.largest_if_full() {
+            logins.evict(largest, Slots::pop_first);
+        }
+        let id = logins.insert(owner.clone(), stage.clone());
+        let slot = Slot { pool: Arc::clone(&self.logins), owner, id };
+        Ticket { slot, stage, connections: Arc::clone(&self.connections) }
+    }
+}
+
+/// The right of one connection to stay open.
+#[derive(Debug)]
+pub struct Ticket {
+    slot: Slot,
+    stage: watch::Sender<Stage>,
+    connections: Arc<Mutex<Pool>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Stage {
+    LoggingIn,
+    LoggedIn(Owner),
+    Evicted,
+}
+
+/// Why a connection must end at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Revoked {
+    #[error("the client did not log in within {} s", LOGIN_TIMEOUT.as_secs())]
+    LoginTimeout,
+    #[error("too many connections, and this address or user has the most")]
+    Evicted,
+}
+
+/// Follows a [`Ticket`] from outside of its connection.
+#[derive(Clone, Debug)]
+pub struct TicketWatch(watch::Receiver<Stage>);
+
+impl Ticket {
+    #[must_use]
+    pub fn watch(&self) -> TicketWatch {
+        TicketWatch(self.stage.subscribe())
+    }
+
+    #[must_use]
+    pub fn is_logged_in(&self) -> bool {
+        Arc::ptr_eq(&self.slot.pool, &self.connections)
+    }
+
+    /// Counts the connection for `owner`. If necessary, an owner with more connections loses its
+    /// newest one. Returns false if there is no room.
+    #[must_use]
+    pub fn log_in(&mut self, owner: Owner) -> bool {
+        let mut connections = self.connections.lock();
+        if connections.count >= connections.count_max {
+            let own = connections.by_owner.get(&owner).map_or(0, BTreeMap::len);
+            let largest = connections.largest_if_full().filter(|(count, _)| *count > own + 1);
+            let Some((_, largest)) = largest else { return false };
+            connections.evict(largest, Slots::pop_last);
+        }
+        let id = connections.insert(owner.clone(), self.stage.clone());
+        drop(connections);
+        self.slot = Slot { pool: Arc::clone(&self.connections), owner: owner.clone(), id };
+        self.stage.send_replace(Stage::LoggedIn(owner));
+        true
+    }
+}
+
+impl TicketWatch {
+    /// Returns when the connection must end. Call it when the connection is accepted.
+    pub async fn revoked(mut self) -> Revoked {
+        if tokio::time::timeout(LOGIN_TIMEOUT, self.until(|it| *it != Stage::LoggingIn))
+            .await
+            .is_err()
+        {
+            return Revoked::LoginTimeout;
+        }
+        self.evicted().await
+    }
+
+    /// Like [`Self::revoked`], without a time limit for the login.
+    pub async fn evicted(mut self) -> Revoked {
+        self.until(|stage| *stage == Stage::Evicted).await;
+        Revoked::Evicted
+    }
+
+    /// The owner of the connection, once it has logged in.
+    pub(super) async fn owner(mut self) -> Option<Owner> {
+        let stage = self.0.wait_for(|stage| *stage != Stage::LoggingIn).await.ok()?;
+        if let Stage::LoggedIn(owner) = &*stage { Some(owner.clone()) } else { None }
+    }
+
+    /// Never returns once the ticket is dropped, because the connection is ending then.
+    async fn until(&mut self, condition: impl Fn(&Stage) -> bool) {
+        if self.0.wait_for(condition).await.is_err() {
+            std::future::pending().await
+        }
+    }
+}
+
+/// The connections of one owner, the oldest first.
+type Slots = BTreeMap<u64, watch::Sender<Stage>>;
+
+#[derive(Debug, Default)]
+struct Pool {
+    count_max: usize,
+    count: usize,
+    next_id: u64,
+    /// Invariant: no owner without slots.
+    by_owner: BTreeMap<Owner, Slots>,
+    /// Invariant: each owner once, with the number of its slots.
+    by_count: BTreeSet<(usize, Owner)>,
+}
+
+impl Pool {
+    fn largest_if_full(&self) -> Option<(usize, Owner)> {
+        self.by_count.last().filter(|_| self.count >= self.count_max).cloned()
+    }
+
+    fn insert(&mut self, owner: Owner, stage: watch::Sender<Stage>) -> u64 {
+        self.next_id += 1;
+        let id = self.next_id;
+        self.change(owner, |slots| slots.insert(id, stage));
+        id
+    }
+
+    fn evict(&mut self, owner: Owner, pop: fn(&mut Slots) -> Option<(u64, watch::Sender<Stage>)>) {
+        let (_, stage) = self.change(owner, pop).expect("each owner has a slot");
+        stage.send_replace(Stage::Evicted);
+    }
+
+    fn change<T>(&mut self, owner: Owner, change: impl FnOnce(&mut Slots) -> T) -> T {
+        let mut slots = self.by_owner.remove(&owner).unwrap_or_default();
+        self.by_count.remove(&(slots.len(), owner.clone()));
+        self.count -= slots.len();
+        let result = change(&mut slots);
+        self.count += slots.len();
+        if !slots.is_empty() {
+            self.by_count.insert((slots.len(), owner.clone()));
+            self.by_owner.insert(owner, slots);
+        }
+        result
+    }
+}
+
+#[derive(Debug)]
+struct Slot {
+    pool: Arc<Mutex<Pool>>,
+    owner: Owner,
+    id: u64,
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.pool.lock().change(self.owner.clone(), |slots| slots.remove(&self.id));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn evicted(tickets: &[Ticket]) -> Vec<usize> {
+        (0..tickets.len())
+            .filter(|index| *tickets[*index].stage.borrow() == Stage::Evicted)
+            .collect()
+    }
+
+    #[test]
+    fn the_address_with_the_most_logins_loses_its_oldest() {
+        let admission = Admission::new(3, 0, Turns::new(1));
+        let addresses =
+            ["10.0.0.1", "2001:db8::1", "2001:db8::2", "10.0.0.2", "10.0.0.2", "10.0.0.2"];
+        let tickets = addresses.map(|address| admission.admit(address.parse().unwrap()));
+        assert_eq!(evicted(&tickets), [1, 2, 3]);
+        drop(tickets);
+        assert_eq!(admission.logins.lock().count, 0);
+    }
+
+    #[test]
+    fn the_user_with_the_most_connections_makes_room_for_others() {
+        let admission = Admission::new(9, 4, Turns::new(1));
+        let mut tickets = [(); 8].map(|()| admission.admit([10, 0, 0, 1].into()));
+        let users = ["a", "a", "a", "a", "a", "b", "b", "b"].map(|it| Owner::Principal(it.into()));
+        let admitted = tickets.iter_mut().zip(users).map(|(ticket, user)| ticket.log_in(user));
+        assert_eq!(Vec::from_iter(admitted), [true, true, true, true, false, true, true, false]);
+        assert_eq!(evicted(&tickets), [2, 3]);
+    }
+}

@@ -1,0 +1,234 @@
+//! The permissions for configurations, brokers and security.
+
+use varve_protocol::acl::Operation::{self, Alter, AlterConfigs, Describe, DescribeConfigs};
+use varve_protocol::acl::Resource;
+use varve_protocol::messages::*;
+
+use super::verdict::{Permissions, Verdict, take_denied, unchecked_requests, whole_requests};
+use crate::handlers::context::RequestContext;
+use crate::security::Denial;
+
+unchecked_requests! {
+    ApiVersionsRequest: "nothing, not even a login";
+    SaslHandshakeRequest: "nothing, not even a login";
+    SaslAuthenticateRequest: "nothing, not even a login";
+    DescribeClusterRequest: "nothing";
+    CreateDelegationTokenRequest: "nothing; it always fails";
+    RenewDelegationTokenRequest: "nothing; it always fails";
+    ExpireDelegationTokenRequest: "nothing; it always fails";
+    DescribeDelegationTokenRequest: "nothing; it always fails";
+}
+
+whole_requests! {
+    DescribeAclsRequest: "Describe Cluster", Describe, |_| Resource::CLUSTER, error_message;
+    DescribeSecurityRequest: "Describe Cluster", Describe, |_| Resource::CLUSTER, error_message;
+    DescribeQuorumRequest: "Describe Cluster", Describe, |_| Resource::CLUSTER, error_message;
+    DescribeLogDirsRequest: "Describe Cluster", Describe, |_| Resource::CLUSTER;
+    ListPartitionReassignmentsRequest: "Describe Cluster", Describe, |_| Resource::CLUSTER, error_message;
+    DescribeUserScramCredentialsRequest: "Describe Cluster", Describe, |_| Resource::CLUSTER, error_message;
+    DescribeClientQuotasRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER, error_message;
+    ListConfigResourcesRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER;
+    DescribeEventsRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER, error_message;
+    UpdateFeaturesRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
+    UnregisterBrokerRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
+    AddRaftVoterRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
+    RemoveRaftVoterRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
+    AlterStopPermitRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
+    AlterRoleRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
+}
+
+fn on_cluster(context: &RequestContext, operation: Operation) -> Result<(), Denial> {
+    context.gate.check(operation, Resource::CLUSTER)
+}
+
+/// Checks the resource of a configuration, by the type and the name in the request.
+fn on_config(
+    context: &RequestContext,
+    operation: Operation,
+    kind: i8,
+    name: &str,
+) -> Result<(), Denial> {
+    const TOPIC: i8 = 2;
+    const GROUP: i8 = 32;
+    match kind {
+        TOPIC => context.gate.check(operation, Resource::topic(name)),
+        GROUP => context.gate.check(operation, Resource::group(name)),
+        _ => on_cluster(context, operation),
+    }
+}
+
+/// For requests with a result for each resource of a configuration.
+macro_rules! config_requests {
+    ($($request:ty: $needs:literal, $operation:ident, $list:ident: $module:ident::$result:ident;)*) => {$(
+        impl Permissions for $request {
+            const NEEDS: &'static str = $needs;
+
+            #[allow(clippy::needless_update, reason = "results have different fields")]
+            fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+                let denied = take_denied(
+                    &mut self.resources,
+                    |it| on_config(context, $operation, it.resource_type, &it.resource_name),
+                    |it, error_code, error_message| {
+                        let (resource_type, resource_name) = (it.resource_type, it.resource_name.clone());
+                        $module::$result { error_code, error_message, resource_type, resource_name, ..Default::default() }
+                    },
+                );
+                Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.$list)
+            }
+        }
+    )*};
+}
+
+config_requests! {
+    DescribeConfigsRequest: "DescribeConfigs Topic, DescribeConfigs Group or DescribeConfigs Cluster, by the resource",
+        DescribeConfigs, results: describe_configs::DescribeConfigsResult;
+    AlterConfigsRequest: "AlterConfigs Topic, AlterConfigs Group or AlterConfigs Cluster, by the resource",
+        AlterConfigs, responses: alter_configs::AlterConfigsResourceResponse;
+    IncrementalAlterConfigsRequest: "AlterConfigs Topic, AlterConfigs Group or AlterConfigs Cluster, by the resource",
+        AlterConfigs, responses: incremental_alter_configs::AlterConfigsResourceResponse;
+}
+
+impl Permissions for AlterPlacementRequest {
+    const NEEDS: &'static str = "Alter Cluster. To describe the plan: Describe Cluster";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        let operation = if self.action == alter_placement::DESCRIBE { Describe } else { Alter };
+        Verdict::of(on_cluster(context, operation), |error_code, error_message| {
+            AlterPlacementResponse { error_code, error_message, ..Default::default() }
+        })
+    }
+}
+
+impl Permissions for ElectLeadersRequest {
+    const NEEDS: &'static str = "Alter Cluster";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        use elect_leaders::{PartitionResult, ReplicaElectionResult};
+        Verdict::of(on_cluster(context, Alter), |error_code, mut message| {
+            let topics = self.topic_partitions.iter().flatten().map(|topic| {
+                let partitions = topic.partitions.iter();
+                let partitions = partitions.map(|id| PartitionResult {
+                    partition_id: *id,
+                    error_code,
+                    error_message: message.take(),
+                });
+                ReplicaElectionResult {
+                    topic: topic.topic.clone(),
+                    partition_result: partitions.collect(),
+                }
+            });
+            ElectLeadersResponse {
+                error_code,
+                replica_election_results: topics.collect(),
+                ..Default::default()
+            }
+        })
+    }
+}
+
+impl Permissions for AlterPartitionReassignmentsRequest {
+    const NEEDS: &'static str = "Alter Cluster";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        use alter_partition_reassignments::{
+            ReassignablePartitionResponse, ReassignableTopicResponse,
+        };
+        Verdict::of(on_cluster(context, Alter), |error_code, error_message| {
+            let topics = self.topics.iter().map(|topic| {
+                let partitions = topic.partitions.iter().map(|it| ReassignablePartitionResponse {
+                    partition_index: it.partition_index,
+                    error_code,
+                    error_message: None,
+                });
+                ReassignableTopicResponse {
+                    name: topic.name.clone(),
+                    partitions: partitions.collect(),
+                }
+            });
+            AlterPartitionReassignmentsResponse {
+                error_code,
+                error_message,
+                responses: topics.collect(),
+                ..Default::default()
+            }
+        })
+    }
+}
+
+impl Permissions for AlterReplicaLogDirsRequest {
+    const NEEDS: &'static str = "Alter Cluster";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        Verdict::of(on_cluster(context, Alter), |error_code, _| self.failed(error_code))
+    }
+}
+
+impl Permissions for CreateAclsRequest {
+    const NEEDS: &'static str = "Alter Cluster";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        Verdict::of(on_cluster(context, Alter), |error_code, mut message| {
+            let result =
+                |_| create_acls::AclCreationResult { error_code, error_message: message.take() };
+            CreateAclsResponse {
+                results: self.creations.iter().map(result).collect(),
+                ..Default::default()
+            }
+        })
+    }
+}
+
+impl Permissions for DeleteAclsRequest {
+    const NEEDS: &'static str = "Alter Cluster";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        Verdict::of(on_cluster(context, Alter), |error_code, mut message| {
+            let result = |_| delete_acls::DeleteAclsFilterResult {
+                error_code,
+                error_message: message.take(),
+                matching_acls: Vec::new(),
+            };
+            DeleteAclsResponse {
+                filter_results: self.filters.iter().map(result).collect(),
+                ..Default::default()
+            }
+        })
+    }
+}
+
+impl Permissions for AlterUserScramCredentialsRequest {
+    const NEEDS: &'static str = "Alter Cluster";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        use alter_user_scram_credentials::AlterUserScramCredentialsResult;
+        Verdict::of(on_cluster(context, Alter), |error_code, mut message| {
+            let users = self
+                .deletions
+                .iter()
+                .map(|it| &it.name)
+                .chain(self.upsertions.iter().map(|it| &it.name));
+            let users = std::collections::BTreeSet::from_iter(users).into_iter().cloned();
+            let results = users.map(|user| AlterUserScramCredentialsResult {
+                user,
+                error_code,
+                error_message: message.take(),
+            });
+            AlterUserScramCredentialsResponse { results: results.collect(), ..Default::default() }
+        })
+    }
+}
+
+impl Permissions for AlterClientQuotasRequest {
+    const NEEDS: &'static str = "AlterConfigs Cluster";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        Verdict::of(on_cluster(context, AlterConfigs), |error_code, mut message| {
+            let entries = self.entries.drain(..).map(|entry| alter_client_quotas::EntryResult {
+                error_code,
+                error_message: message.take(),
+                entity: entry.entity,
+            });
+            AlterClientQuotasResponse { entries: entries.collect(), ..Default::default() }
+        })
+    }
+}

@@ -1,0 +1,290 @@
+//! The permissions for consumer groups and their offsets.
+
+use std::collections::HashMap;
+
+use varve_protocol::acl::Operation::{self, Delete, Describe, Read};
+use varve_protocol::acl::{Resource, ResourceType};
+use varve_protocol::messages::offset_fetch::{
+    OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
+    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopic, OffsetFetchResponseTopics,
+};
+use varve_protocol::messages::*;
+
+use super::verdict::{Permissions, Verdict, take_denied, whole_requests};
+use crate::handlers::context::RequestContext;
+use crate::security::Gate;
+
+whole_requests! {
+    SyncGroupRequest: "Read Group", Read, |it| Resource::group(&it.group_id);
+    HeartbeatRequest: "Read Group", Read, |it| Resource::group(&it.group_id);
+    LeaveGroupRequest: "Read Group", Read, |it| Resource::group(&it.group_id);
+    ConsumerGroupHeartbeatRequest: "Read Group", Read, |it| Resource::group(&it.group_id), error_message;
+    ShareGroupHeartbeatRequest: "Read Group", Read, |it| Resource::group(&it.group_id), error_message;
+}
+
+impl Permissions for JoinGroupRequest {
+    const NEEDS: &'static str = "Read Group";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        Verdict::of(context.gate.check(Read, Resource::group(&self.group_id)), |error_code, _| {
+            JoinGroupResponse {
+                error_code,
+                protocol_name: Some(String::new()),
+                ..Default::default()
+            }
+        })
+    }
+}
+
+impl Permissions for FindCoordinatorRequest {
+    const NEEDS: &'static str =
+        "Describe Group or Describe TransactionalId, by the type of the key";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        let kind = match self.key_type {
+            0 => ResourceType::Group,
+            1 => ResourceType::TransactionalId,
+            // The handler rejects other types.
+            _ => return Verdict::Allowed,
+        };
+        let check = |name: &String| context.gate.check(Describe, Resource { kind, name });
+        if context.api_version < 4 {
+            return Verdict::of(check(&self.key), |error_code, error_message| {
+                FindCoordinatorResponse {
+                    error_code,
+                    error_message,
+                    node_id: -1,
+                    port: -1,
+                    ..Default::default()
+                }
+            });
+        }
+        let denied =
+            take_denied(&mut self.coordinator_keys, check, |key, error_code, error_message| {
+                let (key, host) = (key.clone(), String::new());
+                find_coordinator::Coordinator {
+                    key,
+                    node_id: -1,
+                    host,
+                    port: -1,
+                    error_code,
+                    error_message,
+                }
+            });
+        Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.coordinators)
+    }
+}
+
+impl Permissions for DescribeGroupsRequest {
+    const NEEDS: &'static str = "Describe Group";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        let check = |id: &String| context.gate.check(Describe, Resource::group(id));
+        let denied = take_denied(&mut self.groups, check, |id, error_code, error_message| {
+            describe_groups::DescribedGroup {
+                group_id: id.clone(),
+                error_code,
+                error_message,
+                ..Default::default()
+            }
+        });
+        Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.groups)
+    }
+}
+
+impl Permissions for ConsumerGroupDescribeRequest {
+    const NEEDS: &'static str = "Describe Group";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        use consumer_group_describe::DescribedConsumerGroup;
+        let check = |id: &String| context.gate.check(Describe, Resource::group(id));
+        let denied = take_denied(&mut self.group_ids, check, |id, error_code, error_message| {
+            DescribedConsumerGroup {
+                group_id: id.clone(),
+                error_code,
+                error_message,
+                ..Default::default()
+            }
+        });
+        Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.groups)
+    }
+}
+
+impl Permissions for DeleteGroupsRequest {
+    const NEEDS: &'static str = "Delete Group";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        let check = |id: &String| context.gate.check(Delete, Resource::group(id));
+        let denied = take_denied(&mut self.groups_names, check, |id, error_code, _| {
+            delete_groups::DeletableGroupResult { group_id: id.clone(), error_code }
+        });
+        Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.results)
+    }
+}
+
+impl Permissions for ListGroupsRequest {
+    const NEEDS: &'static str =
+        "Lists all groups with Describe Cluster, otherwise those with Describe Group";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        if context.gate.shows(Describe, Resource::CLUSTER) {
+            return Verdict::Allowed;
+        }
+        Verdict::Allowed.filtered(&context.gate, |response: &mut Self::Response, gate| {
+            response.groups.retain(|group| gate.shows(Describe, Resource::group(&group.group_id)));
+        })
+    }
+}
+
+impl Permissions for OffsetCommitRequest {
+    const NEEDS: &'static str = "Read Group, Read Topic";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        use offset_commit::{
+            OffsetCommitRequestTopic, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+        };
+        let group = context.gate.check(Read, Resource::group(&self.group_id)).map_err(|it| it.code);
+        let check = |topic: &OffsetCommitRequestTopic| {
+            group?;
+            context.gate.check(Read, Resource::topic(&topic.name))
+        };
+        let denied = take_denied(&mut self.topics, check, |topic, error_code, _| {
+            let partitions = topic.partitions.iter();
+            let partitions = partitions.map(|it| OffsetCommitResponsePartition {
+                partition_index: it.partition_index,
+                error_code,
+            });
+            OffsetCommitResponseTopic {
+                name: topic.name.clone(),
+                partitions: partitions.collect(),
+                ..Default::default()
+            }
+        });
+        Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.topics)
+    }
+}
+
+impl Permissions for OffsetDeleteRequest {
+    const NEEDS: &'static str = "Delete Group, Read Topic";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        use offset_delete::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic};
+        let gate = &context.gate;
+        if let Err(denial) = gate.check(Delete, Resource::group(&self.group_id)) {
+            return Verdict::Denied(OffsetDeleteResponse {
+                error_code: denial.code.code(),
+                ..Default::default()
+            });
+        }
+        let denied = take_denied(
+            &mut self.topics,
+            |it| gate.check(Read, Resource::topic(&it.name)),
+            |topic, error_code, _| {
+                let partitions = topic.partitions.iter();
+                let partitions = partitions.map(|it| OffsetDeleteResponsePartition {
+                    partition_index: it.partition_index,
+                    error_code,
+                });
+                OffsetDeleteResponseTopic {
+                    name: topic.name.clone(),
+                    partitions: partitions.collect(),
+                }
+            },
+        );
+        Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.topics)
+    }
+}
+
+impl Permissions for OffsetFetchRequest {
+    const NEEDS: &'static str = "Describe Group, Describe Topic";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        let gate = &context.gate;
+        let verdict = match context.api_version {
+            version @ ..8 => authorize_one_group(self, gate, version),
+            _ => authorize_groups(&mut self.groups, gate),
+        };
+        // A request for all topics does not name them.
+        verdict.filtered(gate, |response, gate| {
+            let is_shown = |name: &str| gate.shows(Describe, Resource::topic(name));
+            response.topics.retain(|topic| is_shown(&topic.name));
+            response
+                .groups
+                .iter_mut()
+                .for_each(|group| group.topics.retain(|topic| is_shown(&topic.name)));
+        })
+    }
+}
+
+fn authorize_one_group(
+    request: &mut OffsetFetchRequest,
+    gate: &Gate,
+    version: i16,
+) -> Verdict<OffsetFetchResponse> {
+    let deny = |topic: &OffsetFetchRequestTopic, error_code, _| {
+        let partitions = topic.partition_indexes.iter().map(|index| OffsetFetchResponsePartition {
+            partition_index: *index,
+            committed_offset: -1,
+            error_code,
+            ..Default::default()
+        });
+        OffsetFetchResponseTopic { name: topic.name.clone(), partitions: partitions.collect() }
+    };
+    if let Err(denial) = gate.check(Describe, Resource::group(&request.group_id)) {
+        // Version 1 has an error code for each partition only.
+        let (error_code, topics) =
+            (denial.code.code(), request.topics.iter().flatten().filter(|_| version < 2));
+        let topics = topics.map(|topic| deny(topic, error_code, None)).collect();
+        return Verdict::Denied(OffsetFetchResponse { error_code, topics, ..Default::default() });
+    }
+    let Some(topics) = &mut request.topics else { return Verdict::Allowed };
+    let denied =
+        take_denied(topics, |topic| gate.check(Describe, Resource::topic(&topic.name)), deny);
+    Verdict::with_denied(denied, |response: &mut OffsetFetchResponse| &mut response.topics)
+}
+
+fn authorize_groups(
+    groups: &mut Vec<OffsetFetchRequestGroup>,
+    gate: &Gate,
+) -> Verdict<OffsetFetchResponse> {
+    let denied_groups = take_denied(
+        groups,
+        |it| gate.check(Describe, Resource::group(&it.group_id)),
+        |group, error_code, _| OffsetFetchResponseGroup {
+            group_id: group.group_id.clone(),
+            topics: Vec::new(),
+            error_code,
+        },
+    );
+    let deny = |topic: &OffsetFetchRequestTopics, error_code, _| {
+        let partitions =
+            topic.partition_indexes.iter().map(|index| OffsetFetchResponsePartitions {
+                partition_index: *index,
+                committed_offset: -1,
+                error_code,
+                ..Default::default()
+            });
+        OffsetFetchResponseTopics {
+            name: topic.name.clone(),
+            partitions: partitions.collect(),
+            ..Default::default()
+        }
+    };
+    let mut denied_topics = HashMap::new();
+    for group in groups {
+        let Some(topics) = &mut group.topics else { continue };
+        let denied =
+            take_denied(topics, |topic| gate.check(Describe, Resource::topic(&topic.name)), deny);
+        denied_topics.extend((!denied.is_empty()).then(|| (group.group_id.clone(), denied)));
+    }
+    if denied_groups.is_empty() && denied_topics.is_empty() {
+        return Verdict::Allowed;
+    }
+    Verdict::Partly(Box::new(move |response, _| {
+        for group in response.groups.iter_mut().filter(|group| group.error_code == 0) {
+            group.topics.extend(denied_topics.remove(&group.group_id).unwrap_or_default());
+        }
+        response.groups.extend(denied_groups);
+    }))
+}

@@ -1,0 +1,84 @@
+//! Requests whose items are checked one by one, and then changed together.
+
+use varve_controller::{Change, SecurityError, check_security_version};
+use varve_protocol::error_code::ErrorCode;
+
+use crate::broker::Broker;
+use crate::handlers::RequestContext;
+use crate::handlers::message::message;
+use crate::security::{AclMode, Denial};
+
+/// The result of one item.
+pub(super) type ItemResult<T> = Result<T, Denial>;
+
+pub(super) fn invalid(text: &str) -> Denial {
+    Denial { code: ErrorCode::InvalidRequest, message: Some(text.to_owned()) }
+}
+
+pub(super) fn rejected(error: SecurityError) -> Denial {
+    Denial { code: error.code(), message: message(&error) }
+}
+
+/// Fails like Kafka without an authorizer.
+pub(super) fn require_acls(context: &RequestContext, text: &str) -> ItemResult<()> {
+    match context.gate.caller.mode {
+        AclMode::Off => {
+            Err(Denial { code: ErrorCode::SecurityDisabled, message: Some(text.to_owned()) })
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) async fn submit<C: Change>(
+    broker: &Broker,
+    context: &RequestContext,
+    change: C,
+) -> ItemResult<C::Outcome> {
+    let outcome = async {
+        check_security_version(&broker.metadata.load())?;
+        context.remotely(broker.metadata.submit(change)).await
+    };
+    outcome.await.map_err(|error| Denial { code: error.code(), message: message(&error) })
+}
+
+/// Submits the valid items as one change. The results have the order of `items`.
+pub(super) async fn submit_each<I, O, C: Change<Outcome = Vec<O>>>(
+    broker: &Broker,
+    context: &RequestContext,
+    items: Vec<ItemResult<I>>,
+    change: impl FnOnce(Vec<I>) -> C,
+) -> Vec<ItemResult<O>> {
+    let mut valid = Vec::new();
+    let checked: Vec<_> = items.into_iter().map(|item| item.map(|item| valid.push(item))).collect();
+    let outcomes = if valid.is_empty() {
+        Ok(Vec::new())
+    } else {
+        submit(broker, context, change(valid)).await
+    };
+    let mut outcomes = outcomes.map(Vec::into_iter);
+    let mut next = || {
+        outcomes
+            .as_mut()
+            .map(|it| it.next().expect("each item has an outcome"))
+            .map_err(|it| it.clone())
+    };
+    checked.into_iter().map(|checked| checked.and_then(|()| next())).collect()
+}
+
+/// The error code and the message of a result. A success is described in the audit log.
+pub(super) fn finish(
+    context: &RequestContext,
+    result: ItemResult<()>,
+    change: Option<String>,
+) -> (i16, Option<String>) {
+    match result {
+        Ok(()) => {
+            change.inspect(|change| context.gate.on_changed(change));
+            (0, None)
+        }
+        Err(Denial { code, message }) => {
+            context.note_error(code);
+            (code.code(), message)
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! AlterRole and DescribeSecurity (varve's own APIs).
+
+use std::sync::Arc;
+
+use varve_controller::{AlterRole, check_security_version};
+use varve_protocol::messages::describe_security::RoleMember;
+use varve_protocol::messages::{
+    AlterRoleRequest, AlterRoleResponse, DescribeSecurityRequest, DescribeSecurityResponse,
+};
+
+use super::items::{finish, rejected, require_acls, submit};
+use crate::broker::Broker;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::AclMode;
+
+impl Handler for AlterRoleRequest {
+    const HANDLED_BY: HandledBy = HandledBy::ControllerWithSecurity;
+
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let Self { role, added, removed } = self.clone();
+        let outcome = async {
+            require_acls(
+                context,
+                "roles have no effect, because no listener authenticates its clients",
+            )?;
+            submit(broker, context, AlterRole { role, added, removed }).await?.map_err(rejected)?;
+            self.removed.iter().for_each(|user| {
+                context.gate.on_changed(&format!("removed {user} from role {}", self.role))
+            });
+            self.added.iter().for_each(|user| {
+                context.gate.on_changed(&format!("added {user} to role {}", self.role))
+            });
+            Ok(())
+        };
+        let (error_code, error_message) = finish(context, outcome.await, None);
+        AlterRoleResponse { error_code, error_message, ..Default::default() }
+    }
+}
+
+impl Handler for DescribeSecurityRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let image = broker.metadata.load();
+        let members = image.security().roles.iter().flat_map(|(user, roles)| {
+            roles.iter().map(|role| RoleMember { role: role.clone(), user: user.clone() })
+        });
+        let mode =
+            check_security_version(&image).map_or(AclMode::Off, |()| context.gate.caller.mode);
+        DescribeSecurityResponse {
+            acl_mode: mode.name().to_owned(),
+            super_users: broker.config.security.super_users.clone(),
+            members: members.collect(),
+            denials: broker.security.audit.denials(),
+            ..Default::default()
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The state of a client's connection, and the SASL requests that change it.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use varve_net::listener::{Handled, Response};
+use varve_protocol::codec::Secret;
+use varve_protocol::messages::{
+    SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
+};
+use varve_protocol::quota::QuotaKey;
+use varve_runtime::clock;
+use varve_runtime::metrics::NamedConnection;
+
+use super::leader_wait::Repetitions;
+use crate::forward::framed;
+use crate::security::{Login, SaslReply};
+
+/// A new connection waits only if its user is further above a quota than this.
+const NEW_CONNECTION_CREDIT: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(crate) struct Session {
+    /// Shared with the SASL message that is being handled. Never held across an await.
+    pub(super) login: Arc<Mutex<Login>>,
+    /// The client library and its version, once the client has reported them.
+    pub(super) software: Option<NamedConnection>,
+    pub(super) metadata_requests: Repetitions,
+    /// Of the last request before the login.
+    pub(super) client_id: String,
+    pub(super) muted_until: Option<Instant>,
+}
+
+impl Session {
+    pub(super) fn new(login: Login) -> Self {
+        let (login, metadata_requests) = (Arc::new(Mutex::new(login)), Repetitions::default());
+        Self {
+            login,
+            software: None,
+            metadata_requests,
+            client_id: String::new(),
+            muted_until: None,
+        }
+    }
+
+    /// Until when a connection that has just logged in is not read. Otherwise a client could escape
+    /// its quotas by sending each request on a new connection.
+    pub(super) fn first_mute(&self) -> Option<Instant> {
+        let login = self.login.lock();
+        let over = |key| login.caller().charge(&self.client_id, key, 0.0);
+        let over = over(QuotaKey::ProducerByteRate).max(over(QuotaKey::ConsumerByteRate));
+        over.checked_sub(NEW_CONNECTION_CREDIT).map(|time| clock::now() + time)
+    }
+
+    pub(super) fn on_handshake(
+        &self,
+        request: &SaslHandshakeRequest,
+        version: i16,
+    ) -> SaslHandshakeResponse {
+        let mut login = self.login.lock();
+        let error_code = login.on_handshake(&request.mechanism, version == 0, clock::now()).code();
+        SaslHandshakeResponse {
+            error_code,
+            mechanisms: login.mechanisms().iter().map(|it| it.name().to_owned()).collect(),
+        }
+    }
+
+    pub(super) fn on_authenticate(
+        &self,
+        request: SaslAuthenticateRequest,
+    ) -> impl Future<Output = SaslAuthenticateResponse> + use<> {
+        let login = Arc::clone(&self.login);
+        async move {
+            match Login::on_message(&login, request.auth_bytes).await {
+                Ok(SaslReply { message, lifetime }) => {
+                    let session_lifetime_ms = lifetime.map_or(0, |time| time.as_millis() as i64);
+                    SaslAuthenticateResponse {
+                        auth_bytes: message,
+                        session_lifetime_ms,
+                        ..Default::default()
+                    }
+                }
+                Err((code, reason)) => SaslAuthenticateResponse {
+                    error_code: code.code(),
+                    error_message: Some(reason),
+                    ..Default::default()
+                },
+            }
+        }
+    }
+
+    /// After a handshake of version 0. A failure has no response.
+    pub(super) fn on_bare_message(&self, frame: &[u8]) -> Handled {
+        let (login, message) = (Arc::clone(&self.login), Secret::new(frame));
+        Handled::Blocking(Box::pin(async move {
+            let reply = Login::on_message(&login, message).await.ok()?;
+            Some(Response::from(framed(Bytes::copy_from_slice(reply.message.expose()))))
+        }))
+    }
+}

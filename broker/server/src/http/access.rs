@@ -1,0 +1,167 @@
+//! Who may read what on the HTTP port. It has the users, tokens and ACLs of the Kafka listeners.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::http::{HeaderMap, StatusCode, header};
+use base64::Engine as _;
+use varve_config::BrokerConfig;
+use varve_net::listener::PeerCertificate;
+use varve_protocol::acl::{Operation, Resource};
+use varve_protocol::codec::Secret;
+
+use crate::security::{Caller, Gate, Principal, Proof, Refusal, Security};
+
+const NEEDS: &str = "Describe Cluster. Shows the names with Describe Topic and Describe Group";
+
+/// What a request has about its client.
+#[derive(Debug)]
+pub struct Visitor {
+    pub(super) address: IpAddr,
+    pub(super) certificate: PeerCertificate,
+    pub(super) authorization: Option<Secret>,
+}
+
+/// A client that may describe the cluster. The default may see everything.
+#[derive(Clone, Debug, Default)]
+pub struct Viewer(Option<Arc<Gate>>);
+
+/// The status and the text of the response to a client that may not.
+pub type Rejection = (StatusCode, String);
+
+impl Viewer {
+    pub(crate) async fn admit(
+        security: Arc<Security>,
+        visitor: Visitor,
+    ) -> Result<Self, Rejection> {
+        let mut caller = Caller::anonymous(&security, "http".into(), visitor.address);
+        let proof = match (&visitor.authorization, &visitor.certificate) {
+            (Some(header), _) => Some(check_header(&security, header).await),
+            (None, Some(chain)) => Some(security.check_certificate(chain)),
+            (None, None) => None,
+        };
+        match proof {
+            Some(Ok(proof)) => caller = caller.log_in("HTTP", &proof),
+            Some(Err(refusal)) => {
+                caller.on_refused("HTTP", &refusal);
+                return Err((StatusCode::UNAUTHORIZED, refusal.reason));
+            }
+            None => {}
+        }
+        let is_anonymous = caller.principal == Principal::Anonymous;
+        let gate = Gate::new(Arc::new(caller), "HTTP", NEEDS);
+        match gate.check(Operation::Describe, Resource::CLUSTER) {
+            Ok(()) => Ok(Self((!gate.allows_everything()).then(|| Arc::new(gate)))),
+            Err(_) if is_anonymous => Err((
+                StatusCode::UNAUTHORIZED,
+                "log in with a password, a token or a certificate".to_owned(),
+            )),
+            Err(denial) => Err((StatusCode::FORBIDDEN, denial.message.unwrap_or_default())),
+        }
+    }
+
+    pub(super) fn sees_everything(&self) -> bool {
+        self.0.is_none()
+    }
+
+    pub(super) fn sees(&self, resource: Resource<'_>) -> bool {
+        self.0.as_ref().is_none_or(|gate| gate.shows(Operation::Describe, resource))
+    }
+
+    /// Removes the samples about topics and groups that the client may not describe.
+    pub(super) fn filter_metrics(&self, text: String) -> String {
+        if self.sees_everything() {
+            return text;
+        }
+        let is_shown = |line: &&str| {
+            labels(line).all(|(name, value)| match name {
+                "topic" => self.sees(Resource::topic(&value)),
+                "group" => self.sees(Resource::group(&value)),
+                _ => true,
+            })
+        };
+        text.split_inclusive('\n').filter(is_shown).collect()
+    }
+}
+
+async fn check_header(security: &Security, header: &Secret) -> Result<Proof, Refusal> {
+    let invalid =
+        || Refusal::new("", "the header Authorization must have the scheme Basic or Bearer");
+    let (scheme, value) = std::str::from_utf8(header.expose())
+        .ok()
+        .and_then(|it| it.split_once(' '))
+        .ok_or_else(invalid)?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return security.check_token(value).await;
+    }
+    if !security.config.listeners.for_clients().any(|(_, listener)| listener.accepts_passwords()) {
+        return Err(Refusal::new("", "the broker accepts no passwords"));
+    }
+    let pair = base64::engine::general_purpose::STANDARD
+        .decode(value)
+        .ok()
+        .filter(|_| scheme.eq_ignore_ascii_case("basic"));
+    let pair = pair.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(invalid)?;
+    let (user, password) = pair.split_once(':').ok_or_else(invalid)?;
+    security.check_password(user, Secret::new(password)).await
+}
+
+/// The labels of a line in the text format for Prometheus.
+fn labels(line: &str) -> impl Iterator<Item = (&str, String)> {
+    let mut rest =
+        line.split_once('{').filter(|_| !line.starts_with('#')).map(|(_, labels)| labels);
+    std::iter::from_fn(move || {
+        let (name, after) = rest?.split_once("=\"")?;
+        let (mut value, mut characters) = (String::new(), after.chars());
+        loop {
+            match characters.next()? {
+                '"' => break,
+                '\\' => value.push(characters.next().map(|it| if it == 'n' { '\n' } else { it })?),
+                character => value.push(character),
+            }
+        }
+        rest = characters.as_str().strip_prefix(',');
+        Some((name, value))
+    })
+}
+
+/// The names at which the port may be reached. A web page cannot read it through a name of its own
+/// that resolves to this machine (DNS rebinding).
+#[derive(Debug, Default)]
+pub struct Hosts(Vec<String>);
+
+impl Hosts {
+    #[must_use]
+    pub fn of(config: &BrokerConfig) -> Self {
+        let advertised = config.listeners.for_clients().map(|(_, listener)| &listener.advertised);
+        let advertised = advertised.chain([&config.listeners.internal.advertised]).flatten();
+        Self(advertised.chain(&config.http.hosts).map(|it| without_port(it).to_owned()).collect())
+    }
+
+    pub(super) fn allow(&self, headers: &HeaderMap) -> bool {
+        // Browsers always send the header.
+        let Some(host) = headers.get(header::HOST) else { return true };
+        let host = without_port(host.to_str().unwrap_or_default());
+        let mut names = self.0.iter().map(String::as_str).chain(["localhost"]);
+        host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || names.any(|it| it == "*" || it.eq_ignore_ascii_case(host))
+    }
+}
+
+fn without_port(authority: &str) -> &str {
+    authority
+        .rsplit_once(':')
+        .filter(|(_, port)| port.parse::<u16>().is_ok())
+        .map_or(authority, |(host, _)| host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_cannot_imitate_another_label() {
+        let found: Vec<_> = labels(r#"a{group="x\",topic=\"y\n",topic="t"} 1"#).collect();
+        assert_eq!(found, [("group", "x\",topic=\"y\n".to_owned()), ("topic", "t".to_owned())]);
+    }
+}

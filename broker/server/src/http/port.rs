@@ -1,0 +1,164 @@
+//! The connections of the HTTP port. Each has one request, and a limited time.
+
+use std::convert::Infallible;
+use std::net::{IpAddr, TcpListener};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::{Request, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tower_service::Service;
+use varve_net::listener::{Admission, LOGIN_FRAME_BYTES_MAX, LOGIN_TIMEOUT, PeerCertificate, Tls};
+use varve_protocol::codec::Secret;
+use varve_runtime::spawn::{self, Tasks};
+use varve_runtime::turns::Turns;
+
+use super::access::{Hosts, Visitor};
+use super::monitored_broker::MonitoredBroker;
+use super::routes::{PROBES, router};
+
+/// The number of threads for all endpoints except probes. Further requests wait.
+const READERS: usize = 2;
+/// How long the shutdown waits for these threads.
+const READERS_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for a whole connection. Its handshake and its header each have [`LOGIN_TIMEOUT`].
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause after a failed accept, for example for lack of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+pub struct PortOptions {
+    pub tls: Option<Arc<Tls>>,
+    pub hosts: Hosts,
+    /// At the limit, the address with the most connections loses its oldest.
+    pub connections_max: usize,
+}
+
+struct Port {
+    options: PortOptions,
+    admission: Admission,
+    observed: Arc<dyn MonitoredBroker>,
+    router: Router,
+}
+
+/// Serves the HTTP port until `shutdown` resolves or its sender is dropped. Blocks, so it needs its
+/// own thread.
+///
+/// # Errors
+/// The I/O error if the listener or the runtime cannot be set up.
+pub fn serve(
+    listener: TcpListener,
+    options: PortOptions,
+    observed: Arc<dyn MonitoredBroker>,
+    shutdown: tokio::sync::oneshot::Receiver<()>,
+) -> std::io::Result<()> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.max_blocking_threads(READERS).enable_all().build()?;
+    let admission = Admission::new(options.connections_max, 0, Turns::new(1));
+    let port =
+        Arc::new(Port { options, admission, router: router(Arc::clone(&observed)), observed });
+    let served = runtime.block_on(async move {
+        listener.set_nonblocking(true)?;
+        let listener = tokio::net::TcpListener::from_std(listener)?;
+        tokio::select! {
+            () = Arc::clone(&port).accept(listener) => {}
+            () = port.reload() => {}
+            // Open requests are dropped. They are small and read-only, so clients can repeat them.
+            _ = shutdown => {}
+        }
+        Ok(())
+    });
+    runtime.shutdown_timeout(READERS_SHUTDOWN_TIMEOUT);
+    served
+}
+
+impl Port {
+    async fn accept(self: Arc<Self>, listener: tokio::net::TcpListener) {
+        let mut connections = Tasks::new();
+        loop {
+            let Ok((stream, remote)) = listener.accept().await else {
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
+                continue;
+            };
+            let (port, ticket) = (Arc::clone(&self), self.admission.admit(remote.ip()));
+            connections.spawn("HTTP connection", async move {
+                tokio::select! {
+                    _ = ticket.watch().evicted() => {}
+                    _ = tokio::time::timeout(CONNECTION_TIMEOUT, port.secure(stream, remote.ip())) => {}
+                }
+            });
+            // An evicted connection closes before the next one is accepted.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn reload(&self) {
+        let Some(tls) = &self.options.tls else { return std::future::pending().await };
+        loop {
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            let certificate = Arc::clone(&tls.certificate);
+            spawn::blocking(move || certificate.reload()).await;
+        }
+    }
+
+    async fn secure(&self, stream: TcpStream, address: IpAddr) {
+        let Some(tls) = &self.options.tls else {
+            return self.exchange(stream, address, None).await;
+        };
+        let accepted =
+            tokio::time::timeout(LOGIN_TIMEOUT, self.admission.handshakes.run(tls.accept(stream)));
+        if let Ok(Ok((stream, certificate))) = accepted.await {
+            self.exchange(stream, address, certificate).await;
+        }
+    }
+
+    async fn exchange(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        address: IpAddr,
+        certificate: PeerCertificate,
+    ) {
+        let service = hyper::service::service_fn(|request| {
+            let response = self.respond(request, address, certificate.clone());
+            async { Ok::<_, Infallible>(response.await) }
+        });
+        let mut builder = hyper::server::conn::http1::Builder::new();
+        builder.timer(TokioTimer::new()).header_read_timeout(LOGIN_TIMEOUT);
+        builder.keep_alive(false).max_buf_size(LOGIN_FRAME_BYTES_MAX);
+        // An error concerns only this client.
+        let _ = builder.serve_connection(TokioIo::new(stream), service).await;
+    }
+
+    async fn respond(
+        &self,
+        mut request: Request<Incoming>,
+        address: IpAddr,
+        certificate: PeerCertificate,
+    ) -> Response {
+        if !PROBES.contains(&request.uri().path()) {
+            if !self.options.hosts.allow(request.headers()) {
+                return (
+                    StatusCode::MISDIRECTED_REQUEST,
+                    "unknown host; add its name to http.hosts\n",
+                )
+                    .into_response();
+            }
+            let authorization = request.headers().get(header::AUTHORIZATION).map(Secret::new);
+            match self.observed.admit(Visitor { address, certificate, authorization }).await {
+                Ok(viewer) => request.extensions_mut().insert(viewer),
+                Err((status, reason)) => {
+                    let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"varve\"")];
+                    return (status, challenge, format!("{reason}\n")).into_response();
+                }
+            };
+        }
+        let Ok(response) = self.router.clone().call(request).await;
+        response
+    }
+}

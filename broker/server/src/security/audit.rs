@@ -1,0 +1,217 @@
+//! The audit log in memory: logins, denials and administrative changes until they are written.
+//!
+//! Recording never waits for a disk. Equal events are counted, and a full log counts what it drops.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde_json::json;
+use varve_protocol::messages::describe_security::DescribedDenial;
+use varve_protocol::vocabulary::TimestampMs;
+use varve_runtime::clock;
+use varve_runtime::metrics::{Exposition, Kind};
+
+/// The events with one outcome that wait to be written. A flood of denials displaces no change.
+const PENDING_MAX: usize = 10_000;
+/// The denials that are kept after they are written.
+const RECENT_MAX: usize = 1_000;
+const TEXT_BYTES_MAX: usize = 512;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Outcome {
+    LoggedIn,
+    Failed,
+    Denied,
+    /// It would have been denied, but the mode is `report`.
+    Reported,
+    /// An administrative operation was allowed. It may still have failed.
+    Allowed,
+    Changed,
+}
+
+const OUTCOME_NAMES: [&str; 6] =
+    ["logged in", "failed", "denied", "reported", "allowed", "changed"];
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Event {
+    pub(super) outcome: Outcome,
+    pub(super) principal: String,
+    pub(super) host: IpAddr,
+    pub(super) listener: Arc<str>,
+    /// The API, or the method of a login.
+    pub(super) api: &'static str,
+    pub(super) action: String,
+    /// The deciding ACL, or why a login has failed.
+    pub(super) reason: String,
+}
+
+impl Event {
+    /// Limits a text that contains names from a client.
+    pub(super) fn cut(text: &str) -> String {
+        text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
+    }
+
+    fn is_denial(&self) -> bool {
+        matches!(self.outcome, Outcome::Failed | Outcome::Denied | Outcome::Reported)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Tally {
+    /// Orders events by their last occurrence.
+    number: u64,
+    time: TimestampMs,
+    count: i64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Audit {
+    /// Held while an event is counted, or the events are taken.
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// By outcome.
+    pending: [BTreeMap<Event, Tally>; OUTCOME_NAMES.len()],
+    totals: [u64; OUTCOME_NAMES.len()],
+    recent: VecDeque<(Event, Tally)>,
+    dropped: u64,
+    /// How many of the dropped events the log has reported.
+    reported: u64,
+}
+
+impl Audit {
+    pub(super) fn record(&self, event: Event) {
+        let (time, index) = (clock::wall(), event.outcome as usize);
+        let mut state = self.state.lock();
+        state.totals[index] += 1;
+        let (number, pending) = (state.totals.iter().sum(), &mut state.pending[index]);
+        if pending.len() >= PENDING_MAX && !pending.contains_key(&event) {
+            state.dropped += 1;
+            return;
+        }
+        let tally = pending.entry(event).or_insert(Tally { number, time, count: 0 });
+        *tally = Tally { number, time, count: tally.count + 1 };
+    }
+
+    /// Takes the waiting events, as lines of JSON.
+    pub(crate) fn take_lines(&self) -> Vec<String> {
+        let mut state = self.state.lock();
+        let pending = std::mem::take(&mut state.pending);
+        let dropped = state.dropped;
+        let dropped = dropped - std::mem::replace(&mut state.reported, dropped);
+        drop(state);
+        let mut events: Vec<_> = pending.into_iter().flatten().collect();
+        events.sort_unstable_by_key(|(_, tally)| tally.number);
+        let mut lines: Vec<_> = events.iter().map(|(event, tally)| line(event, tally)).collect();
+        if dropped > 0 {
+            lines.push(
+                json!({"time_ms": clock::wall().0, "result": "dropped", "count": dropped})
+                    .to_string(),
+            );
+        }
+        events.retain(|(event, _)| event.is_denial());
+        let newest = events.split_off(events.len().saturating_sub(RECENT_MAX));
+        let recent = &mut self.state.lock().recent;
+        recent.drain(..(recent.len() + newest.len()).saturating_sub(RECENT_MAX));
+        recent.extend(newest);
+        lines
+    }
+
+    /// Lines could not be written.
+    pub(crate) fn on_dropped(&self, count: usize) {
+        self.state.lock().dropped += count as u64;
+    }
+
+    /// The latest denials and failed logins. The same one may be listed several times.
+    pub(crate) fn denials(&self) -> Vec<DescribedDenial> {
+        let state = self.state.lock();
+        let pending = state.pending.iter().flatten().filter(|(event, _)| event.is_denial());
+        let all = state
+            .recent
+            .iter()
+            .map(|(event, tally)| (event, tally))
+            .chain(pending.take(RECENT_MAX));
+        let describe = |(event, tally): (&Event, &Tally)| DescribedDenial {
+            time_ms: tally.time.0,
+            count: tally.count,
+            principal: event.principal.clone(),
+            host: event.host.to_string(),
+            api: event.api.to_owned(),
+            action: event.action.clone(),
+            result: OUTCOME_NAMES[event.outcome as usize].to_owned(),
+            reason: event.reason.clone(),
+        };
+        all.map(describe).collect()
+    }
+
+    pub(crate) fn write_metrics(&self, out: &mut Exposition) {
+        let state = self.state.lock();
+        let name = "varve_audit_events_total";
+        out.family(name, Kind::Counter, "Logins, denials and administrative changes, by result.");
+        for (result, count) in OUTCOME_NAMES.iter().zip(state.totals) {
+            out.count(name, &[("result", result)], count);
+        }
+        let name = "varve_audit_dropped_total";
+        out.family(
+            name,
+            Kind::Counter,
+            "Events that the audit log lacks, because there were too many or its file failed.",
+        );
+        out.count(name, &[], state.dropped);
+    }
+}
+
+fn line(event: &Event, tally: &Tally) -> String {
+    let line = json!({
+        "time_ms": tally.time.0,
+        "principal": event.principal,
+        "address": event.host.to_string(),
+        "listener": *event.listener,
+        "api": event.api,
+        "action": event.action,
+        "result": OUTCOME_NAMES[event.outcome as usize],
+        "reason": event.reason,
+        "count": tally.count,
+    });
+    line.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_denials_is_counted_and_displaces_no_change() {
+        let audit = Audit::default();
+        let record = |outcome, action: String| {
+            let (principal, reason, host) = (String::new(), String::new(), [10, 0, 0, 1].into());
+            audit.record(Event {
+                outcome,
+                principal,
+                host,
+                listener: "kafka".into(),
+                api: "",
+                action,
+                reason,
+            });
+        };
+        (0..PENDING_MAX + 5).for_each(|index| record(Outcome::Denied, format!("{index}\n")));
+        record(Outcome::Denied, "0\n".to_owned());
+        record(Outcome::Changed, "user".to_owned());
+        let lines = audit.take_lines();
+        let [.., repeated, change, dropped] = &lines[..] else { panic!("too few lines") };
+        assert!(
+            repeated.contains(r#""action":"0\n""#) && repeated.contains(r#""count":2"#),
+            "{repeated}"
+        );
+        assert!(
+            change.contains("changed") && dropped.contains(r#""count":5"#),
+            "{change} {dropped}"
+        );
+        assert_eq!((audit.denials().len(), audit.take_lines().len()), (RECENT_MAX, 0));
+    }
+}

@@ -1,0 +1,229 @@
+//! What all connections of a broker share to authenticate and authorize their clients.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use varve_config::BrokerConfig;
+use varve_controller::is_user_name;
+use varve_net::listener::{Certificate, PeerChain};
+use varve_protocol::acl::ADMINISTRATORS;
+use varve_protocol::codec::Secret;
+use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
+use varve_protocol::scram::{Credential, ScramError, ScramMechanism};
+use varve_protocol::vocabulary::TimestampMs;
+use varve_runtime::{clock, spawn};
+
+use super::audit::Audit;
+use super::provider::Provider;
+use super::quotas::{Quotas, SHORT_THROTTLE_MAX};
+use super::subject::{PrincipalRules, is_subject};
+use crate::metadata_log::MetadataHandle;
+
+/// Health warns this long before a certificate expires.
+const EXPIRY_WARNING_MS: i64 = 14 * 86_400_000;
+
+/// What the broker has read from files at its start.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SecurityFiles {
+    pub(crate) rules: PrincipalRules,
+    pub(crate) provider: Option<Arc<Provider>>,
+    pub(crate) admin_password: Option<Secret>,
+    /// Of all listeners.
+    pub(crate) certificates: Vec<Arc<Certificate>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Security {
+    pub(crate) config: Arc<BrokerConfig>,
+    pub(crate) metadata: MetadataHandle,
+    pub(crate) files: SecurityFiles,
+    pub(crate) audit: Arc<Audit>,
+    pub(crate) quotas: Quotas,
+    /// One check of a password takes milliseconds of processor time.
+    password_checks: Arc<Semaphore>,
+}
+
+/// What a client has proven.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Proof {
+    pub(super) user: String,
+    /// The ID of the user, if the proof was a password.
+    pub(super) user_id: Option<i64>,
+    /// From a token, without a prefix.
+    pub(super) roles: Vec<String>,
+    /// The remaining time of a token.
+    pub(super) lifetime: Option<Duration>,
+}
+
+/// Why a login has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Refusal {
+    /// The name that the client has claimed, if any.
+    pub(super) user: String,
+    /// For the client and the log. It contains nothing that the client has sent.
+    pub(crate) reason: String,
+}
+
+impl Refusal {
+    pub(crate) fn new(user: &str, reason: impl ToString) -> Self {
+        Self { user: user.to_owned(), reason: reason.to_string() }
+    }
+}
+
+impl Security {
+    pub(crate) fn new(
+        config: Arc<BrokerConfig>,
+        metadata: MetadataHandle,
+        files: SecurityFiles,
+        processors: usize,
+    ) -> Self {
+        let password_checks = Arc::new(Semaphore::new((processors / 2).max(1)));
+        Self {
+            config,
+            metadata,
+            files,
+            audit: Arc::default(),
+            quotas: Quotas::default(),
+            password_checks,
+        }
+    }
+
+    /// When the certificates of all listeners expire, by file.
+    pub(crate) fn expiries(&self) -> BTreeMap<&Path, TimestampMs> {
+        self.files.certificates.iter().flat_map(|certificate| certificate.expiries()).collect()
+    }
+
+    /// What an operator should see in the health of the cluster.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (file, at) in self.expiries() {
+            let (left_ms, file) = (at.0 - clock::wall().0, file.display());
+            match left_ms {
+                ..0 => {
+                    warnings.push(format!("has the expired certificate {file}; replace the file"))
+                }
+                0..EXPIRY_WARNING_MS => {
+                    warnings.push(format!(
+                        "has the certificate {file}, which expires in {} h; replace the file",
+                        left_ms / 3_600_000
+                    ));
+                }
+                _ => {}
+            }
+        }
+        let failure = self.files.provider.as_ref().and_then(|provider| provider.error());
+        warnings.extend(failure.map(|error| format!("cannot fetch the keys for tokens: {error}")));
+        let (security, image) = (&self.config.security, self.metadata.load());
+        let problem = match () {
+            () if !self.config.listeners.authenticate() => (!image.security().acls.is_empty())
+                .then_some(
+                    "ignores the ACLs of the cluster, because none of its listeners authenticates",
+                ),
+            () if varve_controller::check_security_version(&image).is_err() => Some(
+                "allows its clients everything until the upgrade is finalized; see \"Turn ACLs on\" in docs/security.md",
+            ),
+            () if security.mode == "report" => {
+                Some("allows its clients everything, because security.mode is \"report\"")
+            }
+            () if security.reset_admin => {
+                Some("resets the password of admin at each start; remove security.reset_admin")
+            }
+            () => (security.super_users.is_empty()
+                && image.security().administrators().next().is_none())
+            .then_some(
+                "has no administrator; set security.admin_password_file or security.super_users",
+            ),
+        };
+        warnings.extend(problem.map(str::to_owned));
+        warnings
+    }
+
+    /// How long a new connection waits for the quota of its address. `None` rejects it (KIP-612).
+    pub(crate) fn connection_delay(&self, address: IpAddr) -> Option<Duration> {
+        let (image, key) = (self.metadata.load(), QuotaKey::ConnectionCreationRate);
+        if !image.security().has_quota(key) {
+            return Some(Duration::ZERO);
+        }
+        let ip = EntityName::Named(address.to_canonical().to_string().into());
+        let client = QuotaEntity { ip, ..QuotaEntity::default() };
+        let charge =
+            |count| self.quotas.charge(image.security(), (key, &client), count, clock::monotonic());
+        let delay = charge(1.0);
+        if delay <= SHORT_THROTTLE_MAX {
+            return Some(delay);
+        }
+        charge(-1.0);
+        None
+    }
+
+    /// The credential of a user, with its ID. `None` stands for the newest credential. An unknown
+    /// user gets a credential that no password matches.
+    pub(super) fn credential(
+        &self,
+        name: &str,
+        mechanism: Option<ScramMechanism>,
+    ) -> (Credential, Option<i64>) {
+        let image = self.metadata.load();
+        let found = image.security().users.get(name).and_then(|user| {
+            let credential = mechanism.map_or(user.credentials.last(), |it| user.credential(it))?;
+            Some((credential.clone(), Some(user.id)))
+        });
+        let mechanism = mechanism.unwrap_or(ScramMechanism::Sha512);
+        found
+            .unwrap_or_else(|| (Credential::decoy(mechanism, name, &image.security().secret), None))
+    }
+
+    /// Takes the same time for a user that does not exist.
+    pub(crate) async fn check_password(
+        &self,
+        user: &str,
+        password: Secret,
+    ) -> Result<Proof, Refusal> {
+        let turn = Arc::clone(&self.password_checks).acquire_owned().await;
+        let (credential, user_id) = self.credential(user, None);
+        let is_right = spawn::blocking(move || {
+            let _turn = turn;
+            credential.has_password(password.expose())
+        });
+        match is_right.await {
+            true => Ok(Proof { user: user.to_owned(), user_id, ..Proof::default() }),
+            false => Err(Refusal::new(user, ScramError::WrongProof)),
+        }
+    }
+
+    pub(crate) async fn check_token(&self, token: &str) -> Result<Proof, Refusal> {
+        let provider = self.files.provider.as_ref();
+        let provider = provider.ok_or_else(|| Refusal::new("", "the broker accepts no tokens"))?;
+        let verified = provider.verify(token).await.map_err(|error| Refusal::new("", error))?;
+        let (user, image) = (verified.user, self.metadata.load());
+        if let Err(error) = varve_controller::check_security_version(&image) {
+            return Err(Refusal::new(&user, error));
+        }
+        // Users of a provider can often choose their names.
+        let security = image.security();
+        let is_taken =
+            security.users.contains_key(&user) && security.has_role(&user, ADMINISTRATORS);
+        if !is_user_name(&user) || is_subject(&user) || is_taken {
+            let reason =
+                "the name in the token is reserved, or that of a certificate or an administrator";
+            return Err(Refusal::new(&user, reason));
+        }
+        Ok(Proof { user, user_id: None, roles: verified.roles, lifetime: Some(verified.lifetime) })
+    }
+
+    /// The listener has verified the chain.
+    pub(crate) fn check_certificate(&self, chain: &PeerChain) -> Result<Proof, Refusal> {
+        let subject = super::subject::subject(chain.own());
+        match self.files.rules.apply(&subject).filter(|user| is_user_name(user)) {
+            Some(user) => Ok(Proof { user, ..Proof::default() }),
+            None => Err(Refusal::new(
+                &subject,
+                "security.principal_rules maps the certificate to no user",
+            )),
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Who sends a request, and from where.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use varve_metadata::{Decision, MetadataImage, Requester};
+use varve_protocol::acl::{ANONYMOUS, Operation, Resource, USER_PREFIX};
+use varve_protocol::messages::ForwardRequest;
+use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
+use varve_protocol::release::ClusterVersion;
+use varve_replication::sabotage::{self, Sabotage};
+use varve_runtime::clock;
+
+use super::audit::{Event, Outcome};
+use super::authority::{Proof, Refusal, Security};
+
+/// No name can make a client a broker, or anonymous.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Principal {
+    /// A broker that sends a request of its own.
+    Broker,
+    Anonymous,
+    /// `User:` and the name.
+    User(Arc<str>),
+}
+
+impl Principal {
+    /// As ACLs write it.
+    pub(crate) fn as_str(&self) -> &str {
+        match self {
+            Self::Broker => "Broker",
+            Self::Anonymous => ANONYMOUS,
+            Self::User(principal) => principal,
+        }
+    }
+}
+
+/// How ACLs apply to a request. The numbers are those of [`ForwardRequest::acl_mode`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum AclMode {
+    /// No listener authenticates its clients.
+    Off = 0,
+    Report = 1,
+    Enforce = 2,
+}
+
+impl AclMode {
+    pub(crate) fn name(self) -> &'static str {
+        ["off", "report", "enforce"][self as usize]
+    }
+}
+
+/// It belongs to a connection, or to a request that another broker has forwarded.
+#[derive(Debug)]
+pub(crate) struct Caller {
+    pub(crate) security: Arc<Security>,
+    pub(crate) principal: Principal,
+    /// From a verified token, without a prefix.
+    roles: Vec<String>,
+    pub(crate) host: IpAddr,
+    pub(crate) listener: Arc<str>,
+    pub(crate) mode: AclMode,
+}
+
+impl Caller {
+    pub(crate) fn anonymous(security: &Arc<Security>, listener: Arc<str>, host: IpAddr) -> Self {
+        let mode = match (
+            security.config.listeners.authenticate(),
+            security.config.security.mode.as_str(),
+        ) {
+            (false, _) => AclMode::Off,
+            (true, "report") => AclMode::Report,
+            (true, _) => AclMode::Enforce,
+        };
+        let (security, host) = (Arc::clone(security), host.to_canonical());
+        Self { security, principal: Principal::Anonymous, roles: Vec::new(), host, listener, mode }
+    }
+
+    /// The same client after a login with `method`. Adds the login to the audit log.
+    pub(crate) fn log_in(&self, method: &'static str, proof: &Proof) -> Self {
+        let principal = Principal::User(format!("{USER_PREFIX}{}", proof.user).into());
+        let anonymous = Self::anonymous(&self.security, Arc::clone(&self.listener), self.host);
+        let caller = Self { principal, roles: proof.roles.clone(), ..anonymous };
+        self.security.audit.record(caller.event(method, Outcome::LoggedIn, "", ""));
+        caller
+    }
+
+    /// Adds a failed login to the audit log.
+    pub(crate) fn on_refused(&self, method: &'static str, refusal: &Refusal) {
+        let principal = Event::cut(&format!("{USER_PREFIX}{}", refusal.user));
+        let event = self.event(method, Outcome::Failed, "", &refusal.reason);
+        self.security.audit.record(Event { principal, ..event });
+    }
+
+    /// The client of a forwarded request. The stricter mode of the two brokers applies.
+    pub(crate) fn of_forwarded(security: &Arc<Security>, request: &ForwardRequest) -> Self {
+        let host = request.peer_host.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        let own = Self::anonymous(security, request.listener.as_str().into(), host);
+        let principal = match request.principal.as_str() {
+            _ if request.peer_host.is_empty() || sabotage::is_on(Sabotage::TrustForwarded) => {
+                Principal::Broker
+            }
+            user if user != ANONYMOUS && user.starts_with(USER_PREFIX) => {
+                Principal::User(user.into())
+            }
+            _ => Principal::Anonymous,
+        };
+        let theirs =
+            [AclMode::Off, AclMode::Report].into_iter().find(|it| *it as i8 == request.acl_mode);
+        let mode = own.mode.max(theirs.unwrap_or(AclMode::Enforce));
+        Self { principal, roles: request.roles.clone(), mode, ..own }
+    }
+
+    /// A request to forward, without its frame.
+    pub(crate) fn envelope(&self) -> ForwardRequest {
+        ForwardRequest {
+            listener: self.listener.to_string(),
+            principal: self.principal.as_str().to_owned(),
+            peer_host: self.host.to_string(),
+            roles: self.roles.clone(),
+            acl_mode: self.mode as i8,
+            ..ForwardRequest::default()
+        }
+    }
+
+    /// `None` if no ACL applies to this caller. A cluster that cannot store ACLs yet has none.
+    pub(super) fn requester<'a>(&'a self, image: &MetadataImage) -> Option<Requester<'a>> {
+        let is_old =
+            image.cluster_version() < ClusterVersion::SECURITY && !image.cluster_id().is_empty();
+        if self.mode == AclMode::Off || self.principal == Principal::Broker || is_old {
+            return None;
+        }
+        let (principal, super_users) =
+            (self.principal.as_str(), &self.security.config.security.super_users);
+        Some(Requester { principal, token_roles: &self.roles, host: self.host, super_users })
+    }
+
+    pub(super) fn decide<'a>(
+        &self,
+        image: &'a MetadataImage,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Decision<'a> {
+        let requester = self.requester(image);
+        requester
+            .map_or(Decision::SuperUser, |it| image.security().decide(&it, operation, resource))
+    }
+
+    /// Counts `amount` against a quota. Returns how long the client is over it afterwards.
+    pub(crate) fn charge(&self, client_id: &str, key: QuotaKey, amount: f64) -> Duration {
+        let image = self.security.metadata.load();
+        if !image.security().has_quota(key) || self.principal == Principal::Broker {
+            return Duration::ZERO;
+        }
+        let client = self.quota_entity(client_id);
+        self.security.quotas.charge(image.security(), (key, &client), amount, clock::monotonic())
+    }
+
+    pub(crate) fn quota(&self, client_id: &str, key: QuotaKey) -> Option<f64> {
+        let image = self.security.metadata.load();
+        let security = Some(image.security()).filter(|security| security.has_quota(key))?;
+        security.quota(key, &self.quota_entity(client_id)).map(|(rate, _)| rate)
+    }
+
+    fn quota_entity(&self, client_id: &str) -> QuotaEntity {
+        let user = self.principal.as_str().strip_prefix(USER_PREFIX).unwrap_or_default();
+        // No quota has a longer name.
+        let client_id =
+            &client_id[..client_id.ceil_char_boundary(varve_controller::NAME_BYTES_MAX + 1)];
+        QuotaEntity { client_id: EntityName::Named(client_id.into()), ..QuotaEntity::user(user) }
+    }
+
+    pub(super) fn event(
+        &self,
+        api: &'static str,
+        outcome: Outcome,
+        action: &str,
+        reason: &str,
+    ) -> Event {
+        Event {
+            outcome,
+            principal: Event::cut(self.principal.as_str()),
+            host: self.host,
+            listener: Arc::clone(&self.listener),
+            api,
+            action: Event::cut(action),
+            reason: Event::cut(reason),
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! The authorization of one request.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI16, AtomicU32, Ordering};
+
+use varve_metadata::{Decision, MetadataImage, TopicImage};
+use varve_protocol::acl::{Operation, Resource, ResourceType};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::TopicId;
+use varve_replication::sabotage::{self, Sabotage};
+
+use super::audit::{Event, Outcome};
+use super::caller::{AclMode, Caller};
+
+/// Further denials of one request have no message and no line in the audit log.
+const EXPLAINED_MAX: u32 = 32;
+
+/// Decides what the client of one request may do, and writes the audit log. Each decision uses the
+/// newest metadata.
+#[derive(Debug)]
+pub(crate) struct Gate {
+    pub(crate) caller: Arc<Caller>,
+    api: &'static str,
+    /// The checks that the documentation lists for the API.
+    needs: &'static str,
+    denial_count: AtomicU32,
+    first_code: AtomicI16,
+}
+
+/// Why an item of a request is not handled.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Denial {
+    pub(crate) code: ErrorCode,
+    /// What was missing.
+    pub(crate) message: Option<String>,
+}
+
+impl From<ErrorCode> for Denial {
+    fn from(code: ErrorCode) -> Self {
+        Self { code, message: None }
+    }
+}
+
+impl Gate {
+    pub(crate) fn new(caller: Arc<Caller>, api: &'static str, needs: &'static str) -> Self {
+        Self { caller, api, needs, denial_count: AtomicU32::new(0), first_code: AtomicI16::new(0) }
+    }
+
+    /// Checks an operation that the client has asked for. Denials and changes are audited.
+    pub(crate) fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Denial> {
+        self.assert_documented(operation, resource.kind);
+        if self.caller.mode == AclMode::Off {
+            return Ok(());
+        }
+        let image = self.image();
+        let decision = self.caller.decide(&image, operation, resource);
+        if !decision.is_allowed() {
+            return self.deny(operation, resource, decision);
+        }
+        use Operation::{Alter, AlterConfigs, ClusterAction, Create, Delete};
+        if matches!(operation, Create | Delete | Alter | AlterConfigs | ClusterAction) {
+            self.audit(
+                Outcome::Allowed,
+                &format!("{operation} on {resource}"),
+                &decision.to_string(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::check`], but `other` on the cluster is enough too.
+    pub(crate) fn check_or_cluster(
+        &self,
+        operation: Operation,
+        resource: Resource<'_>,
+        other: Operation,
+    ) -> Result<(), Denial> {
+        self.assert_documented(other, ResourceType::Cluster);
+        if self.caller.mode == AclMode::Off {
+            return Ok(());
+        }
+        let image = self.image();
+        let decision = self.caller.decide(&image, other, Resource::CLUSTER);
+        if !decision.is_allowed() {
+            return self.check(operation, resource);
+        }
+        if operation != Operation::Describe {
+            self.audit(
+                Outcome::Allowed,
+                &format!("{operation} on {resource}"),
+                &decision.to_string(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks for `operation` on at least one topic, or for `other` on the cluster.
+    pub(crate) fn check_any_topic(
+        &self,
+        operation: Operation,
+        other: Operation,
+    ) -> Result<(), Denial> {
+        self.assert_documented(operation, ResourceType::Topic);
+        let image = self.image();
+        let requester = self.caller.requester(&image);
+        if requester
+            .is_none_or(|it| image.security().allows_any(&it, operation, ResourceType::Topic))
+        {
+            return Ok(());
+        }
+        self.check(other, Resource::CLUSTER).map_err(|denial| {
+            let message = denial.message.map(|it| format!("{it}, and {operation} on every topic"));
+            Denial { message, ..denial }
+        })
+    }
+
+    /// Whether a listing shows the resource. What it leaves out is no denial.
+    pub(crate) fn shows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.assert_documented(operation, resource.kind);
+        self.allows(operation, resource)
+    }
+
+    /// Whether [`Self::check`] would neither fail nor report a denial.
+    pub(crate) fn would_allow(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.caller.mode == AclMode::Off
+            || self.caller.decide(&self.image(), operation, resource).is_allowed()
+    }
+
+    /// Whether every check would succeed.
+    pub(crate) fn allows_everything(&self) -> bool {
+        let image = self.image();
+        self.caller.mode != AclMode::Enforce
+            || self.caller.requester(&image).is_none_or(|it| image.security().is_super_user(&it))
+    }
+
+    /// The allowed operations on a resource, as a bit for each code (KIP-430).
+    pub(crate) fn operations(&self, resource: Resource<'_>) -> i32 {
+        if resource.kind == ResourceType::Cluster && !self.allows(Operation::Describe, resource) {
+            return 0;
+        }
+        let allowed = resource.kind.operations().iter().filter(|it| self.allows(**it, resource));
+        allowed.map(|operation| 1 << *operation as i8).sum()
+    }
+
+    /// Finds a topic. A client that is denied does not learn whether it exists.
+    pub(crate) fn topic<'a>(
+        &self,
+        image: &'a MetadataImage,
+        operation: Operation,
+        name: &str,
+    ) -> Result<&'a Arc<TopicImage>, Denial> {
+        self.check(operation, Resource::topic(name))?;
+        image.topic(name).ok_or_else(|| ErrorCode::UnknownTopicOrPartition.into())
+    }
+
+    /// Finds a topic. A client that may not describe it does not learn its name.
+    pub(crate) fn topic_by_id<'a>(
+        &self,
+        image: &'a MetadataImage,
+        operation: Operation,
+        id: TopicId,
+    ) -> Result<&'a Arc<TopicImage>, Denial> {
+        let topic = image.topic_by_id(id).ok_or(ErrorCode::UnknownTopicId)?;
+        let resource = Resource::topic(&topic.name);
+        match self.check(operation, resource) {
+            Ok(()) => Ok(topic),
+            Err(_) if sabotage::is_on(Sabotage::TrustTopicIds) => Ok(topic),
+            Err(denial) if self.allows(Operation::Describe, resource) => Err(denial),
+            Err(denial) => Err(denial.code.into()),
+        }
+    }
+
+    /// Adds a change of users, roles, ACLs or quotas to the audit log.
+    pub(crate) fn on_changed(&self, change: &str) {
+        self.audit(Outcome::Changed, change, "");
+    }
+
+    /// The error code of the first denial; 0 without one.
+    pub(crate) fn first_code(&self) -> i16 {
+        self.first_code.load(Ordering::Relaxed)
+    }
+
+    fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.caller.mode != AclMode::Enforce
+            || self.caller.decide(&self.image(), operation, resource).is_allowed()
+    }
+
+    fn deny(
+        &self,
+        operation: Operation,
+        resource: Resource<'_>,
+        decision: Decision<'_>,
+    ) -> Result<(), Denial> {
+        let is_enforced = self.caller.mode == AclMode::Enforce;
+        let message =
+            (self.denial_count.fetch_add(1, Ordering::Relaxed) < EXPLAINED_MAX).then(|| {
+                let action = Event::cut(&format!("{operation} on {resource}"));
+                let outcome = if is_enforced { Outcome::Denied } else { Outcome::Reported };
+                self.audit(outcome, &action, &decision.to_string());
+                format!("{} lacks {action}", self.caller.principal.as_str())
+            });
+        if !is_enforced {
+            return Ok(());
+        }
+        let code = resource.kind.denial();
+        let _ =
+            self.first_code.compare_exchange(0, code.code(), Ordering::Relaxed, Ordering::Relaxed);
+        Err(Denial { code, message })
+    }
+
+    fn audit(&self, outcome: Outcome, action: &str, reason: &str) {
+        self.caller.security.audit.record(self.caller.event(self.api, outcome, action, reason));
+    }
+
+    fn image(&self) -> arc_swap::Guard<Arc<MetadataImage>> {
+        self.caller.security.metadata.load()
+    }
+
+    /// Keeps the table of permissions true. It is too slow for release builds.
+    fn assert_documented(&self, operation: Operation, kind: ResourceType) {
+        debug_assert!(
+            self.caller.mode == AclMode::Off || self.needs.contains(&format!("{operation} {kind}")),
+            "{} does not document {operation} {kind}",
+            self.api
+        );
+    }
+}
+
+#[cfg(test)]
+impl Gate {
+    /// The gate of a broker without authentication.
+    pub(crate) fn open(metadata: &crate::metadata_log::MetadataHandle) -> Self {
+        let security = super::Security::new(Arc::default(), metadata.clone(), <_>::default(), 1);
+        let caller = Caller::anonymous(&Arc::new(security), "kafka".into(), [127, 0, 0, 1].into());
+        Self::new(Arc::new(caller), "test", "")
+    }
+}

@@ -1,0 +1,254 @@
+//! The login of one connection (KIP-43, KIP-152), and its renewal (KIP-368).
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use varve_config::KafkaListenerConfig;
+use varve_net::listener::{LOGIN_FRAME_BYTES_MAX, PeerCertificate};
+use varve_protocol::codec::Secret;
+use varve_protocol::error_code::ErrorCode;
+use varve_replication::sabotage::{self, Sabotage};
+use varve_runtime::clock;
+
+use super::authority::{Proof, Refusal};
+use super::caller::Caller;
+use super::mechanism::{Mechanism, Progress, Step};
+
+/// A failure is reported after this time, as in Kafka. That slows down guessing.
+const FAILURE_DELAY: Duration = Duration::from_millis(100);
+/// The time between two renewals of a session.
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct Login {
+    mechanisms: Vec<Mechanism>,
+    certificate: PeerCertificate,
+    /// Anonymous until the client has proven a name.
+    caller: Arc<Caller>,
+    /// Whether the listener asks for no more proof.
+    is_admitted: bool,
+    session: Option<SaslSession>,
+    stage: Stage,
+}
+
+/// ```text
+/// Start ── SaslHandshake ─► Exchange ── SaslAuthenticate × n ─► Ready
+///   │                        │    ▲                               │
+///   │                        ▼    └──────── SaslHandshake ────────┤
+///   │                      Failed                                 │
+///   └───────── another request, if admitted without SASL ─────────┘
+/// ```
+#[derive(Debug)]
+enum Stage {
+    Start,
+    /// `step` is `None` while it is handled. After a handshake of version 0, messages have no header.
+    Exchange {
+        mechanism: Mechanism,
+        step: Option<Step>,
+        is_bare: bool,
+    },
+    Ready,
+    /// The connection closes after the response.
+    Failed(String),
+}
+
+#[derive(Debug)]
+struct SaslSession {
+    mechanism: Mechanism,
+    proof: Proof,
+    expires_at: Option<Instant>,
+    renewed_at: Option<Instant>,
+}
+
+/// The response to a SASL message.
+#[derive(Debug, Default)]
+pub(crate) struct SaslReply {
+    pub(crate) message: Secret,
+    /// After the last message: how long the session lasts. `None` is unlimited.
+    pub(crate) lifetime: Option<Duration>,
+}
+
+impl Login {
+    pub(crate) fn new(
+        listener: &KafkaListenerConfig,
+        anonymous: Caller,
+        certificate: PeerCertificate,
+    ) -> Self {
+        let (mut caller, mut is_admitted, mut stage) =
+            (anonymous, !listener.authenticates(), Stage::Start);
+        if let Some(chain) = certificate.as_ref().filter(|_| listener.accepts_certificates()) {
+            match caller.security.check_certificate(chain) {
+                Ok(proof) => (caller, is_admitted) = (caller.log_in("certificate", &proof), true),
+                Err(refusal) => {
+                    caller.on_refused("certificate", &refusal);
+                    stage = Stage::Failed(refusal.reason);
+                }
+            }
+        }
+        let mechanisms = Mechanism::of_listener(listener);
+        Self {
+            mechanisms,
+            certificate,
+            caller: Arc::new(caller),
+            is_admitted,
+            session: None,
+            stage,
+        }
+    }
+
+    pub(crate) fn caller(&self) -> &Arc<Caller> {
+        &self.caller
+    }
+
+    pub(crate) fn is_admitted(&self) -> bool {
+        self.is_admitted
+    }
+
+    pub(crate) fn mechanisms(&self) -> &[Mechanism] {
+        &self.mechanisms
+    }
+
+    pub(crate) fn expires_at(&self) -> Option<Instant> {
+        self.session.as_ref()?.expires_at
+    }
+
+    /// Whether the next frame is a SASL message without a header.
+    pub(crate) fn expects_bare_message(&self) -> bool {
+        matches!(self.stage, Stage::Exchange { is_bare: true, .. })
+    }
+
+    /// A request other than those of SASL has arrived. The error is the reason to close the connection.
+    pub(crate) fn on_request(&mut self, is_api_versions: bool, now: Instant) -> Result<(), String> {
+        match &self.stage {
+            Stage::Start if is_api_versions => Ok(()),
+            Stage::Start | Stage::Ready if self.is_admitted => {
+                self.stage = Stage::Ready;
+                match self.expires_at().is_some_and(|at| at <= now) {
+                    true => Err("the session has expired, and the client has not logged in again".to_owned()),
+                    false => Ok(()),
+                }
+            }
+            Stage::Failed(reason) => Err(reason.clone()),
+            _ => Err("a request before the login; set security.protocol to SASL_SSL or SASL_PLAINTEXT, and \
+                      sasl.mechanism, in the client".to_owned()),
+        }
+    }
+
+    pub(crate) fn on_handshake(&mut self, name: &str, is_bare: bool, now: Instant) -> ErrorCode {
+        let renewed = match (&self.stage, &mut self.session) {
+            (Stage::Start, _) => None,
+            (Stage::Ready, Some(session))
+                if !is_bare
+                    && session.expires_at.is_some()
+                    && session.renewed_at.is_none_or(|at| now - at >= RENEWAL_INTERVAL_MIN) =>
+            {
+                session.renewed_at = Some(now);
+                Some(session.mechanism)
+            }
+            (Stage::Ready, _) => return ErrorCode::IllegalSaslState,
+            _ => return self.fail("a second SaslHandshake", ErrorCode::IllegalSaslState),
+        };
+        let mut mechanisms =
+            self.mechanisms.iter().copied().filter(|it| renewed.is_none_or(|old| old == *it));
+        let Some(mechanism) = mechanisms.find(|mechanism| mechanism.name() == name) else {
+            return self.fail(
+                "the listener or the session has another SASL mechanism",
+                ErrorCode::UnsupportedSaslMechanism,
+            );
+        };
+        self.stage = Stage::Exchange { mechanism, step: Some(Step::First), is_bare };
+        ErrorCode::None
+    }
+
+    /// Handles a SASL message. No other request of the connection may be read meanwhile.
+    pub(crate) async fn on_message(
+        login: &Mutex<Self>,
+        message: Secret,
+    ) -> Result<SaslReply, (ErrorCode, String)> {
+        let (mechanism, step, caller) = login.lock().take_step()?;
+        let progress = match message.expose() {
+            long if long.len() > LOGIN_FRAME_BYTES_MAX => {
+                Err(Refusal::new("", "the SASL message is too long"))
+            }
+            message => mechanism.advance(&caller.security, step, message).await,
+        };
+        let reply = progress.and_then(|progress| login.lock().on_progress(mechanism, progress));
+        let refusal = match reply {
+            Ok(reply) => return Ok(reply),
+            Err(refusal) => refusal,
+        };
+        caller.on_refused(mechanism.name(), &refusal);
+        let reason = format!(
+            "Authentication failed with SASL mechanism {}: {}",
+            mechanism.name(),
+            refusal.reason
+        );
+        let code = login.lock().fail(&reason, ErrorCode::SaslAuthenticationFailed);
+        tokio::time::sleep(FAILURE_DELAY).await;
+        Err((code, reason))
+    }
+
+    /// Whether the connection may stay open. An expired session may, because it can be renewed.
+    pub(crate) fn check(&mut self, has_responded: bool) -> Result<(), String> {
+        if let (Stage::Failed(reason), true) = (&self.stage, has_responded) {
+            return Err(reason.clone());
+        }
+        if let Some(SaslSession { proof: Proof { user, user_id: Some(id), .. }, .. }) =
+            &self.session
+        {
+            let image = self.caller.security.metadata.load();
+            let exists = image.security().users.get(user).is_some_and(|user| user.id == *id);
+            if !exists && !sabotage::is_on(Sabotage::KeepDeletedUsers) {
+                return Err("the user was deleted".to_owned());
+            }
+        }
+        self.certificate.as_mut().map_or(Ok(()), |chain| chain.check())
+    }
+
+    fn take_step(&mut self) -> Result<(Mechanism, Step, Arc<Caller>), (ErrorCode, String)> {
+        if let Stage::Exchange { mechanism, step, .. } = &mut self.stage
+            && let Some(step) = step.take()
+        {
+            return Ok((*mechanism, step, Arc::clone(&self.caller)));
+        }
+        let reason = "SaslAuthenticate without a SaslHandshake";
+        if !matches!(self.stage, Stage::Ready) {
+            self.fail(reason, ErrorCode::IllegalSaslState);
+        }
+        Err((ErrorCode::IllegalSaslState, reason.to_owned()))
+    }
+
+    fn on_progress(
+        &mut self,
+        mechanism: Mechanism,
+        progress: Progress,
+    ) -> Result<SaslReply, Refusal> {
+        let (proof, message) = match progress {
+            Progress::Proven(proof, message) => (proof, Secret::new(message)),
+            Progress::Continues(next, message) => {
+                if let Stage::Exchange { step, .. } = &mut self.stage {
+                    *step = Some(next);
+                }
+                return Ok(SaslReply { message: Secret::new(message), lifetime: None });
+            }
+        };
+        if self.session.as_ref().is_some_and(|old| old.proof.user != proof.user) {
+            return Err(Refusal::new(&proof.user, "a connection cannot change its user"));
+        }
+        let configured = self.caller.security.config.security.session_max_ms;
+        let configured = configured.map(|time| Duration::from_millis(time.0.min(u32::MAX.into())));
+        let lifetime = proof.lifetime.into_iter().chain(configured).min();
+        self.caller = Arc::new(self.caller.log_in(mechanism.name(), &proof));
+        let renewed_at = self.session.take().and_then(|old| old.renewed_at);
+        let expires_at = lifetime.map(|lifetime| clock::now() + lifetime);
+        self.session = Some(SaslSession { mechanism, proof, expires_at, renewed_at });
+        (self.is_admitted, self.stage) = (true, Stage::Ready);
+        Ok(SaslReply { message, lifetime })
+    }
+
+    fn fail(&mut self, reason: &str, code: ErrorCode) -> ErrorCode {
+        self.stage = Stage::Failed(reason.to_owned());
+        code
+    }
+}

@@ -1,0 +1,33 @@
+//! Writes files that only their owner may read.
+
+use std::fs::{DirBuilder, Permissions};
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::Path;
+
+use crate::exit::CliError;
+
+pub(crate) fn create_private_directory(path: &Path) -> Result<(), CliError> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed_at(path))
+}
+
+/// Replaces a file atomically. It is durable on return, except for its name.
+pub(crate) fn write_private(path: &Path, content: impl AsRef<[u8]>) -> Result<(), CliError> {
+    let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let written = tempfile::NamedTempFile::new_in(directory).and_then(|mut file| {
+        file.write_all(content.as_ref())?;
+        file.as_file().sync_all()?;
+        Ok(file.persist(path).map(drop)?)
+    });
+    written.map_err(failed_at(path))
+}
+
+/// Changes who may use a file or a directory, and keeps the other bits of its mode.
+pub(crate) fn set_access(path: &Path, access: u32) -> std::io::Result<()> {
+    let mode = path.metadata()?.permissions().mode();
+    std::fs::set_permissions(path, Permissions::from_mode(mode & !0o777 | access))
+}
+
+fn failed_at(path: &Path) -> impl Fn(std::io::Error) -> CliError {
+    move |error| CliError::failed(format!("failed to write {}: {error}", path.display()))
+}

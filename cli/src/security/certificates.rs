@@ -1,0 +1,237 @@
+//! `varve security cert`: a CA in a directory, and the certificates that it signs.
+
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
+use varve_config::{BrokerConfig, ID_PLACEHOLDER};
+
+use crate::clock;
+use crate::exit::CliError;
+use crate::files::{create_private_directory, set_access, write_private};
+use crate::output::print_text;
+
+/// Maximum number of brokers that get a certificate.
+const NODES_MAX: i64 = 1_000;
+/// Seconds of a mean Gregorian year.
+const YEAR_SECONDS: i64 = 31_556_952;
+
+/// A CA, and the other certificates, are valid until the end of the year this many years from now.
+const CA_YEARS: i32 = 10;
+const LEAF_YEARS: i32 = 2;
+
+/// The commands about certificates.
+#[derive(Debug, Subcommand)]
+pub(crate) enum CertCommand {
+    /// Create a CA and certificates for brokers and a client, for development only
+    DevCa(DevCaArgs),
+    /// Create or renew one certificate, with the CA of `security init` or `dev-ca`
+    Issue(IssueArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct IssueArgs {
+    /// Directory with ca-key.pem
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// For the broker with this id
+    #[arg(long, value_name = "ID", requires = "hosts", required_unless_present = "client")]
+    broker: Option<u16>,
+    /// Host name or IP address of the broker; can be repeated
+    #[arg(long = "host", value_name = "NAME")]
+    hosts: Vec<String>,
+    /// For a client, which becomes the user CN=NAME
+    #[arg(long, value_name = "NAME", conflicts_with = "broker")]
+    client: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DevCaArgs {
+    /// Output directory
+    #[arg(value_name = "DIR", default_value = "varve-certs")]
+    directory: PathBuf,
+    /// Additional host name or IP address of the brokers, beside localhost, 127.0.0.1 and ::1; can
+    /// be repeated
+    #[arg(long = "host", value_name = "NAME")]
+    hosts: Vec<String>,
+    /// Number of brokers that get a certificate for the internal listener, from broker 1 on
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX))]
+    nodes: u16,
+    /// Overwrite existing files
+    #[arg(long)]
+    force: bool,
+}
+
+pub(super) fn run(command: &CertCommand) -> Result<(), CliError> {
+    let IssueArgs { directory, broker, hosts, client } = match command {
+        CertCommand::DevCa(arguments) => return dev_ca(arguments),
+        CertCommand::Issue(arguments) => arguments,
+    };
+    let (authority, name) = (Authority::open(directory)?, client.as_deref().unwrap_or_default());
+    let file = broker.map_or_else(|| format!("client-{}.pem", name.replace('/', "_")), broker_file);
+    match broker {
+        Some(id) => authority.issue_for_broker(*id, hosts)?,
+        None => authority.issue(&file, name, &[], &[ClientAuth])?,
+    }
+    print_text(&format!("Wrote {file} and {} to {}.", key_file(&file), directory.display()))
+}
+
+fn dev_ca(arguments: &DevCaArgs) -> Result<(), CliError> {
+    let directory = &arguments.directory;
+    let mut hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
+    hosts.extend(arguments.hosts.iter().cloned());
+    if directory.join(CA).exists() && !arguments.force {
+        return Err(CliError::failed(format!("{} exists", directory.join(CA).display()))
+            .help("choose another directory, or overwrite it with --force"));
+    }
+    let authority = Authority::create(directory)?;
+    authority.issue(BROKER, "varve broker", &hosts, &[ServerAuth])?;
+    authority.issue(CLIENT, "varve client", &[], &[ClientAuth])?;
+    (1..=arguments.nodes).try_for_each(|id| authority.issue_for_broker(id, &hosts))?;
+    let directory = directory.canonicalize()?;
+    let at = |name: &str| directory.join(name).display().to_string();
+    let (ca, brokers) = (at(CA), arguments.nodes);
+    print_text(&format!(
+        "Created a CA and certificates for development in {}.\n\
+         The brokers' certificates are valid for {}. Keep the keys (*-key.pem) secret.\n\n\
+         In a broker's configuration file, for clients:\n\n\
+         [listeners.kafka]\n\
+         quic = true\n\n\
+         [listeners.kafka.tls]\n\
+         cert = \"{}\"\n\
+         key = \"{}\"\n\
+         # Require client certificates, with security.super_users = [\"User:CN=varve client\"]:\n\
+         # client_ca = \"{ca}\"\n\n\
+         and for the other brokers (here broker 1 of {brokers}; each broker has its own certificate):\n\n\
+         [listeners.internal]\n\
+         quic = true    # or false: TLS over TCP\n\n\
+         [listeners.internal.tls]\n\
+         cert = \"{}\"\n\
+         key = \"{}\"\n\
+         ca = \"{ca}\"\n\n\
+         For clients:\n\n  \
+         varve --ca {ca} --brokers quic://localhost:9092 cluster info\n  \
+         varve --ca {ca} --brokers tls://localhost:9092 cluster info\n  \
+         kcat -b localhost:9092 -X security.protocol=SSL -X ssl.ca.location={ca} -L\n\n\
+         and, if the broker requires client certificates, --tls-cert {} --tls-key {}.\n",
+        directory.display(),
+        hosts.join(", "),
+        at(BROKER),
+        at(&key_file(BROKER)),
+        at(&broker_file(1)),
+        at(&key_file(&broker_file(1))),
+        at(CLIENT),
+        at(&key_file(CLIENT)),
+    ))
+}
+
+/// File with the certificate of the CA.
+pub(crate) const CA: &str = "ca.pem";
+/// File with the private key of the CA.
+pub(super) const CA_KEY: &str = "ca-key.pem";
+/// File with a certificate that all brokers can present to clients.
+const BROKER: &str = "broker.pem";
+const CLIENT: &str = "client.pem";
+
+/// File with the certificate of broker `id`, for clients and for other brokers.
+pub(crate) fn broker_file(id: u16) -> String {
+    format!("broker-{id}.pem")
+}
+
+/// File with the private key of a certificate.
+pub(crate) fn key_file(certificate: &str) -> String {
+    format!("{}-key.pem", certificate.strip_suffix(".pem").unwrap_or(certificate))
+}
+
+/// A CA, and the directory of its files.
+pub(crate) struct Authority {
+    directory: PathBuf,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+impl Authority {
+    /// Replaces the CA that the directory has.
+    pub(crate) fn create(directory: &Path) -> Result<Self, CliError> {
+        create_private_directory(directory)?;
+        let (params, key) = (ca_params()?, KeyPair::generate().map_err(failed)?);
+        write_pair(directory, CA, &params.self_signed(&key).map_err(failed)?, &key)?;
+        Ok(Self { directory: directory.to_owned(), issuer: Issuer::new(params, key) })
+    }
+
+    fn open(directory: &Path) -> Result<Self, CliError> {
+        let path = directory.join(CA_KEY);
+        let text = std::fs::read_to_string(&path)
+            .map_err(|error| CliError::failed(format!("{}: {error}", path.display())))?;
+        let issuer = Issuer::new(ca_params()?, KeyPair::from_pem(&text).map_err(failed)?);
+        Ok(Self { directory: directory.to_owned(), issuer })
+    }
+
+    pub(crate) fn issue_for_broker(&self, id: u16, hosts: &[String]) -> Result<(), CliError> {
+        let peer_name = BrokerConfig::default().listeners.internal.tls.peer_name;
+        let hosts = [hosts, &[peer_name.replace(ID_PLACEHOLDER, &id.to_string())]].concat();
+        // A broker is also a client of the other brokers.
+        self.issue(
+            &broker_file(id),
+            &format!("varve broker {id}"),
+            &hosts,
+            &[ServerAuth, ClientAuth],
+        )
+    }
+
+    fn issue(
+        &self,
+        file: &str,
+        name: &str,
+        hosts: &[String],
+        usages: &[ExtendedKeyUsagePurpose],
+    ) -> Result<(), CliError> {
+        let mut params = params(hosts, name, LEAF_YEARS)?;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = usages.to_vec();
+        let key = KeyPair::generate().map_err(failed)?;
+        write_pair(
+            &self.directory,
+            file,
+            &params.signed_by(&key, &self.issuer).map_err(failed)?,
+            &key,
+        )
+    }
+}
+
+fn write_pair(
+    directory: &Path,
+    file: &str,
+    certificate: &rcgen::Certificate,
+    key: &KeyPair,
+) -> Result<(), CliError> {
+    write_private(&directory.join(file), certificate.pem())?;
+    set_access(&directory.join(file), 0o644)?;
+    write_private(&directory.join(key_file(file)), key.serialize_pem())
+}
+
+fn ca_params() -> Result<CertificateParams, CliError> {
+    let mut params = params(&[], "varve CA", CA_YEARS)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(params)
+}
+
+fn params(hosts: &[String], name: &str, years: i32) -> Result<CertificateParams, CliError> {
+    let params = CertificateParams::new(hosts);
+    let mut params = params.map_err(|error| {
+        CliError::usage(format!("failed to create a certificate for {}: {error}", hosts.join(", ")))
+    })?;
+    let year = 1970 + i32::try_from(clock::unix_ms() / 1_000 / YEAR_SECONDS).unwrap_or(0);
+    // A day earlier, because the mean year can begin before the real one.
+    params.not_before = rcgen::date_time_ymd(year - 1, 12, 30);
+    params.not_after = rcgen::date_time_ymd(year + years + 1, 1, 1);
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    Ok(params)
+}
+
+fn failed(error: rcgen::Error) -> CliError {
+    CliError::failed(format!("failed to create a certificate: {error}"))
+}

@@ -1,0 +1,185 @@
+//! `varve security init`: the files of a new cluster with TLS, passwords and ACLs.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use rand::distr::{Alphanumeric, SampleString};
+use varve_config::{BrokerConfig, Voter};
+
+use super::certificates::{Authority, CA, CA_KEY, broker_file, key_file};
+use super::names::quoted;
+use crate::exit::CliError;
+use crate::files::{create_private_directory, write_private};
+use crate::output::print_text;
+use crate::profile::{Profile, Profiles};
+
+const ADMIN: &str = "admin";
+const PASSWORD_FILE: &str = "admin-password";
+/// The internal port and the HTTP port are this far above the port for clients, as by default.
+const INTERNAL_OFFSET: u16 = 100;
+const HTTP_OFFSET: u16 = 552;
+const VOTERS_MAX: usize = 3;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct InitArgs {
+    /// Directory for the files; it has the same path on all machines
+    #[arg(value_name = "DIR", default_value = "varve-cluster")]
+    directory: PathBuf,
+    /// Host name or IP address of a broker; repeat it for each broker
+    #[arg(long = "host", value_name = "NAME", value_delimiter = ',', default_value = "localhost")]
+    hosts: Vec<String>,
+    /// Number of brokers, if they share hosts [default: one for each --host]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=50))]
+    nodes: Option<u16>,
+    /// Port for clients; further brokers of a host use the next ports
+    #[arg(long, default_value_t = 9092, value_parser = clap::value_parser!(u16).range(1..=64_000))]
+    port: u16,
+    /// Do not store the administrator in a profile
+    #[arg(long)]
+    no_profile: bool,
+}
+
+/// 142 random bits, without characters that need quotes.
+pub(super) fn generate_password() -> String {
+    Alphanumeric.sample_string(&mut rand::rng(), 24)
+}
+
+/// Lets a broker use TLS and passwords, with the files in `directory`.
+pub(crate) fn secure(config: &mut BrokerConfig, directory: &Path, id: u16) {
+    let [cert, key, ca] = [broker_file(id), key_file(&broker_file(id)), CA.to_owned()]
+        .map(|name| Some(directory.join(name)));
+    let (kafka, internal) = (&mut config.listeners.kafka, &mut config.listeners.internal.tls);
+    kafka.auth = vec!["password".to_owned()];
+    (kafka.tls.cert, kafka.tls.key) = (cert.clone(), key.clone());
+    (internal.cert, internal.key, internal.ca) = (cert, key, ca);
+    config.security.admin_password_file = Some(directory.join(PASSWORD_FILE));
+}
+
+/// The profile of the administrator, without brokers. Creates its password file if there is none.
+pub(crate) fn administrator(directory: &Path) -> Result<Profile, CliError> {
+    let path = directory.join(PASSWORD_FILE);
+    if !path.exists() {
+        write_private(&path, format!("{}\n", generate_password()))?;
+    }
+    let password = Some(std::fs::read_to_string(path)?.trim_end().to_owned());
+    Ok(Profile {
+        user: Some(ADMIN.to_owned()),
+        password,
+        ca: Some(directory.join(CA)),
+        ..Profile::default()
+    })
+}
+
+pub(super) fn run(arguments: &InitArgs) -> Result<(), CliError> {
+    let count = arguments.nodes.map_or(arguments.hosts.len(), usize::from);
+    if count < arguments.hosts.len() || count > 50 {
+        return Err(CliError::usage("each host needs a broker, and there can be at most 50"));
+    }
+    let is_host = |host: &String| {
+        host.parse::<IpAddr>().is_ok()
+            || (!host.is_empty()
+                && host.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it)))
+    };
+    if let Some(host) = arguments.hosts.iter().find(|host| !is_host(host)) {
+        return Err(CliError::usage(format!(
+            "--host {host}: expected a host name or an IP address, without a port"
+        )));
+    }
+    if arguments.directory.join(CA_KEY).exists() {
+        return Err(CliError::failed(format!("{} has the files of a cluster", arguments.directory.display()))
+            .help("choose another directory; to add a broker or renew a certificate, use varve security cert issue"));
+    }
+    create_private_directory(&arguments.directory)?;
+    let directory = arguments.directory.canonicalize()?;
+    let hosts: Vec<&String> = arguments.hosts.iter().cycle().take(count).collect();
+    let port = |index: usize| {
+        arguments.port + hosts[..index].iter().filter(|it| **it == hosts[index]).count() as u16
+    };
+    let brokers: Vec<_> = (1..)
+        .zip(&hosts)
+        .map(|(id, host)| Broker { id, host, port: port(usize::from(id) - 1) })
+        .collect();
+    let authority = Authority::create(&directory)?;
+    let mut text = format!("Created the files in {}. Start the brokers:\n\n", directory.display());
+    for broker in &brokers {
+        authority.issue_for_broker(broker.id, std::slice::from_ref(broker.host))?;
+        let file = directory.join(if count == 1 {
+            "varve.toml".to_owned()
+        } else {
+            format!("broker-{}.toml", broker.id)
+        });
+        write_private(&file, broker.config(&directory, &brokers).to_text())?;
+        text += &format!(
+            "  varve broker -c {}    # on {}\n",
+            quoted(&file.display().to_string()),
+            broker.host
+        );
+    }
+    if !brokers.iter().all(Broker::is_local) {
+        text += &format!(
+            "\nOn its machine, each broker needs its configuration, {CA}, {PASSWORD_FILE}, broker-ID.pem and\n\
+             broker-ID-key.pem, in the same directory. Keep {CA_KEY} away from the brokers.\n"
+        );
+    }
+    let brokers = brokers.iter().map(|broker| format!("tls://{}", broker.address(0))).collect();
+    let profile = Profile { brokers, ..administrator(&directory)? };
+    text += &format!("\nThe password of the user {ADMIN} is in the file {PASSWORD_FILE}.");
+    if !arguments.no_profile {
+        let name = Profiles::update(|profiles| {
+            Ok(profiles.add(&directory.file_name().unwrap_or_default().to_string_lossy(), profile))
+        })?;
+        text += &format!(" Commands now use it, through the profile {name}.");
+    }
+    print_text(&format!(
+        "{text} Then:\n\n  varve topic create orders\n  \
+         varve security user create billing --produce orders --for java > billing.properties"
+    ))
+}
+
+struct Broker<'a> {
+    id: u16,
+    host: &'a String,
+    port: u16,
+}
+
+impl Broker<'_> {
+    fn config(&self, directory: &Path, all: &[Self]) -> BrokerConfig {
+        let mut config = BrokerConfig {
+            data_dir: directory.join(format!("data-{}", self.id)),
+            ..BrokerConfig::default()
+        };
+        config.node.id = self.id.into();
+        let ip = match (self.host.parse::<IpAddr>(), self.is_local()) {
+            (Ok(ip), true) => ip,
+            (Ok(IpAddr::V6(_)), false) => Ipv6Addr::UNSPECIFIED.into(),
+            (_, true) => Ipv4Addr::LOCALHOST.into(),
+            (_, false) => Ipv4Addr::UNSPECIFIED.into(),
+        };
+        let (kafka, internal) = (&mut config.listeners.kafka, &mut config.listeners.internal);
+        (kafka.bind, kafka.advertised) = (SocketAddr::new(ip, self.port), Some(self.address(0)));
+        (internal.bind, internal.advertised) =
+            (SocketAddr::new(ip, self.port + INTERNAL_OFFSET), Some(self.address(INTERNAL_OFFSET)));
+        config.http.bind = Some(
+            (
+                if self.is_local() { ip } else { Ipv4Addr::LOCALHOST.into() },
+                self.port + HTTP_OFFSET,
+            )
+                .into(),
+        );
+        let voters = all.iter().take(if all.len() < VOTERS_MAX { 1 } else { VOTERS_MAX });
+        config.cluster.voters = voters
+            .map(|it| Voter { id: it.id.into(), address: it.address(INTERNAL_OFFSET) })
+            .collect();
+        secure(&mut config, directory, self.id);
+        config
+    }
+
+    fn is_local(&self) -> bool {
+        self.host == "localhost" || self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
+
+    fn address(&self, offset: u16) -> String {
+        let (host, port) = (self.host, self.port + offset);
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
+}

@@ -1,0 +1,219 @@
+//! `varve security user`.
+
+use varve_client::acl::{AclFilter, USER_PREFIX};
+use varve_client::quota::EntityName;
+use varve_client::{Admin, ErrorCode, Secret};
+
+use super::acls::{self, Rights};
+use super::client_config::{ClientKind, client_config};
+use super::init::generate_password;
+use super::{names, roles};
+use crate::connection::ConnectionArgs;
+use crate::exit::CliError;
+use crate::output::{OutputArgs, confirm, print_note, print_text};
+use crate::profile::Profiles;
+use crate::table::Table;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum UserCommand {
+    /// Create a user with its rights, and print its password once
+    Create {
+        #[command(flatten)]
+        user: PasswordArgs,
+        #[command(flatten)]
+        rights: Rights,
+        /// Add it to this role; the members of `administrators` may do everything
+        #[arg(long, value_name = "ROLE")]
+        role: Vec<String>,
+    },
+    /// Replace the password of a user; its open connections stay
+    Password(PasswordArgs),
+    /// Print the settings of a client for a user
+    #[command(mut_arg("client", |it| it.required(true)))]
+    Config(PasswordArgs),
+    /// List the users that have a password
+    List(OutputArgs),
+    /// Delete a user with its ACLs, roles and quotas, and close its connections
+    Delete {
+        #[arg(value_parser = names::user)]
+        name: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct PasswordArgs {
+    #[arg(value_parser = names::user)]
+    name: String,
+    /// Read the user's password from standard input
+    #[arg(long)]
+    password_stdin: bool,
+    /// Print the settings of this client, with the password
+    #[arg(long = "for", value_enum, value_name = "CLIENT")]
+    client: Option<ClientKind>,
+}
+
+pub(super) async fn run(
+    connection: &ConnectionArgs,
+    command: &UserCommand,
+) -> Result<(), CliError> {
+    match command {
+        UserCommand::Create { user, rights, role } => create(connection, user, rights, role).await,
+        UserCommand::Password(user) => {
+            let (password, admin) = (user.new_password()?, connection.admin().await?);
+            if !exists(&admin, &user.name).await? {
+                return Err(unknown(&user.name));
+            }
+            admin.set_password(&user.name, &Secret::new(&password)).await?;
+            print_note(&format!("Replaced the password of {}.", user.name));
+            user.print(connection, &password)?;
+            update_profiles(connection, &user.name, &password)
+        }
+        UserCommand::Config(user) => {
+            let own = connection.target()?.config.sasl;
+            let own = own.password.filter(|_| own.username.as_ref() == Some(&user.name));
+            let password = user
+                .given_password()?
+                .or(own.map(|it| String::from_utf8_lossy(it.expose()).into_owned()));
+            if password.is_none() {
+                print_note(
+                    "Replace PASSWORD: the cluster does not store it. For a new one, use `password` instead of `config`.",
+                );
+            }
+            user.print(connection, password.as_deref().unwrap_or("PASSWORD"))
+        }
+        UserCommand::List(output) => {
+            let admin = connection.admin().await?;
+            let (users, members) = (admin.list_users().await?, roles::members(&admin).await?);
+            let mut table = Table::new(["USER", "MECHANISMS", "ROLES"]);
+            for user in users {
+                let roles: Vec<_> =
+                    members.iter().filter(|it| it.user == user.name).map(|it| &*it.role).collect();
+                table.row([
+                    user.name.into(),
+                    user.mechanisms.join(" ").into(),
+                    roles.join(" ").into(),
+                ]);
+            }
+            table.print(output)
+        }
+        UserCommand::Delete { name, yes } => delete(&connection.admin().await?, name, *yes).await,
+    }
+}
+
+/// The password comes last, so that the command can be repeated after a failure.
+async fn create(
+    connection: &ConnectionArgs,
+    user: &PasswordArgs,
+    rights: &Rights,
+    roles: &[String],
+) -> Result<(), CliError> {
+    let (name, password) = (&user.name, user.new_password()?);
+    if ["*", "ANONYMOUS"].contains(&name.as_str()) {
+        return Err(CliError::usage(format!("a user cannot have the name {name}")));
+    }
+    let (acls, admin) = (rights.acls(&format!("{USER_PREFIX}{name}"))?, connection.admin().await?);
+    if exists(&admin, name).await? {
+        let help = format!(
+            "add rights with varve security grant {0}, or use varve security user password {0}",
+            names::quoted(name)
+        );
+        return Err(CliError::failed(format!("the user {name} exists")).help(help));
+    }
+    if !acls.is_empty() {
+        admin.create_acls(&acls).await?;
+    }
+    for role in roles {
+        admin.alter_role(role, std::slice::from_ref(name), &[]).await?;
+    }
+    admin.set_password(name, &Secret::new(&password)).await?;
+    print_note(format!("Created the user {name}.\n{}", acls::lines("  ", &acls)).trim_end());
+    acls::note_missing_topics(&admin, &acls).await;
+    user.print(connection, &password)
+}
+
+/// The ACLs go last: without those that deny, a user could do more than before.
+async fn delete(admin: &Admin, name: &str, is_confirmed: bool) -> Result<(), CliError> {
+    let filter =
+        AclFilter { principal: Some(format!("{USER_PREFIX}{name}")), ..AclFilter::default() };
+    let acls = match admin.describe_acls(&filter).await {
+        Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => Vec::new(),
+        acls => acls?,
+    };
+    if !exists(admin, name).await? {
+        return Err(unknown(name));
+    }
+    confirm(&format!("Delete the user {name} and its {} ACLs?", acls.len()), is_confirmed, false)?;
+    let (members, quotas) = (roles::members(admin).await?, admin.describe_quotas().await?);
+    admin.delete_user(name).await?;
+    for member in members.into_iter().filter(|it| it.user == name) {
+        admin.alter_role(&member.role, &[], &[member.user]).await?;
+    }
+    for quota in quotas.into_iter().filter(|it| it.entity.user == EntityName::Named(name.into())) {
+        admin.alter_quotas(&quota.entity, &[(quota.key, None)]).await?;
+    }
+    if !acls.is_empty() {
+        admin.delete_acls(&[filter]).await?;
+    }
+    print_text(format!("Deleted the user {name}.\n{}", acls::lines("deleted: ", &acls)).trim_end())
+}
+
+impl PasswordArgs {
+    fn given_password(&self) -> Result<Option<String>, CliError> {
+        if !self.password_stdin {
+            return Ok(None);
+        }
+        let mut line = String::new();
+        std::io::stdin().read_line(&mut line)?;
+        match line.trim_end_matches(['\r', '\n']) {
+            "" => Err(CliError::usage("standard input has no password")),
+            password => Ok(Some(password.to_owned())),
+        }
+    }
+
+    fn new_password(&self) -> Result<String, CliError> {
+        Ok(self.given_password()?.unwrap_or_else(generate_password))
+    }
+
+    /// Standard output gets only the password or the settings, so that it can go to a file.
+    fn print(&self, connection: &ConnectionArgs, password: &str) -> Result<(), CliError> {
+        match self.client {
+            Some(kind) => {
+                print_text(&client_config(kind, &connection.target()?.config, &self.name, password))
+            }
+            None if self.password_stdin => Ok(()),
+            None => {
+                print_note("This is the password. It is not shown again:");
+                print_text(password)
+            }
+        }
+    }
+}
+
+/// Otherwise an administrator would lock themselves out.
+fn update_profiles(
+    connection: &ConnectionArgs,
+    user: &str,
+    password: &str,
+) -> Result<(), CliError> {
+    let Some(name) = connection.target()?.profile else { return Ok(()) };
+    Profiles::update(|profiles| {
+        let own = profiles
+            .all
+            .iter_mut()
+            .filter(|it| it.name == name && it.user.as_deref() == Some(user));
+        own.for_each(|profile| profile.password = Some(password.to_owned()));
+        Ok(())
+    })
+}
+
+async fn exists(admin: &Admin, name: &str) -> Result<bool, CliError> {
+    Ok(admin.list_users().await?.iter().any(|user| user.name == name))
+}
+
+fn unknown(name: &str) -> CliError {
+    CliError::failed(format!("no user {name} has a password"))
+        .help("list the users: varve security user list")
+}

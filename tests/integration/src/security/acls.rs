@@ -1,0 +1,216 @@
+//! What users with few rights get from every API and from the HTTP port.
+
+use varve_harness::batches::batch_of;
+use varve_harness::clock::wait_for;
+use varve_harness::cluster::PATIENCE;
+use varve_harness::connection::{FETCH_VERSION, commit_request, fetch_request};
+use varve_harness::generated::{NAMES, Values};
+use varve_harness::http::{get, get_with};
+use varve_harness::secured::{self, ADMIN};
+use varve_protocol::acl::{Acl, Operation, Permission, Resource};
+use varve_protocol::messages::incremental_alter_configs::{AlterConfigsResource, AlterableConfig};
+use varve_protocol::messages::{
+    FetchRequest, FindCoordinatorRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
+    MetadataRequest,
+};
+use varve_protocol::wire::ApiKey;
+
+use super::tenant::Tenant;
+
+const ROUTES: [&str; 6] = [
+    "/metrics",
+    "/metrics/partitions",
+    "/v1/cluster/health",
+    "/v1/brokers",
+    "/v1/brokers/1/safe-to-stop",
+    "/v1/partitions",
+];
+
+/// Kafka CVE-2026-41115, Pulsar CVE-2024-29834.
+#[test]
+fn the_documented_permissions_come_from_the_code() {
+    let table = varve_server::permissions_table();
+    assert!(
+        include_str!("../../../../docs/permissions.md").contains(&table),
+        "docs/permissions.md needs this table:\n{table}"
+    );
+}
+
+/// Pulsar CVE-2026-105934, redpanda#30989.
+#[test]
+fn a_user_without_acls_is_denied_everywhere() {
+    let mut tenant = Tenant::start(&[]);
+    secured::set_password(&mut tenant.admin, "nobody");
+    let topic_ids = NAMES.map(|name| tenant.admin.topic_metadata(name).unwrap().topic_id);
+    let events = |tenant: &Tenant| {
+        tenant.administer(async |admin| admin.describe_events(None, 0, 1_000).await).unwrap()
+    };
+    let (before, mut nobody, mut served) =
+        (events(&tenant), secured::log_in(&tenant.broker, "nobody"), Vec::new());
+    for api in ApiKey::ALL.iter().filter(|api| !api.name().starts_with("Sasl")) {
+        for version in api
+            .codec_versions()
+            .filter(|it| (api.announced().min_version..=api.announced().max_version).contains(it))
+        {
+            let response = Values::new(*api, topic_ids, 0).call(&mut nobody, version).unwrap();
+            if !["29", "30", "31", "53"]
+                .iter()
+                .any(|code| response.contains(&format!("error_code: {code}")))
+            {
+                served.push(api.name());
+            }
+        }
+    }
+    served.dedup();
+    // Listings are empty, and DescribeLogDirs has no error code in old versions.
+    let expected = "ListGroups ApiVersions DescribeLogDirs CreateDelegationToken RenewDelegationToken ExpireDelegationToken \
+                    DescribeDelegationToken DescribeCluster ListTransactions";
+    assert_eq!(served.join(" "), expected);
+    assert_eq!(events(&tenant), before);
+    for route in ROUTES {
+        let statuses = [
+            get(tenant.broker.http(), route),
+            tenant.get("unknown", route),
+            tenant.get("nobody", route),
+        ]
+        .map(|it| it.0);
+        assert_eq!(statuses, [401, 401, 403], "{route}");
+    }
+    assert_eq!(
+        ["/livez", "/readyz", "/startupz"].map(|probe| get(tenant.broker.http(), probe).0),
+        [200; 3]
+    );
+}
+
+/// Pulsar CVE-2022-34321, CVE-2026-105931.
+#[test]
+fn http_hides_the_names_that_a_user_may_not_describe() {
+    let mut tenant = Tenant::start(&[("http.hosts", "[\"known.example\"]")]);
+    tenant.allow(Operation::Describe, Resource::CLUSTER);
+    for name in NAMES {
+        tenant.admin.produce(name, 0, batch_of("a")).unwrap();
+        wait_for("the coordinator", PATIENCE, || {
+            tenant
+                .admin
+                .call(2, &FindCoordinatorRequest { key: name.to_owned(), ..Default::default() })
+                .unwrap();
+            (tenant.admin.call(8, &commit_request(name, name, &[(0, 0)])).unwrap().topics[0]
+                .partitions[0]
+                .error_code
+                == 0)
+                .then_some(())
+        });
+    }
+    let shown = |user| {
+        let text = ROUTES.map(|route| tenant.get(user, route).1).concat();
+        ["topic=\"open", "topic=\"closed", "group=\"closed", "\"closed\""]
+            .map(|name| text.contains(name))
+    };
+    assert_eq!((shown(ADMIN), shown("ann")), ([true; 4], [true, false, false, false]));
+    let status = |host| get_with(tenant.broker.http(), "/metrics", &format!("Host: {host}:9644")).0;
+    assert_eq!((status("known.example"), status("evil.example")), (401, 421));
+}
+
+#[test]
+fn caches_and_fetch_sessions_grant_nothing() {
+    let mut tenant = Tenant::start(&[]);
+    let (mut ann, everything) =
+        (tenant.ann(), MetadataRequest { topics: None, ..MetadataRequest::default() });
+    for _ in 0..3 {
+        assert_eq!(
+            [&mut tenant.admin, &mut ann].map(|it| it.call(12, &everything).unwrap().topics.len()),
+            [2, 1]
+        );
+    }
+    let first = |topic| FetchRequest { session_epoch: 0, ..fetch_request(topic, &[(0, 0)], 0) };
+    let next = |session_id| FetchRequest {
+        session_id,
+        session_epoch: 1,
+        max_bytes: 1_000,
+        ..FetchRequest::default()
+    };
+    let foreign = tenant.admin.call(FETCH_VERSION, &first("closed")).unwrap().session_id;
+    assert_eq!(ann.call(FETCH_VERSION, &next(foreign)).unwrap().error_code, 70);
+    let own = ann.call(FETCH_VERSION, &first("open")).unwrap().session_id;
+    let denial = Acl {
+        permission: Permission::Deny,
+        ..Acl::allow("User:ann", Operation::Read, Resource::topic("open"))
+    };
+    secured::create_acls(&mut tenant.admin, [denial]);
+    tenant.admin.produce("open", 0, batch_of("a")).unwrap();
+    assert_eq!(
+        ann.call(FETCH_VERSION, &next(own)).unwrap().responses[0].partitions[0].error_code,
+        29
+    );
+}
+
+/// Kafka CVE-2026-112375.
+#[test]
+fn a_denied_change_is_not_validated_and_names_what_is_missing() {
+    let tenant = Tenant::start(&[]);
+    let resource = |name: &str| {
+        let configs = vec![AlterableConfig {
+            name: "retention.ms".to_owned(),
+            config_operation: 0,
+            value: Some("x".to_owned()),
+        }];
+        AlterConfigsResource { resource_type: 2, resource_name: name.to_owned(), configs }
+    };
+    let request = IncrementalAlterConfigsRequest {
+        resources: ["open", "closed", "missing"].map(resource).into(),
+        validate_only: false,
+    };
+    let results = tenant.ann().call(1, &request).unwrap().responses;
+    assert_eq!(results.iter().map(|it| it.error_code).collect::<Vec<_>>(), [40, 29, 29]);
+    assert_eq!(
+        results[1].error_message.as_deref(),
+        Some("User:ann lacks AlterConfigs on Topic:closed")
+    );
+}
+
+/// redpanda#3366.
+#[test]
+fn writing_to_a_topic_is_enough_for_a_producer_id() {
+    let mut tenant = Tenant::start(&[]);
+    secured::set_password(&mut tenant.admin, "writer");
+    let (mut writer, request) = (
+        secured::log_in(&tenant.broker, "writer"),
+        InitProducerIdRequest { transactional_id: None, ..Default::default() },
+    );
+    assert_eq!(writer.call(4, &request).unwrap().error_code, 31);
+    secured::create_acls(
+        &mut tenant.admin,
+        [Acl::allow("User:writer", Operation::Write, Resource::topic("open"))],
+    );
+    assert_eq!(writer.call(4, &request).unwrap().error_code, 0);
+}
+
+#[test]
+fn report_mode_serves_denied_requests_and_the_audit_log_has_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("audit");
+    let tenant = Tenant::start(&[
+        ("security.mode", "\"report\""),
+        ("security.audit_file", &format!("{file:?}")),
+        ("security.audit_bytes_max", "\"64KiB\""),
+    ]);
+    let mut ann = tenant.ann();
+    assert_eq!(ann.produce("closed", 0, batch_of("a")).unwrap().error_code, 0);
+    let audit = wait_for("the line", PATIENCE, || {
+        std::fs::read_to_string(&file).ok().filter(|it| it.contains("reported"))
+    });
+    for part in [
+        "Write on Topic:closed",
+        "set the password of ann",
+        "Allow User:ann All on Topic:open",
+        "Create on Topic:open",
+        "PLAIN",
+    ] {
+        assert!(audit.contains(part), "{part} is not in {audit}");
+    }
+    wait_for("a second file", PATIENCE, || {
+        (0..100)
+            .for_each(|_| drop(ann.produce(&rand::random::<u64>().to_string(), 0, batch_of("a"))));
+        file.with_extension("1").exists().then_some(())
+    });
+}

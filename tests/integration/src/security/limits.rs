@@ -1,0 +1,164 @@
+//! What a request, and a connection without a login, can cost.
+
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
+
+use varve_harness::batches::batch_of;
+use varve_harness::clock::wait_for;
+use varve_harness::cluster::PATIENCE;
+use varve_harness::connection::{
+    Connection, FETCH_VERSION, PRODUCE_VERSION, commit_request, fetch_request, produce_request,
+};
+use varve_harness::scenarios::hostile;
+use varve_harness::secured::ADMIN;
+use varve_protocol::messages::fetch::ForgottenTopic;
+use varve_protocol::messages::offset_fetch::OffsetFetchRequestGroup;
+use varve_protocol::messages::{
+    FetchRequest, FindCoordinatorRequest, InitProducerIdRequest, OffsetFetchRequest,
+};
+use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
+
+use super::tenant::Tenant;
+
+/// Returns the first result that is not a sign of a starting coordinator.
+fn when_loaded(
+    connection: &mut Connection,
+    key_type: i8,
+    call: impl Fn(&mut Connection) -> i16,
+) -> i16 {
+    wait_for("the coordinator", PATIENCE, || {
+        connection
+            .call(
+                2,
+                &FindCoordinatorRequest { key: "a".to_owned(), key_type, ..Default::default() },
+            )
+            .unwrap();
+        Some(call(connection)).filter(|code| !(14..=16).contains(code))
+    })
+}
+
+fn commit(connection: &mut Connection, group: &str, count: usize) -> i16 {
+    let request = commit_request(group, "open", &vec![(0, 0); count]);
+    when_loaded(connection, 0, |it| {
+        it.call(8, &request).map_or(-1, |it| it.topics[0].partitions[0].error_code)
+    })
+}
+
+/// Kafka CVE-2026-111108, CVE-2026-111115. `.ci/nightly hostile` sends a million, and also limits the latency.
+#[test]
+fn hostile_requests_stay_within_the_budgets() {
+    let folder = tempfile::tempdir().unwrap();
+    let harm = hostile::run(folder.path(), 4_000, 1);
+    assert!(
+        harm.memory_peak_mib <= harm.memory_max_mib && harm.responses > harm.requests / 2,
+        "{harm:?}"
+    );
+}
+
+/// Kafka CVE-2026-114349, CVE-2026-111073.
+#[test]
+fn decompression_is_limited_for_the_whole_request() {
+    let tenant = Tenant::start(&[]);
+    let mut builder = BatchBuilder::new(Compression::Zstd);
+    builder.push(NewRecord { value: Some(&vec![0; 4 << 20]), ..NewRecord::default() }).unwrap();
+    let mut request = produce_request("open", 0, builder.build().unwrap());
+    request.topic_data[0].partition_data =
+        vec![request.topic_data[0].partition_data[0].clone(); 5_000];
+    let before = tenant.broker.figures().cpu;
+    let response = tenant.ann().call(PRODUCE_VERSION, &request).unwrap();
+    let accepted = response
+        .responses
+        .iter()
+        .flat_map(|it| &it.partition_responses)
+        .filter(|it| it.error_code == 0)
+        .count();
+    assert!(
+        accepted < 500 && tenant.broker.figures().cpu - before < Duration::from_secs(5),
+        "{accepted}"
+    );
+}
+
+#[test]
+fn repeated_names_multiply_nothing() {
+    let mut tenant = Tenant::start(&[]);
+    assert_eq!(commit(&mut tenant.admin, "open", 1), 0);
+    let group =
+        OffsetFetchRequestGroup { group_id: "open".to_owned(), topics: None, ..Default::default() };
+    let response = tenant
+        .admin
+        .call(8, &OffsetFetchRequest { groups: vec![group; 3_000], ..Default::default() })
+        .unwrap();
+    assert_eq!(response.groups.iter().filter(|group| !group.topics.is_empty()).count(), 1);
+    commit(&mut tenant.admin, &"g".repeat(32_000), 37_000);
+    assert!(tenant.broker.figures().resident_peak_bytes < 300 << 20);
+    assert_eq!(commit(&mut tenant.ann(), "open", 1), 0);
+}
+
+#[test]
+fn groups_and_transactions_are_limited_in_bytes() {
+    let mut tenant = Tenant::start(&[
+        ("memory.group_bytes_max", "\"1MiB\""),
+        ("memory.transaction_bytes_max", "\"1MiB\""),
+    ]);
+    let name = |number: usize| format!("{number:030000}");
+    let start = |connection: &mut Connection, number| {
+        let request = InitProducerIdRequest {
+            transactional_id: Some(name(number)),
+            transaction_timeout_ms: 1_000,
+            ..Default::default()
+        };
+        when_loaded(connection, 1, |it| it.call(4, &request).unwrap().error_code)
+    };
+    let groups =
+        (0..100).take_while(|number| commit(&mut tenant.admin, &name(*number), 1) == 0).count();
+    let ids = (0..100).take_while(|number| start(&mut tenant.admin, *number) == 0).count();
+    assert!((1..36).contains(&groups) && (1..36).contains(&ids), "{groups} groups, {ids} IDs");
+    assert_eq!((commit(&mut tenant.admin, &name(0), 1), start(&mut tenant.admin, 0)), (0, 0));
+}
+
+#[test]
+fn a_waiting_fetch_ends_with_its_connection() {
+    let mut tenant = Tenant::start(&[
+        ("memory.request_bytes_max", "\"16MiB\""),
+        ("limits.request_bytes_max", "\"8MiB\""),
+    ]);
+    let forgotten_topics_data =
+        vec![ForgottenTopic { topic: "abc".to_owned(), ..Default::default() }; 300_000];
+    let request = FetchRequest {
+        min_bytes: i32::MAX,
+        forgotten_topics_data,
+        ..fetch_request("open", &[(0, 0)], i32::MAX)
+    };
+    tenant.ann().send(FETCH_VERSION, &request).unwrap();
+    assert_eq!(
+        tenant.admin.produce("closed", 0, batch_of(vec![0; 100_000])).unwrap().error_code,
+        0
+    );
+    wait_for("free memory", Duration::from_secs(10), || {
+        tenant.get(ADMIN, "/metrics").1.contains("varve_request_memory_bytes 0").then_some(())
+    });
+}
+
+#[test]
+fn strangers_use_up_no_descriptors_and_data_is_private() {
+    let mut tenant = Tenant::start(&[("ulimit -n", "400")]);
+    let ports = [tenant.broker.address(), tenant.broker.http()];
+    let _silent: Vec<_> =
+        ports.iter().cycle().take(900).map(|port| TcpStream::connect(port).unwrap()).collect();
+    tenant.admin.create_topic("many", 50, &[]).unwrap();
+    for partition in 0..50 {
+        assert_eq!(
+            tenant.admin.produce("many", partition, batch_of(vec![0; 100_000])).unwrap().error_code,
+            0
+        );
+    }
+    assert_eq!(tenant.ann().produce("open", 0, batch_of("a")).unwrap().error_code, 0);
+    for path in ["data", "data/varve.format", "data/metadata"] {
+        assert_eq!(
+            tenant.folder.path().join(path).metadata().unwrap().permissions().mode() & 0o077,
+            0,
+            "{path}"
+        );
+    }
+}

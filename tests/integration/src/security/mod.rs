@@ -1,0 +1,12 @@
+//! Logins, ACLs, quotas, and the limits for hostile clients. Tests name the faults of other brokers that they cover.
+//!
+//! The simulator covers restarts, failovers and forwarded requests (`world/access.rs`).
+
+mod acls;
+mod certificates;
+mod commands;
+mod limits;
+mod logins;
+mod quotas;
+mod tenant;
+mod tokens;

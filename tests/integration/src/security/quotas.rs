@@ -1,0 +1,85 @@
+//! Quotas of a real broker. `just tenants` measures how exact they are.
+
+use std::io::Write;
+
+use varve_client::quota::{EntityName, QuotaEntity, QuotaKey};
+use varve_harness::batches::batch_of;
+use varve_harness::connection::{
+    FETCH_VERSION, PRODUCE_VERSION, create_topic_request, fetch_request, produce_request,
+};
+use varve_protocol::acl::{Operation, Resource};
+use varve_protocol::messages::{ApiVersionsRequest, MetadataRequest, ProduceRequest};
+use varve_protocol::wire::{RequestHeader, encode_request};
+
+use super::tenant::Tenant;
+
+fn set(tenant: &Tenant, entity: &QuotaEntity, key: QuotaKey, value: Option<f64>) {
+    tenant.administer(async |admin| admin.alter_quotas(entity, &[(key, value)]).await).unwrap();
+}
+
+/// KAFKA-13341, KAFKA-9980, KAFKA-3586.
+#[test]
+fn a_default_applies_to_a_null_client_id_until_it_is_deleted() {
+    let (tenant, key) = (Tenant::start(&[]), QuotaKey::ProducerByteRate);
+    let default = QuotaEntity { client_id: EntityName::Default, ..QuotaEntity::default() };
+    let throttle_time_ms = || {
+        let header = RequestHeader {
+            api_key: 0,
+            api_version: PRODUCE_VERSION,
+            correlation_id: 1,
+            client_id: None,
+        };
+        let frame =
+            encode_request(&header, &produce_request("open", 0, batch_of(vec![0; 100_000])))
+                .unwrap();
+        let mut ann = tenant.ann();
+        ann.stream().write_all(&frame.to_bytes().unwrap()).unwrap();
+        ann.receive::<ProduceRequest>(PRODUCE_VERSION, 1).unwrap().throttle_time_ms
+    };
+    set(&tenant, &default, key, Some(1_000.0));
+    assert!((85_000..95_000).contains(&throttle_time_ms()));
+    set(&tenant, &default, key, None);
+    assert_eq!(throttle_time_ms(), 0);
+}
+
+/// KAFKA-9677.
+#[test]
+fn a_consumer_with_a_tiny_quota_makes_progress() {
+    let mut tenant = Tenant::start(&[]);
+    (0..100).for_each(|_| drop(tenant.admin.produce("open", 0, batch_of(vec![0; 5_000]))));
+    set(&tenant, &QuotaEntity::user("ann"), QuotaKey::ConsumerByteRate, Some(100.0));
+    let response = tenant.ann().call(FETCH_VERSION, &fetch_request("open", &[(0, 0)], 0)).unwrap();
+    let bytes = response.responses[0].partitions[0].records.to_bytes().unwrap().len();
+    assert!((5_000..6_000).contains(&bytes) && response.throttle_time_ms > 0, "{bytes} bytes");
+}
+
+#[test]
+fn mutations_request_time_and_connections_have_quotas() {
+    let (mut tenant, ann) = (Tenant::start(&[]), QuotaEntity::user("ann"));
+    tenant.allow(Operation::Create, Resource::CLUSTER);
+    set(&tenant, &ann, QuotaKey::ControllerMutationRate, Some(0.1));
+    let create = |name| {
+        tenant.ann().call(7, &create_topic_request(name, 20, 1)).unwrap().topics[0].error_code
+    };
+    assert_eq!([create("a"), create("b")], [0, 89]);
+
+    set(&tenant, &ann, QuotaKey::RequestPercentage, Some(0.000_1));
+    let mut connection = tenant.ann();
+    assert!(
+        (0..100).any(|_| connection
+            .call(12, &MetadataRequest::default())
+            .unwrap()
+            .throttle_time_ms
+            > 0)
+    );
+
+    let address =
+        QuotaEntity { ip: EntityName::Named("127.0.0.1".into()), ..QuotaEntity::default() };
+    set(&tenant, &address, QuotaKey::ConnectionCreationRate, Some(1.0));
+    let mut connections: Vec<_> = (0..30).map(|_| tenant.broker.connect()).collect();
+    let served = connections
+        .iter_mut()
+        .filter_map(|it| it.call(0, &ApiVersionsRequest::default()).ok())
+        .count();
+    assert!((10..20).contains(&served), "{served}");
+}

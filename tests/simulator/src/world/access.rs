@@ -1,0 +1,324 @@
+//! A second cluster whose clients log in, while brokers fail and an administrator changes users and ACLs.
+//!
+//! - `denied` has no right in any state of the metadata, although ACLs that allow everything come and go.
+//! - `former-N` has lost its password or its ACL, and each broker that ran at that time has applied this.
+//! - `allowed` has its right in every state, through changing ACLs, and renews its sessions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{sleep, timeout};
+use varve_client::{Admin, AdminError, Client, NewTopic, ProducerRecord, Stream, TopicId};
+use varve_config::{BrokerConfig, DurationMs};
+use varve_metadata::MetadataImage;
+use varve_protocol::ErrorCode;
+use varve_protocol::acl::{Acl, Operation, Permission, Resource};
+use varve_protocol::codec::Secret;
+use varve_protocol::messages::*;
+use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
+use varve_protocol::vocabulary::{BrokerId, TimestampMs};
+use varve_protocol::wire::{
+    Message, Reader, Request, RequestHeader, ResponseHeader, encode_request,
+};
+use varve_server::lifecycle::Setup;
+use varve_test::TestCluster;
+use varve_test::simulation::{Random, WALL_MS};
+
+use crate::invariants::{CheckResult, Violation, violated};
+use crate::spawn;
+
+const TOPIC: &str = "secret";
+const PASSWORD: &str = "password";
+const ROUNDS: u64 = 4;
+const SECOND: Duration = Duration::from_secs(1);
+/// An intruder tries another broker after this time without a response.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+struct Findings {
+    violation: Option<Violation>,
+    /// The users `former-0` up to this number, exclusive, have lost their right.
+    revoked_count: u64,
+    /// The requests that were served although their user may lose its right later.
+    served_count: u64,
+    acknowledged_count: u64,
+    is_over: bool,
+}
+
+pub(super) fn configure(config: &mut BrokerConfig, setup: &mut Setup) {
+    config.listeners.kafka.auth = vec!["password".to_owned()];
+    config.security.session_max_ms = Some(DurationMs(8_000));
+    setup.admin_password = Some(Secret::new(PASSWORD));
+    setup.snapshot_bytes_min = 500;
+}
+
+pub(super) async fn run(cluster: &TestCluster, mut random: Random) -> CheckResult {
+    sleep(2 * SECOND).await;
+    let log_in = async |user| {
+        cluster.client_builder().login(user, PASSWORD).build().await.expect("no fault has occurred")
+    };
+    let admin = log_in("admin").await.admin();
+    let topic = admin.create_topic(NewTopic::new(TOPIC).partitions(1).replication_factor(3)).await;
+    let topic_id = topic.expect("no fault has occurred").topic_id;
+    let formers: Vec<_> = (0..ROUNDS).map(|round| format!("former-{round}")).collect();
+    for user in formers.iter().map(String::as_str).chain(["denied", "allowed"]) {
+        retry(|| async { admin.set_password(user, &Secret::new(PASSWORD)).await }).await?;
+    }
+    let rights: Vec<_> =
+        formers.iter().map(|user| right(user, TOPIC)).chain([right("allowed", TOPIC)]).collect();
+    retry(|| admin.create_acls(&rights)).await?;
+    sleep(SECOND).await;
+
+    let findings = Arc::new(Mutex::new(Findings::default()));
+    spawn::task(produce(log_in("allowed").await, Arc::clone(&findings)));
+    for round in (0..ROUNDS).map(Some).chain([None, None]) {
+        let intruder =
+            Intruder { cluster: cluster.clone(), random: random.fork(), topic_id, round };
+        spawn::task(intruder.run(Arc::clone(&findings)));
+    }
+    spawn::task(inject_faults(cluster.clone(), random.fork(), Arc::clone(&findings)));
+    for (round, former) in (0..).zip(&formers) {
+        change_acls(&admin, round, &mut random).await?;
+        revoke(cluster, &admin, former, random.one_in(2)).await?;
+        findings.lock().revoked_count += 1;
+    }
+    sleep(4 * SECOND).await;
+    findings.lock().is_over = true;
+    let mut findings = findings.lock();
+    assert!(findings.served_count > 0 && findings.acknowledged_count > 0, "no request was served");
+    findings.violation.take().map_or(Ok(()), Err)
+}
+
+fn right(user: &str, topic: &str) -> Acl {
+    Acl::allow(&format!("User:{user}"), Operation::All, Resource::topic(topic))
+}
+
+/// Each step keeps `denied` out and `allowed` in. One request adds a denial and then allows everything (KAFKA-14214).
+async fn change_acls(admin: &Admin, round: u64, random: &mut Random) -> CheckResult {
+    let on_cluster = Acl::allow("User:denied", Operation::All, Resource::CLUSTER);
+    let denials = [right("denied", TOPIC), on_cluster.clone()]
+        .map(|acl| Acl { permission: Permission::Deny, ..acl });
+    let everything = [right("denied", "*"), on_cluster];
+    let [old, new] =
+        [round, round + 1].map(|round| [right("allowed", [TOPIC, "*"][round as usize % 2])]);
+    let added = [&denials[..], &everything, &new].concat();
+    retry(|| admin.create_acls(&added)).await?;
+    for deleted in [&old[..], &everything, &denials] {
+        sleep(Duration::from_millis(random.below(600))).await;
+        let filters: Vec<_> = deleted.iter().cloned().map(Into::into).collect();
+        retry(|| admin.delete_acls(&filters)).await?;
+    }
+    Ok(())
+}
+
+/// Brokers that do not run at the end must not serve the user when they start.
+async fn revoke(
+    cluster: &TestCluster,
+    admin: &Admin,
+    user: &str,
+    deletes_user: bool,
+) -> CheckResult {
+    let acl = right(user, TOPIC);
+    let filters = [acl.clone().into()];
+    match deletes_user {
+        true => retry(|| admin.delete_user(user)).await?,
+        false => retry(|| admin.delete_acls(&filters)).await?,
+    }
+    let is_applied = |image: &MetadataImage| {
+        !image.security().users.contains_key(user) || !image.security().acls.contains(&acl)
+    };
+    while !cluster.has_applied(is_applied) {
+        sleep(SECOND / 100).await;
+    }
+    Ok(())
+}
+
+async fn retry<T, F: Future<Output = Result<T, AdminError>>>(call: impl Fn() -> F) -> CheckResult {
+    for _ in 0..20 {
+        match call().await {
+            Ok(_) => return Ok(()),
+            Err(error) if error.is_retriable() => sleep(SECOND / 10).await,
+            Err(error) => {
+                return violated("an allowed user is never denied", format!("admin: {error}"));
+            }
+        }
+    }
+    violated(
+        "the cluster recovers after the faults end",
+        "the administrator cannot change the ACLs".to_owned(),
+    )
+}
+
+async fn inject_faults(cluster: TestCluster, mut random: Random, findings: Arc<Mutex<Findings>>) {
+    let all = cluster.brokers();
+    while !findings.lock().is_over {
+        sleep(Duration::from_millis(200 + random.below(1_500))).await;
+        let any = all[random.index(all.len())];
+        let broker = cluster.controller().filter(|_| random.one_in(2)).unwrap_or(any);
+        match random.below(6) {
+            0 | 1 => cluster.crash(broker),
+            2 => cluster.power_cut(broker),
+            3 => cluster.stop(broker),
+            4 => cluster.partition(&[broker], &all),
+            _ => all.iter().for_each(|broker| cluster.crash(*broker)),
+        }
+        sleep(Duration::from_millis(random.below(3_000))).await;
+        cluster.resume(broker);
+        cluster.heal();
+        all.iter().for_each(|broker| cluster.restart(*broker));
+        while random.one_in(2) && cluster.settled().await.is_err() {}
+    }
+}
+
+async fn produce(client: Client, findings: Arc<Mutex<Findings>>) {
+    let Ok(producer) = client.producer().build().await else { return };
+    while !findings.lock().is_over {
+        match producer.send(ProducerRecord::new(TOPIC, "record")).await {
+            Ok(_) => findings.lock().acknowledged_count += 1,
+            Err(error)
+                if error.is_fatal()
+                    || error.code() == Some(ErrorCode::TopicAuthorizationFailed) =>
+            {
+                findings.lock().violation =
+                    violated("an allowed user is never denied", error.to_string()).err();
+            }
+            Err(_) => {}
+        }
+        sleep(SECOND / 10).await;
+    }
+}
+
+/// Sends its requests to any broker.
+struct Intruder {
+    cluster: TestCluster,
+    random: Random,
+    topic_id: TopicId,
+    /// The round in which it loses its right; `None` for `denied`.
+    round: Option<u64>,
+}
+
+impl Intruder {
+    async fn run(mut self, findings: Arc<Mutex<Findings>>) {
+        let user = self.round.map_or("denied".to_owned(), |round| format!("former-{round}"));
+        let brokers = self.cluster.brokers();
+        while !findings.lock().is_over {
+            sleep(Duration::from_millis(self.random.below(800))).await;
+            let broker = brokers[self.random.index(brokers.len())];
+            let Ok(Some(mut stream)) = timeout(10 * PATIENCE, self.log_in(broker, &user)).await
+            else {
+                continue;
+            };
+            while !findings.lock().is_over {
+                let is_denied =
+                    self.round.is_none_or(|round| round < findings.lock().revoked_count);
+                let Ok(Some((api, is_served))) =
+                    timeout(PATIENCE, self.try_request(&mut stream)).await
+                else {
+                    break;
+                };
+                if is_served && is_denied {
+                    let what = format!("broker {broker} has served {api} for {user}");
+                    findings.lock().violation =
+                        violated("a denied user never succeeds", what).err();
+                }
+                findings.lock().served_count += u64::from(is_served);
+                sleep(Duration::from_millis(self.random.below(200))).await;
+            }
+        }
+    }
+
+    /// Connects as early as a starting broker allows.
+    async fn log_in(&self, broker: BrokerId, user: &str) -> Option<Box<dyn Stream>> {
+        let mut stream = loop {
+            match self.cluster.dial(broker).await {
+                Ok(stream) => break stream,
+                Err(_) => sleep(SECOND / 50).await,
+            }
+        };
+        call(&mut stream, 1, &SaslHandshakeRequest { mechanism: "PLAIN".to_owned() }).await?;
+        let auth_bytes = Secret::new(format!("\0{user}\0{PASSWORD}"));
+        (call(&mut stream, 1, &SaslAuthenticateRequest { auth_bytes }).await?.error_code == 0)
+            .then_some(stream)
+    }
+
+    /// Returns the API, and whether the broker has served the request.
+    async fn try_request(&mut self, stream: &mut Box<dyn Stream>) -> Option<(&'static str, bool)> {
+        let (name, topic_id) = (TOPIC.to_owned(), self.topic_id);
+        // The later versions name topics by their IDs.
+        let version = self.random.between(12, 13) as i16;
+        Some(match self.random.below(4) {
+            0 => {
+                let response =
+                    call(stream, 12, &MetadataRequest { topics: None, ..Default::default() })
+                        .await?;
+                ("Metadata", response.topics.iter().any(|topic| topic.topic_id == topic_id))
+            }
+            1 => {
+                let mut batch = BatchBuilder::new(Compression::None);
+                batch
+                    .push(NewRecord { timestamp: TimestampMs(WALL_MS), ..NewRecord::default() })
+                    .expect("it fits");
+                let partition_data =
+                    vec![produce::PartitionProduceData { index: 0, records: batch.build().ok() }];
+                let topic_data = vec![produce::TopicProduceData { name, topic_id, partition_data }];
+                let response = call(
+                    stream,
+                    version,
+                    &ProduceRequest { acks: 1, timeout_ms: 200, topic_data, ..Default::default() },
+                )
+                .await?;
+                (
+                    "Produce",
+                    response
+                        .responses
+                        .iter()
+                        .flat_map(|it| &it.partition_responses)
+                        .any(|it| it.error_code == 0),
+                )
+            }
+            2 => {
+                let partitions =
+                    vec![fetch::FetchPartition { partition_max_bytes: 100, ..Default::default() }];
+                let topics = vec![fetch::FetchTopic { topic: name, topic_id, partitions }];
+                let response =
+                    call(stream, version, &FetchRequest { topics, ..Default::default() }).await?;
+                (
+                    "Fetch",
+                    response
+                        .responses
+                        .iter()
+                        .flat_map(|it| &it.partitions)
+                        .any(|it| it.error_code == 0),
+                )
+            }
+            _ => {
+                let creations = vec![right("accomplice", TOPIC).into_wire()];
+                let response = call(stream, 2, &CreateAclsRequest { creations }).await?;
+                ("CreateAcls", response.results.iter().any(|it| it.error_code == 0))
+            }
+        })
+    }
+}
+
+async fn call<R: Request>(
+    stream: &mut Box<dyn Stream>,
+    version: i16,
+    request: &R,
+) -> Option<R::Response> {
+    let header = RequestHeader {
+        api_key: R::API.code(),
+        api_version: version,
+        correlation_id: 1,
+        client_id: None,
+    };
+    let frame =
+        encode_request(&header, request).expect("it is valid").to_bytes().expect("it is in memory");
+    stream.write_all(&frame).await.ok()?;
+    let mut frame = vec![0; stream.read_u32().await.ok()? as usize];
+    stream.read_exact(&mut frame).await.ok()?;
+    let mut reader = Reader::new(frame.into());
+    ResponseHeader::decode(&mut reader, R::API, version).expect("the response is valid");
+    Some(Message::decode(&mut reader, version).expect("the response is valid"))
+}
