@@ -37,7 +37,7 @@ book:
 bench *filter:
     cargo bench -p varve-benches {{filter}}
 
-# --short: two tests in a few minutes; --nodes 3: three brokers; needs Java 17, Maven and a C compiler
+# --short: two tests in a few minutes; --nodes 3: three brokers; needs Java 17, Maven, a C compiler and the headers of OpenSSL
 # Measures varve and Apache Kafka in turn: prints a table, and writes target/compare.html with the latencies
 compare *options:
     cargo build --release -p varve-cli
@@ -48,7 +48,7 @@ compare-clients *options:
     cargo build --release -p varve-cli
     cargo run --release -p varve-benches --features compare-clients -- compare-clients {{options}}
 
-# The responses of varve and of Apache Kafka to the same requests of transactions, in every version (needs Java 17 and Maven)
+# The responses of varve and of Apache Kafka to the same requests, of transactions and of denied users, in every version (needs Java 17 and Maven)
 compare-answers *options:
     tests/suites/compare-answers {{options}}
 
@@ -126,3 +126,12 @@ restart-time *options:
 # TCP, TLS and QUIC on loopback, QUIC also with lost datagrams: rates, processor time, latencies
 transports *options:
     cargo run --release -p varve-benches -- transports {{options}}
+
+# One broker with logins: a tenant above its quota, 1,000 logins at once, and the cost of 10,000 ACLs
+tenants *options:
+    cargo run --release -p varve-benches -- tenants {{options}}
+
+# --requests 1000000
+# Hostile requests of every API, before and after a login, beside an ordinary producer
+hostile-requests *options:
+    cargo run --release -p varve-harness -- hostile-requests {{options}}

@@ -15,6 +15,7 @@ pub mod many_partitions;
 pub mod restart_time;
 #[cfg(feature = "compare")]
 mod spread;
+pub mod tenants;
 pub mod transports;
 
 /// An error that ends a measurement.

@@ -28,6 +28,8 @@ pub struct Kafka {
     /// The processes, by node.
     children: Vec<Option<Child>>,
     memory_limit: Option<MemoryLimit>,
+    /// Further arguments of the tool that formats the storage.
+    format_arguments: Vec<String>,
 }
 
 impl Kafka {
@@ -72,7 +74,14 @@ impl Kafka {
         }
         let children = (0..nodes).map(|_| None).collect();
         let bootstrap = addresses(port, nodes);
-        Ok(Kafka { jars, folder, bootstrap, children, memory_limit: None })
+        Ok(Kafka {
+            jars,
+            folder,
+            bootstrap,
+            children,
+            memory_limit: None,
+            format_arguments: Vec::new(),
+        })
     }
 
     fn home(&self, id: usize) -> PathBuf {
@@ -88,6 +97,7 @@ impl Kafka {
             .java()
             .args(["kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c"])
             .arg(self.home(id).join("server.properties"))
+            .args(&self.format_arguments)
             .output()?;
         match output.status.success() {
             true => Ok(()),
@@ -147,6 +157,33 @@ impl Brokers for Kafka {
 
     fn limit_memory(&mut self, limit: MemoryLimit) {
         self.memory_limit = Some(limit);
+    }
+
+    fn secure(&mut self, certificates: &Path) -> Result<(), Failure> {
+        let read = |name| fs::read_to_string(certificates.join(name));
+        let (password, store) = (read("admin-password")?, self.folder.join("store.pem"));
+        fs::write(&store, read("broker-key.pem")? + &read("broker.pem")?)?;
+        self.format_arguments = vec![
+            "--add-scram".to_owned(),
+            format!("SCRAM-SHA-512=[name=admin,password={password}]"),
+        ];
+        let properties = format!(
+            "listener.security.protocol.map=PLAINTEXT:SASL_SSL,CONTROLLER:PLAINTEXT\n\
+             inter.broker.listener.name=PLAINTEXT\n\
+             sasl.enabled.mechanisms=SCRAM-SHA-512\nsasl.mechanism.inter.broker.protocol=SCRAM-SHA-512\n\
+             listener.name.plaintext.scram-sha-512.sasl.jaas.config=\
+             org.apache.kafka.common.security.scram.ScramLoginModule required username=admin password={password};\n\
+             ssl.keystore.type=PEM\nssl.keystore.location={}\n\
+             ssl.truststore.type=PEM\nssl.truststore.location={}/ca.pem\n\
+             authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
+             super.users=User:admin;User:ANONYMOUS\n",
+            store.display(),
+            certificates.display()
+        );
+        for file in (0..self.children.len()).map(|id| self.home(id).join("server.properties")) {
+            fs::write(&file, fs::read_to_string(&file)? + &properties)?;
+        }
+        Ok(())
     }
 
     fn start(&mut self) -> Result<(), Failure> {

@@ -21,6 +21,9 @@ pub trait Brokers {
     fn name(&self) -> &'static str;
     /// Limits the memory of each broker. The brokers must not have started yet.
     fn limit_memory(&mut self, limit: MemoryLimit);
+    /// Requires TLS and SCRAM, with ACLs. `certificates` is a folder of `varve security cert dev-ca`, with the file
+    /// `admin-password`. The brokers must not have started yet.
+    fn secure(&mut self, certificates: &Path) -> Result<(), Failure>;
     /// Starts the brokers with their stored data if they are not running. Returns when they respond
     /// to requests.
     fn start(&mut self) -> Result<(), Failure>;

@@ -17,6 +17,7 @@ pub struct Varve {
     bootstrap: String,
     child: Option<Child>,
     memory_limit: Option<MemoryLimit>,
+    is_secure: bool,
 }
 
 impl Varve {
@@ -45,6 +46,7 @@ impl Varve {
             bootstrap,
             child: None,
             memory_limit: None,
+            is_secure: false,
         })
     }
 
@@ -110,6 +112,11 @@ impl Brokers for Varve {
         self.memory_limit = Some(limit);
     }
 
+    fn secure(&mut self, certificates: &Path) -> Result<(), Failure> {
+        self.is_secure = true;
+        Ok(std::os::unix::fs::symlink(certificates, self.folder.join("certs"))?)
+    }
+
     fn start(&mut self) -> Result<(), Failure> {
         if self.child.is_some() {
             return Ok(());
@@ -117,7 +124,7 @@ impl Brokers for Varve {
         let log = std::fs::File::create(self.folder.join("output.txt"))?;
         let mut command = child_command(&self.binary);
         command.args(["dev", "--nodes", &self.nodes.to_string(), "--no-profile", "--persist"]);
-        command.arg(&self.folder);
+        command.arg(&self.folder).args(self.is_secure.then_some("--secure"));
         if let Some(limit) = &self.memory_limit {
             // The brokers start without the limit, so they cannot choose this value themselves.
             command.arg(format!("--set=memory.page_cache_bytes_max={}", limit.bytes() / 4));

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 /// The tests, in the order in which they run.
-pub(crate) const TESTS: [&str; 17] = [
+pub(crate) const TESTS: [&str; 18] = [
     "idle",
     "throughput",
     "cached",
@@ -21,6 +21,7 @@ pub(crate) const TESTS: [&str; 17] = [
     "sustained",
     LIMITED,
     TRANSACTIONS,
+    SECURE,
 ];
 
 /// The tests of a short run.
@@ -31,6 +32,9 @@ pub(crate) const LIMITED: &str = "limited";
 
 /// The test that always has at least three brokers.
 pub(crate) const TRANSACTIONS: &str = "transactions";
+
+/// The test with TLS and SCRAM.
+pub(crate) const SECURE: &str = "secure";
 
 /// Measures varve and Apache Kafka in turn.
 #[derive(Clone, clap::Args)]

@@ -46,10 +46,7 @@ pub(crate) fn measure(
     let (mut beside, consumed) = thread::scope(|scope| {
         let producer = scope.spawn(|| load::produce(&at_a_rate).map_err(|error| error.to_string()));
         thread::sleep(Duration::from_secs(at_a_rate.unmeasured_seconds) - CONSUMER_HEAD_START);
-        let consumed =
-            load::consume_while(backlog.bootstrap, backlog.topic, stored.records, || {
-                !producer.is_finished()
-            });
+        let consumed = load::consume_as(backlog, stored.records, || !producer.is_finished());
         let produced = producer.join().expect("the producer does not panic");
         Ok::<_, Failure>((produced?, consumed?))
     })?;

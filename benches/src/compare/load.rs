@@ -27,6 +27,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(crate) struct Produce<'a> {
     pub(crate) bootstrap: &'a str,
+    /// The properties for TLS and SASL.
+    pub(crate) login: &'a [(&'static str, String)],
     pub(crate) topic: &'a str,
     pub(crate) record_bytes: usize,
     pub(crate) seconds: u64,
@@ -48,6 +50,7 @@ impl<'a> Produce<'a> {
     pub(crate) fn new(bootstrap: &'a str, topic: &'a str, seconds: u64) -> Self {
         Produce {
             bootstrap,
+            login: &[],
             topic,
             record_bytes: 1024,
             seconds,
@@ -136,10 +139,16 @@ pub(crate) fn produce(work: &Produce<'_>) -> Result<Outcome, Failure> {
     }
 }
 
-fn producer_config(work: &Produce<'_>) -> ClientConfig {
-    let mut config = ClientConfig::new();
+fn client_config(work: &Produce<'_>) -> ClientConfig {
+    let mut config: ClientConfig =
+        work.login.iter().map(|(key, value)| ((*key).to_owned(), value.clone())).collect();
+    config.set("bootstrap.servers", work.bootstrap);
     config
-        .set("bootstrap.servers", work.bootstrap)
+}
+
+fn producer_config(work: &Produce<'_>) -> ClientConfig {
+    let mut config = client_config(work);
+    config
         .set("acks", "all")
         .set("enable.idempotence", if work.idempotent { "true" } else { "false" })
         .set("linger.ms", work.linger_ms.to_string())
@@ -223,17 +232,16 @@ fn noise(pool: usize, extra: usize) -> Vec<u8> {
 
 /// Reads `records` records from the start of all partitions.
 pub(crate) fn consume(bootstrap: &str, topic: &str, records: u64) -> Result<Outcome, Failure> {
-    consume_while(bootstrap, topic, records, || true)
+    consume_as(&Produce::new(bootstrap, topic, 0), records, || true)
 }
 
-/// Reads up to `records` records from the start of all partitions while the condition is true.
-pub(crate) fn consume_while(
-    bootstrap: &str,
-    topic: &str,
+/// Reads up to `records` records of the topic of `work` from its start, while the condition is true.
+pub(crate) fn consume_as(
+    work: &Produce<'_>,
     records: u64,
     mut condition: impl FnMut() -> bool,
 ) -> Result<Outcome, Failure> {
-    let consumer = assigned(bootstrap, topic, Offset::Beginning, "100")?;
+    let consumer = assigned(work, Offset::Beginning, "100")?;
     let started = Instant::now();
     let mut outcome = Outcome::default();
     while outcome.records < records && condition() {
@@ -242,7 +250,7 @@ pub(crate) fn consume_while(
                 outcome.bytes += message?.payload_len() as u64;
                 outcome.records += 1;
             }
-            None => return Err(format!("{topic}: only {} records", outcome.records).into()),
+            None => return Err(format!("{}: only {} records", work.topic, outcome.records).into()),
         }
     }
     outcome.seconds = started.elapsed().as_secs_f64();
@@ -250,13 +258,12 @@ pub(crate) fn consume_while(
 }
 
 fn assigned(
-    bootstrap: &str,
-    topic: &str,
+    work: &Produce<'_>,
     from: Offset,
     fetch_wait_ms: &str,
 ) -> Result<BaseConsumer, Failure> {
-    let consumer: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
+    let topic = work.topic;
+    let consumer: BaseConsumer = client_config(work)
         .set("group.id", format!("compare-{}", std::process::id()))
         .set("enable.auto.commit", "false")
         .set("check.crcs", "false")
@@ -276,7 +283,7 @@ fn assigned(
 /// Produces at a fixed rate and reads the same records. Measures the latency from the time at which
 /// a record was due until it is received.
 pub(crate) fn end_to_end(work: &Produce<'_>) -> Result<Outcome, Failure> {
-    let consumer = assigned(work.bootstrap, work.topic, Offset::End, "500")?;
+    let consumer = assigned(work, Offset::End, "500")?;
     // The first poll determines the end positions. Earlier records do not count.
     drop(consumer.poll(Duration::from_secs(2)));
     let started = Instant::now();

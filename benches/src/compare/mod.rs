@@ -18,6 +18,7 @@ mod machine;
 mod page;
 mod report;
 mod restart;
+mod secure;
 mod slow_disk;
 mod suite;
 
@@ -25,7 +26,7 @@ use crate::Failure;
 use crate::brokers::{Brokers, Kafka, MemoryLimit, Varve};
 
 pub use arguments::Arguments;
-use arguments::{LIMITED, TRANSACTIONS};
+use arguments::{LIMITED, SECURE, TRANSACTIONS};
 use page::Page;
 use report::Results;
 
@@ -87,8 +88,8 @@ fn alternate(
     Ok(())
 }
 
-/// Runs the chosen tests. Two of them have brokers of their own: one needs at least three, and the
-/// other limits their memory.
+/// Runs the chosen tests. Three of them have brokers of their own: at least three, with limited memory, or
+/// with TLS.
 fn measure(
     arguments: &Arguments,
     results: &mut Results,
@@ -97,8 +98,11 @@ fn measure(
     let tests = arguments.only.iter().cloned();
     let (transactions, others): (Vec<_>, Vec<_>) = tests.partition(|test| test == TRANSACTIONS);
     let (limited, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|test| test == LIMITED);
+    let (secure, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|test| test == SECURE);
     let nodes = arguments.nodes;
-    for (only, nodes) in [(others, nodes), (limited, nodes), (transactions, nodes.max(3))] {
+    for (only, nodes) in
+        [(others, nodes), (limited, nodes), (transactions, nodes.max(3)), (secure, nodes)]
+    {
         if only.is_empty() {
             continue;
         }
@@ -106,6 +110,9 @@ fn measure(
         let mut brokers = prepare(nodes)?;
         if arguments.has(LIMITED) {
             brokers.limit_memory(MemoryLimit::new(arguments.memory_limit_mib << 20)?);
+        }
+        if arguments.has(SECURE) {
+            brokers.secure(&secure::create_certificates(&arguments)?)?;
         }
         suite::run(&arguments, brokers.as_mut(), results)?;
     }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use crate::brokers::{Brokers, topics};
 
-use super::arguments::{Arguments, LIMITED, TRANSACTIONS};
+use super::arguments::{Arguments, LIMITED, SECURE, TRANSACTIONS};
 use super::load::{self, Outcome, Produce};
 use super::report::{Figure, Results};
 use super::slow_disk::SlowDisk;
-use super::{catch_up, failover, restart};
+use super::{catch_up, failover, restart, secure};
 use crate::Failure;
 
 /// The pause before the idle measurement, so that brokers can complete syncs and replication.
@@ -27,7 +27,7 @@ const SUSTAINED_RECORDS_PER_SECOND: u64 = 20_000;
 const SHORT_LIVED: &Config = &[("retention.bytes", "134217728"), ("segment.bytes", "67108864")];
 
 /// The tests that do not need a warm-up, or have one of their own.
-const NOT_WARMED_UP: [&str; 5] = ["idle", "paced", "restart", "failover", TRANSACTIONS];
+const NOT_WARMED_UP: [&str; 6] = ["idle", "paced", "restart", "failover", TRANSACTIONS, SECURE];
 
 /// Runs the chosen tests and adds their results, also when one of them fails.
 pub(crate) fn run<'a>(
@@ -37,7 +37,7 @@ pub(crate) fn run<'a>(
 ) -> Result<(), Failure> {
     let mut suite = Suite { arguments, broker, results, topics: Vec::new() };
     let mut is_warm = false;
-    let tests: [(&str, Test<'a>); 17] = [
+    let tests: [(&str, Test<'a>); 18] = [
         ("idle", Suite::idle),
         ("throughput", Suite::throughput),
         ("cached", Suite::cached),
@@ -55,6 +55,7 @@ pub(crate) fn run<'a>(
         ("sustained", Suite::sustained),
         (LIMITED, Suite::limited),
         (TRANSACTIONS, Suite::transactions),
+        (SECURE, Suite::secure),
     ];
     for (name, test) in tests {
         if arguments.has(name) {
@@ -403,6 +404,37 @@ impl Suite<'_> {
             Figure::higher("memory limit: produce", "MB/s", speed),
             Figure::lower("memory limit: consume, broker CPU", "s/GB", read_cost),
             Figure::higher("memory limit: consume", "MB/s", read_speed),
+        ]);
+        Ok(())
+    }
+
+    /// Produces and consumes with TLS, as a user that logs in with SCRAM and has ACLs.
+    fn secure(&mut self) -> Result<(), Failure> {
+        let bootstrap = self.broker.bootstrap().to_owned();
+        let topic = |name| {
+            varve_client::NewTopic::new(name)
+                .partitions(6)
+                .replication_factor(self.arguments.nodes as i16)
+        };
+        let warm = SHORT_LIVED
+            .iter()
+            .fold(topic("warm"), |topic, (key, value)| topic.config(*key, *value));
+        let login = secure::prepare(self.arguments, &bootstrap, vec![warm, topic("secure")])?;
+        let work = Produce { login: &login, ..self.work(&bootstrap, "secure") };
+        load::produce(&Produce {
+            topic: "warm",
+            seconds: self.arguments.warm_seconds,
+            ..work.clone()
+        })?;
+        let (produced, cost) = self.measured(|| load::produce(&work))?;
+        // The first read warms up the JVM.
+        load::consume_as(&work, produced.records, || true)?;
+        let (_, read_cost) =
+            self.measured(|| load::consume_as(&work, produced.records, || true))?;
+        self.results.figures.extend([
+            Figure::lower("TLS and SCRAM: produce, broker CPU", "s/GB", cost),
+            Figure::higher("TLS and SCRAM: produce", "MB/s", produced.megabytes_per_second()),
+            Figure::lower("TLS and SCRAM: consume, broker CPU", "s/GB", read_cost),
         ]);
         Ok(())
     }
