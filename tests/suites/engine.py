@@ -85,8 +85,9 @@ def tail(log, count=1500):
 class Cluster:
     """Three brokers, and the Java programs that use them."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, is_secure):
         self.folder = folder
+        self.is_secure = is_secure
         self.programs = []
         self.port = free_ports()
         self.address = ",".join(f"127.0.0.1:{self.port + id - 1}" for id in BROKERS)
@@ -99,6 +100,12 @@ class Cluster:
     def start(self):
         """Starts the brokers, and waits until they serve clients."""
         raise NotImplementedError
+
+    def login(self, user, *rights):
+        """A file with the Java properties of a new user. Each right is the operations and a resource, such as
+        ("read,write", "topic:a"). The file is empty unless the cluster is secure."""
+        (self.folder / f"{user}.properties").touch()
+        return self.folder / f"{user}.properties"
 
     def kill(self, id):
         """Kills broker `id` (1 to 3) with SIGKILL."""
@@ -170,7 +177,8 @@ class Cluster:
     def records(self, *arguments):
         if not (self.folder / "classes" / "Records.class").exists():
             self.compile(HERE / "engines" / "Records.java", self.client)
-        return self.java(f"{self.client}:{self.folder / 'classes'}", "Records", self.address, *arguments, log="records")
+        return self.java(f"{self.client}:{self.folder / 'classes'}", "Records", self.address, *arguments, log="records",
+                         options=[f"-Dlogin={self.login('admin')}"])
 
     def end(self):
         """Kills all programs, and stops the brokers."""
@@ -182,15 +190,15 @@ class Cluster:
 
 
 class Varve(Cluster):
-    def __init__(self, folder):
-        super().__init__(folder)
+    def __init__(self, folder, is_secure):
+        super().__init__(folder, is_secure)
         self.binary = varve_binary()
         self.data = self.folder / "varve"
         self.killed = set()
 
     def start(self):
         self.process = self.program([self.binary, "dev", "--nodes", len(BROKERS), "--no-profile", "--port", self.port,
-                                     "--persist", self.data], "varve-dev")
+                                     "--persist", self.data, *["--secure"] * self.is_secure], "varve-dev")
         self.programs.remove(self.process)
         deadline = time.monotonic() + 60
         while "ready on" not in self.process.log.read_text():
@@ -198,6 +206,18 @@ class Varve(Cluster):
                 self.process.kill()
                 raise SystemExit(f"varve did not start:\n{tail(self.process.log)}")
             time.sleep(0.1)
+
+    def login(self, user, *rights):
+        file, certs = super().login(user), self.data / "certs"
+        if self.is_secure and not file.read_text():
+            def security(*arguments):
+                return subprocess.run([self.binary, "security", *arguments, "--ca", certs / "ca.pem", "--user", "admin",
+                                       "--brokers", "tls://" + self.address.replace(",", ",tls://"),
+                                       "--password-file", certs / "admin-password"], check=True, stdout=subprocess.PIPE).stdout
+            file.write_bytes(security("user", "config" if user == "admin" else "create", user, "--for", "java"))
+            for operations, resource in rights:
+                security("acl", "allow", user, operations, resource)
+        return file
 
     def kill(self, id):
         self.killed.add(id)
@@ -269,8 +289,8 @@ def free_ports():
 
 
 @contextlib.contextmanager
-def cluster(arguments):
-    """A running cluster of the kind that the arguments ask for."""
+def cluster(arguments, is_secure=False):
+    """A running cluster of the kind that the arguments ask for. `is_secure` gives varve TLS, passwords and ACLs."""
     kind = {"varve": Varve, "kafka": Kafka}.get(arguments.against)
     if kind is None:
         raise SystemExit("--against must be varve or kafka, because the suite kills brokers")
@@ -278,7 +298,7 @@ def cluster(arguments):
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     folder = pathlib.Path(tempfile.mkdtemp(prefix="varve-suite-"))
     try:
-        brokers = kind(folder)
+        brokers = kind(folder, is_secure)
         brokers.start()
         try:
             yield brokers

@@ -4,11 +4,14 @@
 //
 //	produce BOOTSTRAP TOPIC PREFIX RATE
 //	consume BOOTSTRAP TOPIC GROUP
+//	log-in BOOTSTRAP TOPIC MECHANISM CA PASSWORD    produces the lines of the input as the user app, or with $TOKEN
 package main
 
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -20,6 +23,10 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl"
+	"github.com/twmb/franz-go/pkg/sasl/oauth"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
 type event struct {
@@ -63,6 +70,8 @@ func main() {
 		produce(ctx, seeds, topic, os.Args[4], rate)
 	case "consume":
 		consume(ctx, seeds, topic, os.Args[4])
+	case "log-in":
+		logIn(ctx, seeds, topic, os.Args[4], os.Args[5], os.Args[6])
 	default:
 		os.Exit(2)
 	}
@@ -107,6 +116,32 @@ func consume(ctx context.Context, seeds kgo.Opt, topic, group string) {
 		fetches.EachRecord(func(record *kgo.Record) {
 			emit(event{Name: "record_data", Value: string(record.Value), Offset: record.Offset})
 		})
+	}
+	client.Close()
+}
+
+func logIn(ctx context.Context, seeds kgo.Opt, topic, mechanism, ca, password string) {
+	pem, err := os.ReadFile(ca)
+	if err != nil {
+		panic(err)
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(pem)
+	mechanisms := map[string]sasl.Mechanism{
+		"PLAIN":         plain.Auth{User: "app", Pass: password}.AsMechanism(),
+		"SCRAM-SHA-256": scram.Auth{User: "app", Pass: password}.AsSha256Mechanism(),
+		"SCRAM-SHA-512": scram.Auth{User: "app", Pass: password}.AsSha512Mechanism(),
+		"OAUTHBEARER":   oauth.Auth{Token: os.Getenv("TOKEN")}.AsMechanism(),
+	}
+	client, err := kgo.NewClient(seeds, kgo.DefaultProduceTopic(topic), kgo.SASL(mechanisms[mechanism]),
+		kgo.DialTLSConfig(&tls.Config{RootCAs: roots}))
+	if err != nil {
+		panic(err)
+	}
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		if err := client.ProduceSync(ctx, kgo.StringRecord(lines.Text())).FirstErr(); err != nil {
+			panic(err)
+		}
 	}
 	client.Close()
 }

@@ -3,10 +3,12 @@ import java.io.Writer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.Properties;
 import java.util.Set;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.stream.Stream;
@@ -24,7 +26,10 @@ import org.apache.kafka.common.serialization.StringSerializer;
 /** Creates topics, and writes and reads their records as lines. `engine.py` calls it. */
 public final class Records {
     public static void main(String[] arguments) throws Exception {
-        Map<String, Object> servers = Map.of("bootstrap.servers", arguments[0]);
+        Properties login = new Properties();
+        login.load(Files.newBufferedReader(Path.of(System.getProperty("login"))));
+        Map<String, Object> servers = new HashMap<>(Map.of("bootstrap.servers", arguments[0]));
+        login.forEach((name, value) -> servers.put((String) name, value));
         String topic = arguments[2];
         switch (arguments[1]) {
             case "create" -> create(servers, topic, Integer.parseInt(arguments[3]));
@@ -80,8 +85,8 @@ public final class Records {
      */
     private static void read(Map<String, Object> servers, String topic, int seconds, Path file, int count)
             throws IOException {
-        Map<String, Object> config = Map.of("bootstrap.servers", servers.get("bootstrap.servers"),
-                "isolation.level", "read_committed", "auto.offset.reset", "earliest", "enable.auto.commit", "false");
+        Map<String, Object> config = new HashMap<>(servers);
+        config.putAll(Map.of("isolation.level", "read_committed", "auto.offset.reset", "earliest", "enable.auto.commit", "false"));
         StringDeserializer text = new StringDeserializer();
         try (KafkaConsumer<String, String> consumer = new KafkaConsumer<>(config, text, text);
                 Writer out = Files.newBufferedWriter(file)) {

@@ -1,3 +1,5 @@
+import java.io.FileReader;
+import java.io.IOException;
 import java.time.Duration;
 import java.util.Properties;
 import org.apache.kafka.common.serialization.Serdes;
@@ -17,8 +19,9 @@ import org.apache.kafka.streams.kstream.TimeWindows;
 public final class StreamsJob {
     private static final Duration WINDOW = Duration.ofSeconds(10);
 
-    public static void main(String[] arguments) {
+    public static void main(String[] arguments) throws IOException {
         Properties config = new Properties();
+        config.load(new FileReader(arguments[2]));
         config.put(StreamsConfig.APPLICATION_ID_CONFIG, "regions");
         config.put(StreamsConfig.BOOTSTRAP_SERVERS_CONFIG, arguments[0]);
         config.put(StreamsConfig.STATE_DIR_CONFIG, arguments[1]);
