@@ -234,7 +234,9 @@ impl FieldValues for Values {
             {
                 Some(0)
             }
-            "components" | "feature_updates" | "markers" | "members" | "protocols" => Some(1),
+            "dirs" | "components" | "feature_updates" | "markers" | "members" | "protocols" => {
+                Some(1)
+            }
             _ if self.api == ApiKey::DescribeQuorum => Some(1),
             "topics" | "v3_and_below_topics" => Some(2),
             _ => Some(if message.ends_with("Request") { 2 } else { 1 }),

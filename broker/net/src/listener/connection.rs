@@ -475,6 +475,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             Handled::NoResponse => Ok(()),
             Handled::Close(reason) => {
                 self.drain().await?;
+                self.shared.service.check(self.session, true).map_err(Ended::Session)?;
                 Err(Ended::Rejected(reason))
             }
         }

@@ -120,19 +120,23 @@ impl Login {
 
     /// A request other than those of SASL has arrived. The error is the reason to close the connection.
     pub(crate) fn on_request(&mut self, is_api_versions: bool, now: Instant) -> Result<(), String> {
-        match &self.stage {
-            Stage::Start if is_api_versions => Ok(()),
+        let reason = match &self.stage {
+            Stage::Start if is_api_versions => return Ok(()),
+            Stage::Failed(reason) => return Err(reason.clone()),
+            Stage::Ready if self.expires_at().is_some_and(|at| at <= now) => {
+                "the session has expired, and the client has not logged in again"
+            }
             Stage::Start | Stage::Ready if self.is_admitted => {
                 self.stage = Stage::Ready;
-                match self.expires_at().is_some_and(|at| at <= now) {
-                    true => Err("the session has expired, and the client has not logged in again".to_owned()),
-                    false => Ok(()),
-                }
+                return Ok(());
             }
-            Stage::Failed(reason) => Err(reason.clone()),
-            _ => Err("a request before the login; set security.protocol to SASL_SSL or SASL_PLAINTEXT, and \
-                      sasl.mechanism, in the client".to_owned()),
-        }
+            _ => {
+                "a request before the login; set security.protocol to SASL_SSL or SASL_PLAINTEXT, and \
+                 sasl.mechanism, in the client"
+            }
+        };
+        self.stage = Stage::Failed(reason.to_owned());
+        Err(reason.to_owned())
     }
 
     pub(crate) fn on_handshake(&mut self, name: &str, is_bare: bool, now: Instant) -> ErrorCode {

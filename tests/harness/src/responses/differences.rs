@@ -42,6 +42,7 @@ const ONLY_BROKERS: &str =
 const VERIFIED: &str = "varve verifies the transactional id of each commit; Kafka remembers only \
      the producer id";
 const LAST_STABLE: &str = "the last stable offset is never before the start of the log";
+const WHOLE: &str = "both deny the whole request; Kafka also repeats its items";
 pub(super) static ALL: &[Difference] = &[
     differs("announced-versions", "AddPartitionsToTxn", &[("0 to 5", "0 to 3")], ONLY_BROKERS),
     differs("announced-versions", "WriteTxnMarkers", &[("1 to 2", "1 to 1")], ONLY_BROKERS),
@@ -111,6 +112,33 @@ pub(super) static ALL: &[Difference] = &[
         )],
         "varve returns the latest timestamp before the last stable offset; Kafka returns none if \
          a later record has a higher one",
+    ),
+    differs(
+        "permissions",
+        "ConsumerGroupHeartbeat",
+        &[("ConsumerGroupHeartbeatResponse { error_code: TopicAuthorizationFailed }", "")],
+        "varve does not have this protocol, and rejects the request after it has checked the group",
+    ),
+    differs(
+        "permissions",
+        "CreateDelegationToken",
+        &[("AuthorizationFailed", "AuthDisabled")],
+        "Kafka first checks whether the user may create tokens for the owner",
+    ),
+    differs(
+        "permissions",
+        "DescribeUserScramCredentials",
+        &[("DescribeUserScramCredentialsResult { error_code: ClusterAuthorizationFailed }", "")],
+        WHOLE,
+    ),
+    differs(
+        "permissions",
+        "ListPartitionReassignments",
+        &[
+            ("OngoingTopicReassignment { name: \"open\" }", ""),
+            ("OngoingTopicReassignment { name: \"closed\" }", ""),
+        ],
+        WHOLE,
     ),
     differs("delete-records", "last stable offset", &[(" offset: 1,", " offset: 3,")], LAST_STABLE),
     differs(

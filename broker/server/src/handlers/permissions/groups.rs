@@ -192,7 +192,9 @@ impl Permissions for OffsetDeleteRequest {
                 }
             },
         );
-        Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.topics)
+        Verdict::Partly(Box::new(|response, _| {
+            response.topics.extend(denied.into_iter().filter(|_| response.error_code == 0));
+        }))
     }
 }
 
