@@ -46,6 +46,8 @@ pub(super) fn highest_version(api: ApiKey) -> i16 {
         | ApiKey::DescribeCluster
         | ApiKey::SaslAuthenticate
         | ApiKey::DescribeQuorum => 2,
+        // Version 0 would drop `validate_only`.
+        ApiKey::UpdateFeatures => 2,
         ApiKey::IncrementalAlterConfigs
         | ApiKey::AlterPartitionReassignments
         | ApiKey::WriteTxnMarkers

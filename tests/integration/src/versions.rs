@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use varve_harness::peers::{find, run_ok};
-use varve_harness::process::BrokerProcess;
+use varve_harness::process::{BrokerProcess, binary};
 use varve_protocol::release::ClusterVersion;
 use varve_storage::{directory_version, inspect, raise_directory_version};
 
@@ -43,6 +43,28 @@ fn a_directory_of_each_version_is_served_and_keeps_its_version() {
         let (disk, _) = inspect(folder.path().join("data")).unwrap();
         assert_eq!(directory_version(&disk).unwrap(), Some(version));
     }
+}
+
+#[test]
+fn a_dry_run_finalizes_nothing() {
+    let folder = unpack(ClusterVersion::FIRST);
+    let broker = BrokerProcess::start(folder.path(), &[]);
+    let finalize = |option| {
+        let mut command = Command::new(binary());
+        command.args([
+            "cluster",
+            "upgrade",
+            "finalize",
+            option,
+            "--brokers",
+            &broker.address().to_string(),
+        ]);
+        run_ok(&mut command, b"", LIMIT)
+    };
+    let first = finalize("--dry-run");
+    assert_eq!(finalize("--dry-run"), first);
+    assert!(!finalize("--yes").contains("no broker supports a higher one"));
+    assert!(finalize("--dry-run").contains("no broker supports a higher one"));
 }
 
 #[test]
