@@ -442,7 +442,7 @@ settings! {
         /// How long an unused transactional id is kept.
         id_expiration_ms: DurationMs = DurationMs::days(7);
         /// Maximum number of transactional ids on this broker. Those that were not used for the
-        /// longest time make room for new ones.
+        /// longest time make room for new ones of a user who may write them.
         ids_max: u32 = 100_000;
         /// Number of partitions of the internal topic for the state of transactions. It cannot
         /// change after the topic was created.

@@ -15,6 +15,10 @@ use super::caller::{AclMode, Caller};
 /// Further denials of one request have no message and no line in the audit log.
 const EXPLAINED_MAX: u32 = 32;
 
+/// Otherwise any client could grant itself rights that outlast the mode `report`.
+const ALWAYS_ENFORCED: [&str; 4] =
+    ["CreateAcls", "DeleteAcls", "AlterUserScramCredentials", "AlterRole"];
+
 /// Decides what the client of one request may do, and writes the audit log. Each decision uses the
 /// newest metadata.
 #[derive(Debug)]
@@ -180,7 +184,8 @@ impl Gate {
         self.first_code.load(Ordering::Relaxed)
     }
 
-    fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+    /// Whether [`Self::check`] would succeed.
+    pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.caller.mode != AclMode::Enforce
             || self.caller.decide(&self.image(), operation, resource).is_allowed()
     }
@@ -191,7 +196,8 @@ impl Gate {
         resource: Resource<'_>,
         decision: Decision<'_>,
     ) -> Result<(), Denial> {
-        let is_enforced = self.caller.mode == AclMode::Enforce;
+        let is_enforced =
+            self.caller.mode == AclMode::Enforce || ALWAYS_ENFORCED.contains(&self.api);
         let message =
             (self.denial_count.fetch_add(1, Ordering::Relaxed) < EXPLAINED_MAX).then(|| {
                 let action = Event::cut(&format!("{operation} on {resource}"));

@@ -103,7 +103,8 @@ impl TransactionCoordinator {
     }
 
     /// InitProducerId: returns the producer's identity, and fences the former producer. If there
-    /// are too many transactional IDs, removes those that were not used for the longest time.
+    /// are too many transactional IDs, removes those that were not used for the longest time, among
+    /// those that the client `may_use`.
     ///
     /// `expected` is the present identity of a producer that continues after an error (KIP-360).
     /// `fresh` is a newly allocated ID, used if the transactional ID has none, or if its epochs are
@@ -119,11 +120,14 @@ impl TransactionCoordinator {
         timeout_ms: i32,
         expected: Option<ProducerIdentity>,
         fresh: ProducerId,
+        may_use: impl Fn(&str) -> bool,
     ) -> Result<ProducerIdentity, ErrorCode> {
         let init = Request::Init(Init { timeout_ms, expected, fresh });
         for _ in 0..INIT_ATTEMPTS_MAX {
             let response = self.ask(id, init.clone()).await?;
-            if response != Response::Failed(ErrorCode::PolicyViolation) || !self.make_room().await {
+            if response != Response::Failed(ErrorCode::PolicyViolation)
+                || !self.make_room(&may_use).await
+            {
                 return done(response);
             }
         }
@@ -133,7 +137,7 @@ impl TransactionCoordinator {
 
     /// If there are too many transactional IDs, removes those that were not used for the longest
     /// time. Returns whether there is room for another one.
-    async fn make_room(&self) -> bool {
+    async fn make_room(&self, may_use: &impl Fn(&str) -> bool) -> bool {
         let _removing = self.removing.lock().await;
         // Errors come from partitions that another broker coordinates, or whose log is loading.
         let counts = self.runtime.each(|machine| machine.usage().entries).into_iter().flatten();
@@ -141,7 +145,7 @@ impl TransactionCoordinator {
             return true;
         }
         let unused = self.runtime.each(|machine| machine.unused()).into_iter().flatten();
-        let mut unused: Vec<_> = unused.flatten().collect();
+        let mut unused: Vec<_> = unused.flatten().filter(|(_, id)| may_use(id)).collect();
         let removed_max = (self.ids_max / REMOVED_DIVISOR).max(1);
         if unused.len() > removed_max {
             unused.select_nth_unstable(removed_max);

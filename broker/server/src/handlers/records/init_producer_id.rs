@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use varve_protocol::acl::{Operation, Resource, ResourceType};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
@@ -20,7 +21,7 @@ impl Handler for InitProducerIdRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let result = context.remotely(init(broker, &self)).await;
+        let result = context.remotely(init(broker, context, &self)).await;
         match result {
             Ok((id, epoch)) => InitProducerIdResponse {
                 producer_id: id.0,
@@ -43,6 +44,7 @@ impl Handler for InitProducerIdRequest {
 
 async fn init(
     broker: &Broker,
+    context: &RequestContext,
     request: &InitProducerIdRequest,
 ) -> Result<(ProducerId, ProducerEpoch), ErrorCode> {
     let expected = match (request.producer_id, request.producer_epoch) {
@@ -62,6 +64,12 @@ async fn init(
     broker.transactions.ensure().await?;
     let fresh = broker.transactions.allocate_producer_id().await?;
     let timeout_ms = request.transaction_timeout_ms;
-    let result = broker.transactions.init(transactional_id, timeout_ms, expected, fresh).await;
+    let may_use = |name: &str| {
+        context
+            .gate
+            .allows(Operation::Write, Resource { kind: ResourceType::TransactionalId, name })
+    };
+    let result =
+        broker.transactions.init(transactional_id, timeout_ms, expected, fresh, may_use).await;
     result.map_err(|code| broker.redirect_without_lease(code))
 }
