@@ -12,6 +12,19 @@ use tokio::sync::Semaphore;
 #[derive(Clone, Debug)]
 pub struct Turns(Arc<Semaphore>);
 
+/// The queue of one user before [`Turns`]. Its steps take turns with those of other users, however
+/// many it has. The default is no queue.
+#[derive(Debug, Default)]
+pub struct TurnQueue(Option<Semaphore>);
+
+impl TurnQueue {
+    /// Lets this many steps wait for a turn at the same time.
+    #[must_use]
+    pub fn new(count: usize) -> Self {
+        Self(Some(Semaphore::new(count.max(1))))
+    }
+}
+
 impl Turns {
     /// Allows this many steps at the same time.
     #[must_use]
@@ -21,12 +34,21 @@ impl Turns {
 
     /// Runs `work`. It needs no turn while it waits.
     pub async fn run<F: Future>(&self, work: F) -> F::Output {
+        self.run_after(&TurnQueue::default(), work).await
+    }
+
+    /// Like [`Self::run`], but each step passes `queue` first.
+    pub async fn run_after<F: Future>(&self, queue: &TurnQueue, work: F) -> F::Output {
         let mut work = pin!(work);
         loop {
+            let place = match &queue.0 {
+                Some(places) => Some(places.acquire().await),
+                None => None,
+            };
             let turn = self.0.acquire().await;
             tokio::task::yield_now().await;
             let step = poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await;
-            drop(turn);
+            drop((turn, place));
             if let Poll::Ready(output) = step {
                 return output;
             }

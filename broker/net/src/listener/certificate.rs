@@ -113,6 +113,12 @@ impl Certificate {
         own.into_iter().chain(self.files.ca.as_deref().zip(of_ca)).collect()
     }
 
+    /// The file of the certificate, if the last reload has failed.
+    #[must_use]
+    pub fn failed_reload(&self) -> Option<&Path> {
+        (!self.attempt.lock().1).then_some(&self.files.cert)
+    }
+
     /// The bytes of the private key, from which other secrets are derived. They change only with
     /// the key.
     pub(super) fn key_bytes(&self) -> Result<Vec<u8>, TlsError> {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 use varve_protocol::wire::EncodedFrame;
 use varve_runtime::log_rate_limit::LogRateLimit;
-use varve_runtime::memory::{MemoryBudget, MemoryPermit};
+use varve_runtime::memory::{MemoryBudget, MemoryPermit, Share};
 use varve_runtime::metrics::{ConnectionMetrics, Counter, RejectReason};
 use varve_runtime::spawn::Tasks;
 use varve_runtime::{Executor, Socket, clock};
@@ -279,6 +279,7 @@ struct Connection<'a, S: Service, R, W> {
     waiting_bytes: usize,
     /// The client is throttled: no request is read before this time (KIP-219).
     muted_until: Option<Instant>,
+    share: Share,
 }
 
 enum Event {
@@ -299,17 +300,10 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
     ) -> Self {
         // A connection moves at most once.
         let (peer, can_move) = (client.peer, std::mem::take(&mut client.can_move));
-        let (budget, limits) = match client.ticket.is_logged_in() {
-            true => (&shared.memory.requests, shared.limits),
-            false => (&shared.login_memory, shared.limits.before_login()),
-        };
-        let reader = FrameReader::new(
-            incoming,
-            budget,
-            &limits,
-            &shared.connections().of(peer.transport).received_bytes,
-        );
-        Self {
+        let limits = shared.limits.before_login();
+        let received = &shared.connections().of(peer.transport).received_bytes;
+        let reader = FrameReader::new(incoming, &shared.login_memory, &limits, received);
+        let mut connection = Self {
             shared,
             peer,
             session: &mut client.session,
@@ -322,7 +316,12 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             muted_until: None,
+            share: Share::default(),
+        };
+        if connection.ticket.is_logged_in() {
+            connection.lift_login_limits();
         }
+        connection
     }
 
     /// Returns the executor on which the connection must continue.
@@ -367,9 +366,13 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             return Err(Ended::ConnectionsMax);
         }
         self.muted_until = self.shared.service.first_mute(self.session).map(Instant::from);
-        self.limits = self.shared.limits;
-        self.reader.set_limits(&self.shared.memory.requests, &self.limits);
+        self.lift_login_limits();
         Ok(())
+    }
+
+    fn lift_login_limits(&mut self) {
+        (self.limits, self.share) = (self.shared.limits, self.shared.service.share(self.session));
+        self.reader.set_limits(&self.shared.memory, self.share.clone(), &self.limits);
     }
 
     fn check_session(&mut self, has_responded: bool) -> Result<(), Ended> {
@@ -416,7 +419,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 let oldest = oldest.expect("checked");
                 if !oldest.has_begun {
                     // Wait for room, so that unread responses do not accumulate in memory.
-                    responses.room().await;
+                    self.share.room_or(responses).await;
                     oldest.has_begun = true;
                 }
                 (&mut oldest.pending).instrument(oldest.span.clone()).await
@@ -519,7 +522,8 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         let began = clock::now();
         let ListenerContext { limits, memory, service, .. } = self.shared;
         let held = self.outgoing.bytes_held(response);
-        let _held = (held > SMALL_RESPONSE_BYTES).then(|| memory.responses.hold(held));
+        let _held = (held > SMALL_RESPONSE_BYTES)
+            .then(|| (memory.responses.hold(held), self.share.hold(held)));
         let total = &self.shared.connections().of(self.peer.transport).sent_bytes;
         let sent = Counter::default();
         let mut counted = 0;

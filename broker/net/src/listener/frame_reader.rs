@@ -9,6 +9,8 @@
 //! The memory of a frame returns to the budget when the last reference to its bytes is dropped.
 //! Large buffers are then used for other frames. They have fixed sizes, and the budget counts the
 //! whole buffer.
+//!
+//! A frame that would have to wait takes all its memory from the share of its user, if it fits.
 
 use std::io;
 use std::pin::Pin;
@@ -19,13 +21,15 @@ use thiserror::Error;
 use tokio::time::{Instant, Sleep};
 use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::clock;
-use varve_runtime::memory::{MemoryBudget, MemoryPermit, RequestReservation, buffer_capacity};
+use varve_runtime::memory::{
+    MemoryBudget, MemoryPermit, RequestReservation, Share, buffer_capacity,
+};
 use varve_runtime::metrics::Counter;
 
-use super::ServerLimits;
 use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress, Transferred};
 use super::transport::Incoming;
 use super::wake_threshold::{self, EVERY_BYTE};
+use super::{ServerLimits, ServerMemory};
 
 /// The size of the buffer that every connection has for the next frame.
 const FIRST_BYTES: usize = 2 << 10;
@@ -81,16 +85,26 @@ pub enum FrameError {
     Io(#[from] io::Error),
 }
 
+/// The memory of an arriving frame.
+enum Arrival {
+    Budget(RequestReservation),
+    /// For the whole frame.
+    Share(MemoryPermit),
+}
+
 /// The receiving side of a connection. [`FrameReader::next`] is cancel-safe: the reader keeps the
 /// bytes that have arrived.
 pub struct FrameReader<'a, R> {
     incoming: R,
     budget: &'a MemoryBudget,
+    /// A frame that is not tiny is returned only while this has room.
+    decoded: Option<&'a MemoryBudget>,
+    share: Share,
     limits: ServerLimits,
     received: &'a Counter,
     buffer: BytesMut,
     /// The memory of the arriving frame, if it needs more than the first buffer.
-    arrival: Option<RequestReservation>,
+    arrival: Option<Arrival>,
     transfer_progress: TransferProgress,
     /// When the reader began to wait for memory.
     waits_since: Option<MonotonicMs>,
@@ -112,6 +126,8 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
         Self {
             incoming,
             budget,
+            decoded: None,
+            share: Share::default(),
             limits: *limits,
             received,
             buffer: BytesMut::new(),
@@ -125,9 +141,15 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
     }
 
     /// Changes the limits between two frames.
-    pub(super) fn set_limits(&mut self, budget: &'a MemoryBudget, limits: &ServerLimits) {
+    pub(super) fn set_limits(
+        &mut self,
+        memory: &'a ServerMemory,
+        share: Share,
+        limits: &ServerLimits,
+    ) {
         assert!(self.arrival.is_none(), "no frame holds memory of the previous budget");
-        (self.budget, self.limits) = (budget, *limits);
+        (self.budget, self.decoded) = (&memory.requests, Some(&memory.decoded));
+        (self.share, self.limits) = (share, *limits);
     }
 
     /// Returns when the peer has closed the connection. It reads only into the first buffer, so it
@@ -171,6 +193,9 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
             let wanted = size.map_or(SIZE_BYTES, |size| SIZE_BYTES + size);
             if size.is_some() && self.buffer.len() >= wanted {
                 self.set_wake_threshold(EVERY_BYTE)?;
+                if let Some(decoded) = self.decoded.filter(|_| wanted > TINY_BYTES) {
+                    self.share.room_or(decoded).await;
+                }
                 let permit = self.take_whole(wanted, is_only).await;
                 return Ok(self.split(wanted, permit));
             }
@@ -244,15 +269,23 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
             }
         }
         self.grow(wanted, bytes).await;
-        self.arrival.take().expect("it has grown").finish()
+        match self.arrival.take().expect("it has grown") {
+            Arrival::Budget(reservation) => reservation.finish(),
+            Arrival::Share(permit) => permit,
+        }
     }
 
     /// Waits until the frame may hold `bytes` bytes of the budget.
     async fn grow(&mut self, wanted: usize, bytes: usize) {
         let size = (buffer_capacity(wanted) + REQUEST_BYTES) as u64;
-        let arrival = self.arrival.get_or_insert_with(|| self.budget.begin(size));
+        let arrival = self.arrival.get_or_insert_with(|| Arrival::Budget(self.budget.begin(size)));
+        let Arrival::Budget(reservation) = arrival else { return };
         let since = *self.waits_since.get_or_insert_with(clock::monotonic);
-        arrival.grow(bytes as u64).await;
+        tokio::select! {
+            biased;
+            () = reservation.grow(bytes as u64) => {}
+            permit = self.share.take(size) => *arrival = Arrival::Share(permit),
+        }
         self.transfer_progress.exclude_own_delay(clock::monotonic() - since);
         self.waits_since = None;
     }
@@ -303,9 +336,9 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
                 }
             }
             if self.transfer_progress.is_silent(now)
-                && let Some(arrival) = &mut self.arrival
+                && let Some(Arrival::Budget(reservation)) = &mut self.arrival
             {
-                arrival.defer();
+                reservation.defer();
             }
         }
     }

@@ -59,7 +59,7 @@ pub use tls::{ListenerKind, PeerCertificate, Tls};
 pub use transport::{Incoming, Outgoing};
 
 use varve_config::BrokerConfig;
-use varve_runtime::memory::{Memory, MemoryBudget};
+use varve_runtime::memory::{Memory, MemoryBudget, Share};
 use varve_runtime::metrics::{RejectReason, TransportKind};
 
 /// The two addresses of a connection, and its transport.
@@ -134,6 +134,11 @@ pub trait Service: Send + Sync + 'static {
         Some(Owner::of_address(peer.remote.ip()))
     }
 
+    /// The memory of the user that has logged in.
+    fn share(&self, _: &Self::State) -> Share {
+        Share::default()
+    }
+
     /// Whether the connection may continue. Called before each request, before and after each
     /// response, and every few seconds.
     ///
@@ -203,6 +208,8 @@ pub struct ServerLimits {
 #[derive(Clone, Debug)]
 pub struct ServerMemory {
     pub requests: MemoryBudget,
+    /// While it is full, only tiny requests are passed to the service.
+    pub decoded: MemoryBudget,
     /// The memory of responses. While it is full, no further request is handled.
     pub responses: MemoryBudget,
 }
@@ -211,8 +218,8 @@ impl ServerMemory {
     /// The budgets of the listener for clients.
     #[must_use]
     pub fn for_clients(memory: &Memory) -> ServerMemory {
-        let Memory { requests, responses, .. } = memory.clone();
-        ServerMemory { requests, responses }
+        let Memory { requests, decoded, responses, .. } = memory.clone();
+        ServerMemory { requests, decoded, responses }
     }
 
     /// The budgets of the listener for other brokers. Responses to brokers are counted, but never
@@ -220,7 +227,11 @@ impl ServerMemory {
     /// receive.
     #[must_use]
     pub fn between_brokers(memory: &Memory) -> ServerMemory {
-        ServerMemory { requests: memory.replication.clone(), responses: MemoryBudget::unlimited() }
+        ServerMemory {
+            requests: memory.replication.clone(),
+            decoded: MemoryBudget::unlimited(),
+            responses: MemoryBudget::unlimited(),
+        }
     }
 }
 

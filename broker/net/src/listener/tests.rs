@@ -98,6 +98,7 @@ fn with_server(
 fn memory(request_bytes: u64, response_bytes: u64) -> ServerMemory {
     ServerMemory {
         requests: MemoryBudget::new(request_bytes),
+        decoded: MemoryBudget::unlimited(),
         responses: MemoryBudget::new(response_bytes),
     }
 }

@@ -19,14 +19,17 @@
 //! - `ledger`: decides which request may take memory, as plain data. `budget`: the same for async
 //!   tasks, which can wait.
 //! - `receive_buffers`: keeps the buffers of large frames for the next ones.
+//! - `share`: keeps one user from making all others wait.
 
 mod budget;
 mod ledger;
 mod receive_buffers;
+mod share;
 
 pub use budget::{MemoryBudget, MemoryPermit};
 pub use budget::{RequestReservation, bytes_in_memory};
 pub use receive_buffers::{ReceiveBuffers, buffer_capacity};
+pub use share::{Share, Shares};
 
 use varve_config::MemoryConfig;
 
@@ -37,6 +40,9 @@ use crate::metrics::{Exposition, Kind};
 pub struct Memory {
     /// Requests from clients.
     pub requests: MemoryBudget,
+    /// The part of `requests` for decoding and handling. While it is full, only tiny requests are
+    /// decoded.
+    pub decoded: MemoryBudget,
     /// Responses to clients.
     pub responses: MemoryBudget,
     /// Requests and responses of other brokers.
@@ -51,6 +57,7 @@ impl Memory {
     pub fn new(config: &MemoryConfig) -> Memory {
         Memory {
             requests: MemoryBudget::new(config.request_bytes_max.0),
+            decoded: MemoryBudget::new(config.request_bytes_max.0 / 2),
             responses: MemoryBudget::new(config.response_bytes_max.0),
             replication: MemoryBudget::new(config.replication_bytes_max.0),
             fetch_sessions: MemoryBudget::new(config.fetch_session_bytes_max.0),

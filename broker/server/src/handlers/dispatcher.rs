@@ -20,7 +20,7 @@ use varve_protocol::messages::{
 use varve_protocol::quota::QuotaKey;
 use varve_protocol::wire::{ApiKey, EncodedFrame, Message, Reader, RequestHeader, encode_response};
 use varve_runtime::clock;
-use varve_runtime::memory::MemoryPermit;
+use varve_runtime::memory::{MemoryPermit, Share};
 use varve_runtime::metrics::{Phase, RejectReason};
 
 use super::cluster::api_versions;
@@ -101,6 +101,11 @@ impl Service for ClientService {
             Principal::User(principal) => Owner::Principal(Arc::clone(principal)),
             _ => Owner::of_address(peer.remote.ip()),
         })
+    }
+
+    fn share(&self, session: &Session) -> Share {
+        let login = session.login.lock();
+        login.caller().tenant.as_ref().map(|tenant| tenant.share.clone()).unwrap_or_default()
     }
 
     fn check(&self, session: &mut Session, has_responded: bool) -> Result<(), SessionEnd> {
@@ -384,11 +389,16 @@ impl Dispatcher {
     {
         let request: R = incoming.decode()?;
         let broker = Arc::clone(&self.broker);
-        let mut decoded = self.hold_decoded(&incoming.body);
+        let mut decoded = self.hold_decoded(&incoming);
         let IncomingRequest { api, correlation_id, context, began, body } = incoming;
         let is_costly = !is_cheap(api) || body.item_bytes() > COSTLY_ITEM_BYTES;
         let mut busy = context.quota(QuotaKey::RequestPercentage).map(|_| clock::since(began));
+        let tenant = context.gate.caller.tenant.clone();
         let work = async move {
+            if let Some(tenant) = context.gate.caller.tenant.as_ref().filter(|_| is_costly) {
+                // Other responses may have filled the budget while this one waited for its turn.
+                tenant.share.room_or(&broker.memory.responses).await;
+            }
             // Requests of a connection are handled in order, so the time until now was spent in the
             // queue.
             context.note_queued(clock::since(began));
@@ -411,18 +421,26 @@ impl Dispatcher {
             request.encode(&broker, context.api_version, &mut response)
         };
         let work: ResponseFuture = Box::pin(work);
-        let work = match is_costly.then(|| self.broker.costly_requests.clone()) {
-            Some(turns) => Box::pin(async move { turns.run(work).await }),
-            None => work,
-        };
+        let work =
+            match is_costly.then(|| self.broker.costly_requests.clone()) {
+                Some(turns) => Box::pin(async move {
+                    turns.run_after(&tenant.unwrap_or_default().queue, work).await
+                }),
+                None => work,
+            };
         Ok(if may_wait_long(api) { Handled::Waiting(work) } else { Handled::Later(work) })
     }
 
     /// Counts the memory for the decoded request and for handling it.
-    fn hold_decoded(&self, body: &Reader) -> Option<MemoryPermit> {
+    fn hold_decoded(&self, incoming: &IncomingRequest) -> Option<[Option<MemoryPermit>; 3]> {
+        let (body, memory) = (&incoming.body, &self.broker.memory);
         let bytes = (body.memory_bytes() as u64 * HANDLED_FACTOR)
             .max(body.item_bytes() as u64 * ITEM_FACTOR);
-        (bytes > DECODED_BYTES_FREE).then(|| self.broker.memory.requests.hold(bytes))
+        (bytes > DECODED_BYTES_FREE).then(|| {
+            let tenant = incoming.context.gate.caller.tenant.as_ref();
+            let own = tenant.and_then(|tenant| tenant.share.hold(bytes));
+            [Some(memory.requests.hold(bytes)), Some(memory.decoded.hold(bytes)), own]
+        })
     }
 
     fn api_versions(&self, session: &mut Session, mut incoming: IncomingRequest) -> Served {
@@ -465,7 +483,7 @@ impl Dispatcher {
     fn produce(&self, session: &mut Session, mut incoming: IncomingRequest) -> Served {
         let request: ProduceRequest = incoming.decode()?;
         let has_response = request.acks != 0;
-        let decoded = self.hold_decoded(&incoming.body);
+        let decoded = self.hold_decoded(&incoming);
         let IncomingRequest { api, correlation_id, context, began, body } = incoming;
         let over = context.charge(QuotaKey::ProducerByteRate, body.position() as f64);
         drop(body);

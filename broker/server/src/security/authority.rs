@@ -1,6 +1,6 @@
 //! What all connections of a broker share to authenticate and authorize their clients.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use super::audit::Audit;
 use super::provider::Provider;
 use super::quotas::{Quotas, SHORT_THROTTLE_MAX};
 use super::subject::{PrincipalRules, is_subject};
+use super::tenants::Tenants;
 use crate::metadata_log::MetadataHandle;
 
 /// Health warns this long before a certificate expires.
@@ -43,6 +44,7 @@ pub(crate) struct Security {
     pub(crate) files: SecurityFiles,
     pub(crate) audit: Arc<Audit>,
     pub(crate) quotas: Quotas,
+    pub(super) tenants: Tenants,
     /// One check of a password takes milliseconds of processor time.
     password_checks: Arc<Semaphore>,
 }
@@ -83,6 +85,7 @@ impl Security {
     ) -> Self {
         let password_checks = Arc::new(Semaphore::new((processors / 2).max(1)));
         Self {
+            tenants: Tenants::new(config.memory.request_bytes_max.0, processors / 2),
             config,
             metadata,
             files,
@@ -115,6 +118,13 @@ impl Security {
                 _ => {}
             }
         }
+        let failed = self.files.certificates.iter().filter_map(|it| it.failed_reload());
+        warnings.extend(failed.collect::<BTreeSet<_>>().into_iter().map(|file| {
+            format!(
+                "cannot load {} or its key or CA, and would not start again; see its log",
+                file.display()
+            )
+        }));
         let failure = self.files.provider.as_ref().and_then(|provider| provider.error());
         warnings.extend(failure.map(|error| format!("cannot fetch the keys for tokens: {error}")));
         let (security, image) = (&self.config.security, self.metadata.load());

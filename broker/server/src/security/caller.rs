@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use varve_metadata::{Decision, MetadataImage, Requester};
-use varve_protocol::acl::{ANONYMOUS, Operation, Resource, USER_PREFIX};
+use varve_protocol::acl::{ADMINISTRATORS, ANONYMOUS, Operation, Resource, USER_PREFIX};
 use varve_protocol::messages::ForwardRequest;
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_protocol::release::ClusterVersion;
@@ -14,6 +14,7 @@ use varve_runtime::clock;
 
 use super::audit::{Event, Outcome};
 use super::authority::{Proof, Refusal, Security};
+use super::tenants::Tenant;
 
 /// No name can make a client a broker, or anonymous.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +62,8 @@ pub(crate) struct Caller {
     pub(crate) host: IpAddr,
     pub(crate) listener: Arc<str>,
     pub(crate) mode: AclMode,
+    /// `None` for a forwarded request, which the limits of another broker have admitted.
+    pub(crate) tenant: Option<Arc<Tenant>>,
 }
 
 impl Caller {
@@ -74,14 +77,16 @@ impl Caller {
             (true, _) => AclMode::Enforce,
         };
         let (security, host) = (Arc::clone(security), host.to_canonical());
-        Self { security, principal: Principal::Anonymous, roles: Vec::new(), host, listener, mode }
+        let (principal, tenant) = (Principal::Anonymous, Some(Arc::default()));
+        Self { security, principal, roles: Vec::new(), host, listener, mode, tenant }
     }
 
     /// The same client after a login with `method`. Adds the login to the audit log.
     pub(crate) fn log_in(&self, method: &'static str, proof: &Proof) -> Self {
         let principal = Principal::User(format!("{USER_PREFIX}{}", proof.user).into());
         let anonymous = Self::anonymous(&self.security, Arc::clone(&self.listener), self.host);
-        let caller = Self { principal, roles: proof.roles.clone(), ..anonymous };
+        let tenant = Some(self.security.tenants.of(&proof.user));
+        let caller = Self { principal, roles: proof.roles.clone(), tenant, ..anonymous };
         self.security.audit.record(caller.event(method, Outcome::LoggedIn, "", ""));
         caller
     }
@@ -109,7 +114,13 @@ impl Caller {
         let theirs =
             [AclMode::Off, AclMode::Report].into_iter().find(|it| *it as i8 == request.acl_mode);
         let mode = own.mode.max(theirs.unwrap_or(AclMode::Enforce));
-        Self { principal, roles: request.roles.clone(), mode, ..own }
+        Self { principal, roles: request.roles.clone(), mode, tenant: None, ..own }
+    }
+
+    /// Whether this is the administrator `user`.
+    pub(crate) fn is_administrator(&self, user: &str) -> bool {
+        self.principal.as_str().strip_prefix(USER_PREFIX) == Some(user)
+            && self.security.metadata.load().security().has_role(user, ADMINISTRATORS)
     }
 
     /// A request to forward, without its frame.

@@ -5,7 +5,8 @@
 //!   OAUTHBEARER. `token`: verifies JWTs. `provider`: fetches their keys. `subject`: maps
 //!   certificates to users.
 //! - `caller`: who sends a request. `gate`: the checks of one request.
-//! - `quotas`: counts what clients use. `audit`: logins, denials and changes.
+//! - `quotas`: counts what clients use. `tenants`: the memory and the turns of each user.
+//! - `audit`: logins, denials and changes.
 
 mod audit;
 mod authority;
@@ -16,6 +17,7 @@ mod mechanism;
 mod provider;
 mod quotas;
 mod subject;
+mod tenants;
 mod token;
 
 pub(crate) use audit::Audit;

@@ -1,5 +1,6 @@
 //! What a request, and a connection without a login, can cost.
 
+use std::io::Write;
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use varve_harness::connection::{
 };
 use varve_harness::scenarios::hostile;
 use varve_harness::secured::ADMIN;
+use varve_protocol::acl::{Operation, Resource, ResourceType};
 use varve_protocol::messages::fetch::ForgottenTopic;
 use varve_protocol::messages::offset_fetch::OffsetFetchRequestGroup;
 use varve_protocol::messages::{
@@ -161,4 +163,43 @@ fn strangers_use_up_no_descriptors_and_data_is_private() {
             "{path}"
         );
     }
+}
+
+#[test]
+fn stalled_requests_of_one_user_delay_no_other() {
+    let mut tenant = Tenant::start(&[("memory.request_bytes_max", "\"8MiB\"")]);
+    let mut stalled: Vec<_> = (0..120).map(|_| tenant.ann()).collect();
+    let beginning = [&1_000_000_u32.to_be_bytes()[..], &[0; 20_000]].concat();
+    stalled.iter_mut().for_each(|connection| connection.stream().write_all(&beginning).unwrap());
+    wait_for("a full budget", PATIENCE, || {
+        (tenant.broker.metric("varve_request_memory_bytes") > 6 << 20).then_some(())
+    });
+    // Without its share, it would wait until the broker has closed all others, seven in a second.
+    tenant.admin.stream().set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.push(NewRecord { value: Some(&[0; 100_000]), ..NewRecord::default() }).unwrap();
+    let response =
+        tenant.admin.call(PRODUCE_VERSION, &produce_request("open", 0, builder.build().unwrap()));
+    assert_eq!(response.unwrap().responses[0].partition_responses[0].error_code, 0);
+}
+
+#[test]
+fn a_user_displaces_only_its_own_transactional_ids() {
+    let mut tenant = Tenant::start(&[("transactions.ids_max", "3")]);
+    let request = |id: &str| InitProducerIdRequest {
+        transactional_id: Some(id.to_owned()),
+        transaction_timeout_ms: 1_000,
+        ..Default::default()
+    };
+    let start = |connection: &mut Connection, id: &str| {
+        wait_for("the coordinator", PATIENCE, || {
+            connection.call(4, &request(id)).ok().filter(|it| it.error_code == 0)
+        })
+    };
+    let first = start(&mut tenant.admin, "other");
+    for name in ["a", "b", "c", "d", "e"] {
+        tenant.allow(Operation::Write, Resource { kind: ResourceType::TransactionalId, name });
+        start(&mut tenant.ann(), name);
+    }
+    assert_eq!(start(&mut tenant.admin, "other").producer_id, first.producer_id);
 }
