@@ -59,11 +59,12 @@ pub(crate) struct Target {
 }
 
 impl ConnectionArgs {
-    /// What the options and the environment say. With `--profile`, the environment does not count.
+    /// What the options and the environment say. With `--profile` or `--command-config`, the
+    /// environment does not count.
     pub(crate) fn given(&self) -> Result<Profile, CliError> {
-        let variable = |name| {
-            std::env::var(name).ok().filter(|value| !value.is_empty() && self.profile.is_none())
-        };
+        let is_complete = self.profile.is_some() || self.command_config.is_some();
+        let variable =
+            |name| std::env::var(name).ok().filter(|value| !value.is_empty() && !is_complete);
         let file = |option: &Option<PathBuf>, name| {
             option
                 .clone()
@@ -93,6 +94,9 @@ impl ConnectionArgs {
         if user.is_some() && password.is_none() {
             return Err(CliError::usage("the user has no password")
                 .help("set VARVE_PASSWORD, or use --password-file FILE"));
+        }
+        if user.is_none() && self.password_file.is_some() {
+            return Err(CliError::usage("the password has no user").help("set --user NAME"));
         }
         Ok(Profile {
             brokers: brokers.map(str::to_owned).collect(),
@@ -251,6 +255,10 @@ fn connect_failed(error: &ConnectError, target: &Target) -> CliError {
     }
     if reason.contains("may require TLS") {
         return CliError::unreachable(message).help("write tls://host:port, and set --ca FILE");
+    }
+    if reason.contains("with TLS:") {
+        return CliError::unreachable(message)
+            .help("set --ca FILE, and use a host name of the certificate");
     }
     if is_connect_unreachable(error) {
         return CliError::unreachable(message).help(

@@ -12,7 +12,7 @@
 
 use std::fmt;
 
-use varve_client::{AdminError, ConnectError, RequestError};
+use varve_client::{AdminError, ConnectError, ErrorCode, RequestError};
 
 use super::style::{Style, printable};
 
@@ -78,7 +78,18 @@ impl From<AdminError> for CliError {
             AdminError::Argument { .. } => EXIT_USAGE,
             _ => EXIT_FAILED,
         };
-        Self { code, ..Self::failed(error) }
+        let is_denied = matches!(
+            error.code(),
+            Some(
+                ErrorCode::TopicAuthorizationFailed
+                    | ErrorCode::GroupAuthorizationFailed
+                    | ErrorCode::TransactionalIdAuthorizationFailed
+                    | ErrorCode::ClusterAuthorizationFailed
+            )
+        );
+        let help =
+            is_denied.then(|| "an administrator sees why with varve security denials".to_owned());
+        Self { code, help, ..Self::failed(error) }
     }
 }
 
@@ -124,8 +135,6 @@ pub(crate) fn is_connect_unreachable(error: &ConnectError) -> bool {
 mod tests {
     use std::sync::Arc;
     use std::time::Duration;
-
-    use varve_client::ErrorCode;
 
     use super::*;
 

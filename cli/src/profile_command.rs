@@ -22,7 +22,8 @@ pub(crate) fn run(connection: &ConnectionArgs, command: &ProfileCommand) -> Resu
     match command {
         ProfileCommand::Create { name } => change(|profiles| {
             let profile = connection.given()?;
-            if profile.brokers.is_empty() || !connection.properties.is_empty() {
+            let has_brokers = !profile.brokers.is_empty() || profile.command_config.is_some();
+            if !has_brokers || !connection.properties.is_empty() {
                 return Err(CliError::usage("a profile needs --brokers, and cannot store -X")
                     .help("put properties into a file for --command-config"));
             }

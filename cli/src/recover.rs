@@ -158,6 +158,7 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
             "\n\nNo survivor has metadata. Topics and their settings are rebuilt from the labels of the \
              logs.\nBroker {voter} becomes the only voter. The cluster gets the new ID {}; if the files set \
              cluster.id, change it.\nSettings of the cluster and of brokers return to their defaults. \
+             Users, ACLs and quotas are lost.\n\
              Topics that were deleted while a survivor was down return.\nBrokers that are left out \
              lose their records. The labels name these: {}",
             plan.image.cluster_id(),
@@ -171,7 +172,7 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
         );
     }
     text += "\nIf the survivors were down or cut off before the disaster, everything since then is lost \
-             too:\nrecords after each END-OFFSET, topics and settings.";
+             too:\nrecords after each END-OFFSET, topics, settings, and changes of users and ACLs.";
     text += "\nA broker that was started empty after an earlier recovery is a survivor too. Name it, or its \
              records are lost.";
     if !is_intact && !recovery.is_from_labels {

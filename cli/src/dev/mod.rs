@@ -106,7 +106,16 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
     if !arguments.no_profile {
         let is_own = |profile: &Profile| profile.dev_folder.as_deref() == Some(folder.path());
         // The next start removes a profile that remains.
-        let _ = Profiles::update(|profiles| Ok(profiles.all.retain(|profile| !is_own(profile))));
+        let _ = Profiles::update(|profiles| {
+            profiles.all.retain(|profile| !is_own(profile));
+            if let Some(current) = profiles.all.first() {
+                crate::output::print_note(&format!(
+                    "Commands now use the profile {}.",
+                    current.name
+                ));
+            }
+            Ok(())
+        });
     }
     outcome.and(ended)
 }

@@ -81,6 +81,12 @@ fn dev_ca(arguments: &DevCaArgs) -> Result<(), CliError> {
     let directory = &arguments.directory;
     let mut hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
     hosts.extend(arguments.hosts.iter().cloned());
+    if directory.join(super::init::PASSWORD_FILE).exists() {
+        return Err(CliError::failed(format!("{} has the CA of a cluster", directory.display()))
+            .help(
+                "choose another directory, or renew a certificate with varve security cert issue",
+            ));
+    }
     if directory.join(CA).exists() && !arguments.force {
         return Err(CliError::failed(format!("{} exists", directory.join(CA).display()))
             .help("choose another directory, or overwrite it with --force"));

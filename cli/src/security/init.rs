@@ -14,7 +14,7 @@ use crate::output::print_text;
 use crate::profile::{Profile, Profiles};
 
 const ADMIN: &str = "admin";
-const PASSWORD_FILE: &str = "admin-password";
+pub(super) const PASSWORD_FILE: &str = "admin-password";
 /// The internal port and the HTTP port are this far above the port for clients, as by default.
 const INTERNAL_OFFSET: u16 = 100;
 const HTTP_OFFSET: u16 = 552;
@@ -102,7 +102,9 @@ pub(super) fn run(arguments: &InitArgs) -> Result<(), CliError> {
     let authority = Authority::create(&directory)?;
     let mut text = format!("Created the files in {}. Start the brokers:\n\n", directory.display());
     for broker in &brokers {
-        authority.issue_for_broker(broker.id, std::slice::from_ref(broker.host))?;
+        let address = (broker.host == "localhost").then(|| Ipv4Addr::LOCALHOST.to_string());
+        let names: Vec<_> = std::iter::once(broker.host.clone()).chain(address).collect();
+        authority.issue_for_broker(broker.id, &names)?;
         let file = directory.join(if count == 1 {
             "varve.toml".to_owned()
         } else {

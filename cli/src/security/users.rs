@@ -6,10 +6,11 @@ use varve_client::{Admin, ErrorCode, Secret};
 
 use super::acls::{self, Rights};
 use super::client_config::{ClientKind, client_config};
-use super::init::generate_password;
+use super::init::{PASSWORD_FILE, generate_password};
 use super::{names, roles};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
+use crate::files::write_private;
 use crate::output::{OutputArgs, confirm, print_note, print_text};
 use crate::profile::Profiles;
 use crate::table::Table;
@@ -131,6 +132,14 @@ async fn create(
     admin.set_password(name, &Secret::new(&password)).await?;
     print_note(format!("Created the user {name}.\n{}", acls::lines("  ", &acls)).trim_end());
     acls::note_missing_topics(&admin, &acls).await;
+    let extends =
+        |long: &str, short: &str| long.strip_prefix(short).is_some_and(|it| it.starts_with('.'));
+    let mut others = admin.list_users().await.unwrap_or_default().into_iter().map(|it| it.name);
+    if let Some(other) = others.find(|other| extends(name, other) || extends(other, name)) {
+        print_note(&format!(
+            "The default groups and transactional ids of {name} and {other} overlap, because one name begins with the other."
+        ));
+    }
     user.print(connection, &password)
 }
 
@@ -204,7 +213,13 @@ fn update_profiles(
             .all
             .iter_mut()
             .filter(|it| it.name == name && it.user.as_deref() == Some(user));
-        own.for_each(|profile| profile.password = Some(password.to_owned()));
+        for profile in own {
+            profile.password = Some(password.to_owned());
+            // The next `varve dev` in this directory makes its profile from the file.
+            if let Some(ca) = profile.dev_folder.as_ref().and(profile.ca.as_ref()) {
+                write_private(&ca.with_file_name(PASSWORD_FILE), format!("{password}\n"))?;
+            }
+        }
         Ok(())
     })
 }

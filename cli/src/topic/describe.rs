@@ -63,7 +63,16 @@ pub(super) async fn describe(
             }
         };
         let partitions = partition_table(&admin, &topic, &racks).await?;
-        let configs = admin.describe_config(&ConfigResource::Topic(name.clone())).await?;
+        let configs = match admin.describe_config(&ConfigResource::Topic(name.clone())).await {
+            Err(error)
+                if error.code() == Some(varve_client::ErrorCode::TopicAuthorizationFailed)
+                    && !arguments.print_configs =>
+            {
+                crate::output::print_note(&format!("The configs of {name} need DescribeConfigs."));
+                Vec::new()
+            }
+            configs => configs?,
+        };
         let configs = config_table(&configs);
         let replicas = topic.partitions.first().map_or(0, |partition| partition.replicas.len());
         documents.push(json!({

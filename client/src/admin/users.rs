@@ -94,7 +94,7 @@ impl Admin {
     /// Deletes the passwords of a user, if it has any. varve closes its connections. Its ACLs, quotas and roles stay.
     ///
     /// # Errors
-    /// The broker's rejection, or a failed request. The last administrator of varve cannot be deleted.
+    /// The broker's rejection, or a failed request. An administrator of varve cannot delete itself.
     pub async fn delete_user(&self, user: &str) -> Result<(), AdminError> {
         for mechanism in ScramMechanism::ALL {
             let deletions =

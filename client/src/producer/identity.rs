@@ -33,7 +33,9 @@ pub(super) async fn init_producer_id(
                 code => {
                     // This broker may not reach the controller.
                     connection.broker().into_iter().for_each(|broker| cluster.suspect(broker));
-                    ConnectError::Rejected { what: WHAT, code, message: None }
+                    let message = (code == ErrorCode::ClusterAuthorizationFailed)
+                        .then(|| "the user needs Write on a topic".to_owned());
+                    ConnectError::Rejected { what: WHAT, code, message }
                 }
             },
             Err(error) => ConnectError::Setup { what: WHAT, source: Arc::new(error) },

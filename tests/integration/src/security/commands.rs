@@ -104,6 +104,13 @@ fn a_new_cluster_has_an_administrator_who_grants_and_explains() {
         "lacks Describe on Cluster",
     );
     check("varve topic list --command-config java.properties", 1, "wrong user name or password");
+    check(
+        "varve security role add administrators ghost && varve security role remove administrators admin",
+        1,
+        "cannot remove themselves",
+    );
+    check("varve security user delete admin --yes", 1, "cannot remove themselves");
+    check("varve security cert dev-ca varve-cluster --force", 1, "has the CA of a cluster");
     check("varve topic list -X sasl.password=secret", 2, "can read arguments");
     check(
         "varve security user password admin && varve security user delete billing",

@@ -19,6 +19,15 @@ pub(super) fn rejected(error: SecurityError) -> Denial {
     Denial { code: error.code(), message: message(&error) }
 }
 
+/// Only an administrator who has just logged in proves that another one is not needed.
+pub(super) fn require_other(context: &RequestContext, user: &str) -> ItemResult<()> {
+    let text = "administrators cannot remove themselves; log in as another administrator";
+    match context.gate.caller.is_administrator(user) {
+        true => Err(Denial { code: ErrorCode::PolicyViolation, message: Some(text.to_owned()) }),
+        false => Ok(()),
+    }
+}
+
 /// Fails like Kafka without an authorizer.
 pub(super) fn require_acls(context: &RequestContext, text: &str) -> ItemResult<()> {
     match context.gate.caller.mode {

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use varve_controller::{AlterRole, check_security_version};
+use varve_protocol::acl::ADMINISTRATORS;
 use varve_protocol::messages::describe_security::RoleMember;
 use varve_protocol::messages::{
     AlterRoleRequest, AlterRoleResponse, DescribeSecurityRequest, DescribeSecurityResponse,
 };
 
-use super::items::{finish, rejected, require_acls, submit};
+use super::items::{finish, rejected, require_acls, require_other, submit};
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::security::AclMode;
@@ -23,6 +24,9 @@ impl Handler for AlterRoleRequest {
                 context,
                 "roles have no effect, because no listener authenticates its clients",
             )?;
+            if role == ADMINISTRATORS {
+                removed.iter().try_for_each(|user| require_other(context, user))?;
+            }
             submit(broker, context, AlterRole { role, added, removed }).await?.map_err(rejected)?;
             self.removed.iter().for_each(|user| {
                 context.gate.on_changed(&format!("removed {user} from role {}", self.role))

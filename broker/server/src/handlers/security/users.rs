@@ -15,7 +15,7 @@ use varve_protocol::messages::describe_user_scram_credentials::{
 };
 use varve_protocol::scram::{Credential, ScramMechanism};
 
-use super::items::{ItemResult, finish, rejected, submit_each};
+use super::items::{ItemResult, finish, rejected, require_other, submit_each};
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::security::Denial;
@@ -74,10 +74,10 @@ impl Handler for AlterUserScramCredentialsRequest {
         let mechanism = |code| {
             ScramMechanism::from_code(code).ok_or(Denial::from(ErrorCode::UnsupportedSaslMechanism))
         };
-        let deletions = self
-            .deletions
-            .into_iter()
-            .map(|it| (it.name, mechanism(it.mechanism).map(CredentialChange::Delete)));
+        let deletions = self.deletions.into_iter().map(|it| {
+            let mechanism = require_other(context, &it.name).and_then(|()| mechanism(it.mechanism));
+            (it.name, mechanism.map(CredentialChange::Delete))
+        });
         let upsertions = self.upsertions.into_iter().map(|it| {
             let credential =
                 |mechanism| Credential::new(mechanism, it.salt, it.iterations, &it.salted_password);
