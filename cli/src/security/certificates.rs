@@ -81,7 +81,7 @@ fn dev_ca(arguments: &DevCaArgs) -> Result<(), CliError> {
     let directory = &arguments.directory;
     let mut hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
     hosts.extend(arguments.hosts.iter().cloned());
-    if directory.join(super::init::PASSWORD_FILE).exists() {
+    if directory.join(PASSWORD_FILE).exists() {
         return Err(CliError::failed(format!("{} has the CA of a cluster", directory.display()))
             .help(
                 "choose another directory, or renew a certificate with varve security cert issue",
@@ -136,6 +136,8 @@ fn dev_ca(arguments: &DevCaArgs) -> Result<(), CliError> {
 pub(crate) const CA: &str = "ca.pem";
 /// File with the private key of the CA.
 pub(super) const CA_KEY: &str = "ca-key.pem";
+/// File with the password of the first administrator, beside the CA of a cluster.
+pub(super) const PASSWORD_FILE: &str = "admin-password";
 /// File with a certificate that all brokers can present to clients.
 const BROKER: &str = "broker.pem";
 const CLIENT: &str = "client.pem";

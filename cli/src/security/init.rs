@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rand::distr::{Alphanumeric, SampleString};
 use varve_config::{BrokerConfig, Voter};
 
-use super::certificates::{Authority, CA, CA_KEY, broker_file, key_file};
+use super::certificates::{Authority, CA, CA_KEY, PASSWORD_FILE, broker_file, key_file};
 use super::names::quoted;
 use crate::exit::CliError;
 use crate::files::{create_private_directory, write_private};
@@ -14,7 +14,6 @@ use crate::output::print_text;
 use crate::profile::{Profile, Profiles};
 
 const ADMIN: &str = "admin";
-pub(super) const PASSWORD_FILE: &str = "admin-password";
 /// The internal port and the HTTP port are this far above the port for clients, as by default.
 const INTERNAL_OFFSET: u16 = 100;
 const HTTP_OFFSET: u16 = 552;

@@ -5,8 +5,9 @@ use varve_client::quota::EntityName;
 use varve_client::{Admin, ErrorCode, Secret};
 
 use super::acls::{self, Rights};
+use super::certificates::PASSWORD_FILE;
 use super::client_config::{ClientKind, client_config};
-use super::init::{PASSWORD_FILE, generate_password};
+use super::init::generate_password;
 use super::{names, roles};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;

@@ -167,12 +167,17 @@ fn strangers_use_up_no_descriptors_and_data_is_private() {
 
 #[test]
 fn stalled_requests_of_one_user_delay_no_other() {
-    let mut tenant = Tenant::start(&[("memory.request_bytes_max", "\"8MiB\"")]);
+    let mut tenant = Tenant::start(&[
+        ("memory.request_bytes_max", "\"8MiB\""),
+        ("limits.request_bytes_max", "\"1MiB\""),
+    ]);
     let mut stalled: Vec<_> = (0..120).map(|_| tenant.ann()).collect();
     let beginning = [&1_000_000_u32.to_be_bytes()[..], &[0; 20_000]].concat();
     stalled.iter_mut().for_each(|connection| connection.stream().write_all(&beginning).unwrap());
     wait_for("a full budget", PATIENCE, || {
-        (tenant.broker.metric("varve_request_memory_bytes") > 6 << 20).then_some(())
+        let (_, metrics) = tenant.get(ADMIN, "/metrics");
+        let held = metrics.lines().find_map(|it| it.strip_prefix("varve_request_memory_bytes "));
+        held?.parse::<u64>().ok().filter(|bytes| *bytes > 6 << 20)
     });
     // Without its share, it would wait until the broker has closed all others, seven in a second.
     tenant.admin.stream().set_read_timeout(Some(Duration::from_secs(5))).unwrap();

@@ -4,13 +4,13 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use varve_harness::connection::{Connection, FETCH_VERSION, fetch_request, produce_request};
+use varve_harness::connection::{
+    FETCH_VERSION, fetch_request, metadata_request, produce_request, request_frame,
+};
 use varve_protocol::records::Batches;
 
 use super::listeners::plain_client;
-use super::trial::{
-    PATIENCE, QUIET, Trial, describe, filled_topic, limit_for, sized, topic, within, word,
-};
+use super::trial::{QUIET, Trial, describe, filled_topic, limit_for, sized, topic, word};
 
 /// Waits on a connection without sending more data, and returns what happens to it.
 pub(super) fn fate(trial: &Trial<'_>, stream: &mut TcpStream) -> String {
@@ -42,31 +42,25 @@ pub(super) fn idle_connection(trial: &Trial<'_>) -> String {
 }
 
 pub(super) fn third_connection(trial: &Trial<'_>) -> String {
-    let _held = [trial.broker.connect(), trial.broker.connect()];
+    // A connection counts from its first request.
+    let _held = [(); 2].map(|()| {
+        let mut connection = trial.broker.connect();
+        connection.call(12, &metadata_request("unknown")).unwrap();
+        connection
+    });
     plain_client(trial)
 }
 
-/// Whether the second request of a connection is processed while the first one waits.
-pub(super) fn second_request(trial: &Trial<'_>) -> String {
+/// Whether requests of one connection share syncs, or each one waits for the response before it.
+pub(super) fn many_requests(trial: &Trial<'_>) -> String {
+    const COUNT: usize = 20;
     let mut connection = topic(trial);
-    let empty = format!("{}-empty", trial.name);
-    connection.create_topic(&empty, 1, &[]).unwrap();
-    connection.send(FETCH_VERSION, &fetch_request(&empty, &[(0, 0)], 5_000)).unwrap();
-    connection.send(9, &produce_request(&trial.name, 0, sized(10))).unwrap();
-    is_appended_before_the_response(trial, &mut connection)
-}
-
-/// Whether the broker appends a record of this connection before it responds to an earlier request.
-pub(super) fn is_appended_before_the_response(
-    trial: &Trial<'_>,
-    connection: &mut Connection,
-) -> String {
-    let mut other = trial.broker.connect();
-    let is_there = || other.offset_at(&trial.name, 0, -1).unwrap() == 1;
-    assert!(within(PATIENCE, is_there), "the record is never appended");
-    let stream = connection.stream();
-    stream.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
-    word(stream.peek(&mut [0]).is_ok(), "later", "at once")
+    let syncs = || trial.broker.metric("varve_fsync_duration_seconds_count");
+    let before = syncs();
+    let frame = request_frame(9, 1, &produce_request(&trial.name, 0, sized(1_200))).unwrap();
+    connection.stream().write_all(&frame.repeat(COUNT)).unwrap();
+    (0..COUNT).for_each(|_| drop(connection.receive_frame().unwrap()));
+    word(syncs() - before < COUNT as u64, "together", "one by one")
 }
 
 /// Returns what happens to a waiting request when the broker shuts down.

@@ -2,39 +2,19 @@
 //! more memory.
 
 use std::io::Write;
-use std::net::TcpStream;
 use std::time::Duration;
 
 use varve_harness::connection::{Connection, only_partition, produce_request, request_frame};
 use varve_protocol::messages::describe_configs::DescribeConfigsResource;
-use varve_protocol::messages::{DescribeConfigsRequest, DescribeGroupsRequest, ProduceRequest};
+use varve_protocol::messages::{DescribeConfigsRequest, PeerHelloRequest, ProduceRequest};
+use varve_protocol::vocabulary::IncarnationId;
 
-use super::connections::{fate, is_appended_before_the_response};
-use super::groups::{JOIN_VERSION, coordinator, join_request};
+use super::connections::fate;
 use super::listeners::internal_address;
-use super::trial::{PATIENCE, Trial, append, call, describe, outcome, sized, topic, within};
+use super::trial::{PATIENCE, Trial, append, describe, outcome, sized, topic, within};
 
 /// The resource type for brokers.
 const BROKER_RESOURCE: i8 = 4;
-
-/// Whether the second request of a connection is processed while a large first one waits in memory.
-pub(super) fn after_large_request(trial: &Trial<'_>) -> String {
-    topic(trial);
-    let mut connection = wait_with_large_request(trial);
-    connection.send(9, &produce_request(&trial.name, 0, sized(700_000))).unwrap();
-    is_appended_before_the_response(trial, &mut connection)
-}
-
-fn wait_with_large_request(trial: &Trial<'_>) -> Connection {
-    let mut connection = coordinator(trial);
-    let mut request = join_request(&trial.name, 10_000);
-    request.protocols[0].metadata = vec![0; 700_000].into();
-    connection.send(JOIN_VERSION, &request).unwrap();
-    let request = DescribeGroupsRequest { groups: vec![trial.name.clone()], ..Default::default() };
-    let is_waiting = || call(trial, 0, &request).groups[0].group_state == "PreparingRebalance";
-    assert!(within(PATIENCE, is_waiting), "the member does not wait");
-    connection
-}
 
 /// Returns what happens to a client that sends half of a large request while others need memory.
 pub(super) fn half_large_request(trial: &Trial<'_>) -> String {
@@ -97,15 +77,18 @@ fn has_disconnected_slow_clients(trial: &Trial<'_>) -> bool {
 /// Returns what happens to a malformed request between brokers while the start of a large one uses
 /// memory. The broker rejects the malformed request after reading it.
 pub(super) fn beside_large_peer_request(trial: &Trial<'_>) -> String {
-    let send = |size: u32, sent: usize| {
-        let mut stream = TcpStream::connect(internal_address(trial)).unwrap();
+    let send = |broker_id, size: u32, sent: usize| {
+        let mut connection = Connection::open(internal_address(trial)).unwrap();
+        let hello =
+            PeerHelloRequest { broker_id, incarnation: IncarnationId(5), ..Default::default() };
+        assert_eq!(connection.call(0, &hello).unwrap().error_code, 0);
         let mut bytes = vec![0; sent];
         bytes[..4].copy_from_slice(&size.to_be_bytes());
-        stream.write_all(&bytes).unwrap();
-        stream
+        connection.stream().write_all(&bytes).unwrap();
+        connection
     };
-    let _large = send(4 << 20, 20_000);
+    let _large = send(98, 4 << 20, 20_000);
     let is_held = || trial.broker.metric("varve_memory_bytes{part=\"replication\"}") >= 1 << 20;
     assert!(within(PATIENCE, is_held), "the large request holds no memory");
-    fate(trial, &mut send(99_996, 100_000))
+    fate(trial, send(99, 99_996, 100_000).stream())
 }
