@@ -158,7 +158,8 @@ impl TicketWatch {
 }
 
 /// The connections of one owner, the oldest first.
-type Slots = BTreeMap<u64, watch::Sender<Stage>>;
+type Holder = watch::Sender<Stage>;
+type Slots = BTreeMap<u64, Holder>;
 
 #[derive(Debug, Default)]
 struct Pool {
@@ -183,7 +184,7 @@ impl Pool {
         id
     }
 
-    fn evict(&mut self, owner: Owner, pop: fn(&mut Slots) -> Option<(u64, watch::Sender<Stage>)>) {
+    fn evict(&mut self, owner: Owner, pop: fn(&mut Slots) -> Option<(u64, Holder)>) {
         let (_, stage) = self.change(owner, pop).expect("each owner has a slot");
         stage.send_replace(Stage::Evicted);
     }
