@@ -39,9 +39,8 @@ impl ByteEstimate {
         count: impl FnOnce() -> usize,
     ) -> bool {
         let fits = |it: &Self| growth == 0 || it.bytes() + it.elsewhere.bytes + growth <= bytes_max;
-        if self.added > RECOUNT_BYTES + self.counted / 4 {
-            self.set(now, count());
-        } else if !fits(self) && self.counted_at.is_none_or(|at| now - at >= RECOUNT_INTERVAL_MS) {
+        let is_old = self.counted_at.is_none_or(|at| now - at >= RECOUNT_INTERVAL_MS);
+        if self.added > RECOUNT_BYTES + self.counted / 4 || (!fits(self) && is_old) {
             self.set(now, count());
         }
         let fits = fits(self);

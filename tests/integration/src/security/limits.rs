@@ -15,9 +15,12 @@ use varve_harness::scenarios::hostile;
 use varve_harness::secured::ADMIN;
 use varve_protocol::acl::{Operation, Resource, ResourceType};
 use varve_protocol::messages::fetch::ForgottenTopic;
+use varve_protocol::messages::join_group::JoinGroupRequestProtocol;
 use varve_protocol::messages::offset_fetch::OffsetFetchRequestGroup;
+use varve_protocol::messages::sync_group::SyncGroupRequestAssignment;
 use varve_protocol::messages::{
-    FetchRequest, FindCoordinatorRequest, InitProducerIdRequest, OffsetFetchRequest,
+    FetchRequest, FindCoordinatorRequest, InitProducerIdRequest, JoinGroupRequest,
+    JoinGroupResponse, OffsetFetchRequest, SyncGroupRequest,
 };
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 
@@ -207,4 +210,37 @@ fn a_user_displaces_only_its_own_transactional_ids() {
         start(&mut tenant.ann(), name);
     }
     assert_eq!(start(&mut tenant.admin, "other").producer_id, first.producer_id);
+}
+
+/// Each join of a static member stores the whole group.
+#[test]
+fn small_joins_do_not_pile_up_large_records() {
+    let tenant = Tenant::start(&[("groups.initial_rebalance_delay_ms", "0")]);
+    let mut connection = tenant.ann();
+    assert_eq!(commit(&mut connection, "open", 1), 0);
+    let join = JoinGroupRequest {
+        group_id: "open".to_owned(),
+        session_timeout_ms: 30_000,
+        rebalance_timeout_ms: 30_000,
+        group_instance_id: Some("static".to_owned()),
+        protocol_type: "other".to_owned(),
+        protocols: vec![JoinGroupRequestProtocol { name: "p".to_owned(), ..Default::default() }],
+        ..Default::default()
+    };
+    let JoinGroupResponse { member_id, generation_id, .. } = connection.call(5, &join).unwrap();
+    let assignments = vec![SyncGroupRequestAssignment {
+        member_id: member_id.clone(),
+        assignment: vec![0; 900_000].into(),
+    }];
+    let group_id = join.group_id.clone();
+    let sync =
+        SyncGroupRequest { group_id, generation_id, member_id, assignments, ..Default::default() };
+    assert_eq!(connection.call(3, &sync).unwrap().error_code, 0);
+    std::thread::scope(|scope| {
+        for mut connection in (0..16).map(|_| tenant.ann()) {
+            let join = &join;
+            scope.spawn(move || (0..100).for_each(|_| drop(connection.call(5, join).unwrap())));
+        }
+    });
+    assert!(tenant.broker.figures().resident_peak_bytes < 300 << 20);
 }

@@ -2,7 +2,6 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use varve_harness::connection::{
     FETCH_VERSION, fetch_request, metadata_request, produce_request, request_frame,

@@ -7,6 +7,7 @@ use super::super::commit::Commit;
 use super::super::group::Group;
 use super::super::join::Join;
 use super::super::member::{Member, Protocol};
+use super::super::pending::Pending;
 use super::super::sync::Sync;
 use super::Coordinator;
 
@@ -15,10 +16,13 @@ const GROUP_BYTES: usize = 1_024;
 const MEMBER_BYTES: usize = 1_024;
 const PROTOCOL_BYTES: usize = 128;
 const OFFSET_BYTES: usize = 128;
+/// Limits the records of whole groups that wait for the log, beyond one for each group.
+const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
 
 impl Coordinator {
     pub(super) fn reserve_for_join(&mut self, now: Now, join: &Join) -> Result<(), ErrorCode> {
         let group = self.groups.get(join.group_id.as_str());
+        group.map_or(Ok(()), |group| self.check_unwritten(group))?;
         let known = group.and_then(|group| {
             let replaced = join.instance_id.as_ref().and_then(|id| group.static_members.get(id));
             group.members.get(replaced.map_or(join.member_id.as_str(), |id| id))
@@ -27,6 +31,18 @@ impl Coordinator {
         let growth =
             member_bytes(names, &join.protocols).saturating_sub(known.map_or(0, size_of_member));
         self.reserve(now, &join.group_id, growth)
+    }
+
+    /// A small join can cause a record with all members. Clients repeat a rejected one.
+    fn check_unwritten(&self, group: &Group) -> Result<(), ErrorCode> {
+        let unwritten = self.out.appends.values().filter_map(|pending| match pending {
+            Pending::Assignment { group, .. } => Some(group),
+            Pending::Replacement(replacement) => Some(&replacement.group),
+            _ => None,
+        });
+        let is_too_much = unwritten.clone().any(|id| *id == group.id)
+            && unwritten.count() * group.members_bytes() > UNWRITTEN_BYTES_MAX;
+        if is_too_much { Err(ErrorCode::CoordinatorLoadInProgress) } else { Ok(()) }
     }
 
     /// An assignment may be as large as the members that it is for, whatever the limit.
@@ -75,15 +91,19 @@ impl Coordinator {
 }
 
 impl Group {
-    fn bytes(&self) -> usize {
+    fn members_bytes(&self) -> usize {
         let members: usize = self.members.values().map(size_of_member).sum();
         let assigned: usize = self.members.values().map(|member| member.assignment.len()).sum();
+        members.max(assigned)
+    }
+
+    fn bytes(&self) -> usize {
         let pending: usize = self.pending_members.keys().map(|id| MEMBER_BYTES + id.len()).sum();
         let offsets = self.offsets.iter().chain(self.pending_offsets.iter());
         let offsets: usize =
             offsets.map(|(topic, _, it)| offset_bytes(&self.id, topic, &it.metadata)).sum();
         let texts = self.id.len() + self.protocol_type.as_ref().map_or(0, String::len);
-        GROUP_BYTES + texts + members.max(assigned) + pending + offsets
+        GROUP_BYTES + texts + self.members_bytes() + pending + offsets
     }
 }
 
