@@ -17,6 +17,7 @@ use crate::http::{
     PartitionGauges, Rejection, Viewer, Visitor,
 };
 use crate::overview::{BrokerOverview, ClusterOverview, SelfReport};
+use crate::security::AclMode;
 
 /// How long a scrape waits until the shards return the lag of the followers.
 const LAG_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -48,7 +49,8 @@ impl MonitoredBroker for BrokerMonitor {
         let (authenticates, broker) = (self.authenticates, self.broker.get().cloned());
         Box::pin(async move {
             match broker {
-                _ if !authenticates => Ok(Viewer::default()),
+                None if !authenticates => Ok(Viewer::default()),
+                Some(broker) if broker.security.acl_mode() == AclMode::Off => Ok(Viewer::default()),
                 Some(broker) => Viewer::admit(Arc::clone(&broker.security), visitor).await,
                 None => {
                     Err((StatusCode::SERVICE_UNAVAILABLE, "this broker is starting".to_owned()))

@@ -18,6 +18,7 @@ use varve_protocol::vocabulary::TimestampMs;
 use varve_runtime::{clock, spawn};
 
 use super::audit::Audit;
+use super::caller::AclMode;
 use super::provider::Provider;
 use super::quotas::{Quotas, SHORT_THROTTLE_MAX};
 use super::subject::{PrincipalRules, is_subject};
@@ -45,6 +46,8 @@ pub(crate) struct Security {
     pub(crate) audit: Arc<Audit>,
     pub(crate) quotas: Quotas,
     pub(super) tenants: Tenants,
+    /// `None` if the configuration has neither a login nor the mode `report`.
+    configured_mode: Option<AclMode>,
     /// One check of a password takes milliseconds of processor time.
     password_checks: Arc<Semaphore>,
 }
@@ -85,6 +88,10 @@ impl Security {
     ) -> Self {
         let password_checks = Arc::new(Semaphore::new((processors / 2).max(1)));
         Self {
+            configured_mode: match config.security.mode.as_str() {
+                "report" => Some(AclMode::Report),
+                _ => config.listeners.authenticate().then_some(AclMode::Enforce),
+            },
             tenants: Tenants::new(config.memory.request_bytes_max.0, processors / 2),
             config,
             metadata,
@@ -93,6 +100,16 @@ impl Security {
             quotas: Quotas::default(),
             password_checks,
         }
+    }
+
+    /// A broker without a login follows the cluster, so that an old configuration file opens nothing.
+    /// An administrator alone means that a rolling restart is turning logins on.
+    pub(crate) fn acl_mode(&self) -> AclMode {
+        self.configured_mode.unwrap_or_else(|| match self.metadata.load().security() {
+            security if !security.acls.is_empty() => AclMode::Enforce,
+            security if !security.roles.is_empty() => AclMode::Report,
+            _ => AclMode::Off,
+        })
     }
 
     /// When the certificates of all listeners expire, by file.
@@ -129,10 +146,8 @@ impl Security {
         warnings.extend(failure.map(|error| format!("cannot fetch the keys for tokens: {error}")));
         let (security, image) = (&self.config.security, self.metadata.load());
         let problem = match () {
-            () if !self.config.listeners.authenticate() => (!image.security().acls.is_empty())
-                .then_some(
-                    "ignores the ACLs of the cluster, because none of its listeners authenticates",
-                ),
+            () if self.configured_mode.is_none() => (self.acl_mode() != AclMode::Off)
+                .then_some("has no listener with a login, although the cluster has users or ACLs"),
             () if varve_controller::check_security_version(&image).is_err() => Some(
                 "allows its clients everything until the upgrade is finalized; see \"Turn ACLs on\" in docs/security.md",
             ),

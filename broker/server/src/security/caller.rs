@@ -40,7 +40,7 @@ impl Principal {
 /// How ACLs apply to a request. The numbers are those of [`ForwardRequest::acl_mode`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AclMode {
-    /// No listener authenticates its clients.
+    /// Neither this broker nor the cluster uses logins.
     Off = 0,
     Report = 1,
     Enforce = 2,
@@ -61,24 +61,25 @@ pub(crate) struct Caller {
     roles: Vec<String>,
     pub(crate) host: IpAddr,
     pub(crate) listener: Arc<str>,
-    pub(crate) mode: AclMode,
+    /// The mode of the broker that has forwarded the request.
+    mode_min: AclMode,
     /// `None` for a forwarded request, which the limits of another broker have admitted.
     pub(crate) tenant: Option<Arc<Tenant>>,
 }
 
 impl Caller {
     pub(crate) fn anonymous(security: &Arc<Security>, listener: Arc<str>, host: IpAddr) -> Self {
-        let mode = match (
-            security.config.listeners.authenticate(),
-            security.config.security.mode.as_str(),
-        ) {
-            (false, _) => AclMode::Off,
-            (true, "report") => AclMode::Report,
-            (true, _) => AclMode::Enforce,
-        };
         let (security, host) = (Arc::clone(security), host.to_canonical());
         let (principal, tenant) = (Principal::Anonymous, Some(Arc::default()));
-        Self { security, principal, roles: Vec::new(), host, listener, mode, tenant }
+        Self {
+            security,
+            principal,
+            roles: Vec::new(),
+            host,
+            listener,
+            mode_min: AclMode::Off,
+            tenant,
+        }
     }
 
     /// The same client after a login with `method`. Adds the login to the audit log.
@@ -113,8 +114,12 @@ impl Caller {
         };
         let theirs =
             [AclMode::Off, AclMode::Report].into_iter().find(|it| *it as i8 == request.acl_mode);
-        let mode = own.mode.max(theirs.unwrap_or(AclMode::Enforce));
-        Self { principal, roles: request.roles.clone(), mode, tenant: None, ..own }
+        let mode_min = theirs.unwrap_or(AclMode::Enforce);
+        Self { principal, roles: request.roles.clone(), mode_min, tenant: None, ..own }
+    }
+
+    pub(crate) fn mode(&self) -> AclMode {
+        self.mode_min.max(self.security.acl_mode())
     }
 
     /// Whether this is the administrator `user`.
@@ -130,7 +135,7 @@ impl Caller {
             principal: self.principal.as_str().to_owned(),
             peer_host: self.host.to_string(),
             roles: self.roles.clone(),
-            acl_mode: self.mode as i8,
+            acl_mode: self.mode() as i8,
             ..ForwardRequest::default()
         }
     }
@@ -139,7 +144,7 @@ impl Caller {
     pub(super) fn requester<'a>(&'a self, image: &MetadataImage) -> Option<Requester<'a>> {
         let is_old =
             image.cluster_version() < ClusterVersion::SECURITY && !image.cluster_id().is_empty();
-        if self.mode == AclMode::Off || self.principal == Principal::Broker || is_old {
+        if self.mode() == AclMode::Off || self.principal == Principal::Broker || is_old {
             return None;
         }
         let (principal, super_users) =

@@ -53,7 +53,7 @@ impl Gate {
     /// Checks an operation that the client has asked for. Denials and changes are audited.
     pub(crate) fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Denial> {
         self.assert_documented(operation, resource.kind);
-        if self.caller.mode == AclMode::Off {
+        if self.caller.mode() == AclMode::Off {
             return Ok(());
         }
         let image = self.image();
@@ -80,7 +80,7 @@ impl Gate {
         other: Operation,
     ) -> Result<(), Denial> {
         self.assert_documented(other, ResourceType::Cluster);
-        if self.caller.mode == AclMode::Off {
+        if self.caller.mode() == AclMode::Off {
             return Ok(());
         }
         let image = self.image();
@@ -126,14 +126,14 @@ impl Gate {
 
     /// Whether [`Self::check`] would neither fail nor report a denial.
     pub(crate) fn would_allow(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        self.caller.mode == AclMode::Off
+        self.caller.mode() == AclMode::Off
             || self.caller.decide(&self.image(), operation, resource).is_allowed()
     }
 
     /// Whether every check would succeed.
     pub(crate) fn allows_everything(&self) -> bool {
         let image = self.image();
-        self.caller.mode != AclMode::Enforce
+        self.caller.mode() != AclMode::Enforce
             || self.caller.requester(&image).is_none_or(|it| image.security().is_super_user(&it))
     }
 
@@ -186,7 +186,7 @@ impl Gate {
 
     /// Whether [`Self::check`] would succeed.
     pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        self.caller.mode != AclMode::Enforce
+        self.caller.mode() != AclMode::Enforce
             || self.caller.decide(&self.image(), operation, resource).is_allowed()
     }
 
@@ -197,7 +197,7 @@ impl Gate {
         decision: Decision<'_>,
     ) -> Result<(), Denial> {
         let is_enforced =
-            self.caller.mode == AclMode::Enforce || ALWAYS_ENFORCED.contains(&self.api);
+            self.caller.mode() == AclMode::Enforce || ALWAYS_ENFORCED.contains(&self.api);
         let message =
             (self.denial_count.fetch_add(1, Ordering::Relaxed) < EXPLAINED_MAX).then(|| {
                 let action = Event::cut(&format!("{operation} on {resource}"));
@@ -225,7 +225,8 @@ impl Gate {
     /// Keeps the table of permissions true. It is too slow for release builds.
     fn assert_documented(&self, operation: Operation, kind: ResourceType) {
         debug_assert!(
-            self.caller.mode == AclMode::Off || self.needs.contains(&format!("{operation} {kind}")),
+            self.caller.mode() == AclMode::Off
+                || self.needs.contains(&format!("{operation} {kind}")),
             "{} does not document {operation} {kind}",
             self.api
         );

@@ -214,3 +214,16 @@ fn report_mode_serves_denied_requests_and_the_audit_log_has_them() {
         file.with_extension("1").exists().then_some(())
     });
 }
+
+#[test]
+fn a_configuration_without_a_login_opens_nothing() {
+    let mut tenant = Tenant::start(&[]);
+    tenant.broker.kill();
+    tenant.broker = varve_harness::process::BrokerProcess::start(tenant.folder.path(), &[]);
+    let topic = tenant.broker.connect().topic_metadata("closed").unwrap();
+    assert_eq!(
+        topic.error_code,
+        varve_protocol::error_code::ErrorCode::TopicAuthorizationFailed.code()
+    );
+    assert_eq!(varve_harness::http::get(tenant.broker.http(), "/metrics").0, 401);
+}

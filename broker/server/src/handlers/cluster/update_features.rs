@@ -20,7 +20,7 @@ impl Handler for UpdateFeaturesRequest {
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         if let Err((code, message)) =
-            context.remotely(update(&broker.metadata, context.gate.caller.mode, &self)).await
+            context.remotely(update(&broker.metadata, context.gate.caller.mode(), &self)).await
         {
             context.note_error(code);
             return UpdateFeaturesResponse {

@@ -30,7 +30,7 @@ pub(super) fn require_other(context: &RequestContext, user: &str) -> ItemResult<
 
 /// Fails like Kafka without an authorizer.
 pub(super) fn require_acls(context: &RequestContext, text: &str) -> ItemResult<()> {
-    match context.gate.caller.mode {
+    match context.gate.caller.mode() {
         AclMode::Off => {
             Err(Denial { code: ErrorCode::SecurityDisabled, message: Some(text.to_owned()) })
         }

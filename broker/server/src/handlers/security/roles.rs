@@ -50,7 +50,7 @@ impl Handler for DescribeSecurityRequest {
             roles.iter().map(|role| RoleMember { role: role.clone(), user: user.clone() })
         });
         let mode =
-            check_security_version(&image).map_or(AclMode::Off, |()| context.gate.caller.mode);
+            check_security_version(&image).map_or(AclMode::Off, |()| context.gate.caller.mode());
         DescribeSecurityResponse {
             acl_mode: mode.name().to_owned(),
             super_users: broker.config.security.super_users.clone(),
