@@ -199,8 +199,16 @@ fn client_config(given: Profile, stored: Profile) -> Result<ClientConfig, CliErr
         || given.command_config.is_some();
     let login = if has_login { &given } else { &stored };
     let mut config = match &login.command_config {
-        Some(path) => ClientConfig::from_properties_text(&read(path)?)
-            .map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?,
+        Some(path) => {
+            let failed = |problem| CliError::usage(format!("{}: {problem}", path.display()));
+            let text = read(path)?;
+            // An error about an unknown property would print a password.
+            if text.split_whitespace().count() == 1 && !text.contains('=') {
+                return Err(failed("expected KEY=VALUE".to_owned())
+                    .help("for a password, use --password-file"));
+            }
+            ClientConfig::from_properties_text(&text).map_err(|error| failed(error.to_string()))?
+        }
         None => ClientConfig::default(),
     };
     if config.client_id == ClientConfig::default().client_id {

@@ -256,6 +256,10 @@ impl Loader {
 
     fn file(&mut self, file: &str, text: &str) {
         let (table, errors) = DeTable::parse_recoverable(text);
+        if !errors.is_empty() && !file.ends_with(".toml") && Self::may_be_secret(text) {
+            let (message, location) = ("invalid TOML".to_owned(), Location::Named(file.to_owned()));
+            return self.problems.push(Problem { code: "VV0101", message, location, help: None });
+        }
         for error in errors {
             let span = error.span().unwrap_or(0..0);
             self.problems.push(Problem {
@@ -306,6 +310,13 @@ impl Loader {
         };
         let origin = Origin::Env(name.to_owned());
         self.assign(&key, &Raw::Word(value), origin, Locations::both(location));
+    }
+
+    /// Whether a file looks like a password, a key or the settings of a client. Errors quote none of it.
+    fn may_be_secret(text: &str) -> bool {
+        !text.trim_end_matches(['=', '\n']).contains('=')
+            || text.contains("sasl.")
+            || text.contains("PRIVATE KEY")
     }
 
     fn set_argument(&mut self, set: &str) {

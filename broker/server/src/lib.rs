@@ -36,6 +36,7 @@ pub mod start_error;
 
 pub use handlers::permissions_table;
 pub use secrets::check_files;
+pub use varve_net::listener::certificate_hosts;
 
 /// Checks and prints the files of a data directory; does not change them.
 pub mod data_dir {

@@ -6,6 +6,7 @@ use clap::Subcommand;
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use varve_config::{BrokerConfig, ID_PLACEHOLDER};
+use varve_server::certificate_hosts;
 
 use crate::clock;
 use crate::exit::CliError;
@@ -71,7 +72,11 @@ pub(super) fn run(command: &CertCommand) -> Result<(), CliError> {
     let (authority, name) = (Authority::open(directory)?, client.as_deref().unwrap_or_default());
     let file = broker.map_or_else(|| format!("client-{}.pem", name.replace('/', "_")), broker_file);
     match broker {
-        Some(id) => authority.issue_for_broker(*id, hosts)?,
+        Some(id) => {
+            // Clients may still use the names of the certificate that this one replaces.
+            let kept = certificate_hosts(&directory.join(&file));
+            authority.issue_for_broker(*id, &[hosts, &kept[..]].concat())?;
+        }
         None => authority.issue(&file, name, &[], &[ClientAuth])?,
     }
     print_text(&format!("Wrote {file} and {} to {}.", key_file(&file), directory.display()))
@@ -162,7 +167,8 @@ impl Authority {
     /// Replaces the CA that the directory has.
     pub(crate) fn create(directory: &Path) -> Result<Self, CliError> {
         create_private_directory(directory)?;
-        let (params, key) = (ca_params()?, KeyPair::generate().map_err(failed)?);
+        let key = KeyPair::generate().map_err(failed)?;
+        let params = ca_params(&key)?;
         write_pair(directory, CA, &params.self_signed(&key).map_err(failed)?, &key)?;
         Ok(Self { directory: directory.to_owned(), issuer: Issuer::new(params, key) })
     }
@@ -171,13 +177,16 @@ impl Authority {
         let path = directory.join(CA_KEY);
         let text = std::fs::read_to_string(&path)
             .map_err(|error| CliError::failed(format!("{}: {error}", path.display())))?;
-        let issuer = Issuer::new(ca_params()?, KeyPair::from_pem(&text).map_err(failed)?);
+        let key = KeyPair::from_pem(&text).map_err(failed)?;
+        let issuer = Issuer::new(ca_params(&key)?, key);
         Ok(Self { directory: directory.to_owned(), issuer })
     }
 
     pub(crate) fn issue_for_broker(&self, id: u16, hosts: &[String]) -> Result<(), CliError> {
         let peer_name = BrokerConfig::default().listeners.internal.tls.peer_name;
-        let hosts = [hosts, &[peer_name.replace(ID_PLACEHOLDER, &id.to_string())]].concat();
+        let mut hosts = [hosts, &[peer_name.replace(ID_PLACEHOLDER, &id.to_string())]].concat();
+        hosts.sort_unstable();
+        hosts.dedup();
         // A broker is also a client of the other brokers.
         self.issue(
             &broker_file(id),
@@ -219,8 +228,11 @@ fn write_pair(
     write_private(&directory.join(key_file(file)), key.serialize_pem())
 }
 
-fn ca_params() -> Result<CertificateParams, CliError> {
-    let mut params = params(&[], "varve CA", CA_YEARS)?;
+/// Each CA has its own name, because revocation lists are found by it.
+fn ca_params(key: &KeyPair) -> Result<CertificateParams, CliError> {
+    let suffix: String =
+        key.public_key_raw().iter().rev().take(6).map(|it| format!("{it:02x}")).collect();
+    let mut params = params(&[], &format!("varve CA {suffix}"), CA_YEARS)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)

@@ -53,10 +53,15 @@ impl Pattern {
 pub(super) fn principal(text: &str) -> Result<String, &'static str> {
     let (prefix, name) = match text.split_once(':') {
         Some(("User" | "user", name)) => (USER_PREFIX, name),
-        Some(("Group" | "Role" | "role", name)) => (ROLE_PREFIX, name),
+        Some(("Group" | "group" | "Role" | "role", name)) => (ROLE_PREFIX, name),
         _ => (USER_PREFIX, text),
     };
-    if name.is_empty() { Err("the name is empty") } else { Ok([prefix, name].concat()) }
+    match name {
+        "" => Err("the name is empty"),
+        // The subject of a certificate has commas too.
+        _ if name.contains(',') && !name.contains('=') => Err("expected one name, not a list"),
+        _ => Ok([prefix, name].concat()),
+    }
 }
 
 /// Reads `billing` or `User:billing`.

@@ -70,8 +70,9 @@ pub(super) async fn run(
             }
             admin.set_password(&user.name, &Secret::new(&password)).await?;
             print_note(&format!("Replaced the password of {}.", user.name));
-            user.print(connection, &password)?;
-            update_profiles(connection, &user.name, &password)
+            // Either may fail, and the other one then has the only copy.
+            let updated = update_profiles(connection, &user.name, &password);
+            user.print(connection, &password).and(updated)
         }
         UserCommand::Config(user) => {
             let own = connection.target()?.config.sasl;
@@ -126,6 +127,9 @@ async fn create(
     }
     if !acls.is_empty() {
         admin.create_acls(&acls).await?;
+    }
+    for member in roles::members(&admin).await?.iter().filter(|it| it.user == *name) {
+        print_note(&format!("The name {name} is already in the role {}.", member.role));
     }
     for role in roles {
         admin.alter_role(role, std::slice::from_ref(name), &[]).await?;
@@ -231,5 +235,5 @@ async fn exists(admin: &Admin, name: &str) -> Result<bool, CliError> {
 
 fn unknown(name: &str) -> CliError {
     CliError::failed(format!("no user {name} has a password"))
-        .help("list the users: varve security user list")
+        .help("see varve security user list; for other names, use acl delete and role remove")
 }

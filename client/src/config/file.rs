@@ -1,7 +1,7 @@
 //! The entries of `.properties` files, as Java defines the format.
 //!
 //! One exception serves files of librdkafka, which has no escapes: a backslash before a letter or
-//! digit is kept, as in `C:\certificates\ca.pem`.
+//! digit is kept, as in `C:\certificates\ca.pem`, unless it begins a `\uXXXX`.
 
 /// The names and values of a file, in its order.
 pub(super) fn entries(text: &str) -> Vec<(String, String)> {
@@ -43,17 +43,28 @@ fn split(entry: &str) -> (String, String) {
 }
 
 fn unescape(text: &str) -> String {
-    let mut unescaped = String::with_capacity(text.len());
-    let mut characters = text.chars().peekable();
-    while let Some(character) = characters.next() {
-        match characters.peek() {
-            Some(next) if character == '\\' && !next.is_alphanumeric() => {
-                unescaped.extend(characters.next());
+    let (mut units, mut rest) = (Vec::with_capacity(text.len()), text);
+    while let Some((before, after)) = rest.split_once('\\') {
+        units.extend(before.encode_utf16());
+        let digits = after.strip_prefix('u').and_then(|it| it.get(..4));
+        let unit = digits.and_then(|digits| u16::from_str_radix(digits, 16).ok());
+        rest = match (unit, after.chars().next()) {
+            (Some(unit), _) => {
+                units.push(unit);
+                &after[5..]
             }
-            _ => unescaped.push(character),
-        }
+            (_, Some(next)) if !next.is_alphanumeric() => {
+                units.extend_from_slice(next.encode_utf16(&mut [0; 2]));
+                &after[next.len_utf8()..]
+            }
+            _ => {
+                units.push(b'\\'.into());
+                after
+            }
+        };
     }
-    unescaped
+    units.extend(rest.encode_utf16());
+    String::from_utf16_lossy(&units)
 }
 
 #[cfg(test)]
@@ -85,6 +96,7 @@ mod tests {
         check("servers=a:1,\\\n    b:2\nx=y", &[("servers", "a:1,b:2"), ("x", "y")]);
         check("a=1\\", &[("a", "1")]);
         check(r"a=C:\ca.pem", &[("a", r"C:\ca.pem")]);
+        check(r"a=\u00e4\ud83d\ude00\users", &[("a", r"ä😀\users")]);
         check(r"a=\\host\\", &[("a", r"\host\")]);
     }
 }

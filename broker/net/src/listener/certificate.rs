@@ -1,6 +1,7 @@
 //! The PEM files of a listener: its certificate and key, the CAs of its peers, and their revocation
 //! lists. All are reloaded together when one changes.
 
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,6 +23,8 @@ use thiserror::Error;
 use varve_protocol::vocabulary::TimestampMs;
 use varve_runtime::clock;
 use x509_cert::der::Decode as _;
+use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::pkix::name::GeneralName;
 
 /// Why a certificate or a private key cannot be used.
 #[derive(Debug, Error)]
@@ -385,6 +388,24 @@ pub fn read_all<T: PemObject>(path: &Path, what: &'static str) -> Result<Vec<T>,
     let found: Result<Vec<_>, _> = T::pem_file_iter(path).map_err(wrong)?.collect();
     let found = found.map_err(wrong)?;
     if found.is_empty() { Err(wrong(pem::Error::NoItemsFound)) } else { Ok(found) }
+}
+
+/// The host names and IP addresses of the certificate in a file. Empty if it cannot be read.
+#[must_use]
+pub fn certificate_hosts(path: &Path) -> Vec<String> {
+    let chain: Vec<CertificateDer<'_>> = read_all(path, "certificate").unwrap_or_default();
+    let leaf = chain.first().and_then(|der| x509_cert::Certificate::from_der(der).ok());
+    let names = leaf.and_then(|it| it.tbs_certificate().get_extension::<SubjectAltName>().ok()?);
+    let host = |name| match name {
+        GeneralName::DnsName(name) => Some(name.to_string()),
+        GeneralName::IpAddress(bytes) => <[u8; 4]>::try_from(bytes.as_bytes())
+            .map(IpAddr::from)
+            .or_else(|_| <[u8; 16]>::try_from(bytes.as_bytes()).map(IpAddr::from))
+            .ok()
+            .map(|address| address.to_string()),
+        _ => None,
+    };
+    names.into_iter().flat_map(|(_, names)| names.0).filter_map(host).collect()
 }
 
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {

@@ -48,7 +48,9 @@ use varve_protocol::wire::EncodedFrame;
 use varve_runtime::Executor;
 
 pub use accept::{Listener, ListenerStopped, ServeOptions, serve};
-pub use certificate::{Certificate, PeerChain, TlsError, TlsFiles, read_all, warn_if_readable};
+pub use certificate::{
+    Certificate, PeerChain, TlsError, TlsFiles, certificate_hosts, read_all, warn_if_readable,
+};
 pub(crate) use certificate::{Loaded, unix_now};
 pub use descriptors::DescriptorPlan;
 pub use frame_reader::{Frame, FrameError, FrameReader};

@@ -111,6 +111,13 @@ fn a_new_cluster_has_an_administrator_who_grants_and_explains() {
     );
     check("varve security user delete admin --yes", 1, "cannot remove themselves");
     check("varve security cert dev-ca varve-cluster --force", 1, "has the CA of a cluster");
+    for option in ["topic list --command-config", "broker -c"] {
+        let line = format!(
+            "varve {option} varve-cluster/admin-password 2>&1 | grep -cf varve-cluster/admin-password"
+        );
+        check(&line, 1, "0");
+    }
+    check("varve security user password admin > /dev/full; varve topic list", 0, "orders");
     check("varve topic list -X sasl.password=secret", 2, "can read arguments");
     check(
         "varve security user password admin && varve security user delete billing",
@@ -123,9 +130,13 @@ fn a_new_cluster_has_an_administrator_who_grants_and_explains() {
         "[]\n[]",
     );
     check(
-        "varve security cert issue varve-cluster --broker 1 --host localhost && varve broker -c varve-cluster/varve.toml --check",
+        "varve security cert issue varve-cluster --broker 1 --host other && varve broker -c varve-cluster/varve.toml --check",
         0,
         "valid",
+    );
+    assert_eq!(
+        varve_server::certificate_hosts(&home.path().join("varve-cluster/broker-1.pem")),
+        ["127.0.0.1", "broker-1.varve.internal", "localhost", "other"]
     );
     check(
         "varve profile create other -b localhost:1 && varve profile use varve-cluster && stat -c %a profile.toml",
