@@ -220,7 +220,8 @@ fn a_configuration_without_a_login_opens_nothing() {
     let mut tenant = Tenant::start(&[]);
     tenant.broker.kill();
     tenant.broker = varve_harness::process::BrokerProcess::start(tenant.folder.path(), &[]);
-    let topic = tenant.broker.connect().topic_metadata("closed").unwrap();
+    let request = varve_harness::connection::metadata_request("closed");
+    let topic = tenant.broker.connect().call(12, &request).unwrap().topics.remove(0);
     assert_eq!(
         topic.error_code,
         varve_protocol::error_code::ErrorCode::TopicAuthorizationFailed.code()
