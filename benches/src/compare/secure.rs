@@ -18,8 +18,11 @@ fn folder(arguments: &Arguments) -> Result<PathBuf, Failure> {
 
 pub(super) fn create_certificates(arguments: &Arguments) -> Result<PathBuf, Failure> {
     let (folder, nodes) = (folder(arguments)?, arguments.nodes.to_string());
+    if folder.exists() {
+        std::fs::remove_dir_all(&folder)?;
+    }
     let output = Command::new(&arguments.varve)
-        .args(["security", "cert", "dev-ca", "--force", "--nodes", &nodes])
+        .args(["security", "cert", "dev-ca", "--nodes", &nodes])
         .arg(&folder)
         .output()?;
     if !output.status.success() {
