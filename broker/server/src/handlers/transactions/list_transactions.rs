@@ -1,15 +1,17 @@
 //! ListTransactions (API 66): lists the transactional IDs that this broker coordinates (KIP-664).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use regex::{Regex, RegexBuilder};
 use varve_coordinator::transactions::TransactionListing;
+use varve_protocol::acl::{Operation, Resource, ResourceType};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::list_transactions::{
     ListTransactionsRequest, ListTransactionsResponse, TransactionState,
 };
 use varve_protocol::vocabulary::TimestampMs;
-use varve_runtime::{clock, spawn};
+use varve_runtime::clock;
 
 use crate::broker::Broker;
 use crate::coordinator::transactions::{self, TransactionCoordinator};
@@ -21,14 +23,15 @@ const PREPARE_EPOCH_FENCE: &str = "PrepareEpochFence";
 const PATTERN_BYTES_MAX: usize = 1 << 10;
 /// The maximum size of a compiled pattern. It also limits the time of a comparison.
 const COMPILED_PATTERN_BYTES_MAX: usize = 256 << 10;
+/// A pattern that needs longer for all IDs is rejected.
+const COMPARISON_TIME_MAX: Duration = Duration::from_secs(1);
+const STEP_TIME: Duration = Duration::from_millis(1);
 
 impl Handler for ListTransactionsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let coordinator = broker.transactions.clone();
-        // Comparing a pattern with all transactional IDs can take long.
-        let listed = spawn::blocking(move || list(&coordinator, self)).await;
+        let listed = list(&broker.transactions, context, self).await;
         listed.unwrap_or_else(|error| {
             context.note_error(error);
             ListTransactionsResponse {
@@ -39,20 +42,24 @@ impl Handler for ListTransactionsRequest {
     }
 }
 
-fn list(
+async fn list(
     coordinator: &TransactionCoordinator,
+    context: &RequestContext,
     mut request: ListTransactionsRequest,
 ) -> Result<ListTransactionsResponse, ErrorCode> {
     let unknown_state_filters = unknown_states(request.state_filters.clone());
     request.state_filters.sort_unstable();
     request.producer_id_filters.sort_unstable();
     let pattern = read_pattern(request.transactional_id_pattern.as_deref())?;
-    let is_match = |id: &str| pattern.as_ref().is_none_or(|pattern| pattern.is_match(id));
-    let listed = coordinator.list()?.into_iter();
-    let now = clock::wall();
-    let listed = listed
-        .filter(|listing| is_wanted(listing, &request, now) && is_match(&listing.transactional_id));
-    let transaction_states = listed.map(|listing| TransactionState {
+    let (mut listed, now) = (coordinator.list()?, clock::wall());
+    listed.retain(|listing| {
+        let id = Resource { kind: ResourceType::TransactionalId, name: &listing.transactional_id };
+        is_wanted(listing, &request, now) && context.gate.allows(Operation::Describe, id)
+    });
+    if let Some(pattern) = pattern {
+        listed = matching(listed, &pattern).await?;
+    }
+    let transaction_states = listed.into_iter().map(|listing| TransactionState {
         transactional_id: listing.transactional_id.to_string(),
         producer_id: listing.producer_id.0,
         transaction_state: listing.state.name().to_owned(),
@@ -63,6 +70,27 @@ fn list(
         unknown_state_filters,
         ..ListTransactionsResponse::default()
     })
+}
+
+/// Compares in short steps, so that other requests get their turns.
+async fn matching(
+    listed: Vec<TransactionListing>,
+    pattern: &Regex,
+) -> Result<Vec<TransactionListing>, ErrorCode> {
+    let (mut found, mut spent, mut began) = (Vec::new(), Duration::ZERO, clock::now());
+    for listing in listed {
+        found.extend(pattern.is_match(&listing.transactional_id).then_some(listing));
+        let step = clock::since(began);
+        if step > STEP_TIME {
+            spent += step;
+            if spent > COMPARISON_TIME_MAX {
+                return Err(ErrorCode::InvalidRegularExpression);
+            }
+            tokio::task::yield_now().await;
+            began = clock::now();
+        }
+    }
+    Ok(found)
 }
 
 /// Reads the pattern of transactional IDs. It must match the whole ID. `None` accepts all.
