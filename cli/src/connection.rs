@@ -81,6 +81,12 @@ impl ConnectionArgs {
             .filter(|list| !list.is_empty())
             .or(from_properties)
             .or_else(|| variable("VARVE_BROKERS"));
+        if list.as_ref().is_some_and(|list| list.contains('@')) {
+            return Err(CliError::usage(
+                "the address of a broker cannot have a user or a password",
+            )
+            .help("use --user with VARVE_PASSWORD or --password-file"));
+        }
         let brokers =
             list.iter().flat_map(|list| list.split(',')).map(str::trim).filter(|it| !it.is_empty());
         let password = match file(&self.password_file, "VARVE_PASSWORD_FILE")? {

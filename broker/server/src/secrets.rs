@@ -43,6 +43,11 @@ impl Secrets {
             files([cert, key, client_ca, crl], true).filter(|_| config.http.bind.is_some()),
         )?;
         let brokers = peer_transport(config)?;
+        for (tls, trust) in
+            clients.iter().flatten().chain(&http).filter_map(|it| Some((it, brokers.trust()?)))
+        {
+            tls.certificate.follow(&trust.listening.certificate);
+        }
         let all = clients
             .iter()
             .flatten()

@@ -224,6 +224,7 @@ fn checked(acl: Acl) -> Result<Acl, CliError> {
         {
             "this type of resource does not have the operation"
         }
+        () if acl.name.is_empty() => "the name is empty",
         () if acl.host != WILDCARD
             && covers_host(&acl.host, Ipv4Addr::UNSPECIFIED.into()).is_none() =>
         {

@@ -1,7 +1,9 @@
 //! `varve security cert`: a CA in a directory, and the certificates that it signs.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use base64::Engine as _;
 use clap::Subcommand;
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
@@ -40,7 +42,7 @@ pub(crate) struct IssueArgs {
     #[arg(long, value_name = "ID", requires = "hosts", required_unless_present = "client")]
     broker: Option<u16>,
     /// Host name or IP address of the broker; can be repeated
-    #[arg(long = "host", value_name = "NAME")]
+    #[arg(long = "host", value_name = "NAME", value_delimiter = ',', value_parser = host)]
     hosts: Vec<String>,
     /// For a client, which becomes the user CN=NAME
     #[arg(long, value_name = "NAME", conflicts_with = "broker")]
@@ -54,7 +56,7 @@ pub(crate) struct DevCaArgs {
     directory: PathBuf,
     /// Additional host name or IP address of the brokers, beside localhost, 127.0.0.1 and ::1; can
     /// be repeated
-    #[arg(long = "host", value_name = "NAME")]
+    #[arg(long = "host", value_name = "NAME", value_delimiter = ',', value_parser = host)]
     hosts: Vec<String>,
     /// Number of brokers that get a certificate for the internal listener, from broker 1 on
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX))]
@@ -62,6 +64,17 @@ pub(crate) struct DevCaArgs {
     /// Overwrite existing files
     #[arg(long)]
     force: bool,
+}
+
+/// Reads a host name or an IP address.
+pub(super) fn host(text: &str) -> Result<String, &'static str> {
+    let is_name = !text.is_empty()
+        && text.chars().all(|it| it.is_ascii_alphanumeric() || "-._*".contains(it));
+    match () {
+        () if text.ends_with(".varve.internal") => Err("this name is the identity of a broker"),
+        () if is_name || text.parse::<IpAddr>().is_ok() => Ok(text.to_owned()),
+        () => Err("expected a host name or an IP address, without a port"),
+    }
 }
 
 pub(super) fn run(command: &CertCommand) -> Result<(), CliError> {
@@ -74,7 +87,8 @@ pub(super) fn run(command: &CertCommand) -> Result<(), CliError> {
     match broker {
         Some(id) => {
             // Clients may still use the names of the certificate that this one replaces.
-            let kept = certificate_hosts(&directory.join(&file));
+            let mut kept = certificate_hosts(&directory.join(&file));
+            kept.retain(|name| host(name).is_ok());
             authority.issue_for_broker(*id, &[hosts, &kept[..]].concat())?;
         }
         None => authority.issue(&file, name, &[], &[ClientAuth])?,
@@ -178,6 +192,17 @@ impl Authority {
         let text = std::fs::read_to_string(&path)
             .map_err(|error| CliError::failed(format!("{}: {error}", path.display())))?;
         let key = KeyPair::from_pem(&text).map_err(failed)?;
+        let pem = std::fs::read_to_string(directory.join(CA))?;
+        let has_key = |block: &str| {
+            let der =
+                base64::engine::general_purpose::STANDARD.decode(block.replace(['\r', '\n'], ""));
+            der.is_ok_and(|der| {
+                der.windows(key.public_key_raw().len()).any(|it| it == key.public_key_raw())
+            })
+        };
+        if !pem.split("-----").any(has_key) {
+            return Err(CliError::failed(format!("{} is not the key of {CA}", path.display())));
+        }
         let issuer = Issuer::new(ca_params(&key)?, key);
         Ok(Self { directory: directory.to_owned(), issuer })
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rand::distr::{Alphanumeric, SampleString};
 use varve_config::{BrokerConfig, Voter};
 
-use super::certificates::{Authority, CA, CA_KEY, PASSWORD_FILE, broker_file, key_file};
+use super::certificates::{Authority, CA, CA_KEY, PASSWORD_FILE, broker_file, host, key_file};
 use super::names::quoted;
 use crate::exit::CliError;
 use crate::files::{create_private_directory, write_private};
@@ -25,7 +25,7 @@ pub(crate) struct InitArgs {
     #[arg(value_name = "DIR", default_value = "varve-cluster")]
     directory: PathBuf,
     /// Host name or IP address of a broker; repeat it for each broker
-    #[arg(long = "host", value_name = "NAME", value_delimiter = ',', default_value = "localhost")]
+    #[arg(long = "host", value_name = "NAME", value_delimiter = ',', default_value = "localhost", value_parser = host)]
     hosts: Vec<String>,
     /// Number of brokers, if they share hosts [default: one for each --host]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=50))]
@@ -73,16 +73,6 @@ pub(super) fn run(arguments: &InitArgs) -> Result<(), CliError> {
     let count = arguments.nodes.map_or(arguments.hosts.len(), usize::from);
     if count < arguments.hosts.len() || count > 50 {
         return Err(CliError::usage("each host needs a broker, and there can be at most 50"));
-    }
-    let is_host = |host: &String| {
-        host.parse::<IpAddr>().is_ok()
-            || (!host.is_empty()
-                && host.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it)))
-    };
-    if let Some(host) = arguments.hosts.iter().find(|host| !is_host(host)) {
-        return Err(CliError::usage(format!(
-            "--host {host}: expected a host name or an IP address, without a port"
-        )));
     }
     if arguments.directory.join(CA_KEY).exists() {
         return Err(CliError::failed(format!("{} has the files of a cluster", arguments.directory.display()))

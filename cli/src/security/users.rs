@@ -125,6 +125,12 @@ async fn create(
         );
         return Err(CliError::failed(format!("the user {name} exists")).help(help));
     }
+    let filter =
+        AclFilter { principal: Some(format!("{USER_PREFIX}{name}")), ..AclFilter::default() };
+    let earlier = admin.describe_acls(&filter).await.unwrap_or_default();
+    if !earlier.is_empty() {
+        print_note(&format!("The name {name} has ACLs already:\n{}", acls::lines("  ", &earlier)));
+    }
     if !acls.is_empty() {
         admin.create_acls(&acls).await?;
     }

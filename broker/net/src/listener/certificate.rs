@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
@@ -75,6 +75,8 @@ pub struct Certificate {
     /// The modification times at the last attempt, and whether it succeeded. The lock guards the
     /// comparison.
     attempt: parking_lot::Mutex<(Vec<Option<SystemTime>>, bool)>,
+    /// Another user of the same certificate file. What it rejects is not loaded.
+    stricter: OnceLock<Arc<Certificate>>,
 }
 
 /// The content of the files at one time.
@@ -100,7 +102,14 @@ impl Certificate {
         let current = ArcSwap::from_pointee(load(&files, &check)?);
         warn_if_readable(&files.key);
         let algorithms = crate::crypto::provider().signature_verification_algorithms;
-        Ok(Certificate { files, check, algorithms, current, attempt })
+        Ok(Certificate { files, check, algorithms, current, attempt, stricter: OnceLock::new() })
+    }
+
+    /// From now on, keeps the previous content whenever `stricter` does, if both have the same file.
+    pub fn follow(&self, stricter: &Arc<Certificate>) {
+        if self.files.cert == stricter.files.cert {
+            self.stricter.get_or_init(|| Arc::clone(stricter));
+        }
     }
 
     pub(super) fn asks_peers(&self) -> bool {
@@ -131,6 +140,12 @@ impl Certificate {
     /// Reloads the files if one of them has changed. If they cannot be used, the broker logs an
     /// error, keeps the previous content, and tries again with the next call. Blocks on disk I/O.
     pub fn reload(&self) {
+        if let Some(stricter) = self.stricter.get() {
+            stricter.reload();
+            if stricter.failed_reload().is_some() {
+                return;
+            }
+        }
         let (found, cert) = (changed_at(&self.files), &self.files.cert);
         let (known, has_succeeded) = self.attempt.lock().clone();
         if known == found && has_succeeded {
