@@ -42,6 +42,9 @@ const ONLY_BROKERS: &str =
 const VERIFIED: &str = "varve verifies the transactional id of each commit; Kafka remembers only \
      the producer id";
 const LAST_STABLE: &str = "the last stable offset is never before the start of the log";
+const REPEATED_STATE: &str = "TransactionState { error_code: None, transactional_id: \"0\", \
+    transaction_state: \"Empty\", transaction_timeout_ms: 60000, transaction_start_time_ms: -1, \
+    producer_id: producer 0, producer_epoch: 1, topics: [] }";
 const WHOLE: &str = "both deny the whole request; Kafka also repeats its items";
 pub(super) static ALL: &[Difference] = &[
     differs("announced-versions", "AddPartitionsToTxn", &[("0 to 5", "0 to 3")], ONLY_BROKERS),
@@ -139,6 +142,22 @@ pub(super) static ALL: &[Difference] = &[
             ("OngoingTopicReassignment { name: \"closed\" }", ""),
         ],
         WHOLE,
+    ),
+    differs(
+        "describe-transactions",
+        "id twice",
+        &[(REPEATED_STATE, "")],
+        "a name that a request repeats is answered once",
+    ),
+    differs(
+        "offset-delete",
+        "deletion of the offset",
+        &[
+            ("OffsetDeleteResponsePartition { partition_index: 0, error_code: None }", ""),
+            ("OffsetDeleteResponseTopic { name: \"topic-0\" }", ""),
+            ("error_code: None", "error_code: GroupIdNotFound, topics: []"),
+        ],
+        "varve removes a group without members and offsets at once, Kafka at its next check",
     ),
     differs("delete-records", "last stable offset", &[(" offset: 1,", " offset: 3,")], LAST_STABLE),
     differs(
