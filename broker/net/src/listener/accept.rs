@@ -22,7 +22,7 @@ use super::connection::Client;
 use super::connection::{self, Ended, ListenerContext};
 use super::open_connection::OpenConnection;
 use super::quic::{IncomingConnection, QuicError, QuicPort};
-use super::retrying_stream::RetryingStream;
+use super::retrying_stream::{RetryingStream, TlsIncoming};
 use super::slots::{Admission, Ticket};
 use super::tls::{PeerCertificate, Tls};
 use super::{Peer, ServerLimits, ServerMemory, Service};
@@ -283,7 +283,9 @@ async fn serve_tcp<S: Service>(
             let _open = OpenConnection::new(&shared.metrics, TransportKind::Tls);
             let client =
                 Client::pinned(over_tls, shared.service.open(&over_tls, certificate), ticket);
+            let threshold = Arc::clone(&stream.get_ref().0.wake_threshold);
             let (incoming, outgoing) = tokio::io::split(stream);
+            let incoming = TlsIncoming(incoming, threshold);
             connection::run(shared, incoming, outgoing, client, stop).await;
         }
         Ok(Secured::Closed) => {}

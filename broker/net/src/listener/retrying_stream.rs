@@ -1,15 +1,26 @@
-//! A TCP stream that detects every progress of a slow reader. For transports that encrypt.
+//! A TCP stream that detects every progress of a slow reader, and reads ahead. For transports that
+//! encrypt.
 
 use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use bytes::{Buf, BytesMut};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 use varve_runtime::clock;
 
 use super::response_writer::RETRY_BACKOFF;
+use super::transport::Incoming;
+use super::wake_threshold::{self, EVERY_BYTE};
+
+/// rustls asks for 4 KiB at a time, which would be too many system calls.
+const AHEAD_BYTES_MAX: usize = 64 << 10;
+/// rustls may hold an incomplete record of this size (RFC 5246, section 6.2.3).
+const RECORD_BYTES_MAX: usize = (18 << 10) + 5;
 
 /// Like a [`TcpStream`], but a blocked write is also retried every [`RETRY_BACKOFF`].
 #[derive(Debug)]
@@ -17,11 +28,23 @@ pub(super) struct RetryingStream {
     stream: TcpStream,
     /// The timer of the next retry. Set while a write is blocked.
     retry: Option<Pin<Box<Sleep>>>,
+    /// Bytes that were read ahead. `None` unless the peer sends faster than it is read.
+    ahead: Option<BytesMut>,
+    /// What the reader above TLS waits for, and what the socket was last told.
+    pub(super) wake_threshold: Arc<AtomicUsize>,
+    socket_threshold: usize,
 }
 
 impl RetryingStream {
     pub(super) fn new(stream: TcpStream) -> RetryingStream {
-        RetryingStream { stream, retry: None }
+        let wake_threshold = Arc::new(AtomicUsize::new(EVERY_BYTE));
+        RetryingStream {
+            stream,
+            retry: None,
+            ahead: None,
+            wake_threshold,
+            socket_threshold: EVERY_BYTE,
+        }
     }
 
     /// `written` is the result of the stream. If it is pending, calls `write` directly at each
@@ -58,7 +81,43 @@ impl AsyncRead for RetryingStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_read(context, buffer)
+        let this = self.get_mut();
+        if this.ahead.as_ref().is_none_or(BytesMut::is_empty) {
+            let wanted = this.wake_threshold.load(Ordering::Relaxed);
+            let threshold = wanted.saturating_sub(RECORD_BYTES_MAX).max(EVERY_BYTE);
+            if std::mem::replace(&mut this.socket_threshold, threshold) != threshold {
+                wake_threshold::set(&this.stream, threshold)?;
+            }
+        }
+        let Some(mut ahead) = this.ahead.take() else {
+            ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
+            this.ahead = (buffer.remaining() == 0).then(BytesMut::new);
+            return Poll::Ready(Ok(()));
+        };
+        if ahead.is_empty() {
+            ahead.reserve(AHEAD_BYTES_MAX);
+            // If nothing has arrived, the buffer is freed.
+            ready!(pin!(this.stream.read_buf(&mut ahead)).poll(context))?;
+        }
+        let count = ahead.len().min(buffer.remaining());
+        buffer.put_slice(&ahead[..count]);
+        ahead.advance(count);
+        this.ahead = Some(ahead);
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// The receiving half of TLS, and the [`RetryingStream::wake_threshold`] below it.
+pub(super) struct TlsIncoming<R>(pub(super) R, pub(super) Arc<AtomicUsize>);
+
+impl<R: Incoming> Incoming for TlsIncoming<R> {
+    async fn receive(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
+        self.0.receive(buffer).await
+    }
+
+    fn set_wake_threshold(&mut self, bytes: usize) -> io::Result<()> {
+        self.1.store(bytes, Ordering::Relaxed);
+        Ok(())
     }
 }
 

@@ -31,7 +31,7 @@ pub trait Incoming: Send {
     /// stream. Cancel-safe: if it is dropped at an await, no bytes are lost.
     fn receive(&mut self, buffer: &mut BytesMut) -> impl Future<Output = io::Result<usize>> + Send;
 
-    /// Allows [`Self::receive`] to wait until this many bytes have arrived. Only plain TCP does so.
+    /// Allows [`Self::receive`] to wait until this many bytes have arrived. QUIC does not.
     fn set_wake_threshold(&mut self, _bytes: usize) -> io::Result<()> {
         Ok(())
     }
