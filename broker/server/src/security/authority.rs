@@ -18,7 +18,6 @@ use varve_protocol::vocabulary::TimestampMs;
 use varve_runtime::{clock, spawn};
 
 use super::audit::Audit;
-use super::caller::AclMode;
 use super::provider::Provider;
 use super::quotas::{Quotas, SHORT_THROTTLE_MAX};
 use super::subject::{PrincipalRules, is_subject};
@@ -27,6 +26,21 @@ use crate::metadata_log::MetadataHandle;
 
 /// Health warns this long before a certificate expires.
 const EXPIRY_WARNING_MS: i64 = 14 * 86_400_000;
+
+/// How ACLs apply to a request. The numbers are those of `ForwardRequest::acl_mode`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum AclMode {
+    /// Neither this broker nor the cluster uses logins.
+    Off = 0,
+    Report = 1,
+    Enforce = 2,
+}
+
+impl AclMode {
+    pub(crate) fn name(self) -> &'static str {
+        ["off", "report", "enforce"][self as usize]
+    }
+}
 
 /// What the broker has read from files at its start.
 #[derive(Clone, Debug, Default)]

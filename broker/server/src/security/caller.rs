@@ -13,7 +13,7 @@ use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::clock;
 
 use super::audit::{Event, Outcome};
-use super::authority::{Proof, Refusal, Security};
+use super::authority::{AclMode, Proof, Refusal, Security};
 use super::tenants::Tenant;
 
 /// No name can make a client a broker, or anonymous.
@@ -34,21 +34,6 @@ impl Principal {
             Self::Anonymous => ANONYMOUS,
             Self::User(principal) => principal,
         }
-    }
-}
-
-/// How ACLs apply to a request. The numbers are those of [`ForwardRequest::acl_mode`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum AclMode {
-    /// Neither this broker nor the cluster uses logins.
-    Off = 0,
-    Report = 1,
-    Enforce = 2,
-}
-
-impl AclMode {
-    pub(crate) fn name(self) -> &'static str {
-        ["off", "report", "enforce"][self as usize]
     }
 }
 

@@ -10,7 +10,8 @@ use varve_protocol::vocabulary::TopicId;
 use varve_replication::sabotage::{self, Sabotage};
 
 use super::audit::{Event, Outcome};
-use super::caller::{AclMode, Caller};
+use super::authority::AclMode;
+use super::caller::Caller;
 
 /// Further denials of one request have no message and no line in the audit log.
 const EXPLAINED_MAX: u32 = 32;

@@ -21,8 +21,8 @@ mod tenants;
 mod token;
 
 pub(crate) use audit::Audit;
-pub(crate) use authority::{Proof, Refusal, Security, SecurityFiles};
-pub(crate) use caller::{AclMode, Caller, Principal};
+pub(crate) use authority::{AclMode, Proof, Refusal, Security, SecurityFiles};
+pub(crate) use caller::{Caller, Principal};
 pub(crate) use gate::{Denial, Gate};
 pub(crate) use login::{Login, SaslReply};
 pub(crate) use provider::Provider;
