@@ -185,9 +185,15 @@ impl Disaster<'_> {
         let cluster = self.cluster;
         let others = cluster.brokers().into_iter().filter(|id| *id != recovery.voter);
         let voters = others.take(2).chain([recovery.voter]).collect();
-        let late = survivors[self.random.index(survivors.len())];
+        // The others must wait for the best copy, so its broker is often the late one.
+        let best = recovery.plan.partitions.iter().filter_map(|it| Some(it.best?.0));
+        let candidates: Vec<_> =
+            best.chain([survivors[self.random.index(survivors.len())]]).collect();
+        let late = candidates[self.random.index(candidates.len())];
         survivors.iter().filter(|id| **id != late).for_each(|id| cluster.restart(*id));
-        sleep(self.random.below(2) as u32 * 15 * SECOND).await;
+        if !self.random.one_in(4) {
+            sleep(15 * SECOND).await;
+        }
         cluster.restart(late);
         for broker in lost {
             cluster.restart(*broker);

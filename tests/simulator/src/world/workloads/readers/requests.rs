@@ -1,5 +1,6 @@
 //! The requests of the readers, and the checks of their responses.
 
+use varve_partition::shard::ReplicaRole;
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use varve_protocol::messages::list_offsets::{
@@ -34,7 +35,23 @@ impl World {
         if self.random.one_in(50) {
             self.readers.positions.remove(&tp);
         }
-        if self.random.one_in(4) { self.list_end(machine, tp) } else { self.fetch(machine, tp) }
+        if self.random.one_in(4) {
+            self.list_end(machine, tp)
+        } else {
+            self.fetch(machine, tp)
+        }
+        if let Some(deposed) = self.unaware_leader(tp) {
+            self.list_end(deposed, tp);
+        }
+    }
+
+    /// The machine that still leads a partition without a lease. Clients with old metadata ask it.
+    fn unaware_leader(&self, tp: TopicIdPartition) -> Option<usize> {
+        self.machines.iter().position(|machine| {
+            let view = machine.broker.as_ref().and_then(|broker| broker.replica(&tp));
+            view.is_some_and(|view| view.role.name == ReplicaRole::Leader)
+                && self.invariants.newest.has_lost_lease(tp, machine.id)
+        })
     }
 
     /// Reads all partitions from their start. Returns one that is not read to its end yet.
