@@ -27,6 +27,7 @@ pub mod lifecycle;
 mod membership;
 pub mod metadata_log;
 pub mod overview;
+mod pattern;
 mod ports;
 pub mod recovery;
 mod response_cache;

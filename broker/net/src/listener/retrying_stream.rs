@@ -154,3 +154,34 @@ impl AsyncWrite for RetryingStream {
         Pin::new(&mut self.get_mut().stream).poll_shutdown(context)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_reader_wakes_for_the_rest_of_a_frame_and_for_a_small_one_after_it() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut sender = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut stream = RetryingStream::new(listener.accept().await.unwrap().0);
+        // rustls may already hold almost a record of the wanted bytes.
+        for (wanted, count) in [(50_000, 50_000 - RECORD_BYTES_MAX), (EVERY_BYTE, 1)] {
+            stream.wake_threshold.store(wanted, Ordering::Relaxed);
+            let sent: Vec<_> = (0..count).map(|index| (index % 251) as u8).collect();
+            let mut received = vec![0; count];
+            let receive = async {
+                for piece in received.chunks_mut(4 << 10) {
+                    stream.read_exact(piece).await.unwrap();
+                }
+            };
+            let receive = tokio::time::timeout(Duration::from_secs(10), receive);
+            let (woken, written) = tokio::join!(biased; receive, sender.write_all(&sent));
+            assert!(woken.is_ok() && written.is_ok() && received == sent);
+        }
+    }
+}

@@ -116,18 +116,13 @@ fn is_served(stream: &mut Stream) -> bool {
     stream.write_all(&frame).is_ok() && read_frame(stream).is_ok()
 }
 
-#[test]
-fn certificates_log_in_until_they_are_revoked() {
-    let folder = tempfile::tempdir().unwrap();
-    let authority = Authority::create(folder.path());
-    [("broker", true), ("twin", true), ("Root", false), ("Ann", false), ("lower", false)]
-        .iter()
-        .for_each(|(name, is_broker)| authority.issue(name, *is_broker));
+/// Starts a broker whose listeners all use the certificate `broker`. Also returns its internal address.
+fn start(authority: &Authority) -> (BrokerProcess, SocketAddr) {
     let internal = free_addresses(1)[0];
     let [own, ca, crl] = ["broker", "ca", "crl"].map(|name| format!("{:?}", authority.path(name)));
     let (voters, bind) = (format!("[\"1@{internal}\"]"), format!("\"{internal}\""));
     let broker = BrokerProcess::start(
-        folder.path(),
+        &authority.folder,
         &[
             ("listeners.kafka.tls.cert", &own),
             ("listeners.kafka.tls.key", &own),
@@ -147,6 +142,17 @@ fn certificates_log_in_until_they_are_revoked() {
             ("security.super_users", "[\"User:root\"]"),
         ],
     );
+    (broker, internal)
+}
+
+#[test]
+fn certificates_log_in_until_they_are_revoked() {
+    let folder = tempfile::tempdir().unwrap();
+    let authority = Authority::create(folder.path());
+    [("broker", true), ("twin", true), ("Root", false), ("Ann", false), ("lower", false)]
+        .iter()
+        .for_each(|(name, is_broker)| authority.issue(name, *is_broker));
+    let (broker, internal) = start(&authority);
     let metrics = |name| {
         let (mut stream, mut text) = (authority.connect(broker.http(), name), String::new());
         let _ = stream
@@ -189,4 +195,20 @@ fn certificates_log_in_until_they_are_revoked() {
         !is_served(&mut authority.connect(broker.address(), "Root"))
             && is_served(&mut authority.connect(broker.address(), "Ann"))
     );
+}
+
+/// Regression: the listener for clients loaded it, and locked out all clients.
+#[test]
+fn a_certificate_that_the_internal_listener_rejects_is_not_shown_to_clients() {
+    let folder = tempfile::tempdir().unwrap();
+    let authority = Authority::create(folder.path());
+    authority.issue("broker", true);
+    authority.issue("Root", false);
+    let (broker, _) = start(&authority);
+    authority.issue("broker", false);
+    wait_for("the reload", PATIENCE, || {
+        broker.log_tail().contains("failed to reload").then_some(())
+    });
+    assert!(is_served(&mut authority.connect(broker.address(), "Root")));
+    assert!(!broker.log_tail().contains("reloaded TLS certificate"));
 }

@@ -1,9 +1,7 @@
 //! ListTransactions (API 66): lists the transactional IDs that this broker coordinates (KIP-664).
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use regex::{Regex, RegexBuilder};
 use varve_coordinator::transactions::TransactionListing;
 use varve_protocol::acl::{Operation, Resource, ResourceType};
 use varve_protocol::error_code::ErrorCode;
@@ -16,22 +14,16 @@ use varve_runtime::clock;
 use crate::broker::Broker;
 use crate::coordinator::transactions::{self, TransactionCoordinator};
 use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::pattern::Pattern;
 
 /// A state of Kafka that varve does not use. Clients can filter by it.
 const PREPARE_EPOCH_FENCE: &str = "PrepareEpochFence";
-/// The maximum length of a pattern.
-const PATTERN_BYTES_MAX: usize = 1 << 10;
-/// The maximum size of a compiled pattern. It also limits the time of a comparison.
-const COMPILED_PATTERN_BYTES_MAX: usize = 256 << 10;
-/// A pattern that needs longer for all IDs is rejected.
-const COMPARISON_TIME_MAX: Duration = Duration::from_secs(1);
-const STEP_TIME: Duration = Duration::from_millis(1);
 
 impl Handler for ListTransactionsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let listed = list(&broker.transactions, context, self).await;
+        let listed = list(&broker.transactions, context, self);
         listed.unwrap_or_else(|error| {
             context.note_error(error);
             ListTransactionsResponse {
@@ -42,7 +34,7 @@ impl Handler for ListTransactionsRequest {
     }
 }
 
-async fn list(
+fn list(
     coordinator: &TransactionCoordinator,
     context: &RequestContext,
     mut request: ListTransactionsRequest,
@@ -50,15 +42,16 @@ async fn list(
     let unknown_state_filters = unknown_states(request.state_filters.clone());
     request.state_filters.sort_unstable();
     request.producer_id_filters.sort_unstable();
-    let pattern = read_pattern(request.transactional_id_pattern.as_deref())?;
+    let pattern = request.transactional_id_pattern.as_deref().filter(|text| !text.is_empty());
+    let pattern = pattern.map(|text| Pattern::new(text).ok_or(ErrorCode::InvalidRegularExpression));
+    let pattern = pattern.transpose()?;
     let (mut listed, now) = (coordinator.list()?, clock::wall());
     listed.retain(|listing| {
         let id = Resource { kind: ResourceType::TransactionalId, name: &listing.transactional_id };
-        is_wanted(listing, &request, now) && context.gate.allows(Operation::Describe, id)
+        is_wanted(listing, &request, now)
+            && context.gate.allows(Operation::Describe, id)
+            && pattern.as_ref().is_none_or(|pattern| pattern.is_match(id.name))
     });
-    if let Some(pattern) = pattern {
-        listed = matching(listed, &pattern).await?;
-    }
     let transaction_states = listed.into_iter().map(|listing| TransactionState {
         transactional_id: listing.transactional_id.to_string(),
         producer_id: listing.producer_id.0,
@@ -70,40 +63,6 @@ async fn list(
         unknown_state_filters,
         ..ListTransactionsResponse::default()
     })
-}
-
-/// Compares in short steps, so that other requests get their turns.
-async fn matching(
-    listed: Vec<TransactionListing>,
-    pattern: &Regex,
-) -> Result<Vec<TransactionListing>, ErrorCode> {
-    let (mut found, mut spent, mut began) = (Vec::new(), Duration::ZERO, clock::now());
-    for listing in listed {
-        found.extend(pattern.is_match(&listing.transactional_id).then_some(listing));
-        let step = clock::since(began);
-        if step > STEP_TIME {
-            spent += step;
-            if spent > COMPARISON_TIME_MAX {
-                return Err(ErrorCode::InvalidRegularExpression);
-            }
-            tokio::task::yield_now().await;
-            began = clock::now();
-        }
-    }
-    Ok(found)
-}
-
-/// Reads the pattern of transactional IDs. It must match the whole ID. `None` accepts all.
-fn read_pattern(pattern: Option<&str>) -> Result<Option<Regex>, ErrorCode> {
-    let Some(pattern) = pattern.filter(|pattern| !pattern.is_empty()) else { return Ok(None) };
-    if pattern.len() > PATTERN_BYTES_MAX {
-        return Err(ErrorCode::InvalidRegularExpression);
-    }
-    let compile =
-        |text: &str| RegexBuilder::new(text).size_limit(COMPILED_PATTERN_BYTES_MAX).build();
-    // Alone first. Otherwise `a)|(b` would be valid, because its parentheses match the added ones.
-    let compiled = compile(pattern).and_then(|_| compile(&format!("^(?:{pattern})$")));
-    compiled.map(Some).map_err(|_| ErrorCode::InvalidRegularExpression)
 }
 
 /// Whether a transaction passes the other filters, which are sorted. An empty filter accepts all.
@@ -158,37 +117,6 @@ mod tests {
         check(&["ongoing"], &[], -1, false);
         check(&[], &[8], -1, false);
         check(&[], &[], 2_000, false);
-    }
-
-    #[test]
-    fn patterns_match_the_whole_id() {
-        let is_match = |pattern, id| read_pattern(Some(pattern)).unwrap().unwrap().is_match(id);
-        assert!(is_match("billing-.*", "billing-1"));
-        assert!(is_match("a|ab", "ab"));
-        assert!(is_match("(?i)BILLING-1", "billing-1"));
-        assert!(!is_match("billing", "billing-1"));
-        assert!(read_pattern(None).unwrap().is_none());
-        assert!(read_pattern(Some("")).unwrap().is_none());
-        for invalid in ["(", "a)|(b"] {
-            let error = read_pattern(Some(invalid)).err();
-            assert_eq!(error, Some(ErrorCode::InvalidRegularExpression));
-        }
-    }
-
-    #[test]
-    fn expensive_patterns_are_rejected() {
-        let is_valid = |pattern: &str| match read_pattern(Some(pattern)) {
-            Ok(pattern) => pattern.is_some(),
-            Err(error) => {
-                assert_eq!(error, ErrorCode::InvalidRegularExpression);
-                false
-            }
-        };
-        assert!(is_valid(r"\w+-\d+"));
-        assert!(is_valid("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"));
-        assert!(is_valid(&"a".repeat(PATTERN_BYTES_MAX)));
-        assert!(!is_valid(&"a".repeat(PATTERN_BYTES_MAX + 1)));
-        assert!(!is_valid(r"\w{100}"));
     }
 
     #[test]
