@@ -1,27 +1,36 @@
 //! Memory that a user may take while others have used up the budgets.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::budget::{MemoryBudget, MemoryPermit};
 
-/// A share is never larger than this fraction of all shares.
-const SHARE_COUNT_MIN: u64 = 8;
+/// How many users can borrow at the same time.
+const LOAN_COUNT: usize = 4;
 /// How often a waiting request looks at its share.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Divides a number of bytes equally between the shares that exist.
+/// Divides half of its bytes equally between the shares that exist. Many idle users make these parts
+/// small, so it lends the other half to a few users that need more. No share is larger than a loan.
 #[derive(Debug)]
 pub struct Shares {
-    bytes_max: u64,
+    half_bytes: u64,
     count: AtomicU64,
+    /// A loan can go to another user as soon as its borrower holds nothing.
+    borrowers: Mutex<[Weak<Account>; LOAN_COUNT]>,
 }
 
 impl Shares {
     #[must_use]
     pub fn new(bytes_max: u64) -> Arc<Self> {
-        Arc::new(Self { bytes_max, count: AtomicU64::new(0) })
+        Arc::new(Self {
+            half_bytes: bytes_max / 2,
+            count: AtomicU64::new(0),
+            borrowers: Mutex::default(),
+        })
     }
 
     /// Adds a share, until its last clone is dropped.
@@ -29,6 +38,24 @@ impl Shares {
     pub fn add(self: &Arc<Self>) -> Share {
         self.count.fetch_add(1, Ordering::Relaxed);
         Share(Some(Arc::new(Account { all: Arc::clone(self), used: MemoryBudget::unlimited() })))
+    }
+
+    /// Whether `account` may hold `bytes` more. It borrows if it needs to.
+    fn admits(&self, account: &Arc<Account>, bytes: u64) -> bool {
+        let wanted = account.used.held_bytes() + bytes;
+        wanted <= self.half_bytes / LOAN_COUNT as u64
+            && (wanted <= self.half_bytes / self.count.load(Ordering::Relaxed)
+                || self.lend(account))
+    }
+
+    fn lend(&self, account: &Arc<Account>) -> bool {
+        let (mut borrowers, account) = (self.borrowers.lock(), Arc::downgrade(account));
+        if borrowers.iter().any(|borrower| borrower.ptr_eq(&account)) {
+            return true;
+        }
+        let is_idle =
+            |it: &&mut Weak<Account>| it.upgrade().is_none_or(|it| it.used.held_bytes() == 0);
+        borrowers.iter_mut().find(is_idle).map(|borrower| *borrower = account).is_some()
     }
 }
 
@@ -72,10 +99,7 @@ impl Share {
 
     async fn room_for(&self, bytes: u64) -> &Account {
         let Some(account) = &self.0 else { return std::future::pending().await };
-        let Shares { bytes_max, count } = &*account.all;
-        while account.used.held_bytes() + bytes
-            > bytes_max / count.load(Ordering::Relaxed).max(SHARE_COUNT_MIN)
-        {
+        while !account.all.admits(account, bytes) {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
         account
@@ -101,12 +125,20 @@ mod tests {
         assert!(!is_ready(Share::default().room_or(&budget)).await);
     }
 
+    /// Regression: with 160 idle users, a request of 1 MB waited for the slow uploads of another user.
     #[tokio::test]
-    async fn many_users_have_smaller_shares() {
+    async fn a_few_of_many_users_borrow_and_the_others_keep_an_equal_part() {
         let shares = Shares::new(1_600);
-        let mut users: Vec<_> = (0..16).map(|_| shares.add()).collect();
-        assert!(is_ready(users[0].take(100)).await && !is_ready(users[0].take(101)).await);
-        users.truncate(1);
-        assert!(is_ready(users[0].take(200)).await);
+        let users: Vec<_> = (0..80).map(|_| shares.add()).collect();
+        let mut loans = Vec::new();
+        for user in &users[..LOAN_COUNT] {
+            assert!(is_ready(user.take(200)).await && !is_ready(user.take(201)).await);
+            loans.push(user.take(100).await);
+        }
+        let late = &users[LOAN_COUNT];
+        assert!(is_ready(late.take(10)).await && !is_ready(late.take(11)).await);
+        assert!(is_ready(users[0].take(100)).await);
+        loans.pop();
+        assert!(is_ready(late.take(200)).await);
     }
 }
