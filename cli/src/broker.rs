@@ -196,7 +196,7 @@ fn start_failed(error: StartError) -> CliError {
                 .to_owned()
         }
         StartError::Tls { .. } => {
-            "check the files; varve security init and varve security cert dev-ca create new ones"
+            "check the files; while you replace a CA, its file needs the old and the new one"
                 .to_owned()
         }
         StartError::Thread(_) => "raise the limits of processes and open files".to_owned(),

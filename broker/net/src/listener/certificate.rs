@@ -30,7 +30,7 @@ use x509_cert::ext::pkix::name::GeneralName;
 #[derive(Debug, Error)]
 pub enum TlsError {
     /// A file cannot be read as PEM, or does not contain the expected item.
-    #[error("failed to read a {what} from {path}: {source}", path = path.display())]
+    #[error("failed to read a {what} from {path}: {}", pem_problem(.source), path = path.display())]
     File {
         path: PathBuf,
         /// The expected item, such as "certificate".
@@ -46,6 +46,15 @@ pub enum TlsError {
     /// Peers would reject the certificate.
     #[error("{cert}: {}", .problems.join("; "), cert = cert.display())]
     Rejected { cert: PathBuf, problems: Vec<String> },
+}
+
+/// rustls prints the lines of a damaged file as lists of numbers.
+fn pem_problem(error: &pem::Error) -> String {
+    match error {
+        pem::Error::MissingSectionEnd { .. } => "the file ends before its END line".to_owned(),
+        pem::Error::IllegalSectionStart { .. } => "a BEGIN line is invalid".to_owned(),
+        other => other.to_string(),
+    }
 }
 
 /// The paths of the PEM files.
