@@ -2,7 +2,7 @@
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -32,16 +32,15 @@ impl AuditFile {
         let bytes_max = config.security.audit_bytes_max.0;
         let ((stop, stopped), (ending, ended)) = (channel(), channel());
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || {
-            let (_ending, mut has_failed) = (ending, false);
+            let _ending = ending;
             loop {
                 let is_last = stopped.recv_timeout(WRITE_INTERVAL) != Err(RecvTimeoutError::Timeout);
                 let lines = audit.take_lines();
                 if !lines.is_empty() {
-                    let appended = append(&path, &lines, bytes_max).inspect_err(|_| audit.on_dropped(lines.len()));
-                    if let Some(error) = appended.as_ref().err().filter(|_| !has_failed) {
+                    let error = append(&path, &lines, bytes_max).err().map(|it| it.to_string());
+                    if let Some(error) = audit.on_written(lines.len(), error) {
                         tracing::error!(file = %path.display(), %error, "failed to write the audit log");
                     }
-                    has_failed = appended.is_err();
                 }
                 if is_last {
                     return;
@@ -60,11 +59,32 @@ impl AuditFile {
 
 /// Opens the file each time, so that another program may move it away.
 fn append(path: &Path, lines: &[String], bytes_max: u64) -> io::Result<()> {
-    if std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() >= bytes_max) {
+    let len = std::fs::metadata(path).ok().filter(|it| it.is_file()).map_or(0, |it| it.len());
+    let mut last = [b'\n'];
+    if len >= bytes_max.max(1) {
         std::fs::rename(path, PathBuf::from(format!("{}.1", path.display())))?;
+    } else if len > 0 {
+        // A crash or a full disk can leave half a line. Writing works without the right to read.
+        let _ = File::open(path).and_then(|file| file.read_exact_at(&mut last, len - 1));
     }
+    let start = if last == *b"\n" { "" } else { "\n" };
     path.parent()
         .map_or(Ok(()), |parent| DirBuilder::new().recursive(true).mode(0o700).create(parent))?;
     let mut file = File::options().append(true).create(true).mode(0o600).open(path)?;
-    file.write_all(format!("{}\n", lines.join("\n")).as_bytes())
+    file.write_all(format!("{start}{}\n", lines.join("\n")).as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn half_a_line_does_not_damage_the_next_one() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "to").unwrap();
+        for line in ["first", "second"] {
+            append(file.path(), &[line.to_owned()], 100).unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(file.path()).unwrap(), "to\nfirst\nsecond\n");
+    }
 }

@@ -81,6 +81,8 @@ struct State {
     dropped: u64,
     /// How many of the dropped events the log has reported.
     reported: u64,
+    /// Why the last write has failed.
+    error: Option<String>,
 }
 
 impl Audit {
@@ -121,9 +123,16 @@ impl Audit {
         lines
     }
 
-    /// Lines could not be written.
-    pub(crate) fn on_dropped(&self, count: usize) {
-        self.state.lock().dropped += count as u64;
+    /// Notes the result of writing `count` lines. Returns the error if it is a new one.
+    pub(crate) fn on_written(&self, count: usize, error: Option<String>) -> Option<String> {
+        let mut state = self.state.lock();
+        state.dropped += error.as_ref().map_or(0, |_| count as u64);
+        let previous = std::mem::replace(&mut state.error, error.clone());
+        error.filter(|_| previous.is_none())
+    }
+
+    pub(super) fn error(&self) -> Option<String> {
+        self.state.lock().error.clone()
     }
 
     /// The latest denials and failed logins. The same one may be listed several times.
