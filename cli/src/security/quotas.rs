@@ -43,6 +43,11 @@ pub(super) async fn run(
     let admin = connection.admin().await?;
     match command {
         QuotaCommand::Set { entity, values } => {
+            let mut names = entity.parts().filter(|(kind, _)| *kind == USER).filter_map(|it| it.1);
+            if names.any(|name| ["User:", "Role:", "role:"].iter().any(|it| name.starts_with(it))) {
+                return Err(CliError::usage("a quota needs the name of a user without a prefix")
+                    .help("roles have no quotas; user=* is the default for each user"));
+            }
             admin.alter_quotas(entity, values).await?;
             print_text(&format!("Set the quotas of {entity}."))
         }

@@ -1,6 +1,6 @@
 //! `varve security user`.
 
-use varve_client::acl::{AclFilter, USER_PREFIX};
+use varve_client::acl::{AclFilter, Permission, USER_PREFIX};
 use varve_client::quota::EntityName;
 use varve_client::{Admin, ErrorCode, Secret};
 
@@ -176,6 +176,11 @@ async fn delete(admin: &Admin, name: &str, is_confirmed: bool) -> Result<(), Cli
     }
     if !acls.is_empty() {
         admin.delete_acls(&[filter]).await?;
+    }
+    if acls.iter().any(|acl| acl.permission == Permission::Deny) {
+        print_note(&format!(
+            "A token or a certificate for {name} still logs in, without these denials."
+        ));
     }
     print_text(format!("Deleted the user {name}.\n{}", acls::lines("deleted: ", &acls)).trim_end())
 }
