@@ -3,9 +3,16 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
+use std::time::Duration;
 
 use tokio::sync::Semaphore;
+
+use crate::clock;
+
+/// After calls of this total duration, one place of a [`CallQueue`] waits for all other ready tasks.
+const BUSY_MAX: Duration = Duration::from_micros(500);
 
 /// Runs futures one step at a time, in the order in which they become ready. All other ready tasks
 /// run between two steps. So a heartbeat waits for one step, not for a thousand. Clones share the queue.
@@ -13,15 +20,15 @@ use tokio::sync::Semaphore;
 pub struct Turns(Arc<Semaphore>);
 
 /// The queue of one user before [`Turns`]. Its steps take turns with those of other users, however
-/// many it has. The default is no queue.
-#[derive(Debug, Default)]
-pub struct TurnQueue(Option<Semaphore>);
+/// many it has.
+#[derive(Debug)]
+pub struct TurnQueue(Semaphore);
 
 impl TurnQueue {
     /// Lets this many steps wait for a turn at the same time.
     #[must_use]
     pub fn new(count: usize) -> Self {
-        Self(Some(Semaphore::new(count.max(1))))
+        Self(Semaphore::new(count.max(1)))
     }
 }
 
@@ -34,15 +41,15 @@ impl Turns {
 
     /// Runs `work`. It needs no turn while it waits.
     pub async fn run<F: Future>(&self, work: F) -> F::Output {
-        self.run_after(&TurnQueue::default(), work).await
+        self.run_after(None, work).await
     }
 
     /// Like [`Self::run`], but each step passes `queue` first.
-    pub async fn run_after<F: Future>(&self, queue: &TurnQueue, work: F) -> F::Output {
+    pub async fn run_after<F: Future>(&self, queue: Option<&TurnQueue>, work: F) -> F::Output {
         let mut work = pin!(work);
         loop {
-            let place = match &queue.0 {
-                Some(places) => Some(places.acquire().await),
+            let place = match queue {
+                Some(queue) => Some(queue.0.acquire().await),
                 None => None,
             };
             let turn = self.0.acquire().await;
@@ -62,9 +69,41 @@ impl Turns {
     }
 }
 
+/// Limits how long the calls of one user delay other tasks, however many connections it has. Unlike
+/// with [`Turns`], a call waits for nothing until the user has used up all its places.
+#[derive(Debug)]
+pub struct CallQueue {
+    places: Semaphore,
+    busy_ns: AtomicU64,
+}
+
+impl CallQueue {
+    /// Other tasks wait for about `count` times half a millisecond, or for `count` longer calls.
+    #[must_use]
+    pub fn new(count: usize) -> Arc<Self> {
+        Arc::new(Self { places: Semaphore::new(count.max(1)), busy_ns: AtomicU64::new(0) })
+    }
+
+    pub async fn run<T>(&self, call: impl FnOnce() -> T) -> T {
+        let _place = match self.places.try_acquire() {
+            Ok(place) => Ok(place),
+            Err(_) => self.places.acquire().await,
+        };
+        let began = clock::now();
+        let output = call();
+        let took_ns = clock::since(began).min(BUSY_MAX).as_nanos() as u64;
+        let busy_ns = self.busy_ns.fetch_add(took_ns, Ordering::Relaxed) + took_ns;
+        if Duration::from_nanos(busy_ns) >= BUSY_MAX {
+            self.busy_ns.store(0, Ordering::Relaxed);
+            tokio::task::yield_now().await;
+        }
+        output
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::atomic::AtomicUsize;
 
     use super::*;
     use crate::spawn::{Tasks, started};
@@ -82,5 +121,24 @@ mod tests {
         assert!(started(async move { seen.load(Ordering::Relaxed) }).await.unwrap() < 10);
         tasks.join_all().await;
         assert_eq!(done.load(Ordering::Relaxed), 100);
+    }
+
+    /// Regression: a heartbeat waited for a call on each of a thousand connections, and the broker was fenced.
+    #[tokio::test]
+    async fn another_task_does_not_wait_for_the_calls_of_all_connections() {
+        let (queue, done, mut tasks) =
+            (CallQueue::new(4), Arc::new(AtomicUsize::new(0)), Tasks::new());
+        for _ in 0..200 {
+            let (queue, done) = (Arc::clone(&queue), Arc::clone(&done));
+            let call = move || {
+                std::thread::sleep(BUSY_MAX / 4);
+                done.fetch_add(1, Ordering::Relaxed)
+            };
+            tasks.spawn("connection", async move { _ = queue.run(call).await });
+        }
+        let seen = Arc::clone(&done);
+        assert!(started(async move { seen.load(Ordering::Relaxed) }).await.unwrap() < 100);
+        tasks.join_all().await;
+        assert_eq!(done.load(Ordering::Relaxed), 200);
     }
 }

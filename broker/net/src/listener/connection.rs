@@ -14,6 +14,7 @@ use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::memory::{MemoryBudget, MemoryPermit, Share};
 use varve_runtime::metrics::{ConnectionMetrics, Counter, RejectReason};
 use varve_runtime::spawn::Tasks;
+use varve_runtime::turns::CallQueue;
 use varve_runtime::{Executor, Socket, clock};
 
 use super::frame_reader::{Frame, FrameError, FrameReader};
@@ -170,8 +171,6 @@ pub(super) fn admit<S: Service, F: Future<Output = ()>, C: FnOnce(Ticket) -> F>(
 
 /// How often the session of a quiet connection is checked.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// After a request whose start has taken this long, other tasks run before the next one.
-const LONG_CALL: Duration = Duration::from_micros(500);
 /// Responses up to this size are covered by the memory of their request and are not counted
 /// separately.
 const SMALL_RESPONSE_BYTES: u64 = 2 << 10;
@@ -280,6 +279,7 @@ struct Connection<'a, S: Service, R, W> {
     /// The client is throttled: no request is read before this time (KIP-219).
     muted_until: Option<Instant>,
     share: Share,
+    calls: Arc<CallQueue>,
 }
 
 enum Event {
@@ -306,6 +306,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         let mut connection = Self {
             shared,
             peer,
+            calls: shared.service.call_queue(&client.session),
             session: &mut client.session,
             ticket: &mut client.ticket,
             limits,
@@ -372,6 +373,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
 
     fn lift_login_limits(&mut self) {
         (self.limits, self.share) = (self.shared.limits, self.shared.service.share(self.session));
+        self.calls = self.shared.service.call_queue(self.session);
         self.reader.set_limits(&self.shared.memory, self.share.clone(), &self.limits);
     }
 
@@ -440,13 +442,10 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         // A frame has at least eight bytes and starts with the API key.
         let api_key = bytes.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
         let span = tracing::debug_span!("request", api_key);
-        let (service, began) = (&self.shared.service, clock::now());
-        let handled = span.in_scope(|| service.call(&self.peer, self.session, bytes));
+        let (service, peer, session) = (&self.shared.service, &self.peer, &mut *self.session);
+        let handled = self.calls.run(|| span.in_scope(|| service.call(peer, session, bytes))).await;
         self.muted_until =
             self.muted_until.max(service.muted_until(self.session).map(Instant::from));
-        if clock::since(began) > LONG_CALL {
-            tokio::task::yield_now().await;
-        }
         let ends_with_peer = matches!(handled, Handled::Waiting(_));
         let wait = |pending, is_blocking, permit| Waiting {
             pending,

@@ -63,6 +63,7 @@ pub use transport::{Incoming, Outgoing};
 use varve_config::BrokerConfig;
 use varve_runtime::memory::{Memory, MemoryBudget, Share};
 use varve_runtime::metrics::{RejectReason, TransportKind};
+use varve_runtime::turns::CallQueue;
 
 /// The two addresses of a connection, and its transport.
 #[derive(Clone, Copy, Debug)]
@@ -139,6 +140,11 @@ pub trait Service: Send + Sync + 'static {
     /// The memory of the user that has logged in.
     fn share(&self, _: &Self::State) -> Share {
         Share::default()
+    }
+
+    /// The queue before [`Self::call`]. By default, each connection has its own.
+    fn call_queue(&self, _: &Self::State) -> Arc<CallQueue> {
+        CallQueue::new(1)
     }
 
     /// Whether the connection may continue. Called before each request, before and after each

@@ -22,6 +22,7 @@ use varve_protocol::wire::{ApiKey, EncodedFrame, Message, Reader, RequestHeader,
 use varve_runtime::clock;
 use varve_runtime::memory::{MemoryPermit, Share};
 use varve_runtime::metrics::{Phase, RejectReason};
+use varve_runtime::turns::CallQueue;
 
 use super::cluster::api_versions;
 use super::context::RequestContext;
@@ -106,6 +107,12 @@ impl Service for ClientService {
     fn share(&self, session: &Session) -> Share {
         let login = session.login.lock();
         login.caller().tenant.as_ref().map(|tenant| tenant.share.clone()).unwrap_or_default()
+    }
+
+    fn call_queue(&self, session: &Session) -> Arc<CallQueue> {
+        let login = session.login.lock();
+        let anonymous = &self.dispatcher.broker.security.tenants.anonymous;
+        Arc::clone(&login.caller().tenant.as_ref().unwrap_or(anonymous).calls)
     }
 
     fn check(&self, session: &mut Session, has_responded: bool) -> Result<(), SessionEnd> {
@@ -421,13 +428,14 @@ impl Dispatcher {
             request.encode(&broker, context.api_version, &mut response)
         };
         let work: ResponseFuture = Box::pin(work);
-        let work =
-            match is_costly.then(|| self.broker.costly_requests.clone()) {
-                Some(turns) => Box::pin(async move {
-                    turns.run_after(&tenant.unwrap_or_default().queue, work).await
-                }),
-                None => work,
-            };
+        let work = match is_costly.then(|| self.broker.costly_requests.clone()) {
+            Some(turns) => Box::pin(async move {
+                turns
+                    .run_after(tenant.as_ref().and_then(|tenant| tenant.queue.as_ref()), work)
+                    .await
+            }),
+            None => work,
+        };
         Ok(if may_wait_long(api) { Handled::Waiting(work) } else { Handled::Later(work) })
     }
 

@@ -59,7 +59,7 @@ pub(crate) struct Security {
     pub(crate) files: SecurityFiles,
     pub(crate) audit: Arc<Audit>,
     pub(crate) quotas: Quotas,
-    pub(super) tenants: Tenants,
+    pub(crate) tenants: Tenants,
     /// `None` if the configuration has neither a login nor the mode `report`.
     configured_mode: Option<AclMode>,
     /// One check of a password takes milliseconds of processor time.
@@ -106,7 +106,7 @@ impl Security {
                 "report" => Some(AclMode::Report),
                 _ => config.listeners.authenticate().then_some(AclMode::Enforce),
             },
-            tenants: Tenants::new(config.memory.request_bytes_max.0, processors / 2),
+            tenants: Tenants::new(config.memory.request_bytes_max.0, processors),
             config,
             metadata,
             files,
@@ -158,6 +158,8 @@ impl Security {
         }));
         let failure = self.files.provider.as_ref().and_then(|provider| provider.error());
         warnings.extend(failure.map(|error| format!("cannot fetch the keys for tokens: {error}")));
+        warnings
+            .extend(self.audit.error().map(|error| format!("cannot write its audit log: {error}")));
         let (security, image) = (&self.config.security, self.metadata.load());
         let problem = match () {
             () if self.configured_mode.is_none() => (self.acl_mode() != AclMode::Off)

@@ -55,7 +55,8 @@ pub(crate) struct Caller {
 impl Caller {
     pub(crate) fn anonymous(security: &Arc<Security>, listener: Arc<str>, host: IpAddr) -> Self {
         let (security, host) = (Arc::clone(security), host.to_canonical());
-        let (principal, tenant) = (Principal::Anonymous, Some(Arc::default()));
+        let (principal, tenant) =
+            (Principal::Anonymous, Some(Arc::clone(&security.tenants.anonymous)));
         Self {
             security,
             principal,

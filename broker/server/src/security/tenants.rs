@@ -5,13 +5,16 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use varve_runtime::memory::{Share, Shares};
-use varve_runtime::turns::TurnQueue;
+use varve_runtime::turns::{CallQueue, TurnQueue};
 
-/// The default is for a client without a login.
-#[derive(Debug, Default)]
+/// The places of a [`CallQueue`] for each processor. Ordinary load must not use them up.
+const CALLS_PER_PROCESSOR: usize = 4;
+
+#[derive(Debug)]
 pub(crate) struct Tenant {
     pub(crate) share: Share,
-    pub(crate) queue: TurnQueue,
+    pub(crate) queue: Option<TurnQueue>,
+    pub(crate) calls: Arc<CallQueue>,
 }
 
 /// The users that are connected.
@@ -19,20 +22,30 @@ pub(crate) struct Tenant {
 pub(crate) struct Tenants {
     shares: Arc<Shares>,
     by_user: Mutex<BTreeMap<String, Weak<Tenant>>>,
-    turn_count: usize,
+    processors: usize,
+    /// For all clients without a login. It has no share, and no queue before its turns.
+    pub(crate) anonymous: Arc<Tenant>,
 }
 
 impl Tenants {
-    pub(crate) fn new(shares_bytes_max: u64, turn_count: usize) -> Self {
-        Self { shares: Shares::new(shares_bytes_max), by_user: Mutex::default(), turn_count }
+    pub(crate) fn new(shares_bytes_max: u64, processors: usize) -> Self {
+        let calls = CallQueue::new(CALLS_PER_PROCESSOR * processors);
+        let anonymous = Arc::new(Tenant { share: Share::default(), queue: None, calls });
+        Self {
+            shares: Shares::new(shares_bytes_max),
+            by_user: Mutex::default(),
+            processors,
+            anonymous,
+        }
     }
 
     pub(crate) fn of(&self, user: &str) -> Arc<Tenant> {
         let mut by_user = self.by_user.lock();
         by_user.get(user).and_then(Weak::upgrade).unwrap_or_else(|| {
             by_user.retain(|_, tenant| tenant.strong_count() > 0);
-            let (share, queue) = (self.shares.add(), TurnQueue::new(self.turn_count));
-            let tenant = Arc::new(Tenant { share, queue });
+            let (share, queue) = (self.shares.add(), Some(TurnQueue::new(self.processors / 2)));
+            let calls = CallQueue::new(CALLS_PER_PROCESSOR * self.processors);
+            let tenant = Arc::new(Tenant { share, queue, calls });
             by_user.insert(user.to_owned(), Arc::downgrade(&tenant));
             tenant
         })
