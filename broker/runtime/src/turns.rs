@@ -84,14 +84,15 @@ impl CallQueue {
         Arc::new(Self { places: Semaphore::new(count.max(1)), busy_ns: AtomicU64::new(0) })
     }
 
-    pub async fn run<T>(&self, call: impl FnOnce() -> T) -> T {
+    /// `bytes` have been received for the call, which counts as a nanosecond for each.
+    pub async fn run<T>(&self, bytes: usize, call: impl FnOnce() -> T) -> T {
         let _place = match self.places.try_acquire() {
             Ok(place) => Ok(place),
             Err(_) => self.places.acquire().await,
         };
         let began = clock::now();
         let output = call();
-        let took_ns = clock::since(began).min(BUSY_MAX).as_nanos() as u64;
+        let took_ns = clock::since(began).min(BUSY_MAX).as_nanos() as u64 + bytes as u64;
         let busy_ns = self.busy_ns.fetch_add(took_ns, Ordering::Relaxed) + took_ns;
         if Duration::from_nanos(busy_ns) >= BUSY_MAX {
             self.busy_ns.store(0, Ordering::Relaxed);
@@ -134,7 +135,7 @@ mod tests {
                 std::thread::sleep(BUSY_MAX / 4);
                 done.fetch_add(1, Ordering::Relaxed)
             };
-            tasks.spawn("connection", async move { _ = queue.run(call).await });
+            tasks.spawn("connection", async move { _ = queue.run(0, call).await });
         }
         let seen = Arc::clone(&done);
         assert!(started(async move { seen.load(Ordering::Relaxed) }).await.unwrap() < 100);

@@ -443,7 +443,8 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         let api_key = bytes.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
         let span = tracing::debug_span!("request", api_key);
         let (service, peer, session) = (&self.shared.service, &self.peer, &mut *self.session);
-        let handled = self.calls.run(|| span.in_scope(|| service.call(peer, session, bytes))).await;
+        let handled =
+            self.calls.run(length, || span.in_scope(|| service.call(peer, session, bytes))).await;
         self.muted_until =
             self.muted_until.max(service.muted_until(self.session).map(Instant::from));
         let ends_with_peer = matches!(handled, Handled::Waiting(_));
