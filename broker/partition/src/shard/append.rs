@@ -17,6 +17,10 @@ use super::stamps::AppendStamps;
 /// The timeout of an append by this broker itself, which has no timeout from a client.
 const INTERNAL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A smaller batch counts as this size in the queue of a shard, because each batch costs a write.
+/// A queue full of tiny batches would take so long that the disk seems to hang.
+const BATCH_BYTES_MIN: usize = 2 << 10;
+
 type AppendResults = Vec<Result<AppendResponse, ProduceError>>;
 
 /// Appends that were sent to their shards, or that wait for room in a queue.
@@ -90,7 +94,8 @@ pub fn start_append(
     }
     for (handle, items, indexes) in by_shard {
         let queued = if origin == AppendOrigin::Leader {
-            let bytes = items.iter().map(|item| item.batch.bytes.len() as u64).sum();
+            let bytes =
+                items.iter().map(|it| it.batch.bytes.len().max(BATCH_BYTES_MIN) as u64).sum();
             let Some(queued) = handle.queue_capacity().take(bytes) else {
                 for (item, index) in items.into_iter().zip(indexes) {
                     started.results[index] = Some(Err(ProduceError::QueueFull));

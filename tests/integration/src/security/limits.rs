@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
+use bytes::Bytes;
 use varve_harness::batches::batch_of;
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::PATIENCE;
@@ -17,6 +18,7 @@ use varve_protocol::acl::{Operation, Resource, ResourceType};
 use varve_protocol::messages::fetch::ForgottenTopic;
 use varve_protocol::messages::join_group::JoinGroupRequestProtocol;
 use varve_protocol::messages::offset_fetch::OffsetFetchRequestGroup;
+use varve_protocol::messages::produce::PartitionProduceData;
 use varve_protocol::messages::sync_group::SyncGroupRequestAssignment;
 use varve_protocol::messages::{
     FetchRequest, FindCoordinatorRequest, InitProducerIdRequest, JoinGroupRequest,
@@ -50,6 +52,20 @@ fn commit(connection: &mut Connection, group: &str, count: usize) -> i16 {
     })
 }
 
+/// Sends a batch to each of the partitions in one request. Returns the error codes.
+fn produce_to(
+    connection: &mut Connection,
+    topic: &str,
+    partitions: impl IntoIterator<Item = i32>,
+    batch: &Bytes,
+) -> Vec<i16> {
+    let mut request = produce_request(topic, 0, batch.clone());
+    let data = |index| PartitionProduceData { index, records: Some(batch.clone()) };
+    request.topic_data[0].partition_data = partitions.into_iter().map(data).collect();
+    let response = connection.call(PRODUCE_VERSION, &request).unwrap();
+    response.responses[0].partition_responses.iter().map(|it| it.error_code).collect()
+}
+
 /// Kafka CVE-2026-111108, CVE-2026-111115. `.ci/nightly hostile` sends a million, and also limits the latency.
 #[test]
 fn hostile_requests_stay_within_the_budgets() {
@@ -64,24 +80,26 @@ fn hostile_requests_stay_within_the_budgets() {
 /// Kafka CVE-2026-114349, CVE-2026-111073.
 #[test]
 fn decompression_is_limited_for_the_whole_request() {
-    let tenant = Tenant::start(&[]);
+    let mut tenant = Tenant::start(&[]);
+    tenant.admin.create_topic("wide", 1_000, &[]).unwrap();
     let mut builder = BatchBuilder::new(Compression::Zstd);
     builder.push(NewRecord { value: Some(&vec![0; 4 << 20]), ..NewRecord::default() }).unwrap();
-    let mut request = produce_request("open", 0, builder.build().unwrap());
-    request.topic_data[0].partition_data =
-        vec![request.topic_data[0].partition_data[0].clone(); 5_000];
-    let before = tenant.broker.figures().cpu;
-    let response = tenant.ann().call(PRODUCE_VERSION, &request).unwrap();
-    let accepted = response
-        .responses
-        .iter()
-        .flat_map(|it| &it.partition_responses)
-        .filter(|it| it.error_code == 0)
-        .count();
+    let (batch, before) = (builder.build().unwrap(), tenant.broker.figures().cpu);
+    let codes = produce_to(&mut tenant.admin, "wide", 0..1_000, &batch);
+    let accepted = codes.iter().filter(|code| **code == 0).count();
     assert!(
         accepted < 500 && tenant.broker.figures().cpu - before < Duration::from_secs(5),
         "{accepted}"
     );
+}
+
+/// Regression: with thousands of batches in each request, a shard was busy for so long that its broker was ejected.
+#[test]
+fn a_request_has_one_batch_for_each_partition() {
+    let mut tenant = Tenant::start(&[]);
+    let codes = produce_to(&mut tenant.admin, "open", [0, 0, 0], &batch_of("a"));
+    assert_eq!(codes, [0, 42, 42]);
+    assert_eq!(tenant.admin.produce("open", 0, batch_of("b")).unwrap().base_offset, 1);
 }
 
 #[test]

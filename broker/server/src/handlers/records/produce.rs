@@ -6,6 +6,7 @@
 //! slice of the request's frame until the log has written it. `produced_batches` verifies
 //! transactional batches first.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -217,6 +218,8 @@ fn start(validator: &ProduceValidator<'_>, request: &ProduceRequest) -> Option<S
     let mut targets = Vec::new();
     let mut batches = ProducedBatches::new(context.api_version);
     let (image, id_checked) = (broker.metadata.load(), check_transactional_id(context, request));
+    let has_one_batch = matches!(&topic_data[..], [only] if only.partition_data.len() == 1);
+    let mut seen = BTreeSet::new();
     for TopicProduceData { name, topic_id, partition_data } in topic_data {
         let found = id_checked.clone().and_then(|()| match context.api_version {
             TOPIC_ID_VERSION_MIN.. => context.gate.topic_by_id(&image, Operation::Write, *topic_id),
@@ -225,9 +228,14 @@ fn start(validator: &ProduceValidator<'_>, request: &ProduceRequest) -> Option<S
         let found = found.map_err(PartitionError::from);
         for PartitionProduceData { index, records } in partition_data {
             let index = *index;
-            let checked = found
-                .clone()
-                .and_then(|topic| validator.check(request, topic, index, records.clone()));
+            let checked = found.clone().and_then(|topic| {
+                // One request could otherwise keep a shard busy for seconds.
+                if !has_one_batch && !seen.insert((topic.id, index)) {
+                    let message = "the request has an earlier batch for this partition";
+                    return Err(PartitionError::new(ErrorCode::InvalidRequest, message));
+                }
+                validator.check(request, topic, index, records.clone())
+            });
             if validator.effort != Effort::Full
                 && checked.as_ref().is_err_and(|it| it.is_too_costly)
             {
