@@ -13,6 +13,8 @@ use crate::clock;
 
 /// After calls of this total duration, one place of a [`CallQueue`] waits for all other ready tasks.
 const BUSY_MAX: Duration = Duration::from_micros(500);
+/// A larger request takes several places of a [`CallQueue`].
+const PLACE_BYTES: usize = 512 << 10;
 
 /// Runs futures one step at a time, in the order in which they become ready. All other ready tasks
 /// run between two steps. So a heartbeat waits for one step, not for a thousand. Clones share the queue.
@@ -74,6 +76,7 @@ impl Turns {
 #[derive(Debug)]
 pub struct CallQueue {
     places: Semaphore,
+    count: usize,
     busy_ns: AtomicU64,
 }
 
@@ -81,14 +84,16 @@ impl CallQueue {
     /// Other tasks wait for about `count` times half a millisecond, or for `count` longer calls.
     #[must_use]
     pub fn new(count: usize) -> Arc<Self> {
-        Arc::new(Self { places: Semaphore::new(count.max(1)), busy_ns: AtomicU64::new(0) })
+        let count = count.max(1);
+        Arc::new(Self { places: Semaphore::new(count), count, busy_ns: AtomicU64::new(0) })
     }
 
     /// `bytes` have been received for the call, which counts as a nanosecond for each.
     pub async fn run<T>(&self, bytes: usize, call: impl FnOnce() -> T) -> T {
-        let _place = match self.places.try_acquire() {
-            Ok(place) => Ok(place),
-            Err(_) => self.places.acquire().await,
+        let wanted = (bytes / PLACE_BYTES).clamp(1, self.count) as u32;
+        let _places = match self.places.try_acquire_many(wanted) {
+            Ok(places) => Ok(places),
+            Err(_) => self.places.acquire_many(wanted).await,
         };
         let began = clock::now();
         let output = call();
