@@ -72,6 +72,12 @@ pub enum DecodeError {
         /// The number of remaining bytes.
         unread: usize,
     },
+    /// The frame has more tagged fields than its reader allows.
+    #[error("at byte {position}: too many tagged fields")]
+    TooManyTags {
+        /// The position of the fields.
+        position: usize,
+    },
     /// The byte that selects the variant of an enum is invalid.
     #[error("at byte {position}: unknown variant {found}")]
     UnknownVariant {

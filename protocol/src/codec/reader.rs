@@ -31,6 +31,7 @@ pub struct Reader {
     /// See [`Self::item_bytes`].
     item_bytes: usize,
     last_string_bytes: usize,
+    tags_left: usize,
 }
 
 impl Reader {
@@ -47,6 +48,7 @@ impl Reader {
             memory_bytes: 0,
             item_bytes: 0,
             last_string_bytes: 0,
+            tags_left: usize::MAX,
         }
     }
 
@@ -54,6 +56,12 @@ impl Reader {
     #[must_use]
     pub fn with_memory_max(self, bytes_max: usize) -> Reader {
         Reader { memory_bytes_left: self.memory_bytes_left.min(bytes_max), ..self }
+    }
+
+    /// Limits the number of tagged fields in the whole frame.
+    #[must_use]
+    pub fn with_tags_max(self, count_max: usize) -> Reader {
+        Reader { tags_left: count_max, ..self }
     }
 
     /// The memory that the decoded arrays use, without the data that their elements point to.
@@ -207,7 +215,9 @@ impl Reader {
         &mut self,
         mut field: impl FnMut(u32, &mut Reader) -> Result<bool, DecodeError>,
     ) -> Result<(), DecodeError> {
-        let count = self.unsigned_varint()?;
+        let count = self.unsigned_varint()? as usize;
+        let left = self.tags_left.checked_sub(count);
+        self.tags_left = left.ok_or(DecodeError::TooManyTags { position: self.position })?;
         for _ in 0..count {
             let tag = self.unsigned_varint()?;
             let size = self.unsigned_varint()? as usize;

@@ -39,6 +39,13 @@ fn unknown_tagged_fields_are_skipped() {
 }
 
 #[test]
+fn the_limit_for_tagged_fields_covers_the_whole_frame() {
+    let mut reader = Reader::new(Bytes::from_static(&[1, 7, 0, 2, 7, 0, 8, 0])).with_tags_max(2);
+    let mut skip = || reader.tagged_fields(|_, _| Ok(false));
+    assert_eq!((skip(), skip()), (Ok(()), Err(DecodeError::TooManyTags { position: 4 })));
+}
+
+#[test]
 fn the_response_to_api_versions_has_the_oldest_header() {
     assert_eq!(ApiKey::ApiVersions.response_header_version(3), 0);
     assert_eq!(ApiKey::ApiVersions.request_header_version(3), 2);

@@ -32,10 +32,12 @@ use super::records::produce::{self, StartedProduce};
 use super::session::Session;
 use crate::broker::Broker;
 use crate::forward::{self, ForwardError, Forwarder};
-use crate::security::{Caller, Gate, Login, Principal};
+use crate::security::{Caller, Gate, Login, Principal, Tenant};
 
 /// The limit for the decoded arrays of one request: enough for more than a hundred thousand partitions.
 const DECODED_BYTES_MAX: usize = 32 << 20;
+/// The limit for the tagged fields of one request. Clients send a few at most.
+const TAGS_MAX: usize = 10_000;
 /// The memory for handling a request and for its response, per byte of the decoded arrays.
 const HANDLED_FACTOR: u64 = 4;
 /// The limit for [`Reader::item_bytes`]: half a million items, or fewer with long names.
@@ -221,7 +223,8 @@ impl Dispatcher {
         frame: Bytes,
     ) -> Result<(Route, IncomingRequest), String> {
         let (size, began) = (frame.len(), clock::now());
-        let mut body = Reader::new(frame).with_memory_max(DECODED_BYTES_MAX);
+        let mut body =
+            Reader::new(frame).with_memory_max(DECODED_BYTES_MAX).with_tags_max(TAGS_MAX);
         let header = RequestHeader::decode(&mut body)
             .map_err(|error| format!("invalid request header: {error}"))?;
         let RequestHeader { api_key, api_version, correlation_id, client_id } = header;
@@ -428,15 +431,16 @@ impl Dispatcher {
             request.encode(&broker, context.api_version, &mut response)
         };
         let work: ResponseFuture = Box::pin(work);
-        let work = match is_costly.then(|| self.broker.costly_requests.clone()) {
-            Some(turns) => Box::pin(async move {
-                turns
-                    .run_after(tenant.as_ref().and_then(|tenant| tenant.queue.as_ref()), work)
-                    .await
-            }),
-            None => work,
-        };
+        let work = if is_costly { self.in_turns(tenant, work) } else { work };
         Ok(if may_wait_long(api) { Handled::Waiting(work) } else { Handled::Later(work) })
+    }
+
+    /// Lets each step of a costly request wait for its turn.
+    fn in_turns(&self, tenant: Option<Arc<Tenant>>, work: ResponseFuture) -> ResponseFuture {
+        let turns = self.broker.costly_requests.clone();
+        Box::pin(async move {
+            turns.run_after(tenant.as_ref().and_then(|tenant| tenant.queue.as_ref()), work).await
+        })
     }
 
     /// Counts the memory for the decoded request and for handling it.
@@ -494,8 +498,13 @@ impl Dispatcher {
         let decoded = self.hold_decoded(&incoming);
         let IncomingRequest { api, correlation_id, context, began, body } = incoming;
         let over = context.charge(QuotaKey::ProducerByteRate, body.position() as f64);
+        let is_costly = body.item_bytes() > COSTLY_ITEM_BYTES;
         drop(body);
-        let started = produce::try_start(&self.broker, &context, request);
+        let tenant = is_costly.then(|| context.gate.caller.tenant.clone());
+        let started = match is_costly {
+            true => Err(request),
+            false => produce::try_start(&self.broker, &context, request),
+        };
         let over = over.max(
             context.charge(QuotaKey::RequestPercentage, 100.0 * clock::since(began).as_secs_f64()),
         );
@@ -519,6 +528,9 @@ impl Dispatcher {
             let nothing = || Response { frame, mute: context.throttle_time() };
             (context.first_error() == 0).then(nothing)
         });
+        if let Some(tenant) = tenant {
+            return Ok(Handled::Blocking(self.in_turns(tenant, handled)));
+        }
         Ok(if is_blocked { Handled::Blocking(handled) } else { Handled::Later(handled) })
     }
 
