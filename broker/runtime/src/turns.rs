@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::clock;
 
@@ -75,34 +75,53 @@ impl Turns {
 /// with [`Turns`], a call waits for nothing until the user has used up all its places.
 #[derive(Debug)]
 pub struct CallQueue {
-    places: Semaphore,
+    places: Arc<Semaphore>,
     count: usize,
     busy_ns: AtomicU64,
+}
+
+/// The right to one [`CallQueue::run`].
+#[derive(Debug)]
+pub struct Place {
+    _permit: OwnedSemaphorePermit,
+    bytes: usize,
 }
 
 impl CallQueue {
     /// Other tasks wait for about `count` times half a millisecond, or for `count` longer calls.
     #[must_use]
     pub fn new(count: usize) -> Arc<Self> {
-        let count = count.max(1);
-        Arc::new(Self { places: Semaphore::new(count), count, busy_ns: AtomicU64::new(0) })
+        let places = Arc::new(Semaphore::new(count.max(1)));
+        Arc::new(Self { places, count: count.max(1), busy_ns: AtomicU64::new(0) })
     }
 
-    /// `bytes` have been received for the call, which counts as a nanosecond for each.
-    pub async fn run<T>(&self, bytes: usize, call: impl FnOnce() -> T) -> T {
-        let wanted = (bytes / PLACE_BYTES).clamp(1, self.count) as u32;
-        let _places = match self.places.try_acquire_many(wanted) {
-            Ok(places) => Ok(places),
-            Err(_) => self.places.acquire_many(wanted).await,
-        };
+    /// Waits for a place for a request of this size.
+    pub async fn enter(&self, bytes: usize) -> Place {
+        let permit = Arc::clone(&self.places).acquire_many_owned(self.places_for(bytes)).await;
+        Place { _permit: permit.expect("the semaphore is never closed"), bytes }
+    }
+
+    /// Like [`Self::enter`], if that would not wait.
+    pub fn try_enter(&self, bytes: usize) -> Option<Place> {
+        let permit = Arc::clone(&self.places).try_acquire_many_owned(self.places_for(bytes));
+        Some(Place { _permit: permit.ok()?, bytes })
+    }
+
+    fn places_for(&self, bytes: usize) -> u32 {
+        (bytes / PLACE_BYTES).clamp(1, self.count) as u32
+    }
+
+    /// Receiving the request counts as a nanosecond for each of its bytes.
+    pub async fn run<T>(&self, place: Place, call: impl FnOnce() -> T) -> T {
         let began = clock::now();
         let output = call();
-        let took_ns = clock::since(began).min(BUSY_MAX).as_nanos() as u64 + bytes as u64;
+        let took_ns = clock::since(began).min(BUSY_MAX).as_nanos() as u64 + place.bytes as u64;
         let busy_ns = self.busy_ns.fetch_add(took_ns, Ordering::Relaxed) + took_ns;
         if Duration::from_nanos(busy_ns) >= BUSY_MAX {
             self.busy_ns.store(0, Ordering::Relaxed);
             tokio::task::yield_now().await;
         }
+        drop(place);
         output
     }
 }
@@ -140,7 +159,10 @@ mod tests {
                 std::thread::sleep(BUSY_MAX / 4);
                 done.fetch_add(1, Ordering::Relaxed)
             };
-            tasks.spawn("connection", async move { _ = queue.run(0, call).await });
+            tasks.spawn(
+                "connection",
+                async move { _ = queue.run(queue.enter(0).await, call).await },
+            );
         }
         let seen = Arc::clone(&done);
         assert!(started(async move { seen.load(Ordering::Relaxed) }).await.unwrap() < 100);

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -14,7 +15,7 @@ use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::memory::{MemoryBudget, MemoryPermit, Share};
 use varve_runtime::metrics::{ConnectionMetrics, Counter, RejectReason};
 use varve_runtime::spawn::Tasks;
-use varve_runtime::turns::CallQueue;
+use varve_runtime::turns::{CallQueue, Place};
 use varve_runtime::{Executor, Socket, clock};
 
 use super::frame_reader::{Frame, FrameError, FrameReader};
@@ -280,15 +281,33 @@ struct Connection<'a, S: Service, R, W> {
     muted_until: Option<Instant>,
     share: Share,
     calls: Arc<CallQueue>,
+    /// The request that waits for a place in `calls`. No further one is read meanwhile.
+    queued: Option<Frame>,
 }
 
 enum Event {
     Frame(Frame),
+    Place(Place),
     Response(Option<Response>),
     Unmuted,
     /// Nothing has happened for this long.
     Quiet(Duration),
     Stop,
+}
+
+/// Waits for a place while there is room to decode. Earlier requests in the queue may use that room up.
+async fn enter(
+    calls: &CallQueue,
+    reader: &mut FrameReader<'_, impl Incoming>,
+    bytes: usize,
+) -> Place {
+    loop {
+        reader.room_to_decode(bytes).await;
+        let place = calls.enter(bytes).await;
+        if reader.room_to_decode(bytes).now_or_never().is_some() {
+            return place;
+        }
+    }
 }
 
 impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
@@ -318,6 +337,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             waiting_bytes: 0,
             muted_until: None,
             share: Share::default(),
+            queued: None,
         };
         if connection.ticket.is_logged_in() {
             connection.lift_login_limits();
@@ -338,7 +358,14 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 self.idle = Duration::ZERO;
             }
             match event {
-                Event::Frame(frame) => self.on_frame(frame).await?,
+                Event::Frame(frame) => match self.calls.try_enter(frame.bytes.len()) {
+                    Some(place) => self.on_frame(frame, place).await?,
+                    None => self.queued = Some(frame),
+                },
+                Event::Place(place) => {
+                    let frame = self.queued.take().expect("it has waited for the place");
+                    self.on_frame(frame, place).await?;
+                }
                 Event::Response(response) => {
                     self.on_response(response).await?;
                     if let Some(executor) = self.next_executor() {
@@ -391,7 +418,10 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
 
     /// The executor on which the connection must continue. It moves only between two requests.
     fn next_executor(&self) -> Option<Arc<dyn Executor>> {
-        let can_move = self.can_move && self.waiting.is_empty() && !self.reader.is_within_frame();
+        let can_move = self.can_move
+            && self.waiting.is_empty()
+            && self.queued.is_none()
+            && !self.reader.is_within_frame();
         can_move.then(|| self.shared.service.next_executor(self.session)).flatten()
     }
 
@@ -413,6 +443,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         let is_alone = self.waiting.is_empty();
         let idle_max = self.shared.service.idle_max(self.session, limits);
         let quiet = idle_max.saturating_sub(self.idle).min(SESSION_CHECK_INTERVAL);
+        let queued_bytes = self.queued.as_ref().map(|frame| frame.bytes.len());
         let oldest = self.waiting.front_mut();
         let responses = &self.shared.memory.responses;
         tokio::select! {
@@ -426,9 +457,13 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 }
                 (&mut oldest.pending).instrument(oldest.span.clone()).await
             }, if !is_alone => Ok(Event::Response(response)),
-            frame = async {
-                if has_room { self.reader.next_of(is_alone).await } else { Err(self.reader.closed().await) }
-            }, if has_room || ends_with_peer => Ok(Event::Frame(frame?)),
+            event = async {
+                match queued_bytes {
+                    Some(bytes) => Ok(Event::Place(enter(&self.calls, &mut self.reader, bytes).await)),
+                    None if has_room => self.reader.next_of(is_alone).await.map(Event::Frame),
+                    None => Err(self.reader.closed().await),
+                }
+            }, if queued_bytes.is_some() || has_room || ends_with_peer => Ok(event?),
             _ = stop.wait_for(|stop| *stop) => Ok(Event::Stop),
             () = async { tokio::time::sleep_until(muted_until.expect("checked")).await },
                 if muted_until.is_some() => Ok(Event::Unmuted),
@@ -436,7 +471,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         }
     }
 
-    async fn on_frame(&mut self, frame: Frame) -> Result<(), Ended> {
+    async fn on_frame(&mut self, frame: Frame, place: Place) -> Result<(), Ended> {
         let Frame { bytes, permit } = frame;
         let length = bytes.len();
         // A frame has at least eight bytes and starts with the API key.
@@ -444,7 +479,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         let span = tracing::debug_span!("request", api_key);
         let (service, peer, session) = (&self.shared.service, &self.peer, &mut *self.session);
         let handled =
-            self.calls.run(length, || span.in_scope(|| service.call(peer, session, bytes))).await;
+            self.calls.run(place, || span.in_scope(|| service.call(peer, session, bytes))).await;
         self.muted_until =
             self.muted_until.max(service.muted_until(self.session).map(Instant::from));
         let ends_with_peer = matches!(handled, Handled::Waiting(_));

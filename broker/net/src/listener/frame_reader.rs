@@ -193,9 +193,7 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
             let wanted = size.map_or(SIZE_BYTES, |size| SIZE_BYTES + size);
             if size.is_some() && self.buffer.len() >= wanted {
                 self.set_wake_threshold(EVERY_BYTE)?;
-                if let Some(decoded) = self.decoded.filter(|_| wanted > TINY_BYTES) {
-                    self.share.room_or(decoded).await;
-                }
+                self.room_to_decode(wanted - SIZE_BYTES).await;
                 let permit = self.take_whole(wanted, is_only).await;
                 return Ok(self.split(wanted, permit));
             }
@@ -205,6 +203,13 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
                 0 => return Err(FrameError::UnexpectedEof),
                 count => self.received.add(count as u64),
             }
+        }
+    }
+
+    /// Waits until a frame of this size may be decoded.
+    pub(super) async fn room_to_decode(&mut self, size: usize) {
+        if let Some(decoded) = self.decoded.filter(|_| SIZE_BYTES + size > TINY_BYTES) {
+            self.share.room_or(decoded).await;
         }
     }
 
