@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::clock;
 
-/// After calls of this total duration, one place of a [`CallQueue`] waits for all other ready tasks.
+/// After calls of this total duration, the caller yields to other tasks and keeps its place meanwhile.
 const BUSY_MAX: Duration = Duration::from_micros(500);
 /// A larger request takes several places of a [`CallQueue`].
 const PLACE_BYTES: usize = 512 << 10;
@@ -156,6 +156,7 @@ mod tests {
         for _ in 0..200 {
             let (queue, done) = (Arc::clone(&queue), Arc::clone(&done));
             let call = move || {
+                // Blocks the thread, as decoding a request does.
                 std::thread::sleep(BUSY_MAX / 4);
                 done.fetch_add(1, Ordering::Relaxed)
             };

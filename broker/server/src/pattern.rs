@@ -94,7 +94,7 @@ mod tests {
         assert!(Pattern::new(&"a".repeat(TEXT_BYTES_MAX + 1)).is_none());
     }
 
-    /// Regression: each of these took seconds to compile or to compare, while other users waited.
+    /// Without the limits, other users could wait for seconds.
     #[test]
     fn expensive_patterns_are_rejected() {
         let all = r"[\x00-\x{10ffff}]";
