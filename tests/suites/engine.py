@@ -58,6 +58,12 @@ def artefacts(name, *coordinates):
     return str(place / "jars" / "*")
 
 
+def properties(chapter):
+    """The first `properties` block of a chapter in `docs`, as a dictionary."""
+    block = (ROOT / "docs" / chapter).read_text().split("```properties\n")[1].split("```")[0]
+    return dict(line.split("=", 1) for line in block.splitlines() if line and not line.startswith("#"))
+
+
 def compare(expected, found):
     """The outcome of a check: two dictionaries must be equal."""
     wrong = [key for key in expected.keys() | found.keys() if expected.get(key) != found.get(key)]
