@@ -25,9 +25,14 @@ ci:
 nightly *steps:
     .ci/nightly {{steps}}
 
-# Generates config/varve.toml and docs/configuration.md from the schema
+# Generates config/varve.toml, docs/configuration.md and docs/metrics.md
 reference:
     BLESS=1 cargo test -p varve-config
+    BLESS=1 cargo test --workspace --test it every_required_series_exists
+
+# Builds a static binary, a Debian package and an OCI image in target/dist
+dist:
+    config/dist
 
 # The documentation as a website in target/book (needs mdbook)
 book:
@@ -118,6 +123,10 @@ failover-rounds *options:
 # Three brokers and an application that copies records exactly once; one of their processes is killed every 4 s
 exactly-once-rounds *options:
     cargo run --release -p varve-harness -- exactly-once-rounds {{options}}
+
+# Three brokers with 10,000 partitions and 10,000 groups: the time for each page of the console, and for a scrape
+monitoring *options:
+    cargo run --release -p varve-benches -- monitoring {{options}}
 
 # Restart after SIGKILL with 2,000 partitions and 5 GB stored (needs 6 GB of disk)
 restart-time *options:

@@ -12,6 +12,7 @@ mod latency;
 mod lossy_link;
 pub mod many_clients;
 pub mod many_partitions;
+pub mod monitoring;
 pub mod restart_time;
 #[cfg(feature = "compare")]
 mod spread;

@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use varve_benches::{many_clients, many_partitions, restart_time, tenants, transports};
+use varve_benches::{many_clients, many_partitions, monitoring, restart_time, tenants, transports};
 
 /// Measurements of real brokers.
 ///
@@ -25,6 +25,7 @@ enum Measurement {
     },
     ManyClients(many_clients::Options),
     ManyPartitions(many_partitions::Options),
+    Monitoring(monitoring::Options),
     RestartTime(restart_time::Options),
     Tenants(tenants::Options),
     Transports(transports::Options),
@@ -42,6 +43,7 @@ fn main() -> ExitCode {
         }
         Measurement::ManyClients(options) => many_clients::run(&options),
         Measurement::ManyPartitions(options) => many_partitions::run(&options),
+        Measurement::Monitoring(options) => monitoring::run(&options),
         Measurement::RestartTime(options) => restart_time::run(&options),
         Measurement::Tenants(options) => tenants::run(&options),
         Measurement::Transports(options) => transports::run(&options),

@@ -20,8 +20,8 @@ use super::files::set_access;
 use super::log_output::LogOutput;
 use super::output::print_text;
 use super::reload::{self, SetFilter};
-use super::spawn;
 use super::style::one_line;
+use super::{spawn, systemd};
 
 /// The options of `varve broker`.
 #[derive(Debug, clap::Args)]
@@ -79,7 +79,8 @@ fn serve(arguments: &BrokerArgs, loaded: Loaded, log: &LogOutput) -> Result<(), 
     let parent_is_gone = arguments.supervised.then(|| watch_parent(Arc::clone(&serves)));
     let config = Arc::new(loaded.config.clone());
     let data_dir = config.data_dir.clone();
-    let running = lifecycle::start(config, |metadata| log.use_names_of(metadata));
+    let running =
+        lifecycle::start(config, varve_console::pages(), |metadata| log.use_names_of(metadata));
     let running = running.map_err(start_failed)?;
     if let Err(error) = set_access(&data_dir, 0o700) {
         tracing::info!(%error, "failed to make the data directory private; new files in it are private");
@@ -91,7 +92,11 @@ fn serve(arguments: &BrokerArgs, loaded: Loaded, log: &LogOutput) -> Result<(), 
     let metrics = Arc::clone(&running.broker().metrics);
     let reloads = reload::on_hangup(loaded, || read(arguments), set_filter, metrics);
     let Some(parent_is_gone) = parent_is_gone else {
-        return running.run_until(reloads).map_err(CliError::failed);
+        let notifying = systemd::notify(running.liveness());
+        let never = async {
+            tokio::join!(reloads, notifying);
+        };
+        return running.run_until(never).map_err(CliError::failed);
     };
     serves.store(true, Ordering::Release);
     let ports = serde_json::to_string(&ports(&running)).map_err(CliError::failed)?;

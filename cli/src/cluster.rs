@@ -2,7 +2,6 @@
 
 mod brokers;
 mod events;
-mod gather;
 mod health;
 mod partitions;
 mod upgrade;

@@ -171,11 +171,16 @@ impl ConnectionArgs {
         Ok(self.connect().await?.admin())
     }
 
-    /// The `-X` options that are not properties of the client. They belong to the producer or the
-    /// consumer.
-    pub(crate) fn further_properties(&self) -> Result<Vec<(String, String)>, CliError> {
+    /// The `-X` options for the producer or the consumer. Both also have some properties of the
+    /// client, such as `request.timeout.ms`. `set` tries a property on their configuration.
+    pub(crate) fn further_properties(
+        &self,
+        set: impl Fn(&str, &str) -> Result<(), ConfigError>,
+    ) -> Result<Vec<(String, String)>, CliError> {
         let mut further = self.properties()?;
-        further.retain(|(key, _)| !is_broker_key(key) && !is_client_property(key));
+        further.retain(|(key, value)| {
+            !is_broker_key(key) && (!is_client_property(key) || set(key, value).is_ok())
+        });
         Ok(further)
     }
 
@@ -245,7 +250,7 @@ fn read(path: &std::path::Path) -> Result<String, CliError> {
 }
 
 /// Explains why the client failed to connect.
-fn connect_failed(error: &ConnectError, target: &Target) -> CliError {
+pub(crate) fn connect_failed(error: &ConnectError, target: &Target) -> CliError {
     if matches!(error, ConnectError::Config(_) | ConnectError::Address { .. }) {
         return CliError::usage(error);
     }

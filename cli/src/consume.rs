@@ -74,7 +74,9 @@ pub(crate) async fn run(
     let admin = client.admin();
     let topics = matching(&admin, &arguments.topics, arguments.regex).await?;
     let mut builder = client.consumer(arguments.group.clone().unwrap_or_default());
-    for (key, value) in connection.further_properties()? {
+    for (key, value) in connection.further_properties(|key, value| {
+        varve_client::ConsumerConfig::default().property(key, value)
+    })? {
         builder = builder.property(&key, &value);
     }
     let isolation = if arguments.read_committed {

@@ -4,6 +4,7 @@
 //! tables can also print JSON (`--format json`).
 #![forbid(unsafe_code)]
 
+mod bench;
 mod broker;
 mod child;
 mod clock;
@@ -16,6 +17,7 @@ mod dev;
 mod exit;
 mod files;
 mod format;
+mod generate;
 mod group;
 mod lag_time;
 mod log_output;
@@ -32,14 +34,14 @@ mod receipt;
 mod recover;
 mod reload;
 mod security;
-mod span;
 mod spawn;
 mod storage;
 mod style;
+mod systemd;
 mod table;
-mod timestamp;
 mod topic;
 mod txn;
+mod why;
 
 use std::process::ExitCode;
 
@@ -48,6 +50,10 @@ use clap::{CommandFactory, Parser, Subcommand};
 use connection::ConnectionArgs;
 use exit::CliError;
 use output::{OutputArgs, print_json};
+
+#[cfg(target_env = "musl")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A replicated log broker with the Kafka protocol, and its command-line client
 #[derive(Debug, Parser)]
@@ -94,6 +100,14 @@ enum Command {
     /// Show and manage the cluster
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Find the cause of a problem; exit with 10 if there is one
+    #[command(subcommand)]
+    Why(why::WhyCommand),
+    /// List risks before they cause a problem; exit with 10 if there is one
+    Doctor(OutputArgs),
+    /// Measure the throughput and the latency of a cluster
+    #[command(subcommand)]
+    Bench(bench::BenchCommand),
     /// Store the addresses of clusters and the credentials for them
     #[command(subcommand)]
     Profile(profile_command::ProfileCommand),
@@ -109,20 +123,11 @@ enum Command {
     /// Continue a cluster that has lost most of its voters, or all its metadata, for good
     #[command(subcommand)]
     Recover(recover::RecoverCommand),
-    /// Generate shell completions
+    /// Print alert rules, dashboards, a systemd unit, manual pages or shell completions
     #[command(subcommand)]
-    Generate(GenerateCommand),
+    Generate(generate::GenerateCommand),
     /// Print the version
     Version(VersionArgs),
-}
-
-#[derive(Debug, Subcommand)]
-enum GenerateCommand {
-    /// Print shell completions to standard output
-    Completions {
-        /// Shell
-        shell: clap_complete::Shell,
-    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -154,7 +159,10 @@ fn main() -> ExitCode {
         Command::Config(command) => config::run(&command),
         Command::Storage(command) => storage::run(&command),
         Command::Recover(command) => recover::run(&command),
-        Command::Generate(GenerateCommand::Completions { shell }) => completions(shell),
+        Command::Why(command) => block_on(why::run(&cli.connection, &command)),
+        Command::Doctor(output) => block_on(why::doctor(&cli.connection, &output)),
+        Command::Bench(command) => block_on(bench::run(&cli.connection, &command)),
+        Command::Generate(command) => generate::run(&command, Cli::command()),
         Command::Version(arguments) => version(&arguments),
     };
     match outcome {
@@ -173,12 +181,6 @@ fn block_on(command: impl Future<Output = Result<(), CliError>>) -> Result<(), C
     // Does not wait for blocking tasks of the runtime, such as a DNS lookup.
     runtime.shutdown_background();
     outcome
-}
-
-fn completions(shell: clap_complete::Shell) -> Result<(), CliError> {
-    let mut out = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "varve", &mut out);
-    output::print_text(&String::from_utf8_lossy(&out))
 }
 
 fn version(arguments: &VersionArgs) -> Result<(), CliError> {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use indicatif::BinaryBytes;
 use serde_json::json;
 use varve_client::{Admin, PlacementChange, PlacementPlan, Reassignment, TopicPartition};
+use varve_inspect::units::span;
 
 use crate::clock;
 use crate::exit::CliError;
 use crate::output::{OutputArgs, print_json, print_text};
 use crate::progress::Progress;
-use crate::span::span;
 use crate::style::Style;
 use crate::table::{Cell, Table};
 

@@ -1,8 +1,8 @@
 //! Parses positions in partitions, for example those of `varve consume -o`.
 
-use std::str::FromStr;
+use varve_inspect::timestamp;
 
-use super::timestamp;
+use std::str::FromStr;
 
 /// A position or a range: `start`, `end`, `+N`, `-N`, `N`, `a:b`, `:end`, `@ts`, `@ts:ts`.
 #[derive(Clone, Debug, PartialEq)]

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use varve_client::{Admin, AdminError, IsolationLevel, OffsetSpec, TopicPartition};
+use varve_inspect::timestamp;
 
+use super::clock;
 use super::exit::CliError;
 use super::offsets::Position;
-use super::{clock, timestamp};
 
 /// The offset or the error of each partition of a topic.
 pub(crate) type Listed = BTreeMap<i32, Result<i64, AdminError>>;

@@ -75,7 +75,9 @@ pub(crate) async fn run(
     let plan = Plan::of(arguments)?;
     let client = connection.connect().await?;
     let mut builder = client.producer();
-    for (key, value) in connection.further_properties()? {
+    for (key, value) in connection.further_properties(|key, value| {
+        varve_client::ProducerConfig::default().property(key, value)
+    })? {
         builder = builder.property(&key, &value);
     }
     if let Some(codec) = &arguments.compression {

@@ -167,7 +167,8 @@ pub use config::{
     OffsetReset, Partitioner, ProducerConfig, SaslConfig, SaslMechanism, TlsConfig, Transport,
 };
 pub use consumer::{
-    CommitReport, Concurrency, Consumer, ConsumerBuilder, ConsumerHandle, Event, Events, RunError,
+    CommitReport, Concurrency, Consumer, ConsumerBuilder, ConsumerHandle, Event, Events,
+    RecordPage, RunError,
 };
 pub use error::{
     AdminError, CommitError, ConnectError, ConsumeError, ErrorContext, FenceReason, ProduceError,
@@ -181,6 +182,11 @@ pub use record::{
 };
 pub use stats::{ConsumerStats, ProducerStats};
 pub use varve_protocol::codec::Secret;
+pub use varve_protocol::messages::count_unread::Unread;
+pub use varve_protocol::messages::describe_activity as activity;
+pub use varve_protocol::messages::describe_lag::{
+    GroupLag, LagSample, PartitionLag, RebalanceCount, TopicLag,
+};
 pub use varve_protocol::messages::describe_security::{DescribedDenial, RoleMember};
 pub use varve_protocol::records::{Attributes, Compression, Header, TimestampType};
 pub use varve_protocol::vocabulary::{Acks, TopicId};

@@ -6,6 +6,7 @@
 //! cache.
 
 mod aborted;
+mod backlog;
 mod behind;
 mod checked;
 mod compacted;
@@ -24,6 +25,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::format::epochs::EpochStart;
 use crate::format::scan::{ScanError, is_damage};
 use crate::segment::{Corruption, CorruptionKind, Segment};
+pub use backlog::Backlog;
 use behind::{release_behind, release_segment};
 use checked::{CheckedRange, RangeLimits, check_range, find_corruption};
 pub(crate) use shared::LogShared;

@@ -64,7 +64,7 @@ pub(crate) struct Segment<D: Disk> {
     /// The file was removed or is about to be. It is never opened again.
     is_retired: AtomicBool,
     published: PublishedEnd,
-    /// [`Self::newest_ms`] in the form of [`encode_optional`]. Only the log's thread uses it.
+    /// [`Self::newest_ms`] in the form of [`encode_optional`]. Only the log's thread changes it.
     newest_ms: AtomicI64,
     /// [`Self::first_append_ms`] in the same form.
     first_append_ms: AtomicI64,

@@ -11,6 +11,7 @@
 
 mod cluster_keys;
 mod foreign;
+mod kubernetes;
 mod listeners;
 mod load;
 mod nearest;

@@ -82,6 +82,12 @@ impl KafkaListenerConfig {
             || (self.auth.is_empty() && self.tls.client_ca.is_some())
     }
 
+    /// Whether clients need a certificate in addition to any other login.
+    #[must_use]
+    pub fn requires_certificates(&self) -> bool {
+        self.tls.client_ca.is_some() && !(self.accepts_certificates() && self.uses_sasl())
+    }
+
     /// Whether clients log in with SASL.
     #[must_use]
     pub fn uses_sasl(&self) -> bool {

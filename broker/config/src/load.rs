@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use toml::de::{DeTable, DeValue};
 
+use crate::kubernetes::is_service_variable;
 use crate::problem::{ConfigError, Location, Problem};
 use crate::schema::{BrokerConfig, Section, SetError};
 use crate::value::Raw;
@@ -286,7 +287,10 @@ impl Loader {
     }
 
     fn env(&mut self, name: &str, value: &str) {
-        if ENV_ALLOWED.contains(&name) || name.starts_with(ENV_OF_TESTS) {
+        if ENV_ALLOWED.contains(&name)
+            || name.starts_with(ENV_OF_TESTS)
+            || is_service_variable(name)
+        {
             return;
         }
         let location = Location::Named(format!("environment variable {name}"));
@@ -395,7 +399,9 @@ impl Loader {
     }
 
     fn finish(mut self) -> Result<Loaded, ConfigError> {
-        for (key, message) in self.config.invalid_values() {
+        let of_pod = self.config.apply_pod_name().err();
+        let of_pod = of_pod.map(|(key, message)| (key.to_owned(), message.to_owned()));
+        for (key, message) in of_pod.into_iter().chain(self.config.invalid_values()) {
             let location = self
                 .locations
                 .get(&key)

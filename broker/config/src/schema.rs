@@ -129,7 +129,7 @@ settings! {
         cluster: ClusterConfig;
         /// Listeners for clients and other brokers.
         listeners: ListenersConfig;
-        /// The HTTP port for health checks, metrics and the state of the cluster.
+        /// The HTTP port for health checks, metrics, the state of the cluster and the console.
         http: HttpConfig;
         /// Authentication and authorization.
         security: SecurityConfig;
@@ -154,6 +154,8 @@ settings! {
     NodeConfig {
         /// The broker id. It must never change for a data directory.
         id: i32 = 1;
+        /// The name of this broker's pod in a StatefulSet, such as "varve-2". Its number replaces `id`.
+        pod_name: Option<String> = None;
     }
 
     /// The cluster that this broker belongs to.
@@ -165,6 +167,11 @@ settings! {
         /// internal listener. Set one, three or five voters, and the same list on every broker,
         /// also on brokers that are not voters. Empty: a cluster of only this broker.
         voters: Vec<Voter> = Vec::new();
+        /// The DNS name of the headless Service of a StatefulSet. With `node.pod_name`, it replaces
+        /// `voters` and `listeners.internal.advertised`. All pods need the same internal port.
+        service: Option<String> = None;
+        /// With `service`: how many of the first pods create the cluster. One, three or five.
+        service_voters: u16 = 3;
         /// A follower leaves the ISR when it has not caught up with its leader for this time.
         replica_lag_max_ms: DurationMs = DurationMs::seconds(30);
     }
@@ -247,7 +254,7 @@ settings! {
         plaintext: bool = false;
     }
 
-    /// The HTTP port for health checks, metrics and the state of the cluster.
+    /// The HTTP port for health checks, metrics, the state of the cluster and the console.
     HttpConfig {
         /// Address to listen on, or "off". An address other than loopback needs `tls` and a listener that
         /// authenticates, or `security.allow_insecure_http`.
@@ -255,6 +262,9 @@ settings! {
         /// The names that requests may have in their `Host` header, besides IP addresses, `localhost`
         /// and the advertised names of the listeners. "*" allows all. Probes are not checked.
         hosts: Vec<String> = Vec::new();
+        /// The web console at `/ui`: "on", "read-only" or "off". "auto" is like "on", but serves clients
+        /// without a login only if `bind` is a loopback address.
+        console: String = "auto".to_owned();
         sections {
             /// TLS on the HTTP port.
             tls: HttpTlsConfig;

@@ -75,6 +75,11 @@ impl BrokerConfig {
              security.allow_insecure_http = true if everyone in the network may read metrics and \
              the state of the cluster",
         );
+        found.add_if(
+            "http.console",
+            !["auto", "on", "read-only", "off"].contains(&http.console.as_str()),
+            "must be \"auto\", \"on\", \"read-only\" or \"off\"",
+        );
         let HttpTlsConfig { cert, key, client_ca, crl } = &http.tls;
         check_tls_files("http", [cert, key, client_ca, crl], found);
         found.add_if(

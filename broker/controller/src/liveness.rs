@@ -136,7 +136,11 @@ impl Liveness {
             withholds_lease: false,
         };
         let change = if wants_shutdown && !broker.in_controlled_shutdown {
-            Some(LivenessChange::ShutDown { id, epoch })
+            Some(LivenessChange::ShutDown {
+                id,
+                epoch,
+                has_failed_disk: heartbeat.health.has_failed,
+            })
         } else if broker.is_fenced && is_caught_up && !wants_shutdown {
             self.stirred_at = now;
             Some(LivenessChange::Unfence { id, epoch })

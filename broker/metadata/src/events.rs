@@ -248,11 +248,8 @@ fn partition_change(old: &PartitionImage, change: &PartitionChangeRecord) -> Str
         .into_iter()
         .filter_map(|(name, old, new)| Some(format!("{name} {} -> {}", list(old), list(new?))));
     let pin = change.is_pinned.map(|is_pinned| if is_pinned { "pinned" } else { "released" });
-    // The record that ends a move can add a replica to the in-sync set, and make it the leader.
-    let is_moved = |id| old.leader.is_some() && old.adding.contains(&id);
-    let is_eligible = |id: BrokerId| old.isr.contains(&id) || old.elr.contains(&id) || is_moved(id);
-    let is_unclean = change.recovery.is_some_and(|recovery| recovery.log_end.is_none())
-        && leader.flatten().is_some_and(|id| !is_eligible(id));
+    let is_unclean =
+        leader.flatten().is_some_and(|id| old.is_unclean_election(id, change.recovery));
     let loss = is_unclean.then_some("unclean, so acknowledged records may be lost");
     changed.chain(pin.into_iter().chain(loss).map(str::to_owned)).collect::<Vec<_>>().join("; ")
 }

@@ -82,6 +82,16 @@ pub struct PartitionImage {
 }
 
 impl PartitionImage {
+    /// Whether electing `leader` is an unclean election: it was not eligible, and was not chosen for
+    /// having the longest log. `recovery` is what the election records.
+    #[must_use]
+    pub fn is_unclean_election(&self, leader: BrokerId, recovery: Option<Recovery>) -> bool {
+        // The record that ends a move can add a replica to the in-sync set, and make it the leader.
+        let is_moved = self.leader.is_some() && self.adding.contains(&leader);
+        let is_eligible = self.isr.contains(&leader) || self.elr.contains(&leader) || is_moved;
+        !is_eligible && recovery.is_some_and(|recovery| recovery.log_end.is_none())
+    }
+
     /// The number of replicas. Those that a reassignment adds count only when it is complete.
     #[must_use]
     pub fn replication_factor(&self) -> usize {

@@ -1,21 +1,22 @@
 //! The state that the request handlers of a broker share.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use varve_config::BrokerConfig;
-use varve_net::listener::Admission;
+use varve_net::listener::{Admission, DescriptorPlan};
 use varve_partition::consumer_fetch::session::SessionCache;
 use varve_partition::replica_fetch::ReplicationThrottle;
-use varve_partition::shard::Partitions;
+use varve_partition::shard::{FollowerLag, Partitions};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::broker_heartbeat::HealthReport;
 use varve_replication::sabotage::{self, Sabotage};
-use varve_runtime::clock;
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::turns::Turns;
+use varve_runtime::{Executor, clock};
 use varve_storage::{AnyDisk, AppendOrigin, Disk};
 
 use crate::coordinator::groups::GroupCoordinator;
@@ -24,10 +25,18 @@ use crate::coordinator::transactions::marker_writer::MarkerWriter;
 use crate::coordinator::transactions::verified_partitions::VerifiedPartitions;
 use crate::forward::Forwarder;
 use crate::health_samples::HealthSamples;
+use crate::history::History;
+use crate::incidents::Occurrence;
+use crate::lag::LagMeter;
 use crate::lease::Lease;
 use crate::metadata_log::MetadataHandle;
 use crate::response_cache::ResponseCache;
 use crate::security::Security;
+
+/// After this time without a successful heartbeat, the broker may be fenced. The controller fences a
+/// broker after one second. The remaining time allows for the election of another controller.
+const HEARTBEAT_SILENCE_MS_MAX: i64 = 3_000;
+const FOLLOWER_LAG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state that all request handlers of a broker share.
 #[derive(Debug)]
@@ -62,6 +71,13 @@ pub struct Broker {
     pub(crate) lease: Lease,
     /// Guards the samples; held briefly, and never while the disk is used.
     pub(crate) health_samples: Mutex<HealthSamples>,
+    pub(crate) lag: LagMeter,
+    /// Guards the history; held to add a sample, or to copy some.
+    pub(crate) history: Mutex<History>,
+    /// Runs tasks on the network workers.
+    pub(crate) workers: Arc<dyn Executor>,
+    /// What the limit of open files allows.
+    pub(crate) descriptors: DescriptorPlan,
     /// Whether clients are disconnected, because the disk hangs or has failed.
     pub(crate) is_suspended: watch::Sender<bool>,
     pub(crate) security: Arc<Security>,
@@ -93,6 +109,36 @@ impl Broker {
     pub(crate) fn must_hand_over(&self) -> bool {
         self.metrics.storage.failed_directories.value() > 0
             && self.metadata.load().brokers().count() > 1
+    }
+
+    /// Whether no controller responds to this broker's heartbeats.
+    pub(crate) fn has_lost_controller(&self) -> bool {
+        let silent_ms = self.lease.silent_ms(clock::monotonic());
+        self.forwarder.is_some() && silent_ms.is_none_or(|ms| ms > HEARTBEAT_SILENCE_MS_MAX)
+    }
+
+    pub(crate) fn on_incident(&self, occurrence: Occurrence<'_>) {
+        self.security.incidents.record(occurrence, clock::wall());
+    }
+
+    /// What the partitions that this broker leads have still to copy to their new replicas. It assumes
+    /// that all records of a partition have the same size.
+    pub(crate) fn move_bytes_left(&self, lags: &[FollowerLag]) -> u64 {
+        let image = self.metadata.load();
+        let bytes_left = |lag: &FollowerLag| {
+            image.partition(&lag.partition).filter(|it| it.adding.contains(&lag.follower))?;
+            let log = self.partitions.get(&lag.partition)?;
+            let offsets = (log.log_end() - log.log_start()).unsigned_abs().max(lag.records).max(1);
+            let bytes = u128::from(log.reader().size_bytes()) * u128::from(lag.records);
+            u64::try_from(bytes / u128::from(offsets)).ok()
+        };
+        lags.iter().filter_map(bytes_left).sum()
+    }
+
+    /// The lag of this broker's followers. Empty if a shard is busy for too long.
+    pub(crate) async fn follower_lags(&self) -> Vec<FollowerLag> {
+        let lags = tokio::time::timeout(FOLLOWER_LAG_TIMEOUT, self.partitions.follower_lags());
+        lags.await.unwrap_or_default()
     }
 
     pub(crate) fn is_ejected(&self) -> bool {

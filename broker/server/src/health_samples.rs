@@ -68,6 +68,11 @@ impl HealthSamples {
         self.pings.get(&peer).is_some_and(|pings| pings.recently_late() > 0)
     }
 
+    /// Whether the last pings to this broker were all late.
+    pub(crate) fn is_silent(&self, peer: BrokerId) -> bool {
+        self.pings.get(&peer).is_some_and(|pings| pings.late.trailing_ones() >= LATE_PINGS_MIN)
+    }
+
     /// Forgets the pings to other brokers than these.
     pub(crate) fn retain_peers(&mut self, peers: &[BrokerId]) {
         self.pings.retain(|peer, _| peers.contains(peer));

@@ -6,8 +6,10 @@
 //! lifecycle       starts and stops everything
 //! recovery        forms a new quorum from stopped brokers
 //! membership      registers the broker, sends heartbeats, and serves other brokers
+//! http            probes, metrics, and the users of the console
 //! handlers        the requests of clients
 //! broker          the state that the handlers share
+//! lag             measures how far groups are behind
 //! coordinator     runs the state machines of groups and transactions
 //! security        logins, ACLs, quotas and the audit log
 //! forward         sends requests to the controller
@@ -21,7 +23,10 @@ pub mod coordinator;
 mod forward;
 mod handlers;
 mod health_samples;
+mod history;
 pub mod http;
+mod incidents;
+mod lag;
 mod lease;
 pub mod lifecycle;
 mod membership;

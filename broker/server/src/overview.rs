@@ -279,7 +279,8 @@ impl SafeToStopResult {
 }
 
 impl ClusterOverview {
-    /// Completes the partitions with what depends on the racks of the brokers.
+    /// Completes the partitions with what depends on the brokers. Without a controller, the metadata
+    /// still has brokers that are down as leaders and in-sync replicas, so this removes them.
     #[must_use]
     pub fn new(
         controller: Option<i32>,
@@ -288,6 +289,12 @@ impl ClusterOverview {
         mut partitions: Vec<PartitionOverview>,
     ) -> Self {
         let cluster = Self { controller, brokers, voters, partitions: Vec::new() };
+        for down in cluster.brokers.iter().filter(|it| it.is_fenced && controller.is_none()) {
+            for partition in &mut partitions {
+                partition.leader.take_if(|leader| *leader == down.id);
+                partition.isr.retain(|id| *id != down.id);
+            }
+        }
         for partition in partitions.iter_mut().filter(|it| it.min_insync_domains > 1) {
             partition.lacks_domains =
                 cluster.rack_count(&partition.isr) < partition.min_insync_domains;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use clap::Subcommand;
 use serde_json::json;
 use varve_client::{Admin, ConfigChange, ConfigResource, PlacementChange};
+use varve_inspect::gather::{Gathered, gather};
 use varve_metadata::topic_config::MAINTENANCE;
 use varve_server::overview::PartitionOverview;
 
-use super::gather::{Gathered, gather};
 use super::health::unknown_broker;
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;

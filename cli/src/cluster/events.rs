@@ -1,13 +1,14 @@
 //! `varve cluster events`.
 
 use serde_json::json;
+use varve_inspect::timestamp;
 
+use crate::clock;
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
 use crate::output::{OutputArgs, print_json, print_text};
 use crate::style::Style;
 use crate::table::Table;
-use crate::{clock, timestamp};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct EventsArgs {

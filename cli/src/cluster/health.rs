@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use serde_json::json;
 use varve_client::{Admin, QuorumMember};
+use varve_inspect::gather::{RESPONSE_TIMEOUT, describe_brokers, gather};
+use varve_inspect::units::span;
 use varve_server::overview::{ClusterHealth, STOP_PERMIT_MS};
 
-use super::gather::{RESPONSE_TIMEOUT, describe_brokers, gather};
 use super::voters::{self, VoterCommand};
 use crate::connection::ConnectionArgs;
 use crate::exit::{CliError, EXIT_UNHEALTHY};
 use crate::output::{OutputArgs, print_json, print_text};
-use crate::span::span;
 use crate::style::Style;
 use crate::table::{Table, list_of};
 

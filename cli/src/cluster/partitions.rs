@@ -2,9 +2,9 @@
 
 use clap::Subcommand;
 use varve_client::{Admin, AdminError, ElectionType, PlacementChange, TopicPartition};
+use varve_inspect::gather::gather;
 use varve_server::overview::{PartitionOverview, PartitionState};
 
-use super::gather::gather;
 use super::health::unknown_broker;
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;

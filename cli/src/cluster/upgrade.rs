@@ -3,8 +3,8 @@
 use clap::Subcommand;
 use serde_json::json;
 use varve_client::{Admin, BrokerDescription};
+use varve_inspect::gather::{RESPONSE_TIMEOUT, describe_brokers};
 
-use super::gather::{RESPONSE_TIMEOUT, describe_brokers};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
 use crate::output::{OutputArgs, confirm, print_json, print_text};

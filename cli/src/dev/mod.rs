@@ -206,6 +206,9 @@ fn welcome(folder: &Folder, cluster: &DevCluster, no_profile: bool, has_prompt: 
         };
         text.push_str(&format!("\n  broker {id}{rack}  {kafka}  ({process}){http}"));
     }
+    if let Some(http) = brokers.iter().find_map(|broker| broker.http.as_ref()) {
+        text.push_str(&format!("\n  console {}", style.bold(&format!("http://{http}/ui"))));
+    }
     let kept = match folder {
         Folder::Temporary(_) => "removed on exit",
         Folder::Kept(_) => "kept; run the same command to resume",

@@ -1,10 +1,11 @@
 //! Parses a [`Format`].
 
+use varve_inspect::timestamp;
+
 use super::{
     AttributeForm, Format, FormatError, NumberField, NumberForm, Piece, ReceiptField, TextField,
     TextForm, TimestampForm,
 };
-use crate::timestamp;
 
 impl Format {
     pub(crate) fn parse(text: &str) -> Result<Self, FormatError> {

@@ -2,12 +2,12 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use varve_inspect::timestamp;
 
 use super::{
     AttributeForm, Format, NumberField, NumberForm, Piece, ReceiptField, TextField, TextForm,
     TimestampForm,
 };
-use crate::timestamp;
 
 /// The fields of a record that a format can print.
 #[derive(Clone, Debug, Default)]

@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
-use varve_client::{Admin, Client, GroupDescription, IsolationLevel, OffsetSpec, TopicPartition};
+use varve_client::{
+    Admin, Client, GroupDescription, GroupLag, IsolationLevel, OffsetSpec, PartitionLag,
+    TopicPartition,
+};
+use varve_inspect::units::span;
 
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
 use crate::name_filter::NameFilter;
 use crate::output::{OutputArgs, print_json, print_text};
-use crate::span::span;
 use crate::style::Style;
 use crate::table::Table;
 use crate::{clock, lag_time, positions};
@@ -31,7 +34,7 @@ pub(crate) struct DescribeArgs {
     /// Print only the lag of each topic
     #[arg(short = 't', long, group = "part")]
     print_topics: bool,
-    /// Omit LAG-TIME, for which one record of each lagging partition is read
+    /// Do not read records for LAG-TIME, which is necessary with other brokers than varve
     #[arg(long)]
     no_lag_time: bool,
     #[command(flatten)]
@@ -50,6 +53,9 @@ pub(super) async fn describe(
     for name in &names {
         let group = admin.describe_group(name).await?;
         let mut lags = Lags::of(&admin, &group).await?;
+        if let Ok(measured) = admin.describe_lag(name).await {
+            lags.correct(&measured);
+        }
         if !arguments.no_lag_time {
             lags.measure_time(&client).await;
         }
@@ -116,12 +122,18 @@ struct Lag {
     log_start: Option<i64>,
     log_end: Option<i64>,
     behind_ms: Option<i64>,
+    /// As a varve broker has counted them, without transaction markers and aborted records.
+    unread: Option<i64>,
+    time_to_loss_ms: Option<i64>,
 }
 
 impl Lag {
     /// The number of offsets between the committed offset and the end of the log. Without a
     /// committed offset, this counts from the start of the log.
     fn records(&self) -> Option<i64> {
+        if self.unread.is_some() {
+            return self.unread;
+        }
         let from = self.committed.or(self.log_start)?.max(self.log_start.unwrap_or(0));
         Some(self.log_end?.saturating_sub(from).max(0))
     }
@@ -167,11 +179,24 @@ impl Lags {
         Ok(Self { partitions })
     }
 
+    /// Takes what the coordinator has measured for committed offsets.
+    fn correct(&mut self, measured: &GroupLag) {
+        let known = |value: i64| (value >= 0).then_some(value);
+        for (at, lag) in self.partitions.iter_mut().filter(|(_, lag)| lag.committed.is_some()) {
+            let Some(PartitionLag { unread, .. }) = measured.partition(&at.topic, at.partition)
+            else {
+                continue;
+            };
+            (lag.unread, lag.behind_ms) = (known(unread.records), known(unread.age_ms));
+            lag.time_to_loss_ms = known(unread.time_to_loss_ms);
+        }
+    }
+
     /// Sets the age of the first record that the group has not consumed yet. The age remains
     /// unknown if the record cannot be read, because the other values are still useful.
     async fn measure_time(&mut self, client: &Client) {
         let mut asked = BTreeMap::new();
-        for (at, lag) in &mut self.partitions {
+        for (at, lag) in self.partitions.iter_mut().filter(|(_, lag)| lag.behind_ms.is_none()) {
             match lag.records() {
                 Some(0) => lag.behind_ms = Some(0),
                 Some(_) => {
@@ -225,15 +250,21 @@ impl Lags {
     }
 
     fn topic_table(&self) -> Table {
-        let mut topics: BTreeMap<&str, (i64, Option<i64>)> = BTreeMap::new();
+        let mut topics: BTreeMap<&str, (i64, Option<i64>, Option<i64>)> = BTreeMap::new();
         for (at, lag) in &self.partitions {
             let entry = topics.entry(&at.topic).or_default();
             entry.0 += lag.records().unwrap_or(0);
             entry.1 = entry.1.max(lag.behind_ms);
+            entry.2 = entry.2.into_iter().chain(lag.time_to_loss_ms).min();
         }
-        let mut table = Table::new(["TOPIC", "LAG", "LAG-TIME"]);
-        for (topic, (records, behind_ms)) in topics {
-            table.row([topic.into(), records.into(), behind_ms.map(span).into()]);
+        let mut table = Table::new(["TOPIC", "LAG", "LAG-TIME", "TIME-TO-LOSS"]);
+        for (topic, (records, behind_ms, loss_ms)) in topics {
+            table.row([
+                topic.into(),
+                records.into(),
+                behind_ms.map(span).into(),
+                loss_ms.map(span).into(),
+            ]);
         }
         table
     }
@@ -249,7 +280,7 @@ mod tests {
             committed,
             log_start: Some(log_start),
             log_end: Some(log_end),
-            behind_ms: None,
+            ..Lag::default()
         };
         assert_eq!(lag(Some(3), 0, 10).records(), Some(7));
         assert_eq!(lag(None, 2, 10).records(), Some(8));

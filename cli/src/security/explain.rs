@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use varve_client::acl::{AclFilter, Operation, Resource, ResourceType, USER_PREFIX, WILDCARD};
+use varve_inspect::timestamp;
 use varve_metadata::{Decision, Requester, SecurityImage};
 
 use super::names::{self, Pattern, quoted};
@@ -11,7 +12,6 @@ use crate::connection::ConnectionArgs;
 use crate::exit::{CliError, EXIT_UNHEALTHY};
 use crate::output::{OutputArgs, print_note, print_text};
 use crate::table::Table;
-use crate::timestamp;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExplainArgs {

@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::path::PathBuf;
 
+use varve_inspect::timestamp;
 use varve_server::data_dir::{self, RealDisk, SET_ASIDE_DIR, SetAsideItem};
 
 use crate::exit::CliError;
@@ -10,7 +11,6 @@ use crate::format::{Format, RecordView};
 use crate::output::{OutputArgs, print_json, print_text, quiet_pipe};
 use crate::style::Style;
 use crate::table::{Cell, Table};
-use crate::timestamp;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SetAsideArgs {

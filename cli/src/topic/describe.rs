@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 use varve_client::{
-    Admin, AdminError, ConfigEntry, ConfigResource, IsolationLevel, OffsetSpec, RequestError,
-    TopicDescription,
+    Admin, AdminError, ConfigEntry, ConfigResource, ConfigSource, IsolationLevel, OffsetSpec,
+    RequestError, TopicDescription,
 };
+use varve_inspect::units::setting;
 
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
@@ -24,13 +25,13 @@ pub(crate) struct DescribeArgs {
     /// Treat topics as regular expressions
     #[arg(short = 'r', long)]
     regex: bool,
-    /// Print everything: summary, configuration, partitions
+    /// Print everything, also the settings that have their defaults
     #[arg(short = 'a', long)]
     print_all: bool,
     /// Print the partitions with their offsets
     #[arg(short = 'p', long)]
     print_partitions: bool,
-    /// Print the configuration
+    /// Print all settings, those that differ from their defaults first
     #[arg(short = 'c', long)]
     print_configs: bool,
     /// Print the summary
@@ -73,7 +74,6 @@ pub(super) async fn describe(
             }
             configs => configs?,
         };
-        let configs = config_table(&configs);
         let replicas = topic.partitions.first().map_or(0, |partition| partition.replicas.len());
         documents.push(json!({
             "name": topic.name,
@@ -82,7 +82,7 @@ pub(super) async fn describe(
             "partition_count": topic.partitions.len(),
             "replicas": replicas,
             "partitions": partitions.json(),
-            "configs": configs.json(),
+            "configs": config_table(&configs, false).json(),
         }));
         let style = Style::of_stdout();
         let mut parts = Vec::new();
@@ -96,11 +96,15 @@ pub(super) async fn describe(
                 if topic.is_internal { "\nINTERNAL    true" } else { "" },
             ));
         }
-        if all || arguments.print_configs {
-            parts.push(format!("{}\n{}", style.bold("CONFIGS"), configs.text(style)));
-        }
         if all || arguments.print_partitions {
             parts.push(format!("{}\n{}", style.bold("PARTITIONS"), partitions.text(style)));
+        }
+        if all || arguments.print_configs {
+            parts.push(format!(
+                "{}\n{}",
+                style.bold("CONFIGS"),
+                config_text(configs, !nothing_chosen || arguments.print_all)
+            ));
         }
         texts.push(parts.join("\n\n"));
     }
@@ -207,14 +211,36 @@ fn racks_of(replicas: &[i32], racks: &BTreeMap<i32, String>) -> Option<String> {
     (!racks.is_empty()).then(|| format!("[{}]", words.join(" ")))
 }
 
-fn config_table(entries: &[ConfigEntry]) -> Table {
+fn config_text(mut entries: Vec<ConfigEntry>, with_defaults: bool) -> String {
+    let style = Style::of_stdout();
+    let hidden =
+        entries.extract_if(.., |it| !with_defaults && it.source != ConfigSource::Topic).count();
+    let table =
+        Some(config_table(&entries, true)).filter(|it| !it.is_empty()).map(|it| it.text(style));
+    let note = (hidden > 0).then(|| {
+        style.dim(&format!("{hidden} settings have the defaults of the cluster; -c prints them"))
+    });
+    Vec::from_iter(table.into_iter().chain(note)).join("\n")
+}
+
+/// The settings of the topic come first, then those of the cluster, then the defaults.
+fn config_table(entries: &[ConfigEntry], with_units: bool) -> Table {
     let mut entries: Vec<&ConfigEntry> = entries.iter().collect();
-    entries.sort_by(|left, right| left.name.cmp(&right.name));
+    entries.sort_by_key(|it| {
+        (it.source != ConfigSource::Topic, it.source == ConfigSource::Default, &it.name)
+    });
     let mut table = Table::new(["KEY", "VALUE", "SOURCE"]);
     for entry in entries {
+        let value = entry.value.as_ref().map(|value| {
+            match setting(&entry.name, value).filter(|_| with_units) {
+                Some(readable) if readable == "unlimited" => readable,
+                Some(readable) => format!("{readable} ({value})"),
+                None => value.clone(),
+            }
+        });
         table.row([
             entry.name.clone().into(),
-            if entry.is_sensitive { "(secret)".into() } else { entry.value.clone().into() },
+            if entry.is_sensitive { "(secret)".into() } else { value.into() },
             entry.source.to_string().into(),
         ]);
     }

@@ -2,14 +2,14 @@
 //! with `read_committed` read no record after the start of such a transaction.
 
 use varve_client::{Admin, ProducerDescription, TopicPartition};
+use varve_inspect::timestamp;
+use varve_inspect::units::span;
 
 use crate::clock;
 use crate::connection::ConnectionArgs;
 use crate::exit::{CliError, EXIT_UNHEALTHY};
 use crate::output::OutputArgs;
-use crate::span::span;
 use crate::table::Table;
-use crate::timestamp;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct FindHangingArgs {

@@ -5,12 +5,12 @@ mod hanging;
 
 use clap::Subcommand;
 use varve_client::{AdminError, TransactionDescription};
+use varve_inspect::units::span;
 
 use super::clock;
 use super::connection::ConnectionArgs;
 use super::exit::{CliError, EXIT_FAILED};
 use super::output::OutputArgs;
-use super::span::span;
 use super::table::{Cell, Table};
 
 /// The commands about transactions.

@@ -11,7 +11,7 @@ use varve_protocol::wire::Request;
 
 /// The request that a response belongs to.
 #[derive(Debug)]
-pub(super) struct Attempt {
+pub(crate) struct Attempt {
     pub(super) connection: Arc<Connection>,
     pub(super) version: i16,
     /// Whether an earlier attempt got no response, and may have taken effect.
@@ -36,7 +36,7 @@ impl Attempt {
 
 /// What a response means for the call.
 #[derive(Debug)]
-pub(super) enum ResponseOutcome<T> {
+pub(crate) enum ResponseOutcome<T> {
     /// The call ends with this result.
     Done(T),
     /// The broker is the wrong one, or cannot serve the request now. The call is repeated, and
@@ -58,7 +58,7 @@ impl Admin {
     /// passed. A request that changes something must not have the target [`Target::Any`], and
     /// `on_response` must expect that an earlier attempt has made the change: see
     /// [`Attempt::change_result`].
-    pub(super) async fn call<R, T>(
+    pub(crate) async fn call<R, T>(
         &self,
         what: &'static str,
         target: Target<'_>,
@@ -167,7 +167,7 @@ impl Admin {
 }
 
 /// A rejection, or nothing for code 0.
-pub(super) fn check(
+pub(crate) fn check(
     what: &'static str,
     code: i16,
     message: Option<&str>,
@@ -195,7 +195,7 @@ pub(super) fn rejected(
 }
 
 /// Repeats the call if its target is unavailable, and fails otherwise.
-pub(super) fn again_or<T>(error: AdminError, code: i16) -> Result<ResponseOutcome<T>, AdminError> {
+pub(crate) fn again_or<T>(error: AdminError, code: i16) -> Result<ResponseOutcome<T>, AdminError> {
     if is_target_unavailable(code) { Ok(ResponseOutcome::Retry(error)) } else { Err(error) }
 }
 

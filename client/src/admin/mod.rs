@@ -13,6 +13,7 @@ mod delete_topics;
 mod events;
 mod group_offsets;
 mod groups;
+mod monitoring;
 mod new_topic;
 mod offsets;
 mod placement;
@@ -46,7 +47,7 @@ pub use topics::TopicListing;
 pub use transactions::{ProducerDescription, TransactionDescription, TransactionListing};
 pub use users::{SecurityDescription, UserDescription};
 
-pub(crate) use call::is_target_unavailable;
+pub(crate) use call::{ResponseOutcome, again_or, check, is_target_unavailable};
 pub(crate) use group_offsets::{FetchedOffsets, fetch_request};
 
 use crate::client::Client;

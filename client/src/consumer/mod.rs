@@ -12,6 +12,7 @@ mod handle;
 mod marks;
 mod membership;
 mod metadata;
+mod page;
 mod partition;
 mod partition_index;
 mod positions;
@@ -29,6 +30,7 @@ pub use builder::ConsumerBuilder;
 pub use committer::CommitReport;
 pub use events::{Event, Events};
 pub use handle::ConsumerHandle;
+pub use page::RecordPage;
 pub use run::{Concurrency, RunError};
 pub(crate) use transaction::TransactionOffsets;
 

@@ -22,6 +22,8 @@ message! {
         0 => roles: Vec<String> = Vec::<String>::new(), 0..;
         // How the forwarding broker applies ACLs: 0 not at all, 1 it reports denials, 2 it enforces them.
         1 => acl_mode: i8 = 0, 0..;
+        // The request is from a console user. The receiver treats it like one of its own clients.
+        2 => is_from_console: bool = false, 0..;
     }
 }
 

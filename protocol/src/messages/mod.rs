@@ -88,6 +88,8 @@ macro_rules! with_apis {
         AlterStopPermit = 31002, 0..=0, alter_stop_permit::{AlterStopPermitRequest, AlterStopPermitResponse};
         AlterRole = 31003, 0..=0, alter_role::{AlterRoleRequest, AlterRoleResponse};
         DescribeSecurity = 31004, 0..=0, describe_security::{DescribeSecurityRequest, DescribeSecurityResponse};
+        DescribeLag = 31005, 0..=0, describe_lag::{DescribeLagRequest, DescribeLagResponse};
+        DescribeActivity = 31006, 0..=0, describe_activity::{DescribeActivityRequest, DescribeActivityResponse};
     }
     brokers {
         AlterPartition = 56, 3..=3, alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
@@ -102,6 +104,7 @@ macro_rules! with_apis {
         ReplicaProgress = 30003, 0..=0, replica_progress::{ReplicaProgressRequest, ReplicaProgressResponse};
         Forward = 30004, 0..=0, forward::{ForwardRequest, ForwardResponse};
         Ping = 30005, 0..=0, ping::{PingRequest, PingResponse};
+        CountUnread = 30006, 0..=0, count_unread::{CountUnreadRequest, CountUnreadResponse};
     }
     }};
 }

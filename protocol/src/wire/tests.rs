@@ -253,6 +253,7 @@ fn messages_between_brokers_return() {
         listener: "kafka".to_owned(),
         principal: "User:CN=app".to_owned(),
         peer_host: "::1".to_owned(),
+        is_from_console: true,
         roles: vec!["analysts".to_owned()],
         acl_mode: 2,
         frame: Bytes::from_static(b"request"),

@@ -120,6 +120,18 @@ macro_rules! oracle {
     (clients, DescribeSecurityResponse) => {
         no_oracle
     };
+    (clients, DescribeLagRequest) => {
+        no_oracle
+    };
+    (clients, DescribeLagResponse) => {
+        no_oracle
+    };
+    (clients, DescribeActivityRequest) => {
+        no_oracle
+    };
+    (clients, DescribeActivityResponse) => {
+        no_oracle
+    };
     ($section:ident, $message:ident) => {
         recode_by_oracle::<oracle::$message>
     };

@@ -1,7 +1,7 @@
 //! What a log shares with its readers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use varve_protocol::records::BatchHeader;
@@ -27,6 +27,8 @@ pub(crate) struct LogShared<D: Disk> {
     log_end: AtomicI64,
     /// See [`Log::cleaned_end`](crate::Log::cleaned_end).
     cleaned_end: AtomicI64,
+    /// Whether this process has appended a batch of a transaction.
+    has_transactions: AtomicBool,
     /// Guards the list of segments, by base offset; replaced as a whole.
     segments: RwLock<Arc<[Arc<Segment<D>>]>>,
     epochs: RwLock<EpochCache>,
@@ -52,6 +54,7 @@ impl<D: Disk> LogShared<D> {
             durable_end: AtomicI64::new(log_end),
             log_end: AtomicI64::new(log_end),
             cleaned_end: AtomicI64::new(0),
+            has_transactions: AtomicBool::new(false),
             segments: RwLock::new(segments.into()),
             epochs: RwLock::new(epochs),
         }
@@ -103,7 +106,14 @@ impl<D: Disk> LogShared<D> {
         if self.epochs.read().latest().is_none_or(|latest| latest.epoch < epoch) {
             self.epochs.write().assign(epoch, header.base_offset);
         }
+        if header.attributes.is_transactional() {
+            self.has_transactions.store(true, Ordering::Relaxed);
+        }
         self.log_end.store(header.next_offset().0, Ordering::Release);
+    }
+
+    pub(super) fn has_transactions(&self) -> bool {
+        self.has_transactions.load(Ordering::Relaxed)
     }
 
     /// A truncation has made the log durable up to its new end.

@@ -96,30 +96,6 @@ impl<D: Disk> LogReader<D> {
         Ok(None)
     }
 
-    /// The latest timestamp of the batch that contains `offset`, or of the next one if compaction
-    /// has removed it. `None` at the log end, and for records without a timestamp. Reads only
-    /// headers and does not check the records, so use it only for metrics. May wait for the disk.
-    ///
-    /// # Errors
-    /// As for [`Self::read`].
-    pub fn batch_timestamp(&self, offset: Offset) -> Result<Option<TimestampMs>, ReadError> {
-        let log_end = self.log_end();
-        self.check_range(offset, log_end)?;
-        let segments = self.shared.segments();
-        let after = segments.partition_point(|segment| segment.base_offset <= offset.0);
-        for segment in &segments[after.saturating_sub(1)..] {
-            let explain = |error| self.explain(segment, offset, error);
-            let (end, _) = segment.end();
-            let file = segment.file().map_err(|error| explain(error.into()))?;
-            let found = segment.find_offset(&file, offset.0, end).map_err(explain)?;
-            if let Some(found) = found {
-                let timestamp = found.batch.header.max_timestamp;
-                return Ok((timestamp.0 >= 0).then_some(timestamp));
-            }
-        }
-        Ok(None)
-    }
-
     /// The record with the latest timestamp below `upper`. If there are several, the first one.
     ///
     /// # Errors

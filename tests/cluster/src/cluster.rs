@@ -127,7 +127,13 @@ impl TestCluster {
         Client::builder(&servers.join(","))
             .dial_with(self.inner.simulation.dialer().with_tap(tap))
             .seed(self.inner.state.lock().random.draw())
-            .wall_clock(move || WALL_MS + cluster.now().as_millis() as i64)
+            .wall_clock(move || cluster.wall_ms())
+    }
+
+    /// The date of the cluster, in milliseconds since 1970.
+    #[must_use]
+    pub fn wall_ms(&self) -> i64 {
+        WALL_MS + self.now().as_millis() as i64
     }
 
     /// Opens a connection, for frames that the client would not send.

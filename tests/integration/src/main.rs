@@ -3,7 +3,9 @@
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 mod addresses;
+mod bench;
 mod cluster;
+mod console;
 mod control;
 mod crash;
 mod examples;
@@ -29,3 +31,4 @@ mod tools;
 mod transactions;
 mod transports;
 mod versions;
+mod why;

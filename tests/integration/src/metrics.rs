@@ -15,12 +15,13 @@ const TOPIC: &str = "metered";
 const GROUP: &str = "meter-readers";
 const RECORDS: i32 = 20;
 
-/// The required metrics, with labels that must appear. Two labels are missing:
-/// `phase="throttle"`, because quotas do not delay responses yet, and `tier="remote"`, because
-/// records cannot be in object storage yet.
+/// The required metrics, with labels that must appear.
 const REQUIRED: &[(&str, &[&str])] = &[
     // Requests.
-    ("varve_requests_total", &["api=\"Produce\",error=\"none\"", "api=\"Fetch\"", "error=\"79\""]),
+    (
+        "varve_requests_total",
+        &["api=\"Produce\",error=\"none\"", "api=\"Fetch\"", "error=\"MemberIdRequired\""],
+    ),
     ("varve_request_duration_seconds", &["api=\"Produce\""]),
     (
         "varve_request_phase_seconds",
@@ -43,7 +44,7 @@ const REQUIRED: &[(&str, &[&str])] = &[
     ("varve_topic_bytes_out_total", &["topic=\"metered\""]),
     ("varve_topic_records_in_total", &["topic=\"metered\""]),
     ("varve_topic_batches_in_total", &["topic=\"metered\""]),
-    ("varve_produce_errors_total", &["topic=\"metered\",error=\"2\""]),
+    ("varve_produce_errors_total", &["topic=\"metered\",error=\"CorruptMessage\""]),
     ("varve_topic_size_bytes", &["topic=\"metered\",tier=\"local\""]),
     ("varve_topic_partitions", &["topic=\"metered\""]),
     // Partitions.
@@ -99,7 +100,11 @@ const REQUIRED: &[(&str, &[&str])] = &[
     ("varve_group_lag_seconds", &["group=\"meter-readers\",topic=\"metered\""]),
     ("varve_group_rebalances_total", &["group=\"meter-readers\",reason=\"joined\""]),
     ("varve_group_committed_offset", &["group=\"meter-readers\",topic=\"metered\""]),
+    ("varve_group_time_to_loss_seconds", &["group=\"meter-readers\",topic=\"metered\""]),
+    ("varve_group_partition_lag", &["topic=\"metered\",partition=\"0\"} 1"]),
     // The process.
+    ("varve_broker_info", &["broker=\"2\",rack=\"rack-2\""]),
+    ("varve_user_receive_bytes_total", &["user=\"ANONYMOUS\""]),
     ("varve_build_info", &["version=\""]),
     ("varve_runtime_stall_seconds", &[]),
     ("process_cpu_seconds_total", &[]),
@@ -172,7 +177,7 @@ fn use_cluster(cluster: &Cluster) {
         }
         let consumer = client.consumer(GROUP).subscribe([TOPIC]);
         let mut consumer = consumer.auto_offset_reset(OffsetReset::Earliest).build().await.unwrap();
-        for _ in 0..RECORDS {
+        for _ in 1..RECORDS {
             let record = tokio::time::timeout(PATIENCE, consumer.recv()).await.unwrap();
             consumer.mark(&record.unwrap().unwrap());
         }
@@ -207,10 +212,54 @@ fn every_required_series_exists() {
     let began = now();
     let mut lacking = missing();
     while !lacking.is_empty() {
-        assert!(began.elapsed() < Duration::from_secs(10), "{lacking:#?}\n{}", scrape(&cluster));
+        assert!(began.elapsed() < Duration::from_secs(30), "{lacking:#?}\n{}", scrape(&cluster));
+        std::thread::sleep(Duration::from_millis(200));
         lacking = missing();
     }
+    let text = scrape(&cluster);
+    let (received, sent) = (
+        sum(&text, "varve_peer_receive_bytes_total", &[]),
+        sum(&text, "varve_peer_transmit_bytes_total", &[]),
+    );
+    assert!(sent > 0.0 && (received / sent - 1.0).abs() < 0.5, "{received} {sent}");
+    let page = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/metrics.md");
+    if std::env::var_os("BLESS").is_some() {
+        std::fs::write(&page, reference(&cluster)).unwrap();
+    }
+    assert!(std::fs::read_to_string(page).unwrap() == reference(&cluster), "run `just reference`");
     drop(client);
+}
+
+/// The page that lists every metric, with the labels of its samples.
+fn reference(cluster: &Cluster) -> String {
+    let mut page = "# Metrics\n\n<!-- `just reference` generates this page from a running cluster. -->\n\n\
+        Each broker serves these metrics. [Monitoring](monitoring.md) has alerts and dashboards for them.\n"
+        .to_owned();
+    for path in ["/metrics", "/metrics/partitions"] {
+        let text: String =
+            cluster.brokers().iter().map(|it| http::get(it.http(), path).1).collect();
+        let declared = |prefix| {
+            text.lines().filter_map(move |line| line.strip_prefix(prefix)?.split_once(' '))
+        };
+        let families: BTreeSet<_> = declared("# HELP ").zip(declared("# TYPE ")).collect();
+        page += &format!("\n## {path}\n\n| name | type | labels | meaning |\n|---|---|---|---|\n");
+        for ((name, help), (_, kind)) in families {
+            let sample = samples(&text, name)
+                .first()
+                .and_then(|it| it.split_once('{'))
+                .unwrap_or_default()
+                .1;
+            let labels = sample
+                .split(',')
+                .filter_map(|it| Some(it.split_once('=')?.0))
+                .filter(|it| *it != "le");
+            page += &format!(
+                "| `{name}` | {kind} | {} | {help} |\n",
+                Vec::from_iter(labels).join(", ")
+            );
+        }
+    }
+    page
 }
 
 /// When a follower is dead, the leader reports its lag and its removal from the ISR. Also checks

@@ -106,6 +106,8 @@ pub enum LivenessChange {
         id: BrokerId,
         /// Of its registration.
         epoch: BrokerEpoch,
+        /// The process keeps running then, and the event must say why it is not used.
+        has_failed_disk: bool,
     },
     /// Elect the preferred replica of every partition where possible.
     PreferLeaders,
@@ -150,8 +152,9 @@ impl Change for LivenessChange {
             Self::Unfence { id, epoch } => {
                 (plan_unfence(image, fixed, id, epoch), format!("broker {id} sends heartbeats"))
             }
-            Self::ShutDown { id, epoch } => {
-                (plan_shutdown(image, fixed, id, epoch), format!("broker {id} is shutting down"))
+            Self::ShutDown { id, epoch, has_failed_disk } => {
+                let why = if has_failed_disk { "has a failed disk" } else { "is shutting down" };
+                (plan_shutdown(image, fixed, id, epoch), format!("broker {id} {why}"))
             }
             Self::PreferLeaders => {
                 (plan_preferred_leaders(image), "the preferred leader is back".to_owned())

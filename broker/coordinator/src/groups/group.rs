@@ -230,6 +230,26 @@ impl Group {
         &self.rebalances
     }
 
+    /// When the group entered its state, if that is known.
+    #[must_use]
+    pub fn state_since(&self) -> Option<TimestampMs> {
+        self.state_since
+    }
+
+    /// The topics that the members subscribe to, where that can be known.
+    pub fn subscribed_topics(&self) -> impl Iterator<Item = &str> {
+        self.subscribed.iter().flatten().map(String::as_str)
+    }
+
+    /// The members for which a rebalance waits.
+    pub fn awaited_members(&self) -> impl Iterator<Item = &Member> {
+        self.members().filter(|member| match self.state {
+            State::PreparingRebalance(_) => member.awaiting_join.is_none(),
+            State::CompletingRebalance { storing: None, .. } => self.is_leader(&member.id),
+            _ => false,
+        })
+    }
+
     pub(super) fn is_dead(&self) -> bool {
         matches!(self.state, State::Dead)
     }

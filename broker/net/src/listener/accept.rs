@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::memory::Memory;
 use varve_runtime::memory::MemoryBudget;
-use varve_runtime::metrics::{Metrics, TransportKind};
+use varve_runtime::metrics::{ConnectionMetrics, Metrics, TransportKind};
 use varve_runtime::spawn::{self, Tasks};
 use varve_runtime::turns::Turns;
 use varve_runtime::{Acceptor, Socket, set_keepalive};
@@ -114,7 +114,7 @@ impl Listener {
 pub struct ServeOptions {
     pub limits: ServerLimits,
     pub memory: ServerMemory,
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<ConnectionMetrics>,
     pub admission: Admission,
     /// How long a shutdown waits for pending responses.
     pub shutdown_max: Duration,
@@ -123,7 +123,8 @@ pub struct ServeOptions {
 impl ServeOptions {
     /// The options of the listener for other brokers.
     #[must_use]
-    pub fn between_brokers(memory: &Memory, metrics: Arc<Metrics>, logins_max: usize) -> Self {
+    pub fn between_brokers(memory: &Memory, metrics: &Metrics, logins_max: usize) -> Self {
+        let metrics = Arc::clone(&metrics.peer_connections);
         let (limits, memory) =
             (ServerLimits::BETWEEN_BROKERS, ServerMemory::between_brokers(memory));
         let admission = Admission::new(logins_max, BROKER_CONNECTIONS_MAX, Turns::new(1));

@@ -114,13 +114,13 @@ pub(super) struct ListenerContext<S> {
     /// For the requests of connections that have not logged in.
     pub(super) login_memory: MemoryBudget,
     pub(super) admission: Admission,
-    pub(super) metrics: Arc<varve_runtime::metrics::Metrics>,
+    pub(super) metrics: Arc<ConnectionMetrics>,
     pub(super) rejection_log_limit: LogRateLimit<RejectReason>,
 }
 
 impl<S> ListenerContext<S> {
     pub(super) fn connections(&self) -> &ConnectionMetrics {
-        &self.metrics.connections
+        &self.metrics
     }
 
     /// Counts and logs the end of a connection.

@@ -16,6 +16,8 @@ const LOGINS_MAX: u64 = 2_048;
 /// How the file descriptors are divided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DescriptorPlan {
+    /// The descriptors of the process.
+    pub open_files_max: u64,
     /// The maximum number of client connections.
     pub connections_max: usize,
     /// The maximum number of further client connections that have not logged in.
@@ -62,6 +64,7 @@ impl DescriptorPlan {
             sockets.saturating_sub(logins + 2 * side_port).clamp(1, connections_max.into());
         let count = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         Self {
+            open_files_max: allowed,
             connections_max: count(connections),
             logins_max: count(logins),
             side_port_max: count(side_port),

@@ -2,17 +2,20 @@
 
 use std::sync::Arc;
 
-use varve_runtime::metrics::{Metrics, TransportKind};
+use varve_runtime::metrics::{ConnectionMetrics, TransportKind};
 
 /// A connection that the metrics count as open.
 pub(super) struct OpenConnection {
-    metrics: Arc<Metrics>,
+    metrics: Arc<ConnectionMetrics>,
     transport: TransportKind,
 }
 
 impl OpenConnection {
-    pub(super) fn new(metrics: &Arc<Metrics>, transport: TransportKind) -> OpenConnection {
-        let counts = metrics.connections.of(transport);
+    pub(super) fn new(
+        metrics: &Arc<ConnectionMetrics>,
+        transport: TransportKind,
+    ) -> OpenConnection {
+        let counts = metrics.of(transport);
         counts.accepted.increment();
         counts.open.add(1);
         OpenConnection { metrics: Arc::clone(metrics), transport }
@@ -21,6 +24,6 @@ impl OpenConnection {
 
 impl Drop for OpenConnection {
     fn drop(&mut self) {
-        self.metrics.connections.of(self.transport).open.subtract(1);
+        self.metrics.of(self.transport).open.subtract(1);
     }
 }

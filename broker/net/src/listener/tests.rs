@@ -111,7 +111,7 @@ fn with_service(
 ) -> Arc<Metrics> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let metrics = Arc::new(Metrics::new());
-    let served = Arc::clone(&metrics);
+    let served = Arc::clone(&metrics.connections);
     runtime.block_on(async move {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -360,7 +360,7 @@ fn connections_are_accepted_while_the_disk_hangs() {
         });
         let memory = memory(1 << 20, 1 << 20);
         let listener = Listener::new(Box::new(tcp)).with_tls(tls, true);
-        let (metrics, shutdown_max) = (Arc::new(Metrics::new()), Duration::from_secs(5));
+        let (metrics, shutdown_max) = (Arc::default(), Duration::from_secs(5));
         let options = ServeOptions {
             admission: admission(),
             limits: limits(),
@@ -421,7 +421,7 @@ async fn a_suspension_closes_connections_during_a_shutdown() {
         called.notified().await;
         suspend.send_replace(true);
     };
-    let (memory, metrics) = (memory(1 << 20, 1 << 20), Arc::new(Metrics::new()));
+    let (memory, metrics) = (memory(1 << 20, 1 << 20), Arc::default());
     let options = ServeOptions {
         admission: admission(),
         limits: limits(),

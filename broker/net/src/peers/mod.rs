@@ -46,7 +46,7 @@ pub use hello::{HelloError, PeerIdentity};
 pub use hello_exchange::Dialed;
 pub use host::PeerHost;
 pub use identity::{Lane, LocalIdentity, LogExtent};
-pub use pool::{Peers, PeersOptions};
+pub use pool::{Peers, PeersOptions, PrivateLink};
 pub use quic::STREAMS_MAX as QUIC_STREAMS_MAX;
 pub use reconnect::Reconnect;
 pub use trust::{PeerTrust, check_certificate};

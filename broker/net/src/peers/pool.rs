@@ -63,6 +63,23 @@ struct Links {
     workers: Arc<dyn Executor>,
 }
 
+/// A connection to another broker that closes with its last clone. Replace it after an error,
+/// because it does not follow changes of the address.
+#[derive(Clone, Debug)]
+pub struct PrivateLink(LinkHandle);
+
+impl PrivateLink {
+    /// # Errors
+    /// As for [`Peers::request`].
+    pub async fn request<R: Request>(
+        &self,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<R::Response, PeerError> {
+        self.0.request(request, timeout).await
+    }
+}
+
 impl Peers {
     /// Starts to connect to the voters and to all brokers in the metadata. Must be called on the
     /// runtime.
@@ -232,6 +249,18 @@ impl Peers {
     ) -> Result<R::Response, PeerError> {
         let link = self.link(to, Lane::of(R::API)).ok_or(PeerError::Unknown(to))?;
         link.request(request, timeout).await
+    }
+
+    /// Opens another connection to a broker, for requests that must neither wait for others nor
+    /// delay them. `None` unless the broker is connected.
+    #[must_use]
+    pub fn private_link(&self, peer: BrokerId) -> Option<PrivateLink> {
+        self.is_connected(peer).then(|| {
+            let (dialer, addresses) = (Arc::clone(&self.dialer), self.addresses(peer));
+            let (link, handle) = Link::new(dialer, peer, Lane::Forward, addresses, <_>::default());
+            spawn::critical_on(&*self.links.workers, "private link", link.run());
+            PrivateLink(handle)
+        })
     }
 
     /// Whether a broker responds within `timeout`.

@@ -33,7 +33,53 @@ pub struct Histogram {
     sum_ns: AtomicU64,
 }
 
+/// The counts of a [`Histogram`] at one time, or their change between two times.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Durations {
+    buckets: [u64; BOUNDS_US.len() + 1],
+    sum_ns: u64,
+}
+
+impl Durations {
+    /// What was counted after `earlier`.
+    #[must_use]
+    pub fn since(&self, earlier: &Self) -> Self {
+        let buckets = std::array::from_fn(|index| self.buckets[index] - earlier.buckets[index]);
+        Self { buckets, sum_ns: self.sum_ns.wrapping_sub(earlier.sum_ns) }
+    }
+
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.buckets.iter().sum()
+    }
+
+    /// The mean in microseconds; 0 without durations.
+    #[must_use]
+    pub fn mean_us(&self) -> u64 {
+        (self.sum_ns / 1_000).checked_div(self.count()).unwrap_or(0)
+    }
+
+    /// A percentile in microseconds, interpolated within its bucket as Prometheus does.
+    #[must_use]
+    pub fn percentile_us(&self, percent: u64) -> u64 {
+        let (mut rank, mut lower) = (self.count() * percent, 0);
+        for (count, upper) in self.buckets.into_iter().zip(BOUNDS_US) {
+            if rank <= count * 100 {
+                return lower + ((upper - lower) * rank).checked_div(count * 100).unwrap_or(0);
+            }
+            (rank, lower) = (rank - count * 100, upper);
+        }
+        lower
+    }
+}
+
 impl Histogram {
+    #[must_use]
+    pub fn durations(&self) -> Durations {
+        let buckets = self.buckets.each_ref().map(|bucket| bucket.load(Ordering::Relaxed));
+        Durations { buckets, sum_ns: self.sum_ns.load(Ordering::Relaxed) }
+    }
+
     pub fn observe(&self, duration: Duration) {
         let microseconds = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_US.partition_point(|bound| *bound < microseconds);

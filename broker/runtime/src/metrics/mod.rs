@@ -14,6 +14,7 @@ mod software;
 mod syncs;
 mod topics;
 mod transport_kind;
+mod users;
 
 #[cfg(test)]
 mod tests;
@@ -28,12 +29,13 @@ use exposition::float;
 pub use exposition::seconds;
 pub use exposition::{Exposition, Kind};
 pub use gauge::Gauge;
-pub use histogram::{Histogram, SizeHistogram};
+pub use histogram::{Durations, Histogram, SizeHistogram};
 pub use requests::{Phase, RequestMetrics};
 pub use software::{ClientSoftware, NamedConnection};
 pub use syncs::{FinishedSyncs, Syncs};
 pub use topics::{TopicMetrics, TopicRegistry};
 pub use transport_kind::TransportKind;
+pub use users::{UserMetrics, UserRegistry};
 
 /// Why the broker rejected or closed a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +74,7 @@ impl RejectReason {
     ];
 }
 
-/// Connections and bytes of the Kafka listener.
+/// Connections and bytes of the listeners for clients, or of the one for brokers.
 #[derive(Debug, Default)]
 pub struct ConnectionMetrics {
     transports: [TransportMetrics; TransportKind::ALL.len()],
@@ -98,6 +100,17 @@ impl ConnectionMetrics {
     #[must_use]
     pub fn of(&self, transport: TransportKind) -> &TransportMetrics {
         &self.transports[transport as usize]
+    }
+
+    /// The sum of a value over all transports.
+    #[must_use]
+    pub fn sum(&self, read: impl Fn(&TransportMetrics) -> u64) -> u64 {
+        self.transports.iter().map(read).sum()
+    }
+
+    /// The rejected connections by reason.
+    pub fn rejections(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        RejectReason::ALL.iter().zip(&self.rejected).map(|((_, name), it)| (*name, it.value()))
     }
 
     /// Counts a connection that the broker rejected or closed.
@@ -243,8 +256,10 @@ pub struct RuntimeMetrics {
 #[derive(Debug, Default)]
 pub struct Metrics {
     pub requests: RequestMetrics,
-    /// The Kafka listener.
-    pub connections: ConnectionMetrics,
+    /// The listeners for clients.
+    pub connections: Arc<ConnectionMetrics>,
+    /// The listener for other brokers.
+    pub peer_connections: Arc<ConnectionMetrics>,
     /// Records and bytes by topic.
     pub topics: TopicRegistry,
     pub storage: StorageMetrics,
@@ -333,8 +348,10 @@ impl Metrics {
             Kind::Counter,
             "Connections that the broker rejected or closed, by reason.",
         );
-        for ((_, reason), count) in RejectReason::ALL.iter().zip(&listener.rejected) {
-            out.count(name, &[("reason", reason)], count.value());
+        for ((reason, count), (_, of_peers)) in
+            listener.rejections().zip(self.peer_connections.rejections())
+        {
+            out.count(name, &[("reason", reason)], count + of_peers);
         }
         listener.software.write(out);
     }

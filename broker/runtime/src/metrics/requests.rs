@@ -3,9 +3,9 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use varve_protocol::ApiKey;
+use varve_protocol::{ApiKey, ErrorCode};
 
-use super::{Counter, Exposition, Histogram, Kind, SizeHistogram};
+use super::{Counter, Durations, Exposition, Histogram, Kind, SizeHistogram};
 
 /// API keys below this limit have their own metrics. It is above Kafka's highest key.
 const APIS_MAX: usize = 128;
@@ -91,6 +91,14 @@ impl RequestMetrics {
         }
     }
 
+    /// The durations of the requests of an API, or of one of their phases.
+    #[must_use]
+    pub fn durations(&self, api: ApiKey, phase: Option<Phase>) -> Durations {
+        let series = self.apis.get(usize::from(api.code().unsigned_abs())).and_then(OnceLock::get);
+        let histogram = series.map(|it| phase.map_or(&it.duration, |one| &it.phases[one as usize]));
+        histogram.map(Histogram::durations).unwrap_or_default()
+    }
+
     fn series(&self, api: i16) -> Option<&ApiSeries> {
         let slot = self.apis.get(usize::try_from(api).ok()?)?;
         Some(slot.get_or_init(ApiSeries::default))
@@ -102,13 +110,13 @@ impl RequestMetrics {
 
     pub(super) fn write(&self, out: &mut Exposition) {
         let name = "varve_requests_total";
-        out.family(name, Kind::Counter, "Requests by API and first error code.");
+        out.family(name, Kind::Counter, "Requests by API and the name of their first error.");
         for (api, series) in self.seen() {
             for (slot, count) in series.errors.iter().enumerate() {
                 let count = count.value();
                 if count > 0 || slot == 1 {
                     let error = error_name(slot);
-                    out.count(name, &[("api", &api), ("error", &error)], count);
+                    out.count(name, &[("api", &api), ("error", error)], count);
                 }
             }
         }
@@ -133,10 +141,11 @@ impl RequestMetrics {
     }
 }
 
-fn error_name(slot: usize) -> String {
-    match i32::try_from(slot).unwrap_or(i32::MAX) - 1 {
-        0 => "none".to_owned(),
-        code => code.to_string(),
+/// The name of the error whose code is `slot - 1`.
+pub(super) fn error_name(slot: usize) -> &'static str {
+    match ErrorCode::from_code(i16::try_from(slot).unwrap_or(i16::MAX) - 1) {
+        ErrorCode::None => "none",
+        code => code.name(),
     }
 }
 

@@ -33,7 +33,10 @@ fn requests_are_counted_by_api_and_error() {
     metrics.requests.observe(126, i16::MAX, Duration::from_millis(1));
     let text = scrape(&metrics);
     assert!(text.contains("varve_requests_total{api=\"Produce\",error=\"none\"} 1\n"), "{text}");
-    assert!(text.contains("varve_requests_total{api=\"Produce\",error=\"6\"} 1\n"), "{text}");
+    assert!(
+        text.contains("varve_requests_total{api=\"Produce\",error=\"NotLeaderOrFollower\"} 1\n"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -45,7 +48,7 @@ fn topics_come_and_go() {
     let text = scrape(&metrics);
     assert!(text.contains("varve_topic_records_in_total{topic=\"a\\\"b\"} 3\n"), "{text}");
     assert!(
-        text.contains("varve_produce_errors_total{topic=\"a\\\"b\",error=\"10\"} 1\n"),
+        text.contains("varve_produce_errors_total{topic=\"a\\\"b\",error=\"MessageTooLarge\"} 1\n"),
         "{text}"
     );
     metrics.topics.remove("a\"b");

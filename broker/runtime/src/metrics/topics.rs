@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI16, Ordering};
 
 use parking_lot::RwLock;
+use varve_protocol::ErrorCode;
 
+use super::requests::error_name;
 use super::{Counter, Exposition, Kind};
 
 /// Error codes of produce requests with their own counter. All others share one counter.
-const ERRORS_MAX: usize = 128;
+const ERRORS_MAX: usize = 136;
 
 /// The metrics of one topic. Partitions keep the `Arc`.
 #[derive(Debug)]
@@ -20,6 +23,9 @@ pub struct TopicMetrics {
     pub records_in: Counter,
     /// Record batches appended.
     pub batches_in: Counter,
+    /// Record batches rejected.
+    pub rejections: Counter,
+    last_error: AtomicI16,
     produce_errors: Box<[Counter]>,
 }
 
@@ -30,6 +36,8 @@ impl Default for TopicMetrics {
             bytes_out: Counter::default(),
             records_in: Counter::default(),
             batches_in: Counter::default(),
+            rejections: Counter::default(),
+            last_error: AtomicI16::new(0),
             produce_errors: (0..=ERRORS_MAX).map(|_| Counter::default()).collect(),
         }
     }
@@ -47,6 +55,14 @@ impl TopicMetrics {
     pub fn rejected(&self, error: i16) {
         let slot = usize::try_from(i32::from(error) + 1).unwrap_or(0).min(ERRORS_MAX);
         self.produce_errors[slot].increment();
+        self.last_error.store(error, Ordering::Relaxed);
+        self.rejections.increment();
+    }
+
+    /// Why the last rejected batch was rejected.
+    #[must_use]
+    pub fn last_error(&self) -> ErrorCode {
+        ErrorCode::from_code(self.last_error.load(Ordering::Relaxed))
     }
 }
 
@@ -78,13 +94,14 @@ impl TopicRegistry {
         self.topics.write().retain(|name, _| exists(name));
     }
 
+    /// The metrics of all topics, sorted by name.
+    #[must_use]
+    pub fn all(&self) -> Vec<(String, Arc<TopicMetrics>)> {
+        self.topics.read().iter().map(|(name, series)| (name.clone(), Arc::clone(series))).collect()
+    }
+
     pub(super) fn write(&self, out: &mut Exposition) {
-        let topics: Vec<(String, Arc<TopicMetrics>)> = self
-            .topics
-            .read()
-            .iter()
-            .map(|(name, series)| (name.clone(), Arc::clone(series)))
-            .collect();
+        let topics = self.all();
         type Read = fn(&TopicMetrics) -> u64;
         let families: [(&str, &str, Read); 4] = [
             ("varve_topic_bytes_in_total", "Record bytes appended.", |series| {
@@ -107,12 +124,15 @@ impl TopicRegistry {
             }
         }
         let name = "varve_produce_errors_total";
-        out.family(name, Kind::Counter, "Rejected record batches by Kafka error code.");
-        for (topic, series) in &topics {
+        out.family(name, Kind::Counter, "Rejected record batches by the name of the error.");
+        for (topic, series) in topics.iter().filter(|(_, series)| series.rejections.value() > 0) {
             for (slot, count) in series.produce_errors.iter().enumerate() {
                 if count.value() > 0 {
-                    let error = (i64::try_from(slot).unwrap_or(i64::MAX) - 1).to_string();
-                    out.count(name, &[("topic", topic), ("error", &error)], count.value());
+                    out.count(
+                        name,
+                        &[("topic", topic), ("error", error_name(slot))],
+                        count.value(),
+                    );
                 }
             }
         }

@@ -21,3 +21,5 @@ pub mod transactions;
 #[cfg(test)]
 pub(crate) use load::load;
 pub use varve_coordinator::{AppendId, Phase, StateMachine, TransactionMarker};
+
+pub(crate) use shard::is_live;

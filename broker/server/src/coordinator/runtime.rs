@@ -69,10 +69,6 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
         &self.shared.context.metadata
     }
 
-    pub(crate) fn partitions(&self) -> &Partitions {
-        &self.shared.context.partitions
-    }
-
     fn on_update(&self, update: &MetadataUpdate) {
         self.follow();
         if update.delta.broker_configs_changed {

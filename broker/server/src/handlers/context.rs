@@ -8,7 +8,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::quota::QuotaKey;
 use varve_runtime::clock;
 
-use crate::security::{Denial, Gate, SHORT_THROTTLE_MAX};
+use crate::security::{CONSOLE_LISTENER, Denial, Gate, SHORT_THROTTLE_MAX};
 
 /// The client and the version of a request, and its measurements.
 #[derive(Debug)]
@@ -51,9 +51,12 @@ impl RequestContext {
         }
     }
 
-    /// The listener on which the client connected.
+    /// The listener whose addresses the client gets.
     pub(crate) fn listener(&self) -> &str {
-        &self.gate.caller.listener
+        match &*self.gate.caller.listener {
+            CONSOLE_LISTENER => varve_config::KAFKA_LISTENER,
+            name => name,
+        }
     }
 
     /// The client's quota, per second.

@@ -21,7 +21,7 @@ use varve_protocol::quota::QuotaKey;
 use varve_protocol::wire::{ApiKey, EncodedFrame, Message, Reader, RequestHeader, encode_response};
 use varve_runtime::clock;
 use varve_runtime::memory::{MemoryPermit, Share};
-use varve_runtime::metrics::{Phase, RejectReason};
+use varve_runtime::metrics::{Phase, RejectReason, UserMetrics};
 use varve_runtime::turns::CallQueue;
 
 use super::cluster::api_versions;
@@ -147,6 +147,15 @@ pub(crate) async fn handle_forwarded(
     let caller = Arc::new(Caller::of_forwarded(&broker.security, &request));
     let is_own = caller.principal == Principal::Broker;
     let dispatcher = Dispatcher { broker };
+    if request.is_from_console {
+        let mut session = Session::new(Login::of_console(caller));
+        // Each page has new connections, so only this applies the quotas.
+        let served = match session.first_mute() {
+            None => dispatcher.on_frame(&mut session, request.frame),
+            Some(_) => Err("the user is far above a quota".to_owned()),
+        };
+        return forward::respond(0, response_of(served).await.as_ref());
+    }
     let Ok((route, incoming)) = dispatcher.read_header(caller, request.frame) else {
         return forward::respond(0, None);
     };
@@ -230,6 +239,7 @@ impl Dispatcher {
         let RequestHeader { api_key, api_version, correlation_id, client_id } = header;
         let api = ApiKey::from_code(api_key).ok_or_else(|| format!("unknown API key {api_key}"))?;
         self.broker.metrics.requests.observe_size(api_key, size);
+        caller.tenant.iter().for_each(|tenant| tenant.metrics.received_bytes.add(size as u64));
         let route = route(api).ok_or_else(|| format!("{} is not supported", api.name()))?;
         if route.handled_by != HandledBy::AnyBroker && size > CHANGE_BYTES_MAX {
             return Err(format!("{} has more than {CHANGE_BYTES_MAX} bytes", api.name()));
@@ -288,6 +298,10 @@ impl Dispatcher {
                     let (api, correlation_id, began) = (*api, *correlation_id, *began);
                     let request = CompletedRequest { api, correlation_id, context, began };
                     request.observe(&dispatcher.broker);
+                    request
+                        .user()
+                        .iter()
+                        .for_each(|it| it.sent_bytes.add(response.frame.len as u64));
                     Some(response)
                 }
                 Err(error) => {
@@ -577,10 +591,18 @@ struct CompletedRequest<'a> {
 }
 
 impl CompletedRequest<'_> {
+    /// `None` if another broker counts the request.
+    fn user(&self) -> Option<&UserMetrics> {
+        self.context.gate.caller.tenant.as_ref().map(|tenant| &*tenant.metrics)
+    }
+
     fn observe(&self, broker: &Broker) {
         let (api, took) = (self.api.code(), clock::since(self.began));
         let (queued, remote) = self.context.waited();
         let requests = &broker.metrics.requests;
+        if !self.context.throttle_time().is_zero() {
+            self.user().iter().for_each(|user| user.throttled_requests.increment());
+        }
         requests.observe(api, self.context.first_error(), took);
         requests.observe_phase(api, Phase::Queue, queued);
         requests.observe_phase(api, Phase::Remote, remote);
@@ -610,6 +632,7 @@ impl CompletedRequest<'_> {
         let api = self.api.name();
         let encoded = encode_response(self.api, version, self.correlation_id, response);
         encoded
+            .inspect(|frame| self.user().iter().for_each(|it| it.sent_bytes.add(frame.len as u64)))
             .inspect_err(|error| tracing::error!(api, version, %error, "failed to encode response"))
             .ok()
     }

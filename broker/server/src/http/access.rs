@@ -15,7 +15,7 @@ use crate::security::{Caller, Gate, Principal, Proof, Refusal, Security};
 const NEEDS: &str = "Describe Cluster. Shows the names with Describe Topic and Describe Group";
 
 /// What a request has about its client.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Visitor {
     pub(super) address: IpAddr,
     pub(super) certificate: PeerCertificate,
@@ -48,8 +48,12 @@ impl Viewer {
             }
             None => {}
         }
+        Self::of(Arc::new(caller))
+    }
+
+    pub(super) fn of(caller: Arc<Caller>) -> Result<Self, Rejection> {
         let is_anonymous = caller.principal == Principal::Anonymous;
-        let gate = Gate::new(Arc::new(caller), "HTTP", NEEDS);
+        let gate = Gate::new(caller, "HTTP", NEEDS);
         match gate.check(Operation::Describe, Resource::CLUSTER) {
             Ok(()) => Ok(Self((!gate.allows_everything()).then(|| Arc::new(gate)))),
             Err(_) if is_anonymous => Err((
@@ -84,26 +88,48 @@ impl Viewer {
     }
 }
 
+/// A password or a token.
+#[derive(Debug)]
+pub enum Credentials {
+    Password { user: String, password: Secret },
+    Token(Secret),
+}
+
+impl Credentials {
+    /// Reads the header `Authorization`.
+    pub(super) fn parse(header: &Secret) -> Result<Self, Refusal> {
+        let parse = || {
+            let (scheme, value) = std::str::from_utf8(header.expose()).ok()?.split_once(' ')?;
+            if scheme.eq_ignore_ascii_case("bearer") {
+                return Some(Self::Token(Secret::new(value)));
+            }
+            let pair = base64::engine::general_purpose::STANDARD.decode(value).ok();
+            let pair =
+                String::from_utf8(pair.filter(|_| scheme.eq_ignore_ascii_case("basic"))?).ok()?;
+            let (user, password) = pair.split_once(':')?;
+            Some(Self::Password { user: user.to_owned(), password: Secret::new(password) })
+        };
+        let reason = "the header Authorization must have the scheme Basic or Bearer";
+        parse().ok_or_else(|| Refusal::new("", reason))
+    }
+
+    pub(super) async fn check(self, security: &Security) -> Result<Proof, Refusal> {
+        let accepts_passwords =
+            security.config.listeners.for_clients().any(|(_, it)| it.accepts_passwords());
+        match self {
+            Self::Token(token) => {
+                security.check_token(&String::from_utf8_lossy(token.expose())).await
+            }
+            Self::Password { user, password } if accepts_passwords => {
+                security.check_password(&user, password).await
+            }
+            Self::Password { .. } => Err(Refusal::new("", "the broker accepts no passwords")),
+        }
+    }
+}
+
 async fn check_header(security: &Security, header: &Secret) -> Result<Proof, Refusal> {
-    let invalid =
-        || Refusal::new("", "the header Authorization must have the scheme Basic or Bearer");
-    let (scheme, value) = std::str::from_utf8(header.expose())
-        .ok()
-        .and_then(|it| it.split_once(' '))
-        .ok_or_else(invalid)?;
-    if scheme.eq_ignore_ascii_case("bearer") {
-        return security.check_token(value).await;
-    }
-    if !security.config.listeners.for_clients().any(|(_, listener)| listener.accepts_passwords()) {
-        return Err(Refusal::new("", "the broker accepts no passwords"));
-    }
-    let pair = base64::engine::general_purpose::STANDARD
-        .decode(value)
-        .ok()
-        .filter(|_| scheme.eq_ignore_ascii_case("basic"));
-    let pair = pair.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(invalid)?;
-    let (user, password) = pair.split_once(':').ok_or_else(invalid)?;
-    security.check_password(user, Secret::new(password)).await
+    Credentials::parse(header)?.check(security).await
 }
 
 /// The labels of a line in the text format for Prometheus.

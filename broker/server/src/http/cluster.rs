@@ -45,15 +45,13 @@ fn starting() -> Response {
     json_response(StatusCode::SERVICE_UNAVAILABLE, &body)
 }
 
-/// Returns 200 if the cluster is healthy, otherwise 503.
-pub(super) async fn health(
-    State(observed): BrokerState,
-    Extension(viewer): Extension<Viewer>,
-) -> Response {
-    let (source, sees_everything) = (Arc::clone(&observed), viewer.sees_everything());
-    let Some(mut overview) = spawn::blocking(move || overview(&*source, &viewer)).await else {
-        return starting();
-    };
+/// The state of the cluster, with what the brokers report about themselves.
+pub(super) async fn overview_with_reports(
+    observed: &Arc<dyn MonitoredBroker>,
+    viewer: Viewer,
+) -> Option<ClusterOverview> {
+    let (source, sees_everything) = (Arc::clone(observed), viewer.sees_everything());
+    let mut overview = spawn::blocking(move || overview(&*source, &viewer)).await?;
     let asked: Vec<_> =
         overview.brokers.iter().map(|broker| observed.self_report(broker)).collect();
     for (broker, report) in overview.brokers.iter_mut().zip(asked) {
@@ -64,6 +62,15 @@ pub(super) async fn health(
             .warnings
             .retain(|warning| sees_everything || !warning.contains("varve topic "));
     }
+    Some(overview)
+}
+
+/// Returns 200 if the cluster is healthy, otherwise 503.
+pub(super) async fn health(
+    State(observed): BrokerState,
+    Extension(viewer): Extension<Viewer>,
+) -> Response {
+    let Some(overview) = overview_with_reports(&observed, viewer).await else { return starting() };
     spawn::blocking(move || {
         let health = overview.health();
         let status =

@@ -1,5 +1,4 @@
-//! Metrics that are read at each scrape instead of being counted: offsets, sizes, consumer groups,
-//! disk space.
+//! Metrics that are read at each scrape instead of being counted: offsets, sizes, disk space.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -42,35 +41,11 @@ pub struct FollowerGauge {
     pub lag: u64,
 }
 
-/// The state of one consumer group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GroupGauges {
-    pub group: String,
-    /// The state, as named by Kafka.
-    pub state: String,
-    pub members: u64,
-    /// The number of rebalances by cause.
-    pub rebalances: Vec<(&'static str, u64)>,
-    pub committed: Vec<CommittedGauge>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CommittedGauge {
-    pub topic: String,
-    pub partition: i32,
-    pub offset: Offset,
-    /// The age of the oldest record that the group has not consumed yet, in milliseconds. 0 if the
-    /// group has consumed everything, `None` if the age is unknown.
-    pub behind_ms: Option<u64>,
-}
-
 /// All values that are read at a scrape.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
     /// The partitions that this broker hosts.
     pub partitions: Vec<PartitionGauges>,
-    /// The groups that this broker coordinates.
-    pub groups: Vec<GroupGauges>,
 }
 
 /// A metric family: its name, its help text, and the function that reads it from a partition.
@@ -96,14 +71,10 @@ impl Gauges {
     /// Writes the metrics of one endpoint.
     pub fn write(&self, detail: Detail, out: &mut Exposition) {
         match detail {
-            Detail::Topics => {
-                self.write_topics(out);
-                self.write_groups(out);
-            }
+            Detail::Topics => self.write_topics(out),
             Detail::Partitions => {
                 self.write_partitions(out);
                 self.write_followers(out);
-                self.write_committed(out);
             }
         }
     }
@@ -115,76 +86,13 @@ impl Gauges {
             *count += 1;
             *bytes += partition.size_bytes;
         }
-        out.family("varve_topic_partitions", Kind::Gauge, "Partitions.");
+        out.family("varve_topic_partitions", Kind::Gauge, "Replicas of the topic on this broker.");
         for (topic, (count, _)) in &topics {
             out.count("varve_topic_partitions", &[("topic", topic)], *count);
         }
-        out.family("varve_topic_size_bytes", Kind::Gauge, "Size of the log segments.");
+        out.family("varve_topic_size_bytes", Kind::Gauge, "Size of these replicas.");
         for (topic, (_, bytes)) in &topics {
             out.count("varve_topic_size_bytes", &[("topic", topic), ("tier", "local")], *bytes);
-        }
-    }
-
-    fn write_groups(&self, out: &mut Exposition) {
-        let ends: BTreeMap<(&str, i32), (Offset, Offset)> = self
-            .partitions
-            .iter()
-            .map(|p| ((p.topic.as_str(), p.partition), (p.log_start, p.high_watermark)))
-            .collect();
-        out.family("varve_group_members", Kind::Gauge, "Members.");
-        for group in &self.groups {
-            out.count("varve_group_members", &[("group", &group.group)], group.members);
-        }
-        out.family("varve_group_state", Kind::Gauge, "1 for the current state of the group.");
-        for group in &self.groups {
-            out.count("varve_group_state", &[("group", &group.group), ("state", &group.state)], 1);
-        }
-        let name = "varve_group_rebalances_total";
-        out.family(
-            name,
-            Kind::Counter,
-            "Rebalances since this broker became the coordinator of the group, by reason.",
-        );
-        for group in &self.groups {
-            for (reason, count) in &group.rebalances {
-                out.count(name, &[("group", &group.group), ("reason", reason)], *count);
-            }
-        }
-        let mut lags: BTreeMap<(&str, &str), Lag> = BTreeMap::new();
-        for group in &self.groups {
-            for committed in &group.committed {
-                let at = (committed.topic.as_str(), committed.partition);
-                let Some((start, end)) = ends.get(&at) else { continue };
-                let lag = end.0.saturating_sub(committed.offset.max(*start).0).max(0);
-                let sum = lags.entry((&group.group, &committed.topic)).or_default();
-                sum.records += lag;
-                sum.records_max = sum.records_max.max(lag);
-                sum.behind_ms = sum.behind_ms.max(committed.behind_ms);
-            }
-        }
-        let help = "Records that the group has not consumed, summed over all partitions.";
-        out.family("varve_group_lag", Kind::Gauge, help);
-        for ((group, topic), lag) in &lags {
-            out.position("varve_group_lag", &[("group", group), ("topic", topic)], lag.records);
-        }
-        let help = "Records that the group has not consumed, in the partition with the largest \
-                    lag.";
-        out.family("varve_group_lag_max", Kind::Gauge, help);
-        for ((group, topic), lag) in &lags {
-            let labels = [("group", *group), ("topic", *topic)];
-            out.position("varve_group_lag_max", &labels, lag.records_max);
-        }
-        let help = "Age of the oldest record that the group has not consumed.";
-        out.family("varve_group_lag_seconds", Kind::Gauge, help);
-        for ((group, topic), lag) in &lags {
-            if let Some(behind_ms) = lag.behind_ms {
-                let labels = [("group", *group), ("topic", *topic)];
-                out.sample(
-                    "varve_group_lag_seconds",
-                    &labels,
-                    varve_runtime::metrics::seconds(behind_ms),
-                );
-            }
         }
     }
 
@@ -214,36 +122,15 @@ impl Gauges {
             }
         }
     }
-
-    fn write_committed(&self, out: &mut Exposition) {
-        let name = "varve_group_committed_offset";
-        out.family(name, Kind::Gauge, "Committed offset.");
-        for group in &self.groups {
-            for committed in &group.committed {
-                let number = committed.partition.to_string();
-                let labels = [
-                    ("group", group.group.as_str()),
-                    ("topic", &committed.topic),
-                    ("partition", &number),
-                ];
-                out.position(name, &labels, committed.offset.0);
-            }
-        }
-    }
-}
-
-#[derive(Default)]
-struct Lag {
-    records: i64,
-    records_max: i64,
-    behind_ms: Option<u64>,
 }
 
 /// Writes the number of brokers and partitions by state, according to this broker's metadata.
 pub fn write_cluster(overview: &ClusterOverview, out: &mut Exposition) {
     let name = "varve_cluster_brokers";
     out.family(name, Kind::Gauge, "Registered brokers of the cluster by state.");
-    for state in ["alive", "maintenance", "ejected", "down"] {
+    for state in
+        ["alive", "maintenance", "drained", "decommissioning", "may-stop", "ejected", "down"]
+    {
         let count = overview.brokers.iter().filter(|broker| broker.state() == state).count();
         out.count(name, &[("state", state)], count as u64);
     }
@@ -315,28 +202,11 @@ mod tests {
             is_leader: true,
             followers: vec![FollowerGauge { broker: 2, lag: 3 }],
         };
-        let committed = |partition, offset, behind_ms| CommittedGauge {
-            topic: "orders".into(),
-            partition,
-            offset,
-            behind_ms,
-        };
         Gauges {
             partitions: vec![
                 partition(0, Offset(0), Offset(10)),
                 partition(1, Offset(5), Offset(7)),
             ],
-            groups: vec![GroupGauges {
-                group: "billing".into(),
-                state: "Empty".into(),
-                members: 0,
-                rebalances: vec![("joined", 2)],
-                // The second offset was committed before retention deleted the records after it.
-                committed: vec![
-                    committed(0, Offset(4), Some(1_500)),
-                    committed(1, Offset(2), None),
-                ],
-            }],
         }
     }
 
@@ -351,18 +221,12 @@ mod tests {
     }
 
     #[test]
-    fn topics_and_groups_are_summed() {
+    fn topics_are_summed() {
         check(
             Detail::Topics,
             &[
                 "varve_topic_partitions{topic=\"orders\"} 2",
                 "varve_topic_size_bytes{topic=\"orders\",tier=\"local\"} 200",
-                "varve_group_members{group=\"billing\"} 0",
-                "varve_group_state{group=\"billing\",state=\"Empty\"} 1",
-                "varve_group_rebalances_total{group=\"billing\",reason=\"joined\"} 2",
-                "varve_group_lag{group=\"billing\",topic=\"orders\"} 8",
-                "varve_group_lag_max{group=\"billing\",topic=\"orders\"} 6",
-                "varve_group_lag_seconds{group=\"billing\",topic=\"orders\"} 1.5",
             ],
         );
     }
@@ -375,7 +239,6 @@ mod tests {
                 "varve_partition_high_watermark{topic=\"orders\",partition=\"0\"} 10",
                 "varve_partition_log_start_offset{topic=\"orders\",partition=\"1\"} 5",
                 "varve_partition_follower_lag_messages{topic=\"orders\",partition=\"1\",follower=\"2\"} 3",
-                "varve_group_committed_offset{group=\"billing\",topic=\"orders\",partition=\"0\"} 4",
             ],
         );
     }

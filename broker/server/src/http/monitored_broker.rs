@@ -9,6 +9,7 @@ use varve_runtime::metrics::{Exposition, Metrics};
 
 use super::access::{Rejection, Viewer, Visitor};
 use super::health::Health;
+use crate::broker::Broker;
 use crate::overview::{BrokerOverview, ClusterOverview, SelfReport};
 
 /// Which metrics a scrape requests.
@@ -36,14 +37,17 @@ pub trait MonitoredBroker: Send + Sync + 'static {
     /// Why the broker may be fenced. `None` if it is not. Must not block.
     fn fenced(&self) -> Option<&'static str>;
 
+    /// `None` while it starts.
+    fn broker(&self) -> Option<Arc<Broker>>;
+
     /// The state of the cluster according to this broker. `None` while it starts. May take long.
     fn overview(&self) -> Option<ClusterOverview>;
 
     /// Starts to ask a broker about itself. A fenced broker is not asked.
     fn self_report(&self, broker: &BrokerOverview) -> BoxFuture<SelfReport>;
 
-    /// The lag of the followers of this broker.
-    fn follower_lags(&self) -> BoxFuture<Vec<FollowerLag>>;
+    /// The lag of this broker's followers, if a scrape needs it.
+    fn follower_lags(&self, detail: Detail) -> BoxFuture<Vec<FollowerLag>>;
 
     /// Metrics that are read from their owners: offsets, sizes, group states. May block on the disk
     /// and on locks.

@@ -19,6 +19,7 @@ use varve_runtime::spawn::{self, Tasks};
 use varve_runtime::turns::Turns;
 
 use super::access::{Hosts, Visitor};
+use super::console::ConsoleAccess;
 use super::monitored_broker::MonitoredBroker;
 use super::routes::{PROBES, router};
 
@@ -36,6 +37,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 pub struct PortOptions {
     pub tls: Option<Arc<Tls>>,
     pub hosts: Hosts,
+    /// The pages below `/ui`.
+    pub console: Option<Router>,
     /// At the limit, the address with the most connections loses its oldest.
     pub connections_max: usize,
 }
@@ -69,7 +72,7 @@ pub fn serve(
         tokio::select! {
             () = Arc::clone(&port).accept(listener) => {}
             () = port.reload() => {}
-            // Open requests are dropped. They are small and read-only, so clients can repeat them.
+            // Open requests are dropped. Clients can repeat them.
             _ = shutdown => {}
         }
         Ok(())
@@ -150,7 +153,11 @@ impl Port {
                     .into_response();
             }
             let authorization = request.headers().get(header::AUTHORIZATION).map(Secret::new);
-            match self.observed.admit(Visitor { address, certificate, authorization }).await {
+            let visitor = Visitor { address, certificate, authorization };
+            if request.uri().path().split('/').nth(1) == Some("ui") {
+                return self.console(request, visitor).await;
+            }
+            match self.observed.admit(visitor).await {
                 Ok(viewer) => request.extensions_mut().insert(viewer),
                 Err((status, reason)) => {
                     let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"varve\"")];
@@ -159,6 +166,19 @@ impl Port {
             };
         }
         let Ok(response) = self.router.clone().call(request).await;
+        response
+    }
+
+    async fn console(&self, mut request: Request<Incoming>, visitor: Visitor) -> Response {
+        let Some(mut console) = self.options.console.clone() else {
+            return (StatusCode::NOT_FOUND, "the console is off; see http.console\n")
+                .into_response();
+        };
+        let Some(access) = ConsoleAccess::new(&self.observed, visitor) else {
+            return (StatusCode::SERVICE_UNAVAILABLE, "this broker is starting\n").into_response();
+        };
+        request.extensions_mut().insert(access);
+        let Ok(response) = console.call(request).await;
         response
     }
 }

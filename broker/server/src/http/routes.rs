@@ -56,7 +56,8 @@ pub(super) fn router(observed: Arc<dyn MonitoredBroker>) -> Router {
 }
 
 async fn index() -> &'static str {
-    "varve\n\n/healthz /livez            whether the process is alive\n\
+    "varve\n\n/ui                        the web console\n\
+     /healthz /livez            whether the process is alive\n\
      /readyz[?verbose]          whether this broker serves clients and has caught up\n\
      /startupz                  progress of log recovery\n\
      /metrics                   Prometheus metrics by topic and group\n\
@@ -67,11 +68,16 @@ async fn index() -> &'static str {
      /v1/partitions[?state=S]   partitions, all or by state: leaderless, under_replicated, …\n"
 }
 
-async fn livez(State(observed): BrokerState) -> Response {
+/// For how long the request runtime has been blocked, if that is too long.
+pub(crate) fn blocked_ms(observed: &dyn MonitoredBroker) -> Option<u64> {
     let last = observed.metrics().runtime.runtime_heartbeat_ms.value();
     let silent_ms = observed.monotonic_ms().saturating_sub(last);
     // Before the first heartbeat the broker is still starting, which `/startupz` reports.
-    if last > 0 && silent_ms > STALL_MS_MAX {
+    (last > 0 && silent_ms > STALL_MS_MAX).then_some(silent_ms)
+}
+
+async fn livez(State(observed): BrokerState) -> Response {
+    if let Some(silent_ms) = blocked_ms(&*observed) {
         let reason = format!("the request runtime has been blocked for {silent_ms} ms\n");
         return (StatusCode::SERVICE_UNAVAILABLE, reason).into_response();
     }
@@ -114,10 +120,11 @@ async fn startupz(State(observed): BrokerState) -> Response {
 }
 
 async fn metrics(State(observed): BrokerState, Extension(viewer): Extension<Viewer>) -> Response {
+    let lags = observed.follower_lags(Detail::Topics).await;
     spawn::blocking(move || {
         let mut out = Exposition::default();
         observed.metrics().write(&mut out);
-        out.append(observed.gauges(Detail::Topics, Vec::new()));
+        out.append(observed.gauges(Detail::Topics, lags));
         exposition(&viewer, out)
     })
     .await
@@ -127,6 +134,6 @@ async fn partition_metrics(
     State(observed): BrokerState,
     Extension(viewer): Extension<Viewer>,
 ) -> Response {
-    let lags = observed.follower_lags().await;
+    let lags = observed.follower_lags(Detail::Partitions).await;
     spawn::blocking(move || exposition(&viewer, observed.gauges(Detail::Partitions, lags))).await
 }

@@ -58,7 +58,10 @@ impl MonitoredBroker for Node {
         let warnings = Vec::from_iter((broker.id == 2).then(|| "has set aside 1 item".to_owned()));
         Box::pin(std::future::ready(SelfReport { fault: None, warnings }))
     }
-    fn follower_lags(&self) -> BoxFuture<Vec<FollowerLag>> {
+    fn broker(&self) -> Option<Arc<crate::broker::Broker>> {
+        None
+    }
+    fn follower_lags(&self, _: Detail) -> BoxFuture<Vec<FollowerLag>> {
         Box::pin(std::future::ready(Vec::new()))
     }
     fn gauges(&self, detail: Detail, _: Vec<FollowerLag>) -> Exposition {
@@ -92,7 +95,8 @@ fn with_port(node: &Arc<Node>, test: impl FnOnce(SocketAddr)) {
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let observed = Arc::clone(node) as Arc<dyn MonitoredBroker>;
     std::thread::scope(|scope| {
-        let options = PortOptions { tls: None, hosts: Hosts::default(), connections_max: 8 };
+        let options =
+            PortOptions { tls: None, hosts: Hosts::default(), console: None, connections_max: 8 };
         let server = scope.spawn(move || serve(listener, options, observed, stopped));
         test(address);
         stop.send(()).expect("the server waits for it");

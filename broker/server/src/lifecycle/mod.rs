@@ -9,6 +9,7 @@
 //!   data for the HTTP port.
 //! - `set_aside`: watches the data that is set aside. `warnings`: what an operator should see.
 
+mod activity;
 mod audit_file;
 mod catch_up;
 mod decommission;

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use axum::http::StatusCode;
 use varve_partition::shard::FollowerLag;
@@ -11,20 +10,12 @@ use varve_runtime::metrics::{Exposition, Kind, Metrics};
 use varve_runtime::{BoxFuture, clock, spawn};
 
 use crate::broker::Broker;
-use crate::coordinator::groups::RebalanceCause;
 use crate::http::{
-    self, CommittedGauge, Detail, FollowerGauge, Gauges, GroupGauges, Health, MonitoredBroker,
-    PartitionGauges, Rejection, Viewer, Visitor,
+    self, Detail, FollowerGauge, Gauges, Health, MonitoredBroker, PartitionGauges, Rejection,
+    Viewer, Visitor,
 };
 use crate::overview::{BrokerOverview, ClusterOverview, SelfReport};
 use crate::security::AclMode;
-
-/// How long a scrape waits until the shards return the lag of the followers.
-const LAG_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// After this time without a successful heartbeat, the broker reports that it may be fenced. The
-/// controller fences a broker after one second. The remaining time allows for the election of
-/// another controller.
-const HEARTBEAT_SILENCE_MS_MAX: i64 = 3_000;
 
 /// The data source of the HTTP port. `broker` is set at the end of the start.
 #[derive(Debug)]
@@ -73,19 +64,31 @@ impl MonitoredBroker for BrokerMonitor {
         if broker.is_ejected() {
             return Some("the controller has ejected this broker; varve cluster health says why");
         }
-        let silent_ms = broker.lease.silent_ms(clock::monotonic());
-        let is_silent =
-            broker.forwarder.is_some() && silent_ms.is_none_or(|ms| ms > HEARTBEAT_SILENCE_MS_MAX);
-        is_silent
-            .then_some("no controller responds to this broker's heartbeats, so it may be fenced")
+        let reason = "no controller responds to this broker's heartbeats, so it may be fenced";
+        broker.has_lost_controller().then_some(reason)
+    }
+
+    fn broker(&self) -> Option<Arc<Broker>> {
+        self.broker.get().cloned()
     }
 
     fn overview(&self) -> Option<ClusterOverview> {
-        let metadata = &self.broker.get()?.metadata;
+        let broker = self.broker.get()?;
+        let metadata = &broker.metadata;
         let status = metadata.quorum_status();
         let voters = status.membership.voters.iter().map(|voter| voter.0).collect();
         let controller = metadata.controller().map(|controller| controller.0);
-        Some(ClusterOverview::of(&metadata.image(), metadata.fixed(), controller, voters))
+        let mut overview =
+            ClusterOverview::of(&metadata.image(), metadata.fixed(), controller, voters);
+        if broker.has_lost_controller() {
+            let samples = broker.health_samples.lock();
+            let silent = |it: &&mut BrokerOverview| samples.is_silent(BrokerId(it.id));
+            overview.brokers.iter_mut().filter(silent).for_each(|it| it.is_fenced = true);
+            drop(samples);
+            let ClusterOverview { brokers, voters, partitions, .. } = overview;
+            overview = ClusterOverview::new(None, brokers, voters, partitions);
+        }
+        Some(overview)
     }
 
     fn self_report(&self, asked: &BrokerOverview) -> BoxFuture<SelfReport> {
@@ -101,21 +104,41 @@ impl MonitoredBroker for BrokerMonitor {
         Box::pin(async move { report.await.flatten().unwrap_or_default() })
     }
 
-    fn follower_lags(&self) -> BoxFuture<Vec<FollowerLag>> {
-        let broker = self.broker.get().cloned();
+    fn follower_lags(&self, detail: Detail) -> BoxFuture<Vec<FollowerLag>> {
+        let has_moves = |broker: &Broker| {
+            let image = broker.metadata.load();
+            image.topics().flat_map(|topic| &topic.partitions).any(|it| it.is_reassigning())
+        };
+        let broker = self.broker();
         Box::pin(async move {
             let Some(broker) = broker else { return Vec::new() };
-            // If a shard is busy for too long, the scrape omits the follower lags.
-            let lags = tokio::time::timeout(LAG_QUERY_TIMEOUT, broker.partitions.follower_lags());
-            lags.await.unwrap_or_default()
+            let checked = Arc::clone(&broker);
+            if detail == Detail::Topics && !spawn::blocking(move || has_moves(&checked)).await {
+                return Vec::new();
+            }
+            broker.follower_lags().await
         })
     }
 
     fn gauges(&self, detail: Detail, lags: Vec<FollowerLag>) -> Exposition {
         let mut out = Exposition::default();
-        let Some(broker) = self.broker.get() else { return out };
-        broker.gauges(lags).write(detail, &mut out);
         if detail == Detail::Topics {
+            let is_ready =
+                self.health.checks(&self.metrics, self.fenced()).iter().all(|it| it.passed);
+            out.one(
+                "varve_broker_ready",
+                Kind::Gauge,
+                "1 if /readyz returns 200.",
+                is_ready.into(),
+            );
+        }
+        let Some(broker) = self.broker.get() else { return out };
+        broker.gauges(&lags).write(detail, &mut out);
+        http::write_groups(&broker.lag.latest().groups, detail, &mut out);
+        if detail == Detail::Topics {
+            broker.write_identity(&mut out);
+            broker.write_replication(&lags, &mut out);
+            broker.security.tenants.users.write(&mut out);
             broker.memory.write(&mut out);
             broker.metadata.write_quorum(&mut out);
             broker.write_clock(&mut out);
@@ -131,6 +154,50 @@ impl MonitoredBroker for BrokerMonitor {
 }
 
 impl Broker {
+    fn write_identity(&self, out: &mut Exposition) {
+        let (id, image) = (self.metadata.broker_id().to_string(), self.metadata.load());
+        let rack = self.config.rack.as_deref().unwrap_or_default();
+        let name = "varve_broker_info";
+        out.family(name, Kind::Gauge, "The ID, the rack and the cluster of this broker.");
+        out.count(name, &[("broker", &id), ("rack", rack), ("cluster_id", image.cluster_id())], 1);
+        let help = "1 if a controller responds to the heartbeats of this broker.";
+        let is_reachable = !self.has_lost_controller();
+        out.one("varve_controller_reachable", Kind::Gauge, help, is_reachable.into());
+        let name = "varve_connections_limit";
+        out.family(name, Kind::Gauge, "Maximum number of open connections of clients.");
+        out.count(name, &[], self.descriptors.connections_max as u64);
+    }
+
+    fn write_replication(&self, lags: &[FollowerLag], out: &mut Exposition) {
+        let accepted = &self.metrics.peer_connections;
+        let dialed = self.forwarder.as_ref().map(|it| &it.peers().dialer().shared);
+        let rows = [
+            (
+                "varve_peer_receive_bytes_total",
+                Kind::Counter,
+                "Bytes received from other brokers.",
+                accepted.sum(|it| it.received_bytes.value())
+                    + dialed.map_or(0, |it| it.received().value()),
+            ),
+            (
+                "varve_peer_transmit_bytes_total",
+                Kind::Counter,
+                "Bytes sent to other brokers.",
+                accepted.sum(|it| it.sent_bytes.value()) + dialed.map_or(0, |it| it.sent().value()),
+            ),
+            (
+                "varve_move_remaining_bytes",
+                Kind::Gauge,
+                "Bytes that partitions with their leader on this broker have still to copy to new replicas.",
+                self.move_bytes_left(lags),
+            ),
+        ];
+        for (name, kind, help, value) in rows {
+            out.family(name, kind, help);
+            out.count(name, &[], value);
+        }
+    }
+
     fn write_clock(&self, out: &mut Exposition) {
         let is_wrong = self.metadata.clock().is_wrong(clock::both());
         let name = "varve_clock_alert";
@@ -145,17 +212,17 @@ impl Broker {
         out.family(
             name,
             Kind::Gauge,
-            "When the certificate in a file expires, or the last of its CAs.",
+            "When the certificate in a `file` expires, or the last of its CAs.",
         );
         for (file, at) in self.security.expiries() {
             out.position(name, &[("file", &file.to_string_lossy())], at.0 / 1_000);
         }
     }
 
-    fn gauges(&self, lags: Vec<FollowerLag>) -> Gauges {
+    fn gauges(&self, lags: &[FollowerLag]) -> Gauges {
         let image = self.metadata.image();
         let mut followers: HashMap<TopicIdPartition, Vec<FollowerGauge>> = HashMap::new();
-        for FollowerLag { partition, follower, records } in lags {
+        for &FollowerLag { partition, follower, records } in lags {
             let gauge = FollowerGauge { broker: follower.0, lag: records };
             followers.entry(partition).or_default().push(gauge);
         }
@@ -179,25 +246,6 @@ impl Broker {
                 });
             }
         }
-        let groups = self.groups.snapshot().into_iter().map(|group| GroupGauges {
-            group: group.group_id,
-            state: group.state.as_str().to_owned(),
-            members: group.members as u64,
-            rebalances: RebalanceCause::ALL
-                .iter()
-                .map(|cause| (cause.as_str(), group.rebalances.get(cause).copied().unwrap_or(0)))
-                .collect(),
-            committed: group
-                .offsets
-                .into_iter()
-                .map(|committed| CommittedGauge {
-                    topic: committed.topic,
-                    partition: committed.partition,
-                    offset: committed.offset,
-                    behind_ms: committed.behind_ms,
-                })
-                .collect(),
-        });
-        Gauges { partitions, groups: groups.collect() }
+        Gauges { partitions }
     }
 }

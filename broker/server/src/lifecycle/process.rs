@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use axum::Router;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use varve_config::BrokerConfig;
@@ -40,12 +41,14 @@ struct HttpPort {
 
 /// Starts a broker, and returns when it serves. Blocks while it recovers its logs, so it must not
 /// be called from a task. `on_joined` is called when the metadata is current, before the logs are
-/// opened.
+/// opened. `console` handles the paths below `/ui`; its requests have a
+/// [`ConsoleAccess`](crate::http::ConsoleAccess) as an extension.
 ///
 /// # Errors
 /// [`StartError`].
 pub fn start(
     config: Arc<BrokerConfig>,
+    console: Router,
     on_joined: impl FnOnce(&MetadataHandle),
 ) -> Result<RunningBroker, StartError> {
     let processors = with_environment(|environment| environment.resources().processors);
@@ -59,7 +62,7 @@ pub fn start(
         let http = config
             .http
             .bind
-            .map(|address| HttpPort::start(address, bound.http_options(), bound.monitor()));
+            .map(|address| HttpPort::start(address, bound.http_options(console), bound.monitor()));
         let http = http.transpose()?;
         let launched = bound.launch(http.as_ref().map(|http| http.address), on_joined).await?;
         Ok::<_, StartError>((launched, http, signals.over().await))
@@ -85,6 +88,12 @@ impl RunningBroker {
     #[must_use]
     pub fn broker(&self) -> &Arc<Broker> {
         self.launched.broker()
+    }
+
+    /// Returns a check that is true while the request runtime is not blocked, like `/livez`.
+    pub fn liveness(&self) -> impl Fn() -> bool + use<> {
+        let monitor = self.launched.monitor();
+        move || http::blocked_ms(&*monitor).is_none()
     }
 
     /// Serves until the process receives SIGTERM or SIGINT, or until `shutdown` resolves. Then

@@ -11,6 +11,7 @@ use varve_runtime::clock;
 use varve_runtime::spawn::Tasks;
 use varve_storage::DataDir;
 
+use super::activity::record_activity;
 use super::catch_up::watch_catch_up;
 use super::labels::keep_labels;
 use super::scrub::scrub;
@@ -61,6 +62,7 @@ impl Serving {
         self.tasks.spawn_critical("space watch", watched);
         self.tasks.spawn("scrubber", scrub(Arc::clone(&self.broker), stopped.clone()));
         self.tasks.spawn("labels", keep_labels(Arc::clone(&self.broker)));
+        self.tasks.spawn("activity", record_activity(Arc::clone(&self.broker)));
         let catching_up = watch_catch_up(self.broker.metadata.clone(), Arc::clone(&self.health));
         self.tasks.spawn_critical("catch-up watch", catching_up);
         self.health.set_listening(true);
@@ -90,7 +92,7 @@ impl Serving {
             let options = ServeOptions {
                 limits: ServerLimits::for_clients(config),
                 memory: ServerMemory::for_clients(&self.broker.memory),
-                metrics: Arc::clone(&self.broker.metrics),
+                metrics: Arc::clone(&self.broker.metrics.connections),
                 admission: self.broker.admission.clone(),
                 shutdown_max,
             };

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use axum::Router;
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -43,6 +44,7 @@ use crate::coordinator::transactions::marker_writer::MarkerWriter;
 use crate::coordinator::transactions::{MarkerSender, TransactionCoordinator};
 use crate::handlers::ClientService;
 use crate::http::{Hosts, MonitoredBroker, PortOptions};
+use crate::lag::LagMeter;
 use crate::lease::Lease;
 use crate::membership::{Membership, PeersTransport};
 use crate::metadata_log::store::{SNAPSHOT_ENTRY_BYTES_MIN, is_marked_restored};
@@ -216,9 +218,10 @@ impl Bound {
         Arc::clone(&self.monitor) as _
     }
 
-    pub(super) fn http_options(&self) -> PortOptions {
+    pub(super) fn http_options(&self, console: Router) -> PortOptions {
         let (tls, hosts) = (self.secrets.http.clone(), Hosts::of(&self.config));
-        PortOptions { tls, hosts, connections_max: self.descriptors.side_port_max }
+        let console = (self.config.http.console != "off").then_some(console);
+        PortOptions { tls, hosts, console, connections_max: self.descriptors.side_port_max }
     }
 
     /// `http` is only logged.
@@ -334,6 +337,8 @@ impl Joined {
             verified: Arc::default(),
         };
         let peers = forwarder.as_ref().map(|forwarder| forwarder.peers().clone());
+        let lag =
+            LagMeter::new(metadata.clone(), groups.clone(), partitions.clone(), peers.clone());
         let transactions = TransactionCoordinator::start(
             config,
             metadata.clone(),
@@ -376,6 +381,10 @@ impl Joined {
             planning: tokio::sync::Mutex::default(),
             lease: Lease::default(),
             health_samples: Mutex::default(),
+            lag,
+            history: Mutex::default(),
+            workers: spawn::executor(),
+            descriptors,
             is_suspended: watch::Sender::new(false),
             security: Arc::new(security),
             admission: Admission::new(descriptors.logins_max, descriptors.connections_max, turns()),

@@ -88,7 +88,7 @@ impl Membership {
         let logins_max = port.logins_max;
         let listener = port.listen()?;
         let shutdown = until_true(stopped);
-        let options = ServeOptions::between_brokers(memory, Arc::clone(metrics), logins_max);
+        let options = ServeOptions::between_brokers(memory, metrics, logins_max);
         let served = listener::serve(listener, service, options, shutdown);
         // A broker that others cannot reach must not keep sending heartbeats.
         spawn::critical("internal port", async move {

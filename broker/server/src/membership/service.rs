@@ -23,9 +23,9 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::peer_hello::KnownPeer;
 use varve_protocol::messages::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse, AlterPartitionRequest,
-    BrokerHeartbeatRequest, BrokerRegistrationRequest, ForwardRequest, PeerHelloRequest,
-    PeerHelloResponse, PingRequest, PingResponse, QuorumMessagesRequest, ReplicaFetchRequest,
-    ReplicaFetchResponse, ReplicaProgressRequest,
+    BrokerHeartbeatRequest, BrokerRegistrationRequest, CountUnreadRequest, CountUnreadResponse,
+    ForwardRequest, PeerHelloRequest, PeerHelloResponse, PingRequest, PingResponse,
+    QuorumMessagesRequest, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaProgressRequest,
 };
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition,
@@ -159,6 +159,7 @@ impl InternalService {
             ApiKey::ReplicaFetch => self.on_fetch(peer, session, incoming),
             ApiKey::ReplicaProgress => self.on_progress(peer, incoming),
             ApiKey::Forward => self.on_forward(peer, incoming),
+            ApiKey::CountUnread => self.on_count_unread(peer, incoming),
             ApiKey::AllocateProducerIds => self.on_allocate(peer, incoming),
             ApiKey::BrokerRegistration => self.on_registration(peer, incoming),
             ApiKey::BrokerHeartbeat => self.on_heartbeat(peer, incoming),
@@ -324,6 +325,23 @@ impl InternalService {
         Ok(later(async move {
             let response = handle_forwarded(started(broker).await?, request).await;
             respond::<ForwardRequest>(header, &response)
+        }))
+    }
+
+    fn on_count_unread(
+        &self,
+        peer: PeerIdentity,
+        incoming: IncomingRequest,
+    ) -> Result<Handled, String> {
+        let header = incoming.header;
+        let request: CountUnreadRequest = incoming.decode()?;
+        if self.host.image().broker(peer.broker).is_none() {
+            return Err(format!("broker {} is not registered", peer.broker));
+        }
+        let broker = self.parts.broker.clone();
+        Ok(later(async move {
+            let results = started(broker).await?.lag.count_unread(request.positions).await;
+            respond::<CountUnreadRequest>(header, &CountUnreadResponse { results })
         }))
     }
 

@@ -50,13 +50,12 @@ fn count(
             continue;
         };
         if is_controller && new.leader_epoch > old.leader_epoch {
-            // An unclean election leaves no eligible replica.
-            let is_clean = |id| old.isr.contains(id) || old.elr.contains(id) || !new.elr.is_empty();
-            match &new.leader {
-                Some(leader) if is_clean(leader) => {
-                    metrics.elections.increment();
+            let recovery = new.recovery.filter(|_| new.recovery != old.recovery);
+            match new.leader {
+                Some(leader) if old.is_unclean_election(leader, recovery) => {
+                    metrics.unclean_elections.increment()
                 }
-                Some(_) => metrics.unclean_elections.increment(),
+                Some(_) => metrics.elections.increment(),
                 None => metrics.leaders_lost.increment(),
             }
         }
@@ -120,5 +119,12 @@ mod tests {
         };
         assert_eq!(read(&metrics[0]), [1, 1, 1, 0, 1]);
         assert_eq!(read(&metrics[1]), [0, 0, 0, 2, 0]);
+
+        // One batch adds a replica to the in-sync set and elects it. That is not unclean.
+        let mut record = PartitionChangeRecord::new(name.topic_id, name.partition);
+        record.isr = Some(vec![BrokerId(1), BrokerId(2)]);
+        record.leader = Some(Some(BrokerId(2)));
+        step(&mut image, &[MetadataRecord::PartitionChange(record)]);
+        assert_eq!(read(&metrics[0])[..3], [2, 1, 1]);
     }
 }

@@ -22,6 +22,7 @@ use super::provider::Provider;
 use super::quotas::{Quotas, SHORT_THROTTLE_MAX};
 use super::subject::{PrincipalRules, is_subject};
 use super::tenants::Tenants;
+use crate::incidents::Incidents;
 use crate::metadata_log::MetadataHandle;
 
 /// Health warns this long before a certificate expires.
@@ -59,6 +60,7 @@ pub(crate) struct Security {
     pub(crate) files: SecurityFiles,
     pub(crate) audit: Arc<Audit>,
     pub(crate) quotas: Quotas,
+    pub(crate) incidents: Incidents,
     pub(crate) tenants: Tenants,
     /// `None` if the configuration has neither a login nor the mode `report`.
     configured_mode: Option<AclMode>,
@@ -69,7 +71,7 @@ pub(crate) struct Security {
 /// What a client has proven.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Proof {
-    pub(super) user: String,
+    pub(crate) user: String,
     /// The ID of the user, if the proof was a password.
     pub(super) user_id: Option<i64>,
     /// From a token, without a prefix.
@@ -112,6 +114,7 @@ impl Security {
             files,
             audit: Arc::default(),
             quotas: Quotas::default(),
+            incidents: Incidents::default(),
             password_checks,
         }
     }
@@ -216,6 +219,20 @@ impl Security {
         let mechanism = mechanism.unwrap_or(ScramMechanism::Sha512);
         found
             .unwrap_or_else(|| (Credential::decoy(mechanism, name, &image.security().secret), None))
+    }
+
+    /// How long a login lasts. `None` is unlimited.
+    pub(crate) fn lifetime(&self, proof: &Proof) -> Option<Duration> {
+        let configured = self.config.security.session_max_ms;
+        let configured = configured.map(|time| Duration::from_millis(time.0.min(u32::MAX.into())));
+        proof.lifetime.into_iter().chain(configured).min()
+    }
+
+    /// Whether the user of a password was deleted after the login.
+    pub(crate) fn is_deleted(&self, proof: &Proof) -> bool {
+        proof.user_id.is_some_and(|id| {
+            self.metadata.load().security().users.get(&proof.user).is_none_or(|user| user.id != id)
+        })
     }
 
     /// Takes the same time for a user that does not exist.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use varve_metadata::{Decision, MetadataImage, Requester};
 use varve_protocol::acl::{ADMINISTRATORS, ANONYMOUS, Operation, Resource, USER_PREFIX};
 use varve_protocol::messages::ForwardRequest;
+use varve_protocol::messages::describe_activity::THROTTLED;
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_protocol::release::ClusterVersion;
 use varve_replication::sabotage::{self, Sabotage};
@@ -15,6 +16,10 @@ use varve_runtime::clock;
 use super::audit::{Event, Outcome};
 use super::authority::{AclMode, Proof, Refusal, Security};
 use super::tenants::Tenant;
+use crate::incidents::Occurrence;
+
+/// Stands for the listener of a console user. No listener can have this name.
+pub(crate) const CONSOLE_LISTENER: &str = "/ui";
 
 /// No name can make a client a broker, or anonymous.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,7 +161,19 @@ impl Caller {
             return Duration::ZERO;
         }
         let client = self.quota_entity(client_id);
-        self.security.quotas.charge(image.security(), (key, &client), amount, clock::monotonic())
+        let over = self.security.quotas.charge(
+            image.security(),
+            (key, &client),
+            amount,
+            clock::monotonic(),
+        );
+        if !over.is_zero() {
+            let (detail, principal) = (key.name(), self.principal.as_str());
+            let occurrence =
+                Occurrence { detail, principal, ..Occurrence::of(THROTTLED, client_id) };
+            self.security.incidents.record(occurrence, clock::wall());
+        }
+        over
     }
 
     pub(crate) fn quota(&self, client_id: &str, key: QuotaKey) -> Option<f64> {

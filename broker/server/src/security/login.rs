@@ -97,6 +97,12 @@ impl Login {
         }
     }
 
+    /// The login of a console user, which another broker may have checked.
+    pub(crate) fn of_console(caller: Arc<Caller>) -> Self {
+        let (mechanisms, stage) = (Vec::new(), Stage::Ready);
+        Self { mechanisms, certificate: None, caller, is_admitted: true, session: None, stage }
+    }
+
     pub(crate) fn caller(&self) -> &Arc<Caller> {
         &self.caller
     }
@@ -198,14 +204,10 @@ impl Login {
         if let (Stage::Failed(reason), true) = (&self.stage, has_responded) {
             return Err(reason.clone());
         }
-        if let Some(SaslSession { proof: Proof { user, user_id: Some(id), .. }, .. }) =
-            &self.session
+        if self.session.as_ref().is_some_and(|it| self.caller.security.is_deleted(&it.proof))
+            && !sabotage::is_on(Sabotage::KeepDeletedUsers)
         {
-            let image = self.caller.security.metadata.load();
-            let exists = image.security().users.get(user).is_some_and(|user| user.id == *id);
-            if !exists && !sabotage::is_on(Sabotage::KeepDeletedUsers) {
-                return Err("the user was deleted".to_owned());
-            }
+            return Err("the user was deleted".to_owned());
         }
         self.certificate.as_mut().map_or(Ok(()), |chain| chain.check())
     }
@@ -240,9 +242,7 @@ impl Login {
         if self.session.as_ref().is_some_and(|old| old.proof.user != proof.user) {
             return Err(Refusal::new(&proof.user, "a connection cannot change its user"));
         }
-        let configured = self.caller.security.config.security.session_max_ms;
-        let configured = configured.map(|time| Duration::from_millis(time.0.min(u32::MAX.into())));
-        let lifetime = proof.lifetime.into_iter().chain(configured).min();
+        let lifetime = self.caller.security.lifetime(&proof);
         self.caller = Arc::new(self.caller.log_in(mechanism.name(), &proof));
         let renewed_at = self.session.take().and_then(|old| old.renewed_at);
         let expires_at = lifetime.map(|lifetime| clock::now() + lifetime);

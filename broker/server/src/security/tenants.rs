@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use varve_runtime::memory::{Share, Shares};
+use varve_runtime::metrics::{UserMetrics, UserRegistry};
 use varve_runtime::turns::{CallQueue, TurnQueue};
 
 /// The places of a [`CallQueue`] for each processor. Ordinary load must not use them up.
@@ -15,6 +16,7 @@ pub(crate) struct Tenant {
     pub(crate) share: Share,
     pub(crate) queue: Option<TurnQueue>,
     pub(crate) calls: Arc<CallQueue>,
+    pub(crate) metrics: Arc<UserMetrics>,
 }
 
 /// The users that are connected.
@@ -23,6 +25,7 @@ pub(crate) struct Tenants {
     shares: Arc<Shares>,
     by_user: Mutex<BTreeMap<String, Weak<Tenant>>>,
     processors: usize,
+    pub(crate) users: UserRegistry,
     /// For all clients without a login. It has no share, and no queue before its turns.
     pub(crate) anonymous: Arc<Tenant>,
 }
@@ -30,11 +33,14 @@ pub(crate) struct Tenants {
 impl Tenants {
     pub(crate) fn new(shares_bytes_max: u64, processors: usize) -> Self {
         let calls = CallQueue::new(CALLS_PER_PROCESSOR * processors);
-        let anonymous = Arc::new(Tenant { share: Share::default(), queue: None, calls });
+        let users = UserRegistry::default();
+        let metrics = users.user("ANONYMOUS");
+        let anonymous = Arc::new(Tenant { share: Share::default(), queue: None, calls, metrics });
         Self {
             shares: Shares::new(shares_bytes_max),
             by_user: Mutex::default(),
             processors,
+            users,
             anonymous,
         }
     }
@@ -45,7 +51,7 @@ impl Tenants {
             by_user.retain(|_, tenant| tenant.strong_count() > 0);
             let (share, queue) = (self.shares.add(), Some(TurnQueue::new(self.processors / 2)));
             let calls = CallQueue::new(CALLS_PER_PROCESSOR * self.processors);
-            let tenant = Arc::new(Tenant { share, queue, calls });
+            let tenant = Arc::new(Tenant { share, queue, calls, metrics: self.users.user(user) });
             by_user.insert(user.to_owned(), Arc::downgrade(&tenant));
             tenant
         })

@@ -4,11 +4,13 @@
 
 mod commits;
 mod faults;
+mod lag;
 mod lost_rack;
 mod sick_brokers;
 mod silent_broker;
 mod transactions;
 mod waits;
+mod why;
 
 use std::ops::Range;
 

@@ -17,6 +17,10 @@ pub(super) fn node_id(trial: &Trial<'_>) -> String {
     describe(trial).brokers[0].node_id.to_string()
 }
 
+pub(super) fn console_status(trial: &Trial<'_>) -> String {
+    varve_harness::http::get(trial.broker.http(), "/ui").0.to_string()
+}
+
 pub(super) fn has_chosen_cluster_id(trial: &Trial<'_>) -> String {
     (describe(trial).cluster_id.as_deref() == Some("iZdxsEwfl2vr5z6kC2cjBg")).to_string()
 }

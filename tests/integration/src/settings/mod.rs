@@ -105,6 +105,8 @@ static EFFECTS: &[Effect] = &[
     effect(&[("num_partitions", "5")], default_partitions, ("1", "5")),
     effect(&[("default_replication_factor", "2")], topic_on_demand, ("made", "unknown")),
     effect(&[("node.id", "7")], node_id, ("1", "7")),
+    effect(&[("node.pod_name", "\"varve-4\"")], node_id, ("1", "4")),
+    effect(&[("http.console", "\"off\"")], console_status, ("200", "404")),
     effect(
         &[("cluster.id", "\"iZdxsEwfl2vr5z6kC2cjBg\"")],
         has_chosen_cluster_id,
@@ -255,6 +257,12 @@ static EFFECTS: &[Effect] = &[
 
 /// Settings without an observation, with the reason and the file that uses the value.
 static UNSEEN: &[(&str, &str, &str)] = &[
+    (
+        "cluster.service",
+        "it needs DNS names; tests/suites/kubernetes has them",
+        "broker/config/src/kubernetes.rs",
+    ),
+    ("cluster.service_voters", "the same", "broker/config/src/kubernetes.rs"),
     (
         "cluster.replica_lag_max_ms",
         "a follower that responds to heartbeats and does not fetch takes a fault in its code; \

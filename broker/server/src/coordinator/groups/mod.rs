@@ -1,9 +1,8 @@
 //! Runs the state machine of consumer groups. [`GroupCoordinator`] gives request handlers access to
 //! it.
 
-mod batch_times;
 mod kind;
 mod service;
 
-pub use service::{GroupCoordinator, GroupSnapshot, OffsetSnapshot};
+pub use service::GroupCoordinator;
 pub use varve_coordinator::groups::*;

@@ -1,26 +1,19 @@
-//! The consumer groups of this broker, for request handlers, metrics and the command line.
+//! The consumer groups of this broker, for request handlers and metrics.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use varve_config::BrokerConfig;
 use varve_coordinator::TransactionMarker;
 use varve_coordinator::groups::{
-    Commit, Coordinator, GroupSettings, Join, JoinResponse, RebalanceCause, Response, StateName,
-    Sync, SyncResponse, TEXT_BYTES_MAX, TransactionalCommit,
+    Commit, Coordinator, GroupSettings, Join, JoinResponse, Response, Sync, SyncResponse,
+    TEXT_BYTES_MAX, TransactionalCommit,
 };
-use varve_metadata::MetadataImage;
-use varve_partition::shard::{PartitionHandle, Partitions};
+use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{
-    LeaderEpoch, Now, Offset, PartitionIndex, TopicId, TopicIdPartition,
-};
-use varve_runtime::clock;
+use varve_protocol::vocabulary::{LeaderEpoch, Now, PartitionIndex, TopicId, TopicIdPartition};
 use varve_runtime::metrics::Metrics;
 use varve_storage::TransactionCheck;
 
-use super::batch_times::BatchTimes;
 use super::kind::ConsumerGroups;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::coordinator::shard::is_live;
@@ -32,36 +25,6 @@ pub struct GroupCoordinator {
     runtime: CoordinatorRuntime<ConsumerGroups>,
     /// Longest text that may be committed with an offset.
     offset_metadata_bytes_max: usize,
-    batch_times: Arc<Mutex<BatchTimes>>,
-}
-
-/// A group as metrics and the command line see it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupSnapshot {
-    pub group_id: String,
-    pub state: StateName,
-    /// The kind of group; empty when it only holds offsets.
-    pub protocol_type: String,
-    pub generation: i32,
-    /// How many members it has.
-    pub members: usize,
-    /// How many rebalances began while this broker coordinated it, by their cause.
-    pub rebalances: BTreeMap<RebalanceCause, u64>,
-    pub offsets: Vec<OffsetSnapshot>,
-}
-
-/// A committed offset and how far it is behind.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OffsetSnapshot {
-    pub topic: String,
-    pub partition: i32,
-    /// The next offset to read.
-    pub offset: Offset,
-    /// Records that the group has not consumed; `None` if the partition is not on this broker.
-    pub lag: Option<i64>,
-    /// The age of the first batch that was not completely consumed, in milliseconds; 0 without lag,
-    /// `None` if it is unknown.
-    pub behind_ms: Option<u64>,
 }
 
 fn settings_of(config: &BrokerConfig) -> GroupSettings {
@@ -100,7 +63,7 @@ impl GroupCoordinator {
         let offset_metadata_bytes_max =
             config.groups.offset_metadata_bytes_max.as_usize().min(TEXT_BYTES_MAX);
         let runtime = CoordinatorRuntime::start(groups, metadata, partitions);
-        Self { runtime, offset_metadata_bytes_max, batch_times: Arc::default() }
+        Self { runtime, offset_metadata_bytes_max }
     }
 
     /// Longest text that may be committed with an offset, in bytes.
@@ -244,58 +207,6 @@ impl GroupCoordinator {
         is_live(&self.runtime.metadata().committed(), topic, id)
     }
 
-    /// All groups of this broker's coordinators, with their lag. May wait for the disk.
-    #[must_use]
-    pub fn snapshot(&self) -> Vec<GroupSnapshot> {
-        let image = self.runtime.metadata().image();
-        let groups = self.each(|core| {
-            core.groups()
-                .map(|group| GroupSnapshot {
-                    group_id: group.id().to_owned(),
-                    state: group.state(),
-                    protocol_type: group.protocol_type().unwrap_or_default().to_owned(),
-                    generation: group.generation(),
-                    members: group.members().len(),
-                    rebalances: group.rebalances().clone(),
-                    offsets: group
-                        .offsets()
-                        .iter()
-                        .filter(|(topic, _, committed)| is_live(&image, topic, committed.topic_id))
-                        .map(|(topic, partition, committed)| OffsetSnapshot {
-                            topic: topic.to_owned(),
-                            partition,
-                            offset: committed.offset,
-                            lag: None,
-                            behind_ms: None,
-                        })
-                        .collect(),
-                })
-                .collect::<Vec<_>>()
-        });
-        let mut groups: Vec<GroupSnapshot> = groups.into_iter().flatten().flatten().collect();
-        let now = clock::both();
-        // Not locked while it is used. A snapshot that is taken at the same time reads by itself.
-        let mut batch_times = std::mem::take(&mut *self.batch_times.lock()).next_snapshot();
-        for offset in groups.iter_mut().flat_map(|group| &mut group.offsets) {
-            let Some(handle) = self.handle(&image, offset) else { continue };
-            let (next, lag) =
-                unconsumed(offset.offset, handle.log_start(), handle.high_watermark());
-            offset.lag = Some(lag);
-            offset.behind_ms = match lag {
-                0 => Some(0),
-                _ => age_ms(&handle, next, now, &mut batch_times),
-            };
-        }
-        *self.batch_times.lock() = batch_times;
-        groups
-    }
-
-    fn handle(&self, image: &MetadataImage, offset: &OffsetSnapshot) -> Option<PartitionHandle> {
-        let topic_id = image.topic_id(&offset.topic)?;
-        let partition = PartitionIndex(offset.partition);
-        self.runtime.partitions().get(&TopicIdPartition { topic_id, partition })
-    }
-
     /// Stops all coordinators. Pending requests receive NOT_COORDINATOR; running commits may or may
     /// not be stored.
     pub fn close(&self) {
@@ -307,46 +218,5 @@ fn into_result(code: ErrorCode) -> Result<(), ErrorCode> {
     match code {
         ErrorCode::None => Ok(()),
         error => Err(error),
-    }
-}
-
-/// The offset of the first record that a group has not consumed, and the number of these records.
-/// Records that were deleted before the group consumed them do not count.
-fn unconsumed(committed: Offset, log_start: Offset, high_watermark: Offset) -> (Offset, i64) {
-    let next = committed.max(log_start);
-    (next, (high_watermark - next).max(0))
-}
-
-/// The age of the batch at an offset, by its own timestamps. May wait for the disk.
-fn age_ms(
-    handle: &PartitionHandle,
-    offset: Offset,
-    now: Now,
-    batch_times: &mut BatchTimes,
-) -> Option<u64> {
-    let read = || handle.reader().batch_timestamp(offset).ok().flatten();
-    let timestamp = batch_times.find((handle.partition(), offset), now.monotonic, read)?;
-    Some(u64::try_from(now.wall.0 - timestamp.0).unwrap_or(0))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::ops::Range;
-
-    use super::*;
-
-    #[track_caller]
-    fn check(committed: i64, readable: Range<i64>, expected: (i64, i64)) {
-        let (next, lag) =
-            unconsumed(Offset(committed), Offset(readable.start), Offset(readable.end));
-        assert_eq!((next.0, lag), expected);
-    }
-
-    #[test]
-    fn deleted_records_are_no_lag() {
-        check(15, 10..20, (15, 5));
-        check(5, 10..20, (10, 10));
-        check(5, 20..20, (20, 0));
-        check(25, 10..20, (25, 0));
     }
 }

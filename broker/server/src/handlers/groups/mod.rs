@@ -2,7 +2,8 @@
 
 pub(crate) mod delete_groups;
 pub(crate) mod describe_groups;
-pub(crate) mod find_coordinator;
+pub(crate) mod describe_lag;
+mod find_coordinator;
 pub(crate) mod group_protocols;
 pub(crate) mod heartbeat;
 pub(crate) mod join_group;

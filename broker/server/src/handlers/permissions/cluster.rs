@@ -88,6 +88,49 @@ config_requests! {
         AlterConfigs, responses: incremental_alter_configs::AlterConfigsResourceResponse;
 }
 
+impl Permissions for DescribeActivityRequest {
+    const NEEDS: &'static str = "Describe Cluster. Lists those with Describe Topic";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        let verdict = Verdict::of(on_cluster(context, Describe), |error_code, error_message| {
+            DescribeActivityResponse { error_code, error_message, ..Default::default() }
+        });
+        verdict.filtered(&context.gate, |response, gate| {
+            let shows = |topic: &str| gate.shows(Describe, Resource::topic(topic));
+            let activity = &mut response.broker;
+            activity.topics.retain(|it| shows(&it.topic));
+            activity.followers.retain(|it| shows(&it.topic));
+            activity
+                .incidents
+                .retain(|it| it.kind != describe_activity::REJECTED_BATCH || shows(&it.subject));
+        })
+    }
+}
+
+impl Permissions for DescribeLagRequest {
+    const NEEDS: &'static str = "Describe Group. Lists those with Describe Topic";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        let check = |group| context.gate.check(Describe, Resource::group(group));
+        let checked = self.group.as_deref().map_or(Ok(()), check);
+        let verdict = Verdict::of(checked, |error_code, error_message| DescribeLagResponse {
+            error_code,
+            error_message,
+            ..Default::default()
+        });
+        verdict.filtered(&context.gate, |response, gate| {
+            response.groups.retain(|it| gate.shows(Describe, Resource::group(&it.group)));
+            let shows = |topic: &str| gate.shows(Describe, Resource::topic(topic));
+            for group in &mut response.groups {
+                if group.topics.extract_if(.., |it| !shows(&it.topic)).count() > 0 {
+                    group.history.clear();
+                }
+                group.missing_topics.retain(|topic| shows(topic));
+            }
+        })
+    }
+}
+
 impl Permissions for AlterPlacementRequest {
     const NEEDS: &'static str = "Alter Cluster. To describe the plan: Describe Cluster";
 

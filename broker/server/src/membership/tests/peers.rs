@@ -116,7 +116,7 @@ async fn listen(broker: i32, host: &Arc<Host>) -> (SocketAddr, oneshot::Sender<(
         listener::serve(
             listener::Listener::new(Box::new(listener)),
             service,
-            listener::ServeOptions::between_brokers(&memory, metrics, 64),
+            listener::ServeOptions::between_brokers(&memory, &metrics, 64),
             shutdown,
         )
         .await

@@ -267,7 +267,7 @@ impl Node {
             let served = listener::serve(
                 listener::Listener::new(Box::new(listener)),
                 service,
-                listener::ServeOptions::between_brokers(&serving, metrics, 64),
+                listener::ServeOptions::between_brokers(&serving, &metrics, 64),
                 shutdown,
             );
             served.await.unwrap();

@@ -1,28 +1,28 @@
 //! Creates a [`ClusterOverview`] of the cluster from the responses of its brokers.
 
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::task::Poll;
 use std::time::Duration;
 
-use varve_client::{Admin, ClusterDescription, ConfigEntry, ConfigResource, Reassignment};
+use futures_util::future::join_all;
+use varve_client::{
+    Admin, AdminError, ClusterDescription, ConfigEntry, ConfigResource, Reassignment,
+};
 use varve_metadata::BrokerIntent;
 use varve_metadata::topic_config::MAINTENANCE;
 use varve_server::overview::{BrokerOverview, ClusterOverview, PartitionOverview, SelfReport};
 
-use crate::exit::CliError;
-
 /// Timeout for responses of the brokers and of the controller. The requests run in parallel.
-pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The overview of a cluster, and the addresses of its brokers.
-pub(super) struct Gathered {
-    pub(super) overview: ClusterOverview,
-    pub(super) cluster: ClusterDescription,
+#[derive(Debug)]
+pub struct Gathered {
+    pub overview: ClusterOverview,
+    pub cluster: ClusterDescription,
 }
 
 /// Requests the state of the whole cluster.
-pub(super) async fn gather(admin: &Admin) -> Result<Gathered, CliError> {
+pub async fn gather(admin: &Admin) -> Result<Gathered, AdminError> {
     let cluster = admin.describe_all_brokers().await?;
     // This request times out if the quorum has no leader. The overview then has no controller and
     // no voters.
@@ -41,11 +41,11 @@ pub(super) async fn gather(admin: &Admin) -> Result<Gathered, CliError> {
 
 /// Sends a request to all unfenced brokers in parallel. Brokers that do not respond within `timeout`
 /// count as fenced. This also finds dead brokers when there is no controller that could fence them.
-pub(super) async fn describe_brokers(
+pub async fn describe_brokers(
     admin: &Admin,
     cluster: &ClusterDescription,
     timeout: Duration,
-) -> Result<Vec<BrokerOverview>, CliError> {
+) -> Result<Vec<BrokerOverview>, AdminError> {
     let ask = |broker: &varve_client::BrokerDescription| {
         let (id, rack, is_fenced) = (broker.id, broker.rack.clone(), broker.is_fenced);
         let (ejected_for, has_stop_permit) = (broker.ejected_for.clone(), broker.has_stop_permit);
@@ -75,30 +75,14 @@ pub(super) async fn describe_brokers(
             })
         }
     };
-    all(cluster.brokers.iter().map(ask)).await.into_iter().collect()
-}
-
-/// Polls the futures concurrently, and returns their outputs in the same order.
-async fn all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
-    let mut futures: Vec<_> = futures.into_iter().map(|future| (Box::pin(future), None)).collect();
-    std::future::poll_fn(|context| {
-        for (future, done) in futures.iter_mut().filter(|(_, done)| done.is_none()) {
-            if let Poll::Ready(output) = future.as_mut().poll(context) {
-                *done = Some(output);
-            }
-        }
-        let is_done = futures.iter().all(|(_, done)| done.is_some());
-        if is_done { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
-    futures.into_iter().filter_map(|(_, done)| done).collect()
+    join_all(cluster.brokers.iter().map(ask)).await.into_iter().collect()
 }
 
 fn value<'a>(entries: &'a [ConfigEntry], name: &str) -> Option<&'a str> {
     entries.iter().find(|entry| entry.name == name)?.value.as_deref()
 }
 
-async fn partitions(admin: &Admin) -> Result<Vec<PartitionOverview>, CliError> {
+async fn partitions(admin: &Admin) -> Result<Vec<PartitionOverview>, AdminError> {
     let topics = admin.list_topics().await?;
     let names: Vec<&str> = topics.iter().map(|topic| topic.name.as_str()).collect();
     let replicas = least(admin, &names, "min.insync.replicas").await?;
@@ -139,7 +123,7 @@ async fn least(
     admin: &Admin,
     names: &[&str],
     key: &str,
-) -> Result<BTreeMap<String, usize>, CliError> {
+) -> Result<BTreeMap<String, usize>, AdminError> {
     let values = admin.describe_topic_setting(names, key).await?;
     let number = |(name, value): (String, Result<Option<String>, _>)| {
         Some((name, value.ok()??.parse().ok()?))

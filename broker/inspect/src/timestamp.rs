@@ -10,16 +10,22 @@ use jiff::{Span, SpanRelativeTo, Timestamp};
 ///
 /// # Errors
 /// The layout has an unknown conversion, or the year has more than four digits.
-pub(crate) fn format(layout: &str, milliseconds: i64) -> Result<String, jiff::Error> {
+pub fn format(layout: &str, milliseconds: i64) -> Result<String, jiff::Error> {
     let time = Timestamp::from_millisecond(milliseconds)?.to_zoned(TimeZone::UTC);
     // `%%` is a literal `%`, so the `L` in `%%L` does not belong to a conversion.
     let parts = layout.split("%%").map(|part| part.replace("%L", "%3f").replace("%f", "%6f"));
     strtime::format(parts.collect::<Vec<_>>().join("%%"), &time)
 }
 
+/// Formats a timestamp such as `2026-01-31 12:00:03`. One that is no date stays a number.
+#[must_use]
+pub fn readable(milliseconds: i64) -> String {
+    format("%F %T", milliseconds).unwrap_or_else(|_| milliseconds.to_string())
+}
+
 /// Reads a timestamp: `now`, milliseconds (13 digits), seconds (10 digits), `2026-01-31`,
 /// `2026-01-31T12:00:00[.250][Z|+02:00]`, or a duration from now such as `-1h30m`.
-pub(crate) fn parse(text: &str, now_ms: i64) -> Option<i64> {
+pub fn parse(text: &str, now_ms: i64) -> Option<i64> {
     let text = text.trim();
     if text == "now" {
         return Some(now_ms);

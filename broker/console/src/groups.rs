@@ -1,0 +1,197 @@
+//! Consumer groups: the list, one group, and why it is behind.
+
+use std::collections::BTreeMap;
+
+use axum::Extension;
+use axum::extract::Query;
+use maud::{Markup, html};
+use serde::Deserialize;
+use varve_client::acl::{Operation, Resource};
+use varve_client::{GroupDescription, GroupLag, LagSample};
+use varve_inspect::units::{count, plural, span};
+use varve_inspect::{Facts, why_group};
+
+use crate::chart::{Chart, Points};
+use crate::content::visible;
+use crate::page::{Page, Section};
+use crate::visit::{RATE_WINDOW, Visit};
+use crate::widgets::{
+    Listing, badge, empty, findings, group_link, or_dash, stat, table, topic_link, url,
+};
+
+const TOPICS_SHOWN: usize = 3;
+const MEMBERS_SHOWN: usize = 100;
+const POINTS_MAX: usize = 180;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct GroupName {
+    name: String,
+}
+
+/// Negative values are unknown.
+fn known(value: i64, format: fn(i64) -> String) -> String {
+    or_dash((value >= 0).then(|| format(value)))
+}
+
+fn loss(time_ms: Option<i64>) -> String {
+    or_dash(time_ms.filter(|ms| *ms >= 0).map(span))
+}
+
+pub(crate) async fn list(
+    Extension(visit): Extension<Visit>,
+    Query(listing): Query<Listing>,
+) -> Result<Page, Page> {
+    let totals = visit.totals(false).await?;
+    let mut groups = totals.groups;
+    groups.retain(|it| listing.accepts(&it.group));
+    let rows = html! {
+        @for group in listing.rows(&groups) {
+            tr {
+                td.name { (group_link(&group.group)) }
+                td { (badge(&group.state)) }
+                td.number { (group.members) }
+                td.number { (count(group.records())) }
+                td.number { (span(group.age_ms())) }
+                td.number { (loss(group.time_to_loss_ms())) }
+                td {
+                    @for (index, it) in group.topics.iter().take(TOPICS_SHOWN).enumerate() { @if index > 0 { ", " } (topic_link(&it.topic)) }
+                    @if group.topics.len() > TOPICS_SHOWN { span.muted { " and " (group.topics.len() - TOPICS_SHOWN) " more" } }
+                }
+            }
+        }
+    };
+    let body = html! {
+        div.heading { h1 { "Groups" } (listing.search_box("Filter by name")) }
+        section.card {
+            @for id in totals.silent { p.notice { "Broker " (id) " has not responded, so its groups are missing." } }
+            @if !groups.is_empty() {
+                (table(&["Name", "State", "#Members", "#Lag", "#Lag in time", "#Time to loss", "Topics"], rows))
+                (listing.pager(groups.len(), &[]))
+            } @else if listing.filter.is_empty() {
+                (empty("No groups", html! { "A group appears a few seconds after its first consumer, such as " code { "varve consume orders -g billing" } "." }))
+            } @else {
+                (empty("No group matches", html! { a href="/ui/groups" { "Show all groups" } }))
+            }
+        }
+    };
+    Ok(Page::new("Groups", body).section(Section::Groups).refreshed())
+}
+
+/// The heading of a page below that of a group.
+pub(crate) fn subheading(group: &str, title: &str) -> Markup {
+    html! { div.heading { h1 { a.muted href="/ui/groups" { "Groups" } span.muted { " / " (group_link(group)) " / " } (title) } } }
+}
+
+pub(crate) async fn show(
+    Extension(visit): Extension<Visit>,
+    Query(GroupName { name }): Query<GroupName>,
+    Query(listing): Query<Listing>,
+) -> Result<Page, Page> {
+    let (lag, group) =
+        tokio::try_join!(visit.admin.describe_lag(&name), visit.admin.describe_group(&name))?;
+    let chart = |title, format, base| Chart { title, now_ms: visit.now_ms, format, base };
+    let points = |read: fn(&LagSample) -> i64, now: i64| -> Points {
+        let steps = lag.history.chunks(lag.history.len().div_ceil(POINTS_MAX).max(1));
+        let peaks = steps.map(|step| (step[0].time_ms, step.iter().map(read).max().unwrap_or(0)));
+        peaks
+            .chain([(visit.now_ms, now)])
+            .map(|(time_ms, value)| (time_ms.min(visit.now_ms), value.unsigned_abs()))
+            .collect()
+    };
+    let shown = visible(&name, 120);
+    let body = html! {
+        div.heading {
+            h1 { a.muted href="/ui/groups" { "Groups" } span.muted { " / " } (shown) " " (badge(&lag.state)) }
+            a.button href=(url("/ui/group/why", &[("name", &name)])) { "Why is it behind?" }
+            @if visit.may(Operation::Read, Resource::group(&name)) { a.button href=(url("/ui/group/reset", &[("name", &name)])) { "Reset offsets" } }
+        }
+        dl.card.stats {
+            (stat("Lag", plural(lag.records(), "record")))
+            (stat("Lag in time", span(lag.age_ms())))
+            (stat("Time to loss", loss(lag.time_to_loss_ms())))
+            (stat("Members", lag.members))
+            (stat("Coordinator", format!("broker {}", group.coordinator)))
+        }
+        div.pair {
+            (chart("Lag in records", count as fn(u64) -> String, 1_000).draw(&[("now", points(|it| it.records, lag.records()))]))
+            (chart("Lag in time", |seconds| span(seconds.cast_signed().saturating_mul(1_000)), 60).draw(&[("now", points(|it| it.age_ms / 1_000, lag.age_ms() / 1_000))]))
+        }
+        (partitions(&lag, &group, &listing))
+        (members(&group))
+    };
+    Ok(Page::new(shown, body).section(Section::Groups).refreshed())
+}
+
+fn partitions(lag: &GroupLag, group: &GroupDescription, listing: &Listing) -> Markup {
+    let assigned = group
+        .members
+        .iter()
+        .flat_map(|it| it.assignment.iter().map(move |at| ((&*at.topic, at.partition), it)));
+    let (owners, all): (BTreeMap<_, _>, Vec<_>) = (assigned.collect(), lag.partitions().collect());
+    let rows = html! {
+        @for (topic, it) in listing.rows(&all) {
+            tr {
+                td { a href={ "/ui/topics/" (topic) "?from=offset&partition=" (it.partition) "&at=" (it.committed.max(0)) } { (topic) "/" (it.partition) } }
+                td.number { (known(it.committed, count)) }
+                td.number { (known(it.unread.high_watermark, count)) }
+                td.number { (known(it.unread.records, count)) }
+                td.number { (known(it.unread.age_ms, span)) }
+                td.number { (loss(Some(it.unread.time_to_loss_ms))) }
+                td { (or_dash(owners.get(&(*topic, it.partition)).map(|it| visible(&it.client_id, 80)))) }
+            }
+        }
+    };
+    html! {
+        section.card {
+            header { h2 { "Partitions" } span.muted { "Transaction markers and aborted records are no lag." } }
+            @if all.is_empty() { (empty("No offsets", html! { "The group has not committed an offset in a topic that you may describe." })) }
+            @else {
+                (table(&["Partition", "#Committed", "#End", "#Lag", "#Lag in time", "#Time to loss", "Client"], rows))
+                (listing.pager(all.len(), &[("name", &lag.group)]))
+            }
+        }
+    }
+}
+
+fn members(group: &GroupDescription) -> Markup {
+    let rows = html! {
+        @for it in group.members.iter().take(MEMBERS_SHOWN) {
+            tr {
+                td { (visible(&it.client_id, 80)) }
+                td { (it.client_host.trim_start_matches('/')) }
+                td.number { (it.assignment.len()) }
+                td.data.muted { (visible(it.group_instance_id.as_ref().unwrap_or(&it.member_id), 120)) }
+            }
+        }
+    };
+    html! {
+        section.card {
+            header { h2 { "Members" } @if group.members.len() > MEMBERS_SHOWN { span.muted { "the first " (MEMBERS_SHOWN) } } }
+            @if group.members.is_empty() { (empty("No members", html! { "No consumer is connected. The offsets stay until they expire." })) }
+            @else { (table(&["Client", "Host", "#Partitions", "ID"], rows)) }
+        }
+    }
+}
+
+pub(crate) async fn why(
+    Extension(visit): Extension<Visit>,
+    Query(GroupName { name }): Query<GroupName>,
+) -> Result<Page, Page> {
+    let overview = visit.user.overview().await;
+    let sees_brokers = overview.is_some();
+    let facts = match overview {
+        Some(overview) => Facts::of(&visit.admin, overview, visit.now_ms, RATE_WINDOW).await,
+        None => Facts { now_ms: visit.now_ms, ..Facts::default() },
+    };
+    let causes = why_group(&visit.client, &facts, &name).await?;
+    let body = html! {
+        (subheading(&name, "Why"))
+        section.card {
+            @if !sees_brokers { p.notice { "Brokers, quotas and denials were not checked, because that needs Describe on the cluster." } }
+            @if causes.is_empty() { (empty("No cause found", html! { "The group keeps up. A stuck member shows after 30 s." })) }
+            (findings(&causes, visit.now_ms))
+        }
+    };
+    Ok(Page::new("Why", body).section(Section::Groups))
+}

@@ -1,0 +1,158 @@
+//! The overview: health, traffic, brokers and events.
+
+use std::collections::BTreeMap;
+
+use axum::Extension;
+use maud::{Markup, html};
+use varve_client::activity::ActivitySample;
+use varve_inspect::units::{count, latency, plural, size};
+use varve_inspect::{Facts, why_slow};
+use varve_server::overview::BrokerOverview;
+
+use crate::chart::{Chart, Points};
+use crate::content::visible;
+use crate::page::{Page, Section};
+use crate::visit::{RATE_WINDOW, Visit};
+use crate::widgets::{ago, badge, empty, findings, or_dash, rate, stat, table};
+
+const EVENTS_SHOWN: usize = 12;
+/// A chart has about this many points.
+const POINTS_MAX: i64 = 120;
+/// Each broker has two samples in a step, although their clocks are not aligned.
+const STEP_MS_MIN: i64 = 10_000;
+
+pub(crate) async fn show(Extension(visit): Extension<Visit>) -> Page {
+    let Some(overview) = visit.user.overview().await else {
+        let advice = html! { "The overview needs Describe on the cluster. You can still open your " a href="/ui/topics" { "topics" } " and " a href="/ui/groups" { "groups" } "." };
+        let body = html! { h1 { "Overview" } section.card { (empty("You may not describe the cluster", advice)) } };
+        return Page::new("Overview", body).section(Section::Overview);
+    };
+    let facts = Facts::of(&visit.admin, overview, visit.now_ms, RATE_WINDOW).await;
+    let (brokers, partitions) = (&facts.overview.brokers, &facts.overview.partitions);
+    let topics = || facts.activity.values().flat_map(|activity| &activity.topics);
+    let sum = |value: String| or_dash(facts.gaps.is_empty().then_some(value));
+    let chart = |title, format, base| Chart { title, now_ms: visit.now_ms, format, base };
+    let bytes = |read: fn(&ActivitySample) -> u64| {
+        points(&facts, |it| Some(read(it) * 1_000 / it.duration_ms.max(1)), u64::saturating_add)
+    };
+    let time = |read: fn(&ActivitySample) -> u64| {
+        points(&facts, |it| (it.produce_count > 0).then(|| read(it)), u64::max)
+    };
+    let body = html! {
+        h1 { "Overview" }
+        (health(&facts))
+        dl.card.stats {
+            (stat("Brokers", format!("{} of {}", brokers.iter().filter(|it| !it.is_fenced).count(), brokers.len())))
+            (stat("Partitions", count(partitions.len() as u64)))
+            (stat("Stored, with replicas", sum(size(topics().map(|it| it.stored_bytes).sum()))))
+            (stat("In", sum(rate(topics().map(|it| it.bytes_in_per_second).sum()))))
+            (stat("Out", sum(rate(topics().map(|it| it.bytes_out_per_second).sum()))))
+            (stat("Connections", sum(count(facts.activity.values().map(|it| it.connections).sum::<u64>()))))
+        }
+        div.pair {
+            (chart("Throughput", rate as fn(u64) -> String, 1_024).draw(&[("in", bytes(|it| it.bytes_in)), ("out", bytes(|it| it.bytes_out))]))
+            (chart("Produce latency", latency, 1_000).draw(&[("p99", time(|it| it.produce_p99_us)), ("p50", time(|it| it.produce_p50_us))]))
+        }
+        (racks(&facts))
+        (events(&facts))
+    };
+    Page::new("Overview", body).section(Section::Overview).refreshed()
+}
+
+fn health(facts: &Facts) -> Markup {
+    let (health, causes) = (facts.overview.health(), why_slow(facts));
+    let (tone, title) = match (
+        health.is_healthy(),
+        causes.is_empty() && health.warnings.is_empty() && facts.gaps.is_empty(),
+    ) {
+        (false, _) => ("bad", "The cluster has problems"),
+        (true, false) => ("warn", "The cluster works, but needs attention"),
+        (true, true) => ("good", "The cluster is healthy"),
+    };
+    html! {
+        section class={ "card health " (tone) } aria-label="Health" {
+            h2 { (title) @if tone == "good" { span.muted { "Every partition has a leader, and all replicas are in sync." } } }
+            ul { @for line in health.reasons.iter().chain(&health.warnings) { li { (line) } } @for gap in &facts.gaps { li { "not checked: " (gap) } } }
+            (findings(&causes, facts.now_ms))
+        }
+    }
+}
+
+/// The mean of each broker in each step of time, combined over the brokers.
+fn points(
+    facts: &Facts,
+    read: impl Fn(&ActivitySample) -> Option<u64>,
+    combine: fn(u64, u64) -> u64,
+) -> Points {
+    let age_ms = |now_ms: i64, sample: &ActivitySample| (now_ms - sample.time_ms).max(0);
+    let oldest_ms =
+        facts.activity.values().filter_map(|it| Some(age_ms(it.now_ms, it.samples.first()?))).max();
+    let step_ms = (oldest_ms.unwrap_or(0) / POINTS_MAX).max(STEP_MS_MIN);
+    let mut points = Points::new();
+    for activity in facts.activity.values() {
+        let mut steps: BTreeMap<i64, Vec<u64>> = BTreeMap::new();
+        for sample in &activity.samples {
+            // A broker with many groups has fewer samples, and each one covers several steps.
+            let first = age_ms(activity.now_ms, sample) / step_ms;
+            let covered = (sample.duration_ms.cast_signed() / step_ms).clamp(1, POINTS_MAX);
+            (first..first + covered)
+                .for_each(|step| steps.entry(step).or_default().extend(read(sample)));
+        }
+        for (step, values) in steps.into_iter().filter(|(_, values)| !values.is_empty()) {
+            let point = points.entry(facts.now_ms - step * step_ms).or_default();
+            *point = combine(*point, values.iter().sum::<u64>() / values.len() as u64);
+        }
+    }
+    points
+}
+
+fn racks(facts: &Facts) -> Markup {
+    let mut racks: BTreeMap<Option<&str>, Vec<&BrokerOverview>> = BTreeMap::new();
+    facts
+        .overview
+        .brokers
+        .iter()
+        .for_each(|it| racks.entry(it.rack.as_deref()).or_default().push(it));
+    html! {
+        div.racks {
+            @for (rack, brokers) in racks {
+                section.card {
+                    header { h2 { (rack.unwrap_or("No rack")) } span.muted { (plural(brokers.len(), "broker")) } }
+                    @for it in brokers { (broker(facts, it)) }
+                }
+            }
+        }
+    }
+}
+
+fn broker(facts: &Facts, broker: &BrokerOverview) -> Markup {
+    let (id, overview) = (broker.id, &facts.overview);
+    let activity = facts.activity.get(&id);
+    let leads = overview.partitions.iter().filter(|it| it.leader == Some(id)).count();
+    let holds = overview.partitions.iter().filter(|it| it.replicas.contains(&id)).count();
+    html! {
+        article.broker {
+            h3 { "Broker " (id) " " (badge(broker.state())) @if overview.controller == Some(id) { " " span.badge.plain { "controller" } } }
+            p.muted { "leads " (count(leads as u64)) " of " (plural(holds, "replica")) " · " (or_dash(activity.map(|it| size(it.disk_free_bytes)))) " free" }
+            @if let Some(it) = activity {
+                progress value=(it.disk_total_bytes.saturating_sub(it.disk_free_bytes)) max=(it.disk_total_bytes) aria-label="Used disk space" {}
+            }
+        }
+    }
+}
+
+fn events(facts: &Facts) -> Markup {
+    let rows = html! {
+        @for event in facts.events.iter().rev().take(EVENTS_SHOWN) {
+            tr { td.muted.nowrap { (ago(event.time_ms, facts.now_ms)) } td { (visible(&event.subject, 120)) } td { (visible(&event.change, 200)) } td.muted { (visible(&event.reason, 200)) } }
+        }
+    };
+    html! {
+        section.card {
+            header { h2 { "Recent events" } code.muted { "varve cluster events" } }
+            @if facts.events.is_empty() {
+                (empty("No events", html! { "Elections and changes of topics appear here. They need DescribeConfigs on the cluster." }))
+            } @else { (table(&["When", "Subject", "Change", "Reason"], rows)) }
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Reads one page of records from several partitions, forward or backward, within limits.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use maud::Markup;
+use memchr::memmem::Finder;
+use varve_client::{
+    AdminError, ConsumerRecord, IsolationLevel, OffsetSpec, PartitionDescription, TopicPartition,
+};
+use varve_runtime::clock;
+
+use crate::visit::Visit;
+
+pub(crate) const ROWS_MAX: usize = 50;
+pub(crate) const PARTITIONS_MAX: usize = 64;
+/// A scan starts no further read after one of these limits.
+const SCAN_RECORDS_MAX: usize = 200_000;
+const SCAN_BYTES_MAX: usize = 64 << 20;
+const SCAN_TIME_MAX: Duration = Duration::from_secs(2);
+/// The offsets of one read grow from the first number to the second, while records are small.
+const WINDOW: Range<i64> = 8..8_192;
+const FETCH_BYTES: Range<usize> = (32 << 10)..(1 << 20);
+
+/// One offset for each of these partitions that has a leader.
+pub(crate) async fn offsets(
+    visit: &Visit,
+    topic: &str,
+    partitions: &[PartitionDescription],
+    spec: OffsetSpec,
+) -> Result<BTreeMap<i32, i64>, AdminError> {
+    let led = partitions.iter().filter(|it| it.leader.is_some());
+    let asked: Vec<_> = led.map(|it| (TopicPartition::new(topic, it.partition), spec)).collect();
+    let listed = visit.admin.list_offsets(&asked, IsolationLevel::ReadCommitted).await?;
+    let found =
+        listed.into_iter().filter(|(_, it)| !it.as_ref().is_err_and(AdminError::is_retriable));
+    found.map(|(at, listed)| Ok((at.partition, listed?.offset))).collect()
+}
+
+/// The offsets that a `read_committed` consumer can read.
+pub(crate) async fn readable_ranges(
+    visit: &Visit,
+    topic: &str,
+    partitions: &[PartitionDescription],
+) -> Result<BTreeMap<i32, Range<i64>>, AdminError> {
+    let list = |spec| offsets(visit, topic, partitions, spec);
+    let (starts, ends) = tokio::try_join!(list(OffsetSpec::Earliest), list(OffsetSpec::Latest))?;
+    Ok(starts
+        .into_iter()
+        .filter_map(|(number, start)| Some((number, start..*ends.get(&number)?)))
+        .collect())
+}
+
+/// What a scan looks for.
+pub(crate) struct Scan<'a> {
+    pub(crate) visit: &'a Visit,
+    pub(crate) topic: &'a str,
+    pub(crate) is_backward: bool,
+    /// Empty for all records.
+    pub(crate) text: Finder<'a>,
+    /// "key", "value" or "headers"; anything else means all.
+    pub(crate) field: &'a str,
+    /// Only the row of a record is kept, because the record holds its whole batch in memory.
+    pub(crate) row: fn(&ConsumerRecord) -> Markup,
+}
+
+pub(crate) struct Scanned {
+    pub(crate) rows: Vec<Markup>,
+    pub(crate) record_count: usize,
+    /// For each partition with more records: the offset that divides them from those of this page.
+    pub(crate) rest: BTreeMap<i32, i64>,
+}
+
+#[derive(Default)]
+struct Effort {
+    records: AtomicUsize,
+    bytes: AtomicUsize,
+}
+
+struct Reader {
+    at: TopicPartition,
+    unread: Range<i64>,
+    window: i64,
+    /// In the order of the page.
+    found: VecDeque<Found>,
+}
+
+struct Found {
+    offset: i64,
+    timestamp_ms: i64,
+    row: Markup,
+}
+
+impl Scan<'_> {
+    /// Merges the partitions by time, and keeps the order within each one.
+    pub(crate) async fn run(
+        &self,
+        ranges: BTreeMap<i32, Range<i64>>,
+    ) -> Result<Scanned, AdminError> {
+        let reader = |(number, unread)| Reader {
+            at: TopicPartition::new(self.topic, number),
+            unread,
+            window: WINDOW.start,
+            found: VecDeque::new(),
+        };
+        let mut readers: Vec<_> = ranges.into_iter().map(reader).collect();
+        let (began, effort, mut rows) = (clock::now(), Effort::default(), Vec::new());
+        while rows.len() < ROWS_MAX {
+            let may_read = effort.records.load(Ordering::Relaxed) < SCAN_RECORDS_MAX
+                && effort.bytes.load(Ordering::Relaxed) < SCAN_BYTES_MAX
+                && clock::since(began) < SCAN_TIME_MAX;
+            let waiting = readers
+                .iter_mut()
+                .filter(|it| may_read && it.found.is_empty() && !it.unread.is_empty());
+            let reads: Vec<_> = waiting.map(|reader| self.read(reader, &effort)).collect();
+            if !try_join_all(reads).await?.is_empty() {
+                continue;
+            }
+            let order = |found: &Found| {
+                if self.is_backward { !found.timestamp_ms } else { found.timestamp_ms }
+            };
+            let next = readers
+                .iter_mut()
+                .filter(|it| !it.found.is_empty())
+                .min_by_key(|it| order(&it.found[0]));
+            let Some(found) = next.and_then(|reader| reader.found.pop_front()) else { break };
+            rows.push(found.row);
+        }
+        let rest = readers.iter().filter_map(|reader| {
+            let edge = if self.is_backward { reader.unread.end } else { reader.unread.start };
+            let found = reader.found.front().map(|it| it.offset + i64::from(self.is_backward));
+            Some((reader.at.partition, found.or((!reader.unread.is_empty()).then_some(edge))?))
+        });
+        Ok(Scanned { rest: rest.collect(), rows, record_count: effort.records.into_inner() })
+    }
+
+    /// Reads the next window of one partition.
+    async fn read(&self, reader: &mut Reader, effort: &Effort) -> Result<(), AdminError> {
+        let Range { start, end } = reader.unread;
+        let window = match self.is_backward {
+            true => start.max(end - reader.window)..end,
+            false => start..end.min(start.saturating_add(reader.window)),
+        };
+        reader.unread = if self.is_backward { start..window.start } else { window.end..end };
+        let (mut offset, mut bytes) = (window.start, 0);
+        let bytes_max = (reader.window as usize * 1_024).clamp(FETCH_BYTES.start, FETCH_BYTES.end);
+        while offset < window.end {
+            let mut page =
+                self.visit.client.read_records(&reader.at, offset, bytes_max as i32).await?;
+            bytes += page.size_bytes();
+            while let Some(record) = page.next_record()?.filter(|it| it.offset < window.end) {
+                effort.records.fetch_add(1, Ordering::Relaxed);
+                if self.matches(&record) {
+                    self.keep(reader, &record);
+                }
+            }
+            if page.next_offset() <= offset {
+                break;
+            }
+            offset = page.next_offset();
+        }
+        effort.bytes.fetch_add(bytes, Ordering::Relaxed);
+        if bytes <= FETCH_BYTES.end {
+            reader.window = (4 * reader.window).min(WINDOW.end);
+        }
+        Ok(())
+    }
+
+    /// Keeps at most one page. The records beyond it become unread again.
+    fn keep(&self, reader: &mut Reader, record: &ConsumerRecord) {
+        let found = || Found {
+            offset: record.offset,
+            timestamp_ms: record.timestamp_ms,
+            row: (self.row)(record),
+        };
+        let is_full = reader.found.len() == ROWS_MAX;
+        match (self.is_backward, is_full) {
+            (false, true) => reader.unread.start = reader.unread.start.min(record.offset),
+            (false, false) => reader.found.push_back(found()),
+            (true, _) => {
+                if let Some(dropped) = reader.found.pop_back_if(|_| is_full) {
+                    reader.unread.end = dropped.offset + 1;
+                }
+                reader.found.push_front(found());
+            }
+        }
+    }
+
+    fn matches(&self, record: &ConsumerRecord) -> bool {
+        let has =
+            |bytes: Option<&bytes::Bytes>| bytes.is_some_and(|it| self.text.find(it).is_some());
+        let in_headers =
+            || record.headers.iter().any(|it| has(Some(&it.key)) || has(it.value.as_ref()));
+        match self.field {
+            _ if self.text.needle().is_empty() => true,
+            "key" => has(record.key.as_ref()),
+            "value" => has(record.value.as_ref()),
+            "headers" => in_headers(),
+            _ => has(record.key.as_ref()) || has(record.value.as_ref()) || in_headers(),
+        }
+    }
+}

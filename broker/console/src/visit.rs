@@ -1,0 +1,103 @@
+//! The user of one request, and the client that acts for that user.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use varve_client::acl::{Operation, Resource};
+use varve_client::{Admin, Client, Dial, Dialing, GroupLag, Stream};
+use varve_inspect::ask_each;
+use varve_runtime::clock;
+use varve_server::http::ConsoleUser;
+
+use crate::page::Page;
+
+/// Somebody waits for the page, so errors are retried only briefly.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The rates of topics are the means over this time.
+pub(crate) const RATE_WINDOW: Duration = Duration::from_secs(30);
+
+#[derive(Clone)]
+pub(crate) struct Visit {
+    pub(crate) user: ConsoleUser,
+    pub(crate) client: Client,
+    pub(crate) admin: Admin,
+    /// In milliseconds since 1970.
+    pub(crate) now_ms: i64,
+}
+
+/// The size of a topic without its followers, and its rates in bytes per second.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    pub(crate) bytes: u64,
+    pub(crate) rate_in: u64,
+    pub(crate) rate_out: u64,
+}
+
+/// What all brokers report about their topics and groups.
+pub(crate) struct Totals {
+    /// `None` if the user may not describe the cluster, or a broker has not responded.
+    pub(crate) usage: Option<BTreeMap<String, Usage>>,
+    /// Sorted by name.
+    pub(crate) groups: Vec<GroupLag>,
+    /// The brokers whose groups are missing.
+    pub(crate) silent: Vec<i32>,
+}
+
+impl Visit {
+    pub(crate) async fn open(user: ConsoleUser) -> Result<Self, Page> {
+        let builder = Client::builder(user.bootstrap_address()).client_id("varve-console");
+        let builder = builder.api_timeout(CALL_TIMEOUT).request_timeout(CALL_TIMEOUT);
+        let client =
+            builder.dial_with(Tunnels(user.clone())).build().await.map_err(Page::unavailable)?;
+        Ok(Self { user, admin: client.admin(), client, now_ms: clock::wall().0 })
+    }
+
+    /// Whether a page offers a change.
+    pub(crate) fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        !self.user.is_read_only() && self.user.allows(operation, resource)
+    }
+
+    pub(crate) async fn broker_ids(&self) -> Result<Vec<i32>, Page> {
+        Ok(self.admin.describe_cluster().await?.brokers.iter().map(|broker| broker.id).collect())
+    }
+
+    pub(crate) async fn totals(&self, with_usage: bool) -> Result<Totals, Page> {
+        let ids = self.broker_ids().await?;
+        let with_usage = with_usage && self.user.allows(Operation::Describe, Resource::CLUSTER);
+        let (activity, lags) = tokio::join!(
+            ask_each(if with_usage { &ids } else { &[] }, |id| self
+                .admin
+                .describe_activity(id, RATE_WINDOW)),
+            ask_each(&ids, |id| self.admin.list_lags(id)),
+        );
+        let is_complete = activity.len() == ids.len();
+        let mut usage: BTreeMap<String, Usage> = BTreeMap::new();
+        for topic in activity.into_values().flat_map(|activity| activity.topics) {
+            let sum = usage.entry(topic.topic).or_default();
+            sum.bytes += topic.led_bytes;
+            sum.rate_in += topic.bytes_in_per_second;
+            sum.rate_out += topic.bytes_out_per_second;
+        }
+        let silent = ids.into_iter().filter(|id| !lags.contains_key(id)).collect();
+        let mut groups: Vec<_> = lags.into_values().flatten().collect();
+        groups.sort_by(|left, right| left.group.cmp(&right.group));
+        // After a failover, two brokers report a group for a moment.
+        groups.dedup_by(|left, right| left.group == right.group);
+        Ok(Totals { usage: is_complete.then_some(usage), groups, silent })
+    }
+}
+
+struct Tunnels(ConsoleUser);
+
+impl Dial for Tunnels {
+    fn dial(&self, host: &str, port: u16) -> Dialing {
+        let stream = self.0.connect(host, port).map(|stream| Box::new(stream) as Box<dyn Stream>);
+        Box::pin(std::future::ready(stream))
+    }
+}
+
+impl std::fmt::Debug for Tunnels {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Tunnels").field(&self.0.name()).finish()
+    }
+}

@@ -1,0 +1,193 @@
+//! The parts that several pages use.
+
+use std::fmt::Display;
+
+use maud::{Markup, html};
+use serde::Deserialize;
+use varve_inspect::Finding;
+use varve_inspect::timestamp::readable;
+use varve_inspect::units::{count, size, span};
+
+use crate::content::visible;
+use crate::page::Page;
+
+/// The rows of one page of a table.
+const ROWS_MAX: usize = 100;
+
+/// Which rows of a long table are shown.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Listing {
+    pub(crate) filter: String,
+    /// From 0.
+    page: usize,
+}
+
+impl Listing {
+    pub(crate) fn accepts(&self, name: &str) -> bool {
+        self.filter.is_empty() || name.to_lowercase().contains(&self.filter.to_lowercase())
+    }
+
+    pub(crate) fn rows<'a, T>(&self, all: &'a [T]) -> &'a [T] {
+        all.chunks(ROWS_MAX).nth(self.page_of(all.len())).unwrap_or_default()
+    }
+
+    fn page_of(&self, total: usize) -> usize {
+        self.page.min(total.saturating_sub(1) / ROWS_MAX)
+    }
+
+    pub(crate) fn search_box(&self, label: &str) -> Markup {
+        html! { form.search role="search" { input type="search" name="filter" value=(self.filter) placeholder=(label) aria-label=(label); } }
+    }
+
+    /// Links to the other pages. They keep the parameters in `kept`.
+    pub(crate) fn pager(&self, total: usize, kept: &[(&str, &str)]) -> Markup {
+        let page = self.page_of(total);
+        let link = |page: usize| {
+            url("", &[kept, &[("filter", &self.filter), ("page", &page.to_string())]].concat())
+        };
+        let end = total.min((page + 1) * ROWS_MAX);
+        html! {
+            @if total > ROWS_MAX {
+                nav.pager aria-label="Pages" {
+                    span.muted { (page * ROWS_MAX + 1) " to " (end) " of " (count(total as u64)) }
+                    @if page > 0 { a.button href=(link(page - 1)) { "Previous" } }
+                    @if end < total { a.button href=(link(page + 1)) { "Next" } }
+                }
+            }
+        }
+    }
+}
+
+/// A path with the parameters that have a value.
+pub(crate) fn url(path: &str, parameters: &[(&str, &str)]) -> String {
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    query.extend_pairs(parameters.iter().filter(|(_, value)| !value.is_empty()));
+    format!("{path}?{}", query.finish())
+}
+
+pub(crate) fn topic_link(topic: &str) -> Markup {
+    html! { a href={ "/ui/topics/" (topic) } { (topic) } }
+}
+
+pub(crate) fn group_link(group: &str) -> Markup {
+    html! { a href=(url("/ui/group", &[("name", group)])) { (visible(group, 120)) } }
+}
+
+/// A table with these headings. Those that start with `#` are over numbers.
+pub(crate) fn table(headings: &[&str], rows: Markup) -> Markup {
+    html! {
+        div.scroll tabindex="0" {
+            table {
+                thead { tr { @for heading in headings { th.number[heading.starts_with('#')] scope="col" { (heading.trim_start_matches('#')) } } } }
+                tbody { (rows) }
+            }
+        }
+    }
+}
+
+pub(crate) fn empty(title: &str, advice: Markup) -> Markup {
+    html! { div.empty { h3 { (title) } p.muted { (advice) } } }
+}
+
+pub(crate) fn stat(label: &str, value: impl Display) -> Markup {
+    html! { div.stat { dt { (label) } dd { (value) } } }
+}
+
+/// The state of a group or a broker, with its colour.
+pub(crate) fn badge(state: &str) -> Markup {
+    let tone = match state {
+        "Stable" | "alive" => "good",
+        "down" | "ejected" | "Dead" => "bad",
+        "Empty" => "plain",
+        _ => "warn",
+    };
+    html! { span class={ "badge " (tone) } { (state) } }
+}
+
+pub(crate) fn rate(bytes_per_second: u64) -> String {
+    format!("{}/s", size(bytes_per_second))
+}
+
+/// A value that is unknown, or that the user may not see, is a dash.
+pub(crate) fn or_dash(value: Option<String>) -> String {
+    value.unwrap_or_else(|| "–".to_owned())
+}
+
+pub(crate) fn ago(time_ms: i64, now_ms: i64) -> Markup {
+    let age_ms = now_ms.saturating_sub(time_ms).max(0) / 1_000 * 1_000;
+    html! { time title={ (readable(time_ms)) " UTC" } { (span(age_ms)) " ago" } }
+}
+
+pub(crate) fn findings(findings: &[Finding], now_ms: i64) -> Markup {
+    html! {
+        @for finding in findings.iter().take(10) {
+            article.finding {
+                h3 { (visible(&finding.cause, 600)) @if let Some(since_ms) = finding.since_ms { span.muted { " · began " (ago(since_ms, now_ms)) } } }
+                ul { @for line in &finding.evidence { li { (visible(line, 600)) } } }
+                p { strong { "Next: " } (finding.advice) }
+                p { code { (visible(&finding.command, 600)) } }
+            }
+        }
+    }
+}
+
+/// A form that a button opens.
+pub(crate) struct Dialog<'a> {
+    pub(crate) button: &'a str,
+    pub(crate) title: &'a str,
+    pub(crate) action: &'a str,
+    /// The message after a success.
+    pub(crate) done: &'a str,
+    /// A destructive form asks for this name; see [`confirm`].
+    pub(crate) confirms: Option<&'a str>,
+}
+
+impl Dialog<'_> {
+    pub(crate) fn with(&self, fields: Markup) -> Markup {
+        let is_destructive = self.confirms.is_some();
+        html! {
+            button.risky[is_destructive] type="button" data-open { (self.button) }
+            dialog aria-label=(self.title) {
+                form method="post" action=(self.action) data-done=(self.done) {
+                    h2 { (self.title) }
+                    (fields)
+                    @if let Some(name) = self.confirms { (confirmation(name)) }
+                    div.actions {
+                        button type="button" data-close { "Cancel" }
+                        button.primary[!is_destructive].danger[is_destructive] { (self.button) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub(crate) fn confirmation(name: &str) -> Markup {
+    html! { label { span { "Type " code { (name) } " to confirm" } input name="confirm" autocomplete="off" required; } }
+}
+
+/// Checks the name that the user has typed into a destructive form.
+pub(crate) fn confirm(typed: &str, name: &str) -> Result<(), Page> {
+    match typed == name {
+        true => Ok(()),
+        false => Err(Page::invalid(format!("Nothing was changed. Type {name} to confirm."))),
+    }
+}
+
+/// Reads a number from a field. `None` if the field is empty.
+pub(crate) fn number<T: std::str::FromStr>(text: &str, what: &str) -> Result<Option<T>, Page> {
+    let invalid = |_| Page::invalid(format!("{what} must be a whole number."));
+    Some(text.trim())
+        .filter(|text| !text.is_empty())
+        .map(|text| text.parse().map_err(invalid))
+        .transpose()
+}
+
+/// Reads a time from a field, in milliseconds since 1970.
+pub(crate) fn time(text: &str, now_ms: i64) -> Result<i64, Page> {
+    let parsed = varve_inspect::timestamp::parse(text, now_ms).filter(|time_ms| *time_ms >= 0);
+    parsed.ok_or_else(|| {
+        Page::invalid("Write a time in UTC, such as 2026-01-31 12:00, or one such as -15m.")
+    })
+}

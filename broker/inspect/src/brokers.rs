@@ -1,0 +1,237 @@
+//! Causes that several questions share: the quorum, sick brokers, certificates, quotas and denials.
+
+use std::collections::BTreeMap;
+
+use varve_client::DescribedDenial;
+use varve_client::activity::{DISK_FAULT, Incident, SLOW_LINK, SLOW_SYNCS, THROTTLED};
+use varve_server::overview::BrokerOverview;
+
+use crate::facts::Facts;
+use crate::finding::{Finding, quote, some_of};
+use crate::timestamp::readable;
+use crate::units::{latency, plural, size, span};
+
+/// A client that is throttled sends a request at least this often, unless it is far above its quota.
+const THROTTLE_AGE_MS_MAX: i64 = 30_000;
+const FAILED_DISK: &str = "failed disk";
+
+fn failed_disk(broker: i32) -> Finding {
+    Finding::new("failed-disk", format!("broker {broker} has a {FAILED_DISK}"))
+        .evidence("a write or a sync has failed; the broker's log has the error".to_owned())
+        .next("repair or replace the disk, then restart the broker", "varve cluster health --watch")
+}
+
+impl Facts {
+    /// A lost quorum, and then what is wrong with each wanted broker.
+    pub(crate) fn broker_causes(&self, is_wanted: impl Fn(i32) -> bool) -> Vec<Finding> {
+        let brokers = self.overview.brokers.iter().filter(|broker| is_wanted(broker.id));
+        let causes = brokers.filter_map(|it| self.absence(it).or_else(|| self.sickness(it)));
+        self.lost_quorum()
+            .into_iter()
+            .chain(causes)
+            .chain(self.expired_certificates(&is_wanted))
+            .collect()
+    }
+
+    fn lost_quorum(&self) -> Option<Finding> {
+        let overview =
+            Some(&self.overview).filter(|it| it.controller.is_none() && !it.brokers.is_empty())?;
+        let down = overview.brokers.iter().filter(|it| it.is_fenced).map(|it| it.id);
+        let finding = Finding::new(
+            "no-quorum",
+            "the cluster has no controller, because the metadata quorum has no majority",
+        )
+        .evidence(format!("brokers that do not respond: {}", some_of(down)))
+        .evidence(
+            "without a controller, no leader is elected and no in-sync set changes".to_owned(),
+        );
+        Some(finding.next(
+            "start the brokers that are down, and wait for the quorum",
+            "varve cluster health --watch",
+        ))
+    }
+
+    fn absence(&self, broker: &BrokerOverview) -> Option<Finding> {
+        let id = broker.id;
+        if let Some(address) = self.unreachable.get(&id) {
+            let finding = Finding::new(
+                "unreachable-address",
+                format!("broker {id} advertises {address}, which does not respond"),
+            )
+            .evidence(
+                "the controller receives its heartbeats, but clients on this machine cannot use it"
+                    .to_owned(),
+            );
+            let advice =
+                "correct `advertised` of its listener and restart it, or open the firewall";
+            return Some(finding.next(advice, "varve config explain listeners.kafka.advertised"));
+        }
+        if !broker.is_fenced {
+            return None;
+        }
+        let stop = self.last_event(&format!("broker {id}"), &["shutting down", "unfenced"]);
+        if let Some(stop) = stop.filter(|it| it.reason.ends_with(FAILED_DISK)) {
+            return Some(failed_disk(id).since(stop.time_ms));
+        }
+        let event = self.last_event(&format!("broker {id}"), &["fenced"]);
+        let finding = Finding::new("broker-down", format!("broker {id} is down"))
+            .since(event.map(|event| event.time_ms))
+            .evidence(event.map_or("it does not respond".to_owned(), |it| {
+                format!("the controller has fenced it ({})", it.reason)
+            }));
+        Some(finding.next(
+            format!("start broker {id}; its log says why it has stopped"),
+            "varve cluster health --watch",
+        ))
+    }
+
+    fn sickness(&self, broker: &BrokerOverview) -> Option<Finding> {
+        let id = broker.id;
+        let (slow_syncs, slow_link) = (
+            self.conditions(id, SLOW_SYNCS).next(),
+            self.conditions(id, SLOW_LINK).find(|it| self.is_up(&it.subject)),
+        );
+        let fault = (broker.report.fault.as_deref().or(broker.ejected_for.as_deref()))
+            .or(slow_syncs.map(|_| "slow disk"))
+            .or(slow_link
+                .filter(|_| self.slow_links_of(id) > 1 || self.activity.len() == 2)
+                .map(|_| "slow link to other brokers"))?;
+        let ejection = broker
+            .ejected_for
+            .as_ref()
+            .and_then(|_| self.last_event(&format!("broker {id}"), &["ejected"]));
+        let incidents = self.conditions(id, DISK_FAULT).chain(slow_syncs).chain(slow_link);
+        let since_ms = incidents.map(|it| it.since_ms).chain(ejection.map(|it| it.time_ms)).min();
+        let activity = self.activity.get(&id);
+        let (kind, evidence, advice, command) = match fault {
+            "full disk" => (
+                "full-disk",
+                activity.map(|it| {
+                    format!(
+                        "{} of {} are free, which is below storage.free_bytes_min",
+                        size(it.disk_free_bytes),
+                        size(it.disk_total_bytes)
+                    )
+                }),
+                "enlarge the disk, delete a topic or old records, or lower a retention",
+                "varve topic trim-prefix --help",
+            ),
+            FAILED_DISK => return Some(failed_disk(id).since(since_ms)),
+            "hung disk" | "slow disk" => (
+                if fault == "hung disk" { "hung-disk" } else { "slow-disk" },
+                activity
+                    .and_then(|it| it.samples.last())
+                    .map(|it| format!("its last syncs took {} on average", latency(it.sync_us))),
+                "check the disk, the kernel's log, and other programs that use the disk",
+                "varve cluster events --since -10m",
+            ),
+            _ => (
+                "slow-link",
+                slow_link.map(|it| format!("its pings to broker {} are late", it.subject)),
+                "check its network and its processor load",
+                "varve cluster events --since -10m",
+            ),
+        };
+        let ejected = broker.ejected_for.as_ref().map(|_| {
+            "the controller has ejected it, so other brokers lead where they can".to_owned()
+        });
+        let finding = Finding::new(kind, format!("broker {id} has a {fault}"));
+        Some(finding.since(since_ms).evidence(evidence).evidence(ejected).next(advice, command))
+    }
+
+    fn is_up(&self, broker: &str) -> bool {
+        broker.parse().is_ok_and(|id| self.activity.contains_key(&id))
+    }
+
+    /// Both ends report a slow link, so the broker with several is the sick one.
+    fn slow_links_of(&self, broker: i32) -> usize {
+        self.conditions(broker, SLOW_LINK).filter(|it| self.is_up(&it.subject)).count()
+    }
+
+    fn expired_certificates(
+        &self,
+        is_wanted: impl Fn(i32) -> bool,
+    ) -> impl Iterator<Item = Finding> {
+        self.activity.iter().filter(move |(id, _)| is_wanted(**id)).flat_map(|(id, activity)| {
+            activity.certificates.iter().filter(|it| it.expires_ms <= activity.now_ms).map(
+                move |it| {
+                    Finding::new(
+                        "expired-certificate",
+                        format!("broker {id} has the expired certificate {}", it.file),
+                    )
+                    .since(it.expires_ms)
+                    .evidence(format!(
+                        "it was valid until {} UTC, so new TLS connections fail",
+                        readable(it.expires_ms)
+                    ))
+                    .next("replace the file; the broker loads it without a restart", "varve doctor")
+                },
+            )
+        })
+    }
+
+    /// One finding for each wanted client and quota.
+    pub(crate) fn throttles(&self, is_wanted: impl Fn(&Incident) -> bool) -> Vec<Finding> {
+        let mut by_client: BTreeMap<_, Vec<(i32, &Incident)>> = BTreeMap::new();
+        for (id, it) in
+            self.incidents(THROTTLED, THROTTLE_AGE_MS_MAX).filter(|(_, it)| is_wanted(it))
+        {
+            by_client.entry((&it.principal, &it.subject, &it.detail)).or_default().push((id, it));
+        }
+        let finding = |((principal, client, quota), found): (_, Vec<(i32, &Incident)>)| {
+            let count: u64 = found.iter().map(|(_, it)| it.count).sum();
+            let brokers = some_of(found.iter().map(|(id, _)| id));
+            Finding::new(
+                "quota",
+                format!("the quota {quota} throttles client {client} of {principal}"),
+            )
+            .since(found.iter().map(|(_, it)| it.since_ms).min())
+            .evidence(format!(
+                "it was found above the quota {}, on broker {brokers}",
+                plural(count, "time")
+            ))
+            .next("raise the quota, or lower the client's rate", "varve security quota list")
+        };
+        by_client.into_iter().map(finding).collect()
+    }
+
+    /// One finding for each user and operation that was denied on a resource, such as `Topic:orders`.
+    pub(crate) fn denials_on(
+        &self,
+        resource: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Vec<Finding> {
+        let mut by_user: BTreeMap<_, Vec<&DescribedDenial>> = BTreeMap::new();
+        for denial in self.denials.iter().filter(|it| it.result == "denied") {
+            let action = denial.action.split_once(" on ");
+            if let Some((operation, _)) =
+                action.filter(|(operation, it)| *it == resource && is_wanted(operation))
+            {
+                by_user.entry((denial.principal.as_str(), operation)).or_default().push(denial);
+            }
+        }
+        let finding = |((principal, operation), found): ((&str, &str), Vec<&DescribedDenial>)| {
+            let (first, last) = (found[0], found[found.len() - 1]);
+            let count = plural(found.iter().map(|it| it.count).sum::<i64>(), "denial");
+            let user = quote(principal.strip_prefix("User:").unwrap_or(principal));
+            let (kind, name) = resource.split_once(':').unwrap_or_default();
+            let argument = quote(&format!("{}:{name}", kind.to_lowercase()));
+            Finding::new("denial", format!("{principal} is denied {operation} on {resource}"))
+                .since(first.time_ms)
+                .evidence(format!(
+                    "{count}, the last one {} ago from {}: {}",
+                    span((self.now_ms - last.time_ms).max(0)),
+                    last.host,
+                    last.reason
+                ))
+                .next(
+                    "if the user should have this right, give it with varve security grant",
+                    format!(
+                        "varve security explain {user} {} {argument}",
+                        operation.to_lowercase()
+                    ),
+                )
+        };
+        by_user.into_iter().map(finding).collect()
+    }
+}

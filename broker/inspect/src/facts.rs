@@ -1,0 +1,140 @@
+//! What the brokers report about the cluster and about themselves.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use varve_client::activity::{BrokerActivity, Incident};
+use varve_client::{Admin, AdminError, ClusterEvent, DescribedDenial, ErrorCode};
+use varve_server::overview::ClusterOverview;
+
+use crate::gather::{Gathered, gather};
+
+/// A broker may need a second for the lag of its followers.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// Requests about the whole cluster take long only if brokers do not respond.
+const GATHER_TIMEOUT: Duration = Duration::from_secs(15);
+const EVENTS_MAX: u32 = 2_000;
+/// A client often stops at its first error, and somebody looks a little later.
+pub(crate) const RECENT_MS: i64 = 120_000;
+
+#[derive(Debug, Default)]
+pub struct Facts {
+    /// In milliseconds since 1970.
+    pub now_ms: i64,
+    /// Empty if the user may not describe the cluster.
+    pub overview: ClusterOverview,
+    /// Of the brokers that have responded.
+    pub activity: BTreeMap<i32, BrokerActivity>,
+    /// Oldest first.
+    pub events: Vec<ClusterEvent>,
+    /// Of the last two minutes, oldest first.
+    pub denials: Vec<DescribedDenial>,
+    /// Brokers that send heartbeats, but do not respond at their advertised address.
+    pub unreachable: BTreeMap<i32, String>,
+    /// What could not be checked, and why.
+    pub gaps: Vec<String>,
+}
+
+impl Facts {
+    /// Asks all brokers. The rates of topics are the means over `window`.
+    ///
+    /// # Errors
+    /// If no broker describes the cluster.
+    pub async fn gather(admin: &Admin, now_ms: i64, window: Duration) -> Result<Self, AdminError> {
+        let gap = match tokio::time::timeout(GATHER_TIMEOUT, gather(admin)).await {
+            Ok(Ok(Gathered { overview, cluster })) => {
+                let has_controller = overview.controller.is_some();
+                let is_silent = |id| overview.brokers.iter().any(|it| it.id == id && it.is_fenced);
+                let unreachable = cluster
+                    .brokers
+                    .iter()
+                    .filter(|it| has_controller && !it.is_fenced && is_silent(it.id));
+                let unreachable =
+                    unreachable.map(|it| (it.id, format!("{}:{}", it.host, it.port))).collect();
+                return Ok(Self { unreachable, ..Self::of(admin, overview, now_ms, window).await });
+            }
+            Ok(Err(error)) if error.code() == Some(ErrorCode::ClusterAuthorizationFailed) => {
+                "the user needs Describe and DescribeConfigs on the cluster"
+            }
+            Ok(Err(error)) => return Err(error),
+            Err(_) => "the brokers do not respond in time",
+        };
+        let gaps = vec![format!("brokers, quotas and denials, because {gap}")];
+        Ok(Self { now_ms, gaps, ..Self::default() })
+    }
+
+    /// Completes an overview with what its running brokers report.
+    pub async fn of(
+        admin: &Admin,
+        overview: ClusterOverview,
+        now_ms: i64,
+        window: Duration,
+    ) -> Self {
+        let ids: Vec<i32> =
+            overview.brokers.iter().filter(|it| !it.is_fenced).map(|it| it.id).collect();
+        let (activity, security, events) = tokio::join!(
+            ask_each(&ids, |id| admin.describe_activity(id, window)),
+            ask_each(&ids, |id| admin.describe_security(Some(id))),
+            tokio::time::timeout(RESPONSE_TIMEOUT, admin.describe_events(None, 0, EVENTS_MAX)),
+        );
+        let mut denials = Vec::new();
+        for (id, security) in security {
+            // Each broker has its own clock.
+            let since_ms = activity.get(&id).map_or(now_ms, |it| it.now_ms) - RECENT_MS;
+            denials.extend(security.denials.into_iter().filter(|it| it.time_ms >= since_ms));
+        }
+        denials.sort_by_key(|denial| denial.time_ms);
+        let silent = ids.iter().filter(|id| !activity.contains_key(id));
+        let gaps =
+            silent.map(|id| format!("broker {id}, because it has not described its activity"));
+        let events = events.ok().and_then(Result::ok).unwrap_or_default();
+        Self {
+            now_ms,
+            gaps: gaps.collect(),
+            overview,
+            activity,
+            events,
+            denials,
+            unreachable: <_>::default(),
+        }
+    }
+
+    /// The incidents of a kind that happened within `age_ms_max`, with their brokers.
+    pub(crate) fn incidents(
+        &self,
+        kind: &str,
+        age_ms_max: i64,
+    ) -> impl Iterator<Item = (i32, &Incident)> {
+        self.activity.iter().flat_map(move |(id, activity)| {
+            let is_wanted =
+                move |it: &&Incident| it.kind == kind && activity.now_ms - it.last_ms <= age_ms_max;
+            activity.incidents.iter().filter(is_wanted).map(|incident| (*id, incident))
+        })
+    }
+
+    /// The incidents of a kind that a broker has found at its last sample.
+    pub(crate) fn conditions(&self, broker: i32, kind: &str) -> impl Iterator<Item = &Incident> {
+        self.activity.get(&broker).into_iter().flat_map(move |activity| {
+            // A broker records its conditions just before the sample.
+            let since_ms = activity.samples.last().map_or(0, |sample| sample.time_ms) - 1_000;
+            activity.incidents.iter().filter(move |it| it.kind == kind && it.last_ms >= since_ms)
+        })
+    }
+
+    /// The latest event of a subject, such as `broker 2`, whose change starts with one of these texts.
+    pub(crate) fn last_event(&self, subject: &str, changes: &[&str]) -> Option<&ClusterEvent> {
+        let mut events = self.events.iter().rev().filter(|event| event.subject == subject);
+        events.find(|event| changes.iter().any(|change| event.change.starts_with(change)))
+    }
+}
+
+/// Asks brokers at the same time. Those that fail or are late are missing in the result.
+pub async fn ask_each<T, F: Future<Output = Result<T, AdminError>>>(
+    brokers: &[i32],
+    ask: impl Fn(i32) -> F,
+) -> BTreeMap<i32, T> {
+    let responses = brokers.iter().map(|id| tokio::time::timeout(RESPONSE_TIMEOUT, ask(*id)));
+    let responses = join_all(responses.collect::<Vec<_>>()).await;
+    brokers.iter().zip(responses).filter_map(|(id, it)| Some((*id, it.ok()?.ok()?))).collect()
+}

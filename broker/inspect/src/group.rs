@@ -1,0 +1,441 @@
+//! Why a consumer group is behind.
+
+use std::collections::BTreeMap;
+
+use varve_client::{
+    AdminError, Client, ErrorCode, GroupDescription, GroupLag, MemberDescription, PartitionLag,
+    TopicPartition,
+};
+
+use crate::facts::Facts;
+use crate::finding::{Finding, quote, some_of};
+use crate::hot_key;
+use crate::partition::{CHECK_TIMEOUT, open_transaction, replica_causes};
+use crate::units::{count, plural, span};
+
+/// A partition is stalled if its offset has not moved for twice as long as before, within these limits.
+const STALL_MS: std::ops::RangeInclusive<i64> = 30_000..=600_000;
+/// Younger records are no lag, because consumers commit only every few seconds.
+const LAG_MS_MIN: i64 = 15_000;
+/// A rebalance that takes longer waits for somebody.
+const REBALANCE_MS_MAX: i64 = 10_000;
+/// A loop is this many samples with a rebalance within the window.
+const LOOP_SAMPLES_MIN: usize = 4;
+const LOOP_WINDOW_MS: i64 = 1_800_000;
+const TREND_WINDOW_MS: i64 = 120_000;
+const LOSS_WARNING_MS: i64 = 3_600_000;
+/// The partitions whose logs are looked at.
+const EXAMINED_MAX: usize = 3;
+
+/// The causes of a group's lag. Empty if it keeps up.
+///
+/// # Errors
+/// If the group cannot be described, and nothing explains that.
+pub async fn why_group(
+    client: &Client,
+    facts: &Facts,
+    name: &str,
+) -> Result<Vec<Finding>, AdminError> {
+    let mut findings = facts.denials_on(&format!("Group:{name}"), |_| true);
+    let admin = client.admin();
+    let (lag, group) = match tokio::try_join!(admin.describe_lag(name), admin.describe_group(name))
+    {
+        Ok(described) => described,
+        Err(error) => {
+            if error.is_retriable() {
+                findings.extend(facts.broker_causes(|_| true));
+            }
+            return if findings.is_empty() { Err(error) } else { Ok(findings) };
+        }
+    };
+    let case = Case { facts, lag: &lag, group: &group };
+    findings.extend(case.lost_records());
+    findings.extend(case.rebalances());
+    findings.extend(case.blocked(client).await);
+    for topic in lag.topics.iter().filter(|it| it.records > 0) {
+        findings.extend(facts.denials_on(&format!("Topic:{}", topic.topic), |it| it == "Read"));
+    }
+    findings.extend(facts.throttles(|it| {
+        it.detail != "producer_byte_rate"
+            && group.members.iter().any(|member| member.client_id == it.subject)
+    }));
+    findings.extend(case.missing_topics());
+    // The remaining causes are also the symptoms of those above.
+    if findings.is_empty() {
+        findings.extend(case.without_members().into_iter().chain(case.stuck_members()));
+    }
+    if findings.is_empty() && case.is_behind() {
+        findings.push(case.hot_key(client).await.unwrap_or_else(|| case.too_slow()));
+    }
+    findings.extend(case.near_loss());
+    Ok(findings)
+}
+
+struct Case<'a> {
+    facts: &'a Facts,
+    lag: &'a GroupLag,
+    group: &'a GroupDescription,
+}
+
+impl Case<'_> {
+    fn command(&self, verb: &str) -> String {
+        format!("varve group {verb} {}", quote(&self.lag.group))
+    }
+
+    fn summary(&self) -> String {
+        format!(
+            "the group is {} and {} behind",
+            plural(self.lag.records(), "record"),
+            span(self.lag.age_ms())
+        )
+    }
+
+    fn is_behind(&self) -> bool {
+        self.lag.partitions().any(|(_, it)| {
+            it.unread.age_ms >= LAG_MS_MIN.max(3 * it.previous_stall_ms.min(*STALL_MS.end()))
+        })
+    }
+
+    /// Since when the offset of a partition has not moved, if that is unusually long.
+    fn stalled_since(&self, lag: &PartitionLag) -> Option<i64> {
+        let since_ms = lag.stalled_since_ms.max(self.lag.state_since_ms);
+        let limit_ms = (2 * lag.previous_stall_ms).clamp(*STALL_MS.start(), *STALL_MS.end());
+        (lag.stalled_since_ms > 0 && self.facts.now_ms - since_ms >= limit_ms)
+            .then_some(lag.stalled_since_ms)
+    }
+
+    /// Committed offsets outside their logs.
+    fn lost_records(&self) -> Vec<Finding> {
+        let known = || {
+            self.lag
+                .partitions()
+                .filter(|(_, it)| it.committed >= 0 && it.unread.high_watermark >= 0)
+        };
+        let mut findings = Vec::new();
+        // A follower that has responded for the leader can be a little behind.
+        let is_led = |topic: &str, it: &PartitionLag| {
+            self.facts
+                .partition(&TopicPartition::new(topic, it.partition))
+                .is_none_or(|it| it.leader.is_some())
+        };
+        if let Some((topic, it)) =
+            known().find(|(topic, it)| it.committed > it.unread.high_watermark && is_led(topic, it))
+        {
+            let finding = Finding::new("offset-beyond-end", format!("the committed offset of {topic}/{} is beyond the end of its log, so the group skips records", it.partition))
+                .evidence(format!("it has committed {}, and the log ends at {}", it.committed, it.unread.high_watermark));
+            findings.push(finding.next(
+                "stop the members, and move the offsets back",
+                format!("{} --topics {topic} --to end --dry-run", self.command("seek")),
+            ));
+        }
+        let deleted: Vec<_> =
+            known().filter(|(_, it)| it.committed < it.unread.log_start).collect();
+        if let Some((topic, _)) = deleted.first() {
+            let records = plural(
+                deleted.iter().map(|(_, it)| it.unread.log_start - it.committed).sum::<i64>(),
+                "record",
+            );
+            let places = deleted.iter().map(|(topic, it)| {
+                format!("{topic}/{} from {} to {}", it.partition, it.committed, it.unread.log_start)
+            });
+            let finding = Finding::new(
+                "records-deleted",
+                format!("{records} of {topic} were deleted before the group read them"),
+            )
+            .evidence(format!("the offsets of {} are gone", some_of(places)));
+            let advice = "members continue as auto.offset.reset says; raise the retention so that it does not happen again";
+            findings.push(finding.next(advice, format!("varve topic describe {topic}")));
+        }
+        findings
+    }
+
+    fn rebalances(&self) -> Option<Finding> {
+        let (lag, now_ms) = (self.lag, self.facts.now_ms);
+        let times = lag
+            .history
+            .iter()
+            .filter(|it| it.rebalances > 0 && now_ms - it.time_ms <= LOOP_WINDOW_MS);
+        let times: Vec<_> = times.map(|it| it.time_ms).collect();
+        if let Some(last) = times.last_chunk::<LOOP_SAMPLES_MIN>()
+            && now_ms - last[LOOP_SAMPLES_MIN - 1]
+                <= (last[LOOP_SAMPLES_MIN - 1] - last[0]) / 2 + REBALANCE_MS_MAX
+        {
+            let recent = lag
+                .history
+                .iter()
+                .filter(|it| it.time_ms >= times[0])
+                .map(|it| it.rebalances)
+                .sum::<i64>();
+            let causes = lag.rebalances.iter().map(|it| format!("{} {}", it.count, it.cause));
+            let advice = match lag.rebalances.iter().any(|it| it.cause == "expired") {
+                true => "members crash or miss heartbeats: see their logs, and session.timeout.ms",
+                false => {
+                    "members restart, or take longer than max.poll.interval.ms for their records: see their logs"
+                }
+            };
+            let finding = Finding::new("rebalance-loop", "the group is in a rebalance loop")
+                .since(times[0])
+                .evidence(format!(
+                    "{} in {}; reasons so far: {}",
+                    plural(recent, "rebalance"),
+                    span(now_ms - times[0]),
+                    some_of(causes)
+                ));
+            return Some(finding.evidence(self.summary()).next(advice, self.command("describe")));
+        }
+        let id =
+            lag.waiting_for.first().filter(|_| now_ms - lag.state_since_ms > REBALANCE_MS_MAX)?;
+        let member = self
+            .group
+            .members
+            .iter()
+            .find(|it| it.member_id == *id)
+            .map_or_else(|| id.clone(), describe);
+        let finding =
+            Finding::new("rebalance-waits", format!("a rebalance waits for member {member}"))
+                .since(lag.state_since_ms)
+                .evidence(format!(
+                    "the group is in the state {}, and waits for {}",
+                    lag.state,
+                    some_of(&lag.waiting_for)
+                ));
+        Some(finding.next(
+            "restart this member; otherwise the group waits for its max.poll.interval.ms",
+            self.command("describe"),
+        ))
+    }
+
+    /// Partitions that the group cannot read.
+    async fn blocked(&self, client: &Client) -> Vec<Finding> {
+        let (mut findings, admin) = (Vec::<Finding>::new(), client.admin());
+        let name = |(topic, it): (&str, &PartitionLag)| TopicPartition::new(topic, it.partition);
+        let offline = self.facts.overview.partitions.iter().filter(|it| it.leader.is_none());
+        if let Some(it) =
+            offline.into_iter().find(|it| self.lag.partition(&it.topic, it.partition).is_some())
+        {
+            findings
+                .extend(replica_causes(self.facts, &TopicPartition::new(&it.topic, it.partition)));
+        }
+        let waiting = self.lag.partitions().filter(|(_, it)| {
+            it.unread.records > 0 && it.unread.first_offset >= it.unread.last_stable
+        });
+        for at in waiting.take(EXAMINED_MAX).map(name).collect::<Vec<_>>() {
+            let found = open_transaction(&admin, &at, self.facts.now_ms).await;
+            findings.extend(
+                found.filter(|it| findings.iter().all(|known| known.command != it.command)),
+            );
+        }
+        let stalled = self.lag.partitions().filter(|(_, it)| self.stalled_since(it).is_some());
+        let stalled: Vec<_> = stalled.take(EXAMINED_MAX).map(|it| (name(it), *it.1)).collect();
+        for (at, lag) in stalled {
+            let offset = lag.committed.max(lag.unread.first_offset).max(lag.unread.log_start);
+            let read =
+                tokio::time::timeout(CHECK_TIMEOUT, client.read_records(&at, offset, 1)).await;
+            if read.is_ok_and(|read| {
+                read.is_err_and(|it| it.code() == Some(ErrorCode::CorruptMessage))
+            }) {
+                let finding = Finding::new(
+                    "corrupt-records",
+                    format!("{}/{} has corrupt records at offset {offset}", at.topic, at.partition),
+                );
+                let advice = "see \"Recover from corrupt data\" in docs/operations.md";
+                findings.push(
+                    finding
+                        .since(lag.stalled_since_ms)
+                        .evidence(self.summary())
+                        .next(advice, "varve cluster health"),
+                );
+            }
+        }
+        findings
+    }
+
+    fn missing_topics(&self) -> Option<Finding> {
+        let topic = self.lag.missing_topics.first()?;
+        let finding = Finding::new(
+            "missing-topic",
+            format!("the group subscribes to {topic}, which does not exist"),
+        )
+        .evidence(format!("missing topics: {}", some_of(&self.lag.missing_topics)));
+        Some(
+            finding
+                .next("correct the name in the consumers, or create the topic", "varve topic list"),
+        )
+    }
+
+    fn without_members(&self) -> Option<Finding> {
+        // Consumers that assign partitions themselves commit without being members.
+        let commits =
+            |it: &PartitionLag| it.previous_stall_ms > 0 && self.stalled_since(it).is_none();
+        let is_used =
+            self.lag.rebalances.is_empty() && self.lag.partitions().any(|(_, it)| commits(it));
+        (self.lag.members == 0 && self.lag.records() > 0 && !is_used).then(|| {
+            Finding::new("no-members", "the group has no members")
+                .since(self.lag.state_since_ms)
+                .evidence(self.summary())
+                .next(
+                    "start its consumers, or delete the group if nobody needs it",
+                    self.command("describe"),
+                )
+        })
+    }
+
+    fn stuck_members(&self) -> Vec<Finding> {
+        let owners: BTreeMap<_, _> = self
+            .group
+            .members
+            .iter()
+            .flat_map(|it| it.assignment.iter().map(move |at| ((&*at.topic, at.partition), it)))
+            .collect();
+        let mut stalled: BTreeMap<Option<String>, Vec<(&str, &PartitionLag, i64)>> =
+            BTreeMap::new();
+        for (topic, lag) in self.lag.partitions() {
+            let owner = owners.get(&(topic, lag.partition)).copied();
+            if let Some(since_ms) = self.stalled_since(lag) {
+                stalled.entry(owner.map(describe)).or_default().push((topic, lag, since_ms));
+            }
+        }
+        let finding = |(owner, partitions): (Option<String>, Vec<(&str, &PartitionLag, i64)>)| {
+            let (topic, first, _) = partitions[0];
+            let places = partitions.iter().map(|(topic, it, _)| {
+                format!(
+                    "{topic}/{} with {}",
+                    it.partition,
+                    plural(it.unread.records, "unread record")
+                )
+            });
+            let finding = match owner {
+                Some(member) => Finding::new(
+                    "stuck-member",
+                    format!(
+                        "member {member} is stuck: it sends heartbeats, but commits no progress"
+                    ),
+                )
+                .next(
+                    "see its log, and the record at which it has stopped",
+                    format!(
+                        "varve consume {topic} -p {} -o {} -n 1",
+                        first.partition,
+                        first.unread.first_offset.max(first.committed)
+                    ),
+                ),
+                None => Finding::new(
+                    "unassigned",
+                    format!("no member reads {topic}/{}", first.partition),
+                )
+                .next(
+                    "subscribe to the topic again, or delete its offsets",
+                    format!("{} --help", self.command("offset-delete")),
+                ),
+            };
+            finding
+                .since(partitions.iter().map(|(.., since_ms)| *since_ms).min())
+                .evidence(format!("the offset has not moved in {}", some_of(places)))
+        };
+        stalled.into_iter().rev().map(finding).collect()
+    }
+
+    async fn hot_key(&self, client: &Client) -> Option<Finding> {
+        let (topic, lag) = self.lag.partitions().max_by_key(|(_, it)| it.unread.records)?;
+        let all = self.lag.topics.iter().find(|it| it.topic == topic)?;
+        let own = lag.unread.records;
+        let mean = (all.records - own).checked_div(all.partitions.len() as i64 - 1)?;
+        if own < hot_key::RECORDS_MIN.max(hot_key::FACTOR_MIN * mean) {
+            return None;
+        }
+        let at = TopicPartition::new(topic, lag.partition);
+        let found = tokio::time::timeout(
+            CHECK_TIMEOUT,
+            hot_key::explain(client, &at, lag.unread.first_offset),
+        );
+        let finding = found.await.ok()?.filter(|it| it.kind == "hot-key")?;
+        let share = format!(
+            "this partition has {} of the topic's {} unread records",
+            count(own),
+            count(all.records)
+        );
+        Some(finding.since(self.facts.now_ms - lag.unread.age_ms).evidence(share))
+    }
+
+    fn too_slow(&self) -> Finding {
+        let (lag, now_ms) = (self.lag, self.facts.now_ms);
+        // The trend begins at the last peak, because the backlog may have arrived at once.
+        let recent = || lag.history.iter().filter(|it| now_ms - it.time_ms <= TREND_WINDOW_MS);
+        let peak = recent()
+            .max_by_key(|it| it.records)
+            .filter(|it| it.records > lag.records() && now_ms - it.time_ms >= LAG_MS_MIN / 3);
+        let finding = match peak {
+            Some(peak) => {
+                let left_ms = i128::from(lag.records()) * i128::from(now_ms - peak.time_ms)
+                    / i128::from(peak.records - lag.records());
+                Finding::new(
+                    "catching-up",
+                    format!(
+                        "the group is catching up, and needs about {}",
+                        span(left_ms.try_into().unwrap_or(i64::MAX))
+                    ),
+                )
+                .evidence(format!(
+                    "it was {} behind {} ago",
+                    plural(peak.records, "record"),
+                    span(now_ms - peak.time_ms)
+                ))
+            }
+            None => Finding::new("slow-consumers", "the consumers are slower than the producers")
+                .evidence(recent().next().map(|it| {
+                    format!(
+                        "it was {} behind {} ago",
+                        plural(it.records, "record"),
+                        span(now_ms - it.time_ms)
+                    )
+                })),
+        };
+        let partitions = lag.partitions().count();
+        let advice = match self.group.members.len() < partitions {
+            true => format!(
+                "add members: {} share {}",
+                plural(lag.members, "member"),
+                plural(partitions, "partition")
+            ),
+            false => "each partition has its own member, so make them faster or add partitions"
+                .to_owned(),
+        };
+        finding
+            .since(now_ms.saturating_sub(lag.age_ms()))
+            .evidence(self.summary())
+            .next(advice, self.command("describe"))
+    }
+
+    fn near_loss(&self) -> Option<Finding> {
+        let is_near = |it: &&varve_client::TopicLag| {
+            (0..LOSS_WARNING_MS.min(it.age_ms)).contains(&it.time_to_loss_ms)
+        };
+        Some(time_to_loss(
+            self.lag,
+            self.lag.topics.iter().filter(is_near).min_by_key(|it| it.time_to_loss_ms)?,
+        ))
+    }
+}
+
+pub(crate) fn time_to_loss(group: &GroupLag, topic: &varve_client::TopicLag) -> Finding {
+    let cause = format!(
+        "retention may delete records of {} in {}, which group {} has not read",
+        topic.topic,
+        span(topic.time_to_loss_ms),
+        group.group
+    );
+    Finding::new("time-to-loss", cause)
+        .evidence(format!(
+            "the group is {} and {} behind in this topic",
+            plural(topic.records, "record"),
+            span(topic.age_ms)
+        ))
+        .next(
+            "raise retention.ms or retention.bytes until the group has caught up",
+            format!("varve topic describe {}", topic.topic),
+        )
+}
+
+fn describe(member: &MemberDescription) -> String {
+    format!("{} on {}", member.client_id, member.client_host.trim_start_matches('/'))
+}

@@ -1,0 +1,25 @@
+//! Reads the state of a cluster through the client, and explains its problems. The command line and
+//! the console both use it.
+//!
+//! [`Facts`] are gathered once. The rules in `brokers`, `partition`, `group`, `slow` and `doctor` turn them
+//! into [`Finding`]s, with the most direct cause first.
+#![forbid(unsafe_code)]
+
+mod brokers;
+mod doctor;
+mod facts;
+mod finding;
+pub mod gather;
+mod group;
+mod hot_key;
+mod partition;
+mod slow;
+pub mod timestamp;
+pub mod units;
+
+pub use doctor::doctor;
+pub use facts::{Facts, ask_each};
+pub use finding::Finding;
+pub use group::why_group;
+pub use partition::why_partition;
+pub use slow::why_slow;

@@ -1,0 +1,277 @@
+//! Why a partition is unavailable, rejects records, or holds up its consumers.
+
+use std::time::Duration;
+
+use varve_client::activity::{REJECTED_BATCH, UNREADABLE};
+use varve_client::{Admin, Client, IsolationLevel, OffsetSpec, TopicPartition};
+use varve_server::overview::{PartitionOverview, PartitionState};
+
+use crate::facts::{Facts, RECENT_MS};
+use crate::finding::{Finding, quote, some_of};
+use crate::hot_key;
+use crate::units::{count, plural, size, span};
+
+/// Transactions are normal. One counts as a cause when it has been open for this long.
+const TRANSACTION_AGE_MS_MIN: i64 = 10_000;
+/// The load of partitions is compared over this time.
+const LOAD_WINDOW_MS: i64 = 300_000;
+/// For each check that needs a leader or a coordinator.
+pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The causes of problems with a partition. Empty if there is none.
+pub async fn why_partition(
+    client: &Client,
+    facts: &Facts,
+    at: &TopicPartition,
+    partition_count: i32,
+) -> Vec<Finding> {
+    let mut findings = replica_causes(facts, at);
+    findings.extend(rejections(facts, &at.topic));
+    findings.extend(facts.denials_on(&format!("Topic:{}", at.topic), |_| true));
+    if facts.partition(at).is_none_or(|partition| partition.leader.is_some()) {
+        let admin = client.admin();
+        let (transaction, load) = tokio::join!(
+            open_transaction(&admin, at, facts.now_ms),
+            tokio::time::timeout(
+                CHECK_TIMEOUT,
+                uneven_load(client, at, partition_count, facts.now_ms)
+            ),
+        );
+        findings.extend(transaction.into_iter().chain(load.ok().flatten()));
+    }
+    findings
+}
+
+impl Facts {
+    pub(crate) fn partition(&self, at: &TopicPartition) -> Option<&PartitionOverview> {
+        let is_wanted =
+            |it: &&PartitionOverview| it.partition == at.partition && *it.topic == *at.topic;
+        self.overview.partitions.iter().find(is_wanted)
+    }
+}
+
+/// What is wrong with the replicas of a partition, and with their brokers.
+pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding> {
+    let Some(partition) = facts.partition(at) else { return Vec::new() };
+    let (name, topic) = (partition.name(), &partition.topic);
+    let state = format!(
+        "{name} has the leader {}, the replicas {} and the in-sync replicas {}; min.insync.replicas is {}",
+        some_of(partition.leader),
+        some_of(&partition.replicas),
+        some_of(&partition.isr),
+        partition.min_insync_replicas
+    );
+    let effect = match () {
+        () if partition.is(PartitionState::Leaderless) => Some("has no leader"),
+        () if partition.is(PartitionState::UnderMinIsr) => Some("rejects records with acks=all"),
+        () => partition.is(PartitionState::UnderReplicated).then_some("lacks a replica"),
+    };
+    let changed_ms =
+        facts.last_event(&name, &["leader", "in sync", "replicas"]).map(|it| it.time_ms);
+    let mut findings = facts.broker_causes(|id| partition.replicas.contains(&id));
+    for finding in findings.iter_mut().filter(|it| it.kind != "expired-certificate") {
+        finding.cause.extend(effect.map(|effect| format!(", so {name} {effect}")));
+    }
+    if partition.lacks_domains && partition.isr.len() >= partition.min_insync_replicas {
+        findings.insert(0, missing_rack(facts, partition).since(changed_ms));
+    }
+    let is_explained = |id: i32| !facts.broker_causes(|it| it == id).is_empty();
+    let behind =
+        partition.replicas.iter().filter(|id| !partition.isr.contains(id) && !is_explained(**id));
+    let behind = behind.filter(|_| partition.leader.is_some());
+    findings.extend(behind.map(|id| follower(facts, partition, *id).since(changed_ms)));
+    if findings.is_empty() && partition.leader.is_none() {
+        let finding = Finding::new(
+            "no-eligible-leader",
+            format!(
+                "{name} has no leader, because no running replica is known to have all its records"
+            ),
+        );
+        let advice = "see \"Recover a partition without a leader\" in docs/operations.md";
+        findings.push(
+            finding.since(changed_ms).next(advice, format!("varve cluster events --topic {topic}")),
+        );
+    }
+    if partition.min_insync_replicas > partition.replicas.len() {
+        let finding = Finding::new(
+            "too-few-replicas",
+            format!(
+                "{name} has fewer replicas than min.insync.replicas, so it rejects records with acks=all"
+            ),
+        );
+        let command = format!(
+            "varve topic alter {topic} --replication-factor {}",
+            partition.min_insync_replicas
+        );
+        findings.push(finding.next("add replicas, or lower the setting", command));
+    }
+    for (id, it) in partition
+        .leader
+        .iter()
+        .flat_map(|id| facts.conditions(*id, UNREADABLE).map(move |it| (id, it)))
+    {
+        let finding = Finding::new(
+            "corrupt-records",
+            format!("broker {id} has corrupt records, which may be in {name}"),
+        );
+        let advice = "see \"Recover from corrupt data\" in docs/operations.md";
+        findings.push(finding.since(it.since_ms).next(
+            advice,
+            format!("varve consume {topic} -p {} -o :end --meta-only", at.partition),
+        ));
+    }
+    findings.into_iter().map(|finding| finding.evidence(state.clone())).collect()
+}
+
+fn missing_rack(facts: &Facts, partition: &PartitionOverview) -> Finding {
+    let brokers = facts.overview.brokers.iter().filter(|it| partition.replicas.contains(&it.id));
+    let places = brokers.map(|it| {
+        format!("{} in {} is {}", it.id, it.rack.as_deref().unwrap_or("no rack"), it.state())
+    });
+    let cause = format!(
+        "a rack is missing: the in-sync replicas of {} are in fewer than {} racks, so it rejects records with acks=all",
+        partition.name(),
+        partition.min_insync_domains
+    );
+    Finding::new("missing-rack", cause).evidence(format!("broker {}", some_of(places))).next(
+        "start the brokers of another rack, or lower min.insync.domains of the topic",
+        "varve cluster brokers",
+    )
+}
+
+/// A running replica that is not in sync.
+fn follower(facts: &Facts, partition: &PartitionOverview, id: i32) -> Finding {
+    let leader = partition.leader.and_then(|leader| facts.activity.get(&leader));
+    let mut lags = leader.iter().flat_map(|activity| &activity.followers);
+    let lag = lags.find(|it| {
+        (it.partition, it.follower) == (partition.partition, id) && it.topic == partition.topic
+    });
+    let lag = lag.map(|it| format!("it is {} behind the leader", plural(it.records, "record")));
+    let name = partition.name();
+    if partition.adding.contains(&id) {
+        return Finding::new("move", format!("{name} is moving to broker {id}"))
+            .evidence(lag)
+            .evidence(
+                leader
+                    .map(|it| format!("its leader has {} left to copy", size(it.move_bytes_left))),
+            )
+            .next("wait for the move, or cancel it", "varve cluster partitions move-status");
+    }
+    Finding::new("slow-follower", format!("broker {id} is a slow follower of {name}, and is not in sync")).evidence(lag).next(
+        "after a restart it catches up by itself; otherwise check its network, its disk and follower.replication.throttled.rate",
+        "varve cluster partitions --under-replicated",
+    )
+}
+
+/// Batches that a producer cannot send again as they are.
+fn rejections(facts: &Facts, topic: &str) -> Vec<Finding> {
+    let found = facts.incidents(REJECTED_BATCH, RECENT_MS).filter(|(_, it)| it.subject == topic);
+    let finding = found.filter_map(|(id, it)| {
+        let (problem, advice) = match it.detail.as_str() {
+            "MessageTooLarge" | "RecordListTooLarge" => ("too large", "raise max.message.bytes of the topic, or send smaller batches"),
+            "InvalidTimestamp" => ("outside the allowed timestamps", "correct the clock of the producer, or message.timestamp.after.max.ms and message.timestamp.before.max.ms"),
+            "InvalidRecord" => ("invalid", "see the producer's error; a compacted topic needs a key in each record"),
+            "CorruptMessage" => ("corrupt", "check the producer's library and its network"),
+            _ => return None,
+        };
+        let finding = Finding::new("rejected-batch", format!("{topic} rejects batches that are {problem}"))
+            .since(it.since_ms)
+            .evidence(format!("broker {id} has returned {} {}", it.detail, plural(it.count, "time")));
+        Some(finding.next(advice, format!("varve topic describe {topic} -c")))
+    });
+    finding.collect()
+}
+
+/// The oldest open transaction in a partition, unless it is young.
+pub(crate) async fn open_transaction(
+    admin: &Admin,
+    at: &TopicPartition,
+    now_ms: i64,
+) -> Option<Finding> {
+    let producers =
+        tokio::time::timeout(CHECK_TIMEOUT, admin.describe_producers(at)).await.ok()?.ok()?;
+    let (start, producer) = producers
+        .iter()
+        .filter_map(|it| Some((it.transaction_start?, it)))
+        .min_by_key(|(start, _)| *start)?;
+    let described = tokio::time::timeout(CHECK_TIMEOUT, async {
+        let listed = admin.list_transactions(&[], &[producer.producer_id]).await.ok()?.pop()?;
+        admin.describe_transaction(&listed.transactional_id).await.ok()
+    });
+    let transaction = described.await.ok().flatten().filter(|it| it.partitions.contains(at));
+    let since_ms =
+        transaction.as_ref().and_then(|it| it.start_ms).unwrap_or(producer.last_timestamp_ms);
+    if now_ms.saturating_sub(since_ms) < TRANSACTION_AGE_MS_MIN {
+        return None;
+    }
+    let owner = transaction.as_ref().map_or_else(
+        || format!("producer {}", producer.producer_id),
+        |it| it.transactional_id.clone(),
+    );
+    let cause = format!(
+        "an open transaction of {owner} blocks read_committed consumers of {}/{}",
+        at.topic, at.partition
+    );
+    let finding = Finding::new("open-transaction", cause)
+        .since(since_ms)
+        .evidence(format!("they cannot read beyond offset {start}"));
+    Some(match transaction {
+        Some(it) => finding
+            .evidence(format!(
+                "its state is {}, and its coordinator aborts it after {}",
+                it.state,
+                span(it.timeout_ms.into())
+            ))
+            .next(
+                "let the producer commit; if it is gone, abort its transaction, which fences it",
+                format!("varve txn abort {}", quote(&it.transactional_id)),
+            ),
+        None => finding.next(
+            "check whether a coordinator will end it",
+            format!("varve txn find-hanging {} --before=-10s", at.topic),
+        ),
+    })
+}
+
+/// Whether this partition has recently received much more than the others.
+async fn uneven_load(
+    client: &Client,
+    at: &TopicPartition,
+    partitions: i32,
+    now_ms: i64,
+) -> Option<Finding> {
+    let admin = client.admin();
+    let list = async |spec| {
+        let asked: Vec<_> =
+            (0..partitions).map(|it| (TopicPartition::new(&at.topic, it), spec)).collect();
+        admin.list_offsets(&asked, IsolationLevel::ReadUncommitted).await.ok()
+    };
+    let (starts, ends) = (
+        list(OffsetSpec::Timestamp(now_ms - LOAD_WINDOW_MS)).await?,
+        list(OffsetSpec::Latest).await?,
+    );
+    let ranges = starts
+        .into_iter()
+        .zip(ends)
+        .map(|((_, start), (_, end))| Some((start.ok()?, end.ok()?.offset)));
+    let ranges: Vec<_> = ranges.collect::<Option<_>>()?;
+    let records = |(start, end): &(varve_client::ListedOffset, i64)| {
+        if start.offset < 0 { 0 } else { end - start.offset }
+    };
+    let range = ranges.get(usize::try_from(at.partition).ok()?)?;
+    let (own, all) = (records(range), ranges.iter().map(records).sum::<i64>());
+    let mean = (all - own).checked_div(i64::from(partitions) - 1)?;
+    if own < hot_key::RECORDS_MIN.max(hot_key::FACTOR_MIN * mean) {
+        return None;
+    }
+    let finding =
+        hot_key::explain(client, at, range.0.offset.max(range.1 - 10 * hot_key::RECORDS_MIN))
+            .await?;
+    let load = format!(
+        "it has received {} of the topic's {} records in the last {}",
+        count(own),
+        count(all),
+        span(LOAD_WINDOW_MS)
+    );
+    Some(finding.since(range.0.timestamp_ms).evidence(load))
+}

@@ -1,0 +1,131 @@
+//! Why the clients of a cluster are slow.
+
+use varve_client::activity::{ActivitySample, BrokerActivity, MEMORY, REJECTED_CONNECTION};
+
+use crate::facts::Facts;
+use crate::finding::{Finding, some_of};
+use crate::units::{latency, plural, size};
+
+/// Produce requests are slow if the mean of a sample reaches this.
+const SLOW_US_MIN: u64 = 50_000;
+/// They must be slow in this many of the last samples.
+const SLOW_SAMPLES_MIN: usize = 2;
+const REJECTION_AGE_MS_MAX: i64 = 60_000;
+
+/// The causes that slow down clients. Empty if there is none.
+#[must_use]
+pub fn why_slow(facts: &Facts) -> Vec<Finding> {
+    let mut findings = facts.broker_causes(|_| true);
+    let has_sick_broker = !findings.is_empty();
+    findings.extend(facts.throttles(|_| true));
+    for (id, it) in facts.incidents(REJECTED_CONNECTION, REJECTION_AGE_MS_MAX) {
+        if it.subject == "connections_max" {
+            let activity = &facts.activity[&id];
+            let finding = Finding::new(
+                "connection-limit",
+                format!("broker {id} has reached its limit of connections"),
+            )
+            .since(it.since_ms)
+            .evidence(format!(
+                "it has closed {}; {} of {} are open",
+                plural(it.count, "connection"),
+                activity.connections,
+                activity.connections_max
+            ));
+            findings.push(finding.next(
+                "find the clients that leak connections, or raise the limit",
+                "varve config explain limits.connections_max",
+            ));
+        }
+    }
+    for id in facts.activity.keys() {
+        findings.extend(facts.conditions(*id, MEMORY).map(|it| {
+            Finding::new("memory-limit", format!("requests wait for memory on broker {id}"))
+                .since(it.since_ms)
+                .evidence(format!("at least 90 % of {} are in use", it.subject))
+                .next(
+                    "look for clients that send or read slowly, or raise the limit",
+                    format!("varve config explain {}", it.subject),
+                )
+        }));
+    }
+    let bytes_left: u64 = facts.activity.values().map(|it| it.move_bytes_left).sum();
+    if bytes_left > 0 {
+        let event = facts
+            .events
+            .iter()
+            .rev()
+            .find(|it| it.kind == "move" && it.change.contains("adding none"));
+        let finding =
+            Finding::new("move", "partitions are moving, which uses disks and the network")
+                .since(event.map(|it| it.time_ms))
+                .evidence(format!("{} are left to copy", size(bytes_left)));
+        findings.push(
+            finding
+                .next("wait for the moves, or cancel them", "varve cluster partitions move-status"),
+        );
+    }
+    if !has_sick_broker {
+        let slow =
+            facts.activity.iter().filter_map(|(id, it)| Some((*id, it, slow_requests(*id, it)?)));
+        let slow: Vec<_> = slow.collect();
+        let others = (slow.len() > 1).then(|| {
+            format!("requests are slow on the brokers {}", some_of(slow.iter().map(|(id, ..)| id)))
+        });
+        let slowest =
+            slow.into_iter().max_by_key(|(_, it, _)| it.samples.last().map(|it| it.produce_p99_us));
+        findings.extend(slowest.map(|(.., finding)| finding.evidence(others)));
+    }
+    findings
+}
+
+/// Where the Produce requests of a broker spend their time, if they are slow.
+fn slow_requests(id: i32, activity: &BrokerActivity) -> Option<Finding> {
+    let is_slow = |it: &&ActivitySample| it.produce_local_us + it.produce_remote_us >= SLOW_US_MIN;
+    let slow: Vec<_> = activity.samples.iter().rev().take_while(is_slow).collect();
+    let (last, first) = (*slow.first().filter(|_| slow.len() >= SLOW_SAMPLES_MIN)?, *slow.last()?);
+    let finding = match last.produce_local_us > last.produce_remote_us {
+        true => Finding::new(
+            "overload",
+            format!("broker {id} is overloaded: requests wait in its queues"),
+        )
+        .evidence(format!(
+            "it receives {} a second, with {} in a batch",
+            plural(last.produce_count * 1_000 / last.duration_ms.max(1), "request"),
+            plural(last.records_in / last.batches_in.max(1), "record")
+        ))
+        .next(
+            "let producers send larger batches with linger.ms, or add processors or brokers",
+            "varve cluster brokers",
+        ),
+        false => Finding::new(
+            "slow-replication",
+            format!("acknowledgements of broker {id} wait for disks and followers"),
+        )
+        .evidence(format!(
+            "its own syncs take {}, at {} a second",
+            latency(last.sync_us),
+            size(last.bytes_in * 1_000 / last.duration_ms.max(1))
+        ))
+        .evidence(activity.followers.first().map(|it| {
+            format!(
+                "broker {} is {} behind in {}/{}",
+                it.follower,
+                plural(it.records, "record"),
+                it.topic,
+                it.partition
+            )
+        }))
+        .next(
+            "check the disks, the network and the processor load of the brokers, or add brokers",
+            "varve doctor",
+        ),
+    };
+    let times = format!(
+        "a Produce request spends {} on the broker and waits {}; p99 is {}",
+        latency(last.produce_local_us),
+        latency(last.produce_remote_us),
+        latency(last.produce_p99_us)
+    );
+    Some(finding.since(first.time_ms - first.duration_ms.cast_signed()).evidence(times))
+}

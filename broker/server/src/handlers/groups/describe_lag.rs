@@ -1,0 +1,41 @@
+//! DescribeLag (varve's own API): returns how far groups are behind.
+
+use std::sync::Arc;
+
+use varve_protocol::messages::describe_lag::{GroupLag, TopicLag};
+use varve_protocol::messages::{DescribeLagRequest, DescribeLagResponse};
+
+use crate::broker::Broker;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+
+impl Handler for DescribeLagRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let Some(name) = self.group else {
+            let groups = broker.lag.latest().groups.iter().map(without_partitions).collect();
+            return DescribeLagResponse { groups, ..Default::default() };
+        };
+        match context.remotely(broker.with_lease(broker.lag.measure(&name))).await {
+            Ok(mut group) => {
+                if let Some((_, since_ms)) = broker.lag.latest().group(&name) {
+                    group.history = broker.history.lock().lag(&name, since_ms);
+                }
+                DescribeLagResponse { groups: vec![group], ..Default::default() }
+            }
+            Err(code) => DescribeLagResponse { error_code: code.code(), ..Default::default() },
+        }
+    }
+}
+
+fn without_partitions(group: &GroupLag) -> GroupLag {
+    let sum = |it: &TopicLag| TopicLag { topic: it.topic.clone(), partitions: Vec::new(), ..*it };
+    GroupLag {
+        group: group.group.clone(),
+        state: group.state.clone(),
+        state_since_ms: group.state_since_ms,
+        members: group.members,
+        topics: group.topics.iter().map(sum).collect(),
+        ..GroupLag::default()
+    }
+}

@@ -1,0 +1,200 @@
+//! The users of the web console. They log in like the clients of a listener, and the console sends
+//! Kafka requests in their name. So it has no rights of its own.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::io::DuplexStream;
+use varve_config::{KAFKA_LISTENER, KafkaListenerConfig};
+use varve_protocol::acl::{Operation, Resource};
+use varve_runtime::clock;
+
+use super::access::{Credentials, Viewer, Visitor};
+use super::cluster::overview_with_reports;
+use super::monitored_broker::MonitoredBroker;
+use super::tunnel;
+use crate::broker::Broker;
+use crate::overview::ClusterOverview;
+use crate::security::{CONSOLE_LISTENER, Caller, Gate, Principal, Proof, Refusal};
+
+/// The broker, for one request to the console.
+#[derive(Clone)]
+pub struct ConsoleAccess {
+    observed: Arc<dyn MonitoredBroker>,
+    broker: Arc<Broker>,
+    visitor: Visitor,
+}
+
+/// How a visitor can log in.
+#[derive(Clone, Copy, Debug)]
+pub struct LoginMethods {
+    pub password: bool,
+    pub token: bool,
+}
+
+/// Somebody who may use the console. Cheap to clone.
+#[derive(Clone)]
+pub struct ConsoleUser {
+    observed: Arc<dyn MonitoredBroker>,
+    broker: Arc<Broker>,
+    caller: Arc<Caller>,
+    proof: Proof,
+    expires_at: Option<Instant>,
+}
+
+impl ConsoleAccess {
+    /// `None` while the broker starts.
+    pub(super) fn new(observed: &Arc<dyn MonitoredBroker>, visitor: Visitor) -> Option<Self> {
+        Some(Self { observed: Arc::clone(observed), broker: observed.broker()?, visitor })
+    }
+
+    #[must_use]
+    pub fn broker_id(&self) -> i32 {
+        self.broker.config.node.id
+    }
+
+    #[must_use]
+    pub fn uses_tls(&self) -> bool {
+        self.broker.config.http.tls.cert.is_some()
+    }
+
+    /// The console accepts what a listener would accept from this visitor.
+    #[must_use]
+    pub fn methods(&self) -> LoginMethods {
+        LoginMethods {
+            password: self.has_listener(KafkaListenerConfig::accepts_passwords),
+            token: self.has_listener(KafkaListenerConfig::accepts_tokens),
+        }
+    }
+
+    /// # Errors
+    /// The reason, which contains nothing that the visitor has sent.
+    pub async fn log_in(&self, credentials: Credentials) -> Result<ConsoleUser, String> {
+        let is_accepted = match credentials {
+            Credentials::Password { .. } => self.methods().password,
+            Credentials::Token(_) => self.methods().token,
+        };
+        self.on_checked(match is_accepted {
+            true => credentials.check(&self.broker.security).await,
+            false => Err(Refusal::new("", "no listener accepts such a login")),
+        })
+    }
+
+    /// The user of a request without a session: by its header `Authorization`, by its certificate,
+    /// or anonymous. `None` if the visitor has to log in.
+    ///
+    /// # Errors
+    /// As for [`Self::log_in`].
+    pub async fn user(&self) -> Result<Option<ConsoleUser>, String> {
+        if let Some(header) = &self.visitor.authorization {
+            let credentials = Credentials::parse(header).map_err(|refusal| refusal.reason)?;
+            return self.log_in(credentials).await.map(Some);
+        }
+        if let Some(chain) = &self.visitor.certificate
+            && self.has_listener(KafkaListenerConfig::accepts_certificates)
+        {
+            return self.on_checked(self.broker.security.check_certificate(chain)).map(Some);
+        }
+        let http = &self.broker.config.http;
+        let is_wanted = http.console != "auto" || http.bind.is_some_and(|it| it.ip().is_loopback());
+        let is_admitted = is_wanted && self.has_listener(|listener| !listener.authenticates());
+        Ok(is_admitted.then(|| self.user_of(self.anonymous(), Proof::default())))
+    }
+
+    fn has_listener(&self, accepts: impl Fn(&KafkaListenerConfig) -> bool) -> bool {
+        self.broker.config.listeners.for_clients().any(|(_, listener)| {
+            accepts(listener)
+                && (self.visitor.certificate.is_some() || !listener.requires_certificates())
+        })
+    }
+
+    fn anonymous(&self) -> Caller {
+        Caller::anonymous(&self.broker.security, CONSOLE_LISTENER.into(), self.visitor.address)
+    }
+
+    fn on_checked(&self, checked: Result<Proof, Refusal>) -> Result<ConsoleUser, String> {
+        match checked {
+            Ok(proof) => Ok(self.user_of(self.anonymous().log_in("HTTP", &proof), proof)),
+            Err(refusal) => {
+                self.anonymous().on_refused("HTTP", &refusal);
+                Err(refusal.reason)
+            }
+        }
+    }
+
+    fn user_of(&self, caller: Caller, proof: Proof) -> ConsoleUser {
+        let expires_at = self.broker.security.lifetime(&proof).map(|time| clock::now() + time);
+        let (observed, broker) = (Arc::clone(&self.observed), Arc::clone(&self.broker));
+        ConsoleUser { observed, broker, caller: Arc::new(caller), proof, expires_at }
+    }
+}
+
+impl ConsoleUser {
+    /// The name without a prefix. `None` without a login.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        (self.caller.principal != Principal::Anonymous).then_some(&self.proof.user)
+    }
+
+    #[must_use]
+    pub fn address(&self) -> IpAddr {
+        self.caller.host
+    }
+
+    /// Whether the login still holds for a later request. ACLs can name addresses, so it holds only
+    /// for the same address.
+    #[must_use]
+    pub fn is_valid_for(&self, access: &ConsoleAccess) -> bool {
+        self.caller.host == access.visitor.address.to_canonical()
+            && self.expires_at.is_none_or(|at| clock::now() < at)
+            && !self.broker.security.is_deleted(&self.proof)
+    }
+
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.broker.config.http.console == "read-only"
+    }
+
+    /// Whether the ACLs allow an operation. This only decides what a page offers.
+    #[must_use]
+    pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        Gate::new(Arc::clone(&self.caller), "HTTP", "").allows(operation, resource)
+    }
+
+    /// The state of the cluster, as in `/v1/cluster/health`. It needs no controller. `None` if the
+    /// user may not describe the cluster.
+    pub async fn overview(&self) -> Option<ClusterOverview> {
+        if !self.allows(Operation::Describe, Resource::CLUSTER) {
+            return None;
+        }
+        overview_with_reports(&self.observed, Viewer::of(Arc::clone(&self.caller)).ok()?).await
+    }
+
+    /// A `host:port` for [`Self::connect`] that stands for this broker.
+    #[must_use]
+    pub fn bootstrap_address(&self) -> &'static str {
+        "this-broker:1"
+    }
+
+    /// Connects to the broker that advertises this address on `listeners.kafka`. The connection speaks
+    /// the Kafka protocol, and is logged in as this user. It does not use that listener.
+    ///
+    /// # Errors
+    /// If this broker is not connected to that broker.
+    pub fn connect(&self, host: &str, port: u16) -> io::Result<DuplexStream> {
+        let (image, own) = (self.broker.metadata.load(), self.broker.metadata.broker_id());
+        let mut brokers = image.brokers().filter(|broker| {
+            let endpoint = broker.endpoint(KAFKA_LISTENER);
+            !broker.is_fenced && endpoint.is_some_and(|it| it.host == host && it.port == port)
+        });
+        let target = match self.bootstrap_address().strip_suffix(":1") == Some(host) {
+            true => Some(own),
+            false => brokers.next().map(|broker| broker.id),
+        };
+        let opened =
+            target.and_then(|id| tunnel::open(&self.broker, id, &self.caller, self.is_read_only()));
+        opened.ok_or_else(|| io::Error::other("the broker is down, or not reachable from this one"))
+    }
+}

@@ -1,0 +1,108 @@
+//! The metrics of the consumer groups that this broker coordinates, as last measured.
+
+use varve_protocol::messages::describe_lag::{GroupLag, PartitionLag, TopicLag};
+use varve_runtime::metrics::{Exposition, Kind, seconds};
+
+use super::monitored_broker::Detail;
+
+/// A name, its help text, and its value if it has one.
+type Family<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
+
+const TOPIC_FAMILIES: [Family<TopicLag>; 5] = [
+    (
+        "varve_group_lag",
+        "Records that the group has not consumed, in all partitions, without transaction markers and aborted records.",
+        |it| count(it.records),
+    ),
+    ("varve_group_lag_max", "The same for the partition with the most records.", |it| {
+        count(it.records_max)
+    }),
+    (
+        "varve_group_lag_seconds",
+        "Age of the oldest record that the group has not consumed.",
+        |it| time(it.age_ms),
+    ),
+    (
+        "varve_group_time_to_loss_seconds",
+        "Time until retention may delete a record that the group has not consumed. Missing if it never does.",
+        |it| time(it.time_to_loss_ms),
+    ),
+    (
+        "varve_group_lag_unknown_partitions",
+        "Partitions that the lag of a `group` and `topic` lacks, because no replica has responded. Missing if there are none.",
+        |it| count(it.unknown_partitions.into()).filter(|count| *count > 0.0),
+    ),
+];
+
+const PARTITION_FAMILIES: [Family<PartitionLag>; 4] = [
+    ("varve_group_committed_offset", "Committed offset.", |it| count(it.committed)),
+    ("varve_group_partition_lag", "varve_group_lag of one partition.", |it| {
+        count(it.unread.records)
+    }),
+    ("varve_group_partition_lag_seconds", "varve_group_lag_seconds of one partition.", |it| {
+        time(it.unread.age_ms)
+    }),
+    (
+        "varve_group_partition_time_to_loss_seconds",
+        "varve_group_time_to_loss_seconds of one partition.",
+        |it| time(it.unread.time_to_loss_ms),
+    ),
+];
+
+/// Writes the metrics of one endpoint.
+pub fn write_groups(groups: &[GroupLag], detail: Detail, out: &mut Exposition) {
+    // A group that never commits may keep its offsets elsewhere.
+    let topics = || {
+        let all = groups.iter().flat_map(|it| it.topics.iter().map(|topic| (&*it.group, topic)));
+        all.filter(|(_, topic)| topic.has_offsets)
+    };
+    if detail == Detail::Topics {
+        write_members(groups, out);
+        for (name, help, read) in TOPIC_FAMILIES {
+            out.family(name, Kind::Gauge, help);
+            for (group, topic) in topics() {
+                let Some(value) = read(topic) else { continue };
+                out.sample(name, &[("group", group), ("topic", &topic.topic)], value);
+            }
+        }
+        return;
+    }
+    for (name, help, read) in PARTITION_FAMILIES {
+        out.family(name, Kind::Gauge, help);
+        for (group, topic) in topics() {
+            for (lag, value) in topic.partitions.iter().filter_map(|it| Some((it, read(it)?))) {
+                let number = lag.partition.to_string();
+                let labels = [("group", group), ("topic", &topic.topic), ("partition", &number)];
+                out.sample(name, &labels, value);
+            }
+        }
+    }
+}
+
+fn write_members(groups: &[GroupLag], out: &mut Exposition) {
+    out.family("varve_group_members", Kind::Gauge, "Members.");
+    for group in groups {
+        out.position("varve_group_members", &[("group", &group.group)], group.members.into());
+    }
+    out.family("varve_group_state", Kind::Gauge, "1 for the current state of the group.");
+    for group in groups {
+        out.count("varve_group_state", &[("group", &group.group), ("state", &group.state)], 1);
+    }
+    let name = "varve_group_rebalances_total";
+    let help = "Rebalances since this broker became the coordinator of the group, by reason.";
+    out.family(name, Kind::Counter, help);
+    for group in groups {
+        for it in &group.rebalances {
+            out.position(name, &[("group", &group.group), ("reason", &it.cause)], it.count);
+        }
+    }
+}
+
+/// Negative values are unknown.
+fn count(value: i64) -> Option<f64> {
+    (value >= 0).then_some(value as f64)
+}
+
+fn time(milliseconds: i64) -> Option<f64> {
+    u64::try_from(milliseconds).ok().map(seconds)
+}

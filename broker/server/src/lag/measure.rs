@@ -1,0 +1,274 @@
+//! Measures the lag of the groups that this broker coordinates.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use varve_coordinator::groups::Group;
+use varve_metadata::MetadataImage;
+use varve_net::peers::{Peers, PrivateLink};
+use varve_partition::shard::Partitions;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::CountUnreadRequest;
+use varve_protocol::messages::count_unread::{ReadPosition, Unread};
+use varve_protocol::messages::describe_lag::{GroupLag, PartitionLag, RebalanceCount, TopicLag};
+use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
+use varve_runtime::{clock, spawn};
+
+use super::count::UnreadCounter;
+use crate::coordinator::groups::GroupCoordinator;
+use crate::metadata_log::MetadataHandle;
+
+/// How long a measurement waits for a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The partitions of one measurement. Further ones count as unknown.
+const PARTITIONS_MAX: usize = 500_000;
+/// A network worker handles this many partitions without passing its other tasks on.
+const SHORT_WORK_MAX: usize = 1_000;
+/// The limit for each list of names in a [`GroupLag`].
+const NAMES_MAX: usize = 10;
+
+#[derive(Debug)]
+pub(crate) struct LagMeter {
+    metadata: MetadataHandle,
+    groups: GroupCoordinator,
+    logs: Partitions,
+    /// `None` in a cluster of one broker.
+    peers: Option<Peers>,
+    /// Locked for a lookup.
+    links: Mutex<BTreeMap<BrokerId, PrivateLink>>,
+    counter: UnreadCounter,
+    latest: ArcSwap<Measurement>,
+}
+
+/// The lag of all groups at one time.
+#[derive(Debug, Default)]
+pub(crate) struct Measurement {
+    /// Sorted by name, and without history.
+    pub(crate) groups: Vec<GroupLag>,
+    /// For each group: since when this broker has measured it.
+    since_ms: Vec<i64>,
+}
+
+impl Measurement {
+    /// A group, and since when this broker has measured it.
+    pub(crate) fn group(&self, name: &str) -> Option<(&GroupLag, i64)> {
+        let index = self.groups.binary_search_by(|it| it.group.as_str().cmp(name)).ok()?;
+        Some((&self.groups[index], self.since_ms[index]))
+    }
+}
+
+impl LagMeter {
+    pub(crate) fn new(
+        metadata: MetadataHandle,
+        groups: GroupCoordinator,
+        logs: Partitions,
+        peers: Option<Peers>,
+    ) -> Self {
+        let (links, counter, latest) = Default::default();
+        Self { metadata, groups, logs, peers, links, counter, latest }
+    }
+
+    /// The result of the last [`Self::measure_all`].
+    pub(crate) fn latest(&self) -> Arc<Measurement> {
+        self.latest.load_full()
+    }
+
+    /// Reports no groups until the next measurement, because other brokers may coordinate them.
+    pub(crate) fn forget(&self) {
+        self.latest.store(Arc::default());
+    }
+
+    pub(crate) async fn measure_all(&self) {
+        let (coordinator, image) = (self.groups.clone(), self.metadata.image());
+        let listed = Arc::clone(&image);
+        let mut groups = spawn::blocking(move || {
+            let (mut groups, mut room) = (Vec::new(), PARTITIONS_MAX);
+            coordinator
+                .each(|it| groups.extend(it.groups().map(|it| list(it, &listed, &mut room))));
+            groups.sort_unstable_by(|left, right| left.group.cmp(&right.group));
+            groups
+        })
+        .await;
+        self.complete(&mut groups, &image).await;
+        let (previous, now_ms) = (self.latest(), clock::wall().0);
+        let since_ms = |it: &GroupLag| previous.group(&it.group).map_or(now_ms, |(_, since)| since);
+        let since_ms = groups.iter().map(since_ms).collect();
+        self.latest.store(Arc::new(Measurement { groups, since_ms }));
+    }
+
+    /// # Errors
+    /// If the group does not exist, or this broker does not coordinate it.
+    pub(crate) async fn measure(&self, name: &str) -> Result<GroupLag, ErrorCode> {
+        let image = self.metadata.image();
+        let listed = self.groups.step(name, |coordinator, _| {
+            let group = coordinator.group(name)?.ok_or(ErrorCode::GroupIdNotFound)?;
+            Ok::<_, ErrorCode>(list(group, &image, &mut { PARTITIONS_MAX }))
+        });
+        let mut group = listed.await??;
+        self.complete(std::slice::from_mut(&mut group), &image).await;
+        Ok(group)
+    }
+
+    /// Counts for a coordinator.
+    pub(crate) async fn count_unread(&self, positions: Vec<ReadPosition>) -> Vec<Unread> {
+        self.counter.count(&self.logs, positions).await
+    }
+
+    /// Adds what the leaders know to listed groups.
+    async fn complete(&self, groups: &mut [GroupLag], image: &MetadataImage) {
+        let is_long = groups.iter().flat_map(GroupLag::partitions).nth(SHORT_WORK_MAX).is_some();
+        let mut positions: BTreeMap<Option<BrokerId>, Vec<ReadPosition>> = BTreeMap::new();
+        work(is_long, || {
+            for_each_position(groups, image, |_, position| {
+                let partition = PartitionIndex(position.partition);
+                let name = TopicIdPartition { topic_id: position.topic_id, partition };
+                let leader = image.partition(&name).and_then(|partition| partition.leader);
+                positions.entry(leader).or_default().push(position);
+            });
+            for list in positions.values_mut() {
+                list.sort_unstable();
+                list.dedup();
+            }
+        });
+        let asked = positions.into_iter().map(async |(leader, positions)| {
+            let results = match self.ask(leader, &positions).await {
+                Some(results) => results,
+                None => self.count_unread(positions.clone()).await,
+            };
+            positions.into_iter().zip(results)
+        });
+        let results = join_all(asked).await;
+        let (previous, now_ms) = (self.latest(), clock::wall().0);
+        work(is_long, || {
+            let results: BTreeMap<ReadPosition, Unread> = results.into_iter().flatten().collect();
+            for_each_position(groups, image, |partition, position| {
+                partition.unread = results.get(&position).copied().unwrap_or_default();
+            });
+            for group in groups {
+                let before = previous.group(&group.group).map(|(group, _)| group);
+                group.topics.iter_mut().for_each(|topic| sum_up(topic, before, now_ms));
+            }
+        });
+    }
+
+    /// `None` if the leader is this broker, or does not respond.
+    async fn ask(
+        &self,
+        leader: Option<BrokerId>,
+        positions: &[ReadPosition],
+    ) -> Option<Vec<Unread>> {
+        let leader = leader.filter(|leader| *leader != self.metadata.broker_id())?;
+        let peers = self.peers.as_ref()?;
+        let link = {
+            let mut links = self.links.lock();
+            links.retain(|broker, _| peers.is_connected(*broker));
+            let link = links.get(&leader).cloned().or_else(|| peers.private_link(leader))?;
+            links.entry(leader).or_insert(link).clone()
+        };
+        let request = CountUnreadRequest { positions: positions.to_vec() };
+        let response = link.request(&request, LEADER_TIMEOUT).await;
+        response.inspect_err(|_| drop(self.links.lock().remove(&leader))).ok().map(|it| it.results)
+    }
+}
+
+fn work(is_long: bool, body: impl FnOnce()) {
+    if is_long { spawn::long_work(body) } else { body() }
+}
+
+/// The state of a group, with its committed offsets and its other subscribed partitions.
+fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
+    let mut topics: BTreeMap<&str, TopicLag> = BTreeMap::new();
+    let mut add = |topic, partition, committed: i64| {
+        let lag = topics.entry(topic).or_default();
+        lag.has_offsets |= committed >= 0;
+        let Some(left) = room.checked_sub(1) else {
+            lag.unknown_partitions += 1;
+            return false;
+        };
+        *room = left;
+        lag.partitions.push(PartitionLag { partition, committed, ..PartitionLag::default() });
+        true
+    };
+    for (topic, partition, committed) in group.offsets().iter() {
+        if crate::coordinator::is_live(image, topic, committed.topic_id) {
+            add(topic, partition, committed.offset.0);
+        }
+    }
+    let mut missing_topics = Vec::new();
+    for name in group.subscribed_topics().filter(|_| group.members().len() > 0) {
+        let Some(topic) = image.topic(name) else {
+            missing_topics.extend((missing_topics.len() < NAMES_MAX).then(|| name.to_owned()));
+            continue;
+        };
+        let numbers = 0..topic.partition_count();
+        numbers.filter(|it| group.offsets().get(name, *it).is_none()).all(|it| add(name, it, -1));
+    }
+    let named = |(name, mut lag): (&str, TopicLag)| {
+        lag.partitions.sort_unstable_by_key(|it| it.partition);
+        TopicLag { topic: name.to_owned(), ..lag }
+    };
+    let rebalances = group.rebalances().iter().map(|(cause, count)| RebalanceCount {
+        cause: cause.as_str().to_owned(),
+        count: count.cast_signed(),
+    });
+    GroupLag {
+        group: group.id().to_owned(),
+        state: group.state().as_str().to_owned(),
+        state_since_ms: group.state_since().map_or(0, |time| time.0),
+        members: i32::try_from(group.members().len()).unwrap_or(i32::MAX),
+        waiting_for: group.awaited_members().take(NAMES_MAX).map(|it| it.id.to_string()).collect(),
+        rebalances: rebalances.collect(),
+        missing_topics,
+        topics: topics.into_iter().map(named).collect(),
+        history: Vec::new(),
+    }
+}
+
+/// Without a committed offset, a member starts wherever its settings say. In any case it has to read
+/// what has arrived since the last rebalance.
+fn for_each_position(
+    groups: &mut [GroupLag],
+    image: &MetadataImage,
+    mut visit: impl FnMut(&mut PartitionLag, ReadPosition),
+) {
+    for group in groups {
+        for topic in &mut group.topics {
+            let Some(topic_id) = image.topic_id(&topic.topic) else { continue };
+            for lag in &mut topic.partitions {
+                let (partition, offset) = (lag.partition, lag.committed);
+                let since_ms = if offset < 0 { group.state_since_ms } else { -1 };
+                visit(lag, ReadPosition { topic_id, partition, offset, since_ms });
+            }
+        }
+    }
+}
+
+/// Adds up the partitions, and compares them with the previous measurement.
+fn sum_up(topic: &mut TopicLag, before: Option<&GroupLag>, now_ms: i64) {
+    for lag in &mut topic.partitions {
+        let before = before.and_then(|group| group.partition(&topic.topic, lag.partition));
+        let before = before.copied().unwrap_or_default();
+        let was_stalled = before.stalled_since_ms > 0;
+        let has_moved = before.committed != lag.committed;
+        lag.previous_stall_ms = match was_stalled && has_moved {
+            true => now_ms - before.stalled_since_ms,
+            false => before.previous_stall_ms,
+        };
+        lag.stalled_since_ms = match lag.unread.records {
+            0 => 0,
+            _ if was_stalled && !has_moved => before.stalled_since_ms,
+            _ => now_ms,
+        };
+        let Unread { records, age_ms, time_to_loss_ms, .. } = lag.unread;
+        topic.unknown_partitions += i32::from(records < 0);
+        topic.records = topic.records.saturating_add(records.max(0));
+        topic.records_max = topic.records_max.max(records);
+        topic.age_ms = topic.age_ms.max(age_ms);
+        let times = [topic.time_to_loss_ms, time_to_loss_ms].into_iter();
+        topic.time_to_loss_ms = times.filter(|time_ms| *time_ms >= 0).min().unwrap_or(-1);
+    }
+}

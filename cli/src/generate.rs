@@ -1,0 +1,62 @@
+//! `varve generate`: prints the files that surround a broker. Most are copies of those in `config`.
+
+use std::path::PathBuf;
+
+use super::exit::CliError;
+use super::output::print_text;
+
+macro_rules! config_file {
+    ($path:literal) => {
+        include_str!(concat!("../../config/", $path))
+    };
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum GenerateCommand {
+    /// Print a scrape configuration for Prometheus
+    PrometheusConfig,
+    /// Print the alert rules for Prometheus
+    AlertRules,
+    /// Print a dashboard for Grafana
+    GrafanaDashboard { dashboard: Dashboard },
+    /// Print a unit for systemd
+    SystemdUnit,
+    /// Write the manual pages into a directory
+    Man { directory: PathBuf },
+    /// Print shell completions
+    Completions { shell: clap_complete::Shell },
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum Dashboard {
+    Cluster,
+    Topics,
+    Groups,
+}
+
+/// `program` describes all commands.
+pub(crate) fn run(command: &GenerateCommand, mut program: clap::Command) -> Result<(), CliError> {
+    let text = match command {
+        GenerateCommand::PrometheusConfig => config_file!("prometheus/prometheus.yml"),
+        GenerateCommand::AlertRules => config_file!("prometheus/alerts.yml"),
+        GenerateCommand::GrafanaDashboard { dashboard } => match dashboard {
+            Dashboard::Cluster => config_file!("grafana/cluster.json"),
+            Dashboard::Topics => config_file!("grafana/topics.json"),
+            Dashboard::Groups => config_file!("grafana/groups.json"),
+        },
+        GenerateCommand::SystemdUnit => config_file!("systemd/varve.service"),
+        GenerateCommand::Man { directory } => {
+            let written = std::fs::create_dir_all(directory)
+                .and_then(|()| clap_mangen::generate_to(program, directory));
+            return written.map_err(|error| {
+                CliError::failed(format!("failed to write to {}: {error}", directory.display()))
+            });
+        }
+        GenerateCommand::Completions { shell } => {
+            let mut out = Vec::new();
+            clap_complete::generate(*shell, &mut program, "varve", &mut out);
+            return print_text(&String::from_utf8_lossy(&out));
+        }
+    };
+    print_text(text.trim_end())
+}

@@ -1,0 +1,110 @@
+//! One fetch from one partition, for tools that look at records without consuming them.
+
+use varve_protocol::messages::FetchRequest;
+use varve_protocol::messages::fetch::{FetchPartition, FetchTopic};
+
+use super::chunk::{Chunk, Reading};
+use super::partition_index::PartitionIndex;
+use crate::admin::{ResponseOutcome, again_or, check};
+use crate::client::Client;
+use crate::error::{AdminError, ErrorContext};
+use crate::net::Target;
+use crate::record::{ConsumerRecord, TopicPartition};
+
+const WHAT: &str = "reading records";
+const READ_COMMITTED: i8 = 1;
+
+/// The committed records of one fetch. It decompresses one batch at a time.
+#[derive(Debug)]
+pub struct RecordPage {
+    reading: Reading,
+    size_bytes: usize,
+}
+
+impl RecordPage {
+    /// The offset after the records that were returned or skipped so far.
+    #[must_use]
+    pub fn next_offset(&self) -> i64 {
+        self.reading.position()
+    }
+
+    /// The size of the fetched batches.
+    #[must_use]
+    pub fn size_bytes(&self) -> usize {
+        self.size_bytes
+    }
+
+    /// The next record; `None` at the end of the page.
+    ///
+    /// # Errors
+    /// If a batch cannot be decoded.
+    pub fn next_record(&mut self) -> Result<Option<ConsumerRecord>, AdminError> {
+        self.reading.next().map_err(|reason| AdminError::Rejected {
+            what: WHAT,
+            code: varve_protocol::ErrorCode::CorruptMessage,
+            message: Some(reason),
+            context: Box::default(),
+        })
+    }
+}
+
+impl Client {
+    /// Reads about `bytes_max` from an offset, and at least one batch. It does not wait for new
+    /// records, and leaves out those of aborted and of open transactions.
+    ///
+    /// # Errors
+    /// The leader's rejection, such as `OffsetOutOfRange`, or a failed request.
+    pub async fn read_records(
+        &self,
+        at: &TopicPartition,
+        offset: i64,
+        bytes_max: i32,
+    ) -> Result<RecordPage, AdminError> {
+        let request = |_version| {
+            let partition = FetchPartition {
+                partition: at.partition,
+                fetch_offset: offset,
+                partition_max_bytes: bytes_max,
+                ..Default::default()
+            };
+            let topic_id = self.cluster().metadata().topic(&at.topic).map(|topic| topic.id);
+            let topic = FetchTopic {
+                topic: at.topic.to_string(),
+                topic_id: topic_id.unwrap_or_default(),
+                partitions: vec![partition],
+            };
+            FetchRequest {
+                isolation_level: READ_COMMITTED,
+                topics: vec![topic],
+                ..Default::default()
+            }
+        };
+        let target = Target::Leader { topic: &at.topic, partition: at.partition };
+        let admin = self.admin();
+        let fetched = admin.call(WHAT, target, request, |response, _| {
+            let mut partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
+            let data = partitions.next().unwrap_or_default();
+            let code = if response.error_code == 0 { data.error_code } else { response.error_code };
+            let (topic, partition) = (Some(at.topic.to_string()), Some(at.partition));
+            match check(WHAT, code, None, ErrorContext { topic, partition, ..Default::default() }) {
+                Ok(()) => Ok(ResponseOutcome::Done(data)),
+                Err(error) => again_or(error, code),
+            }
+        });
+        let data = fetched.await?;
+        let aborted = data.aborted_transactions.iter().flatten();
+        let mut aborted: Vec<_> = aborted.map(|one| (one.producer_id, one.first_offset)).collect();
+        aborted.sort_by_key(|(_, first_offset)| *first_offset);
+        let chunk = Chunk {
+            topic: at.topic.clone(),
+            partition: at.partition,
+            index: PartitionIndex(0),
+            token: 0,
+            from: offset,
+            bytes: data.records.to_bytes().expect("a response is in memory"),
+            aborted: aborted.into(),
+            is_read_committed: true,
+        };
+        Ok(RecordPage { size_bytes: chunk.bytes.len(), reading: Reading::new(chunk, true) })
+    }
+}

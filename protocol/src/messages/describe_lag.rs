@@ -1,0 +1,124 @@
+//! DescribeLag (API key 31005, varve's own). Returns how far consumer groups are behind.
+//!
+//! Times are in milliseconds since 1970, by the clock of the coordinator.
+
+use super::count_unread::Unread;
+use crate::codec::message;
+
+message! {
+    /// Asks a coordinator.
+    pub struct DescribeLagRequest, versions 0..=0, flexible 0 {
+        /// This group is measured now, and described in full. Without it, the response has the last
+        /// measurement of all groups of the broker, without partitions and history.
+        group: Option<String> = None, 0..;
+    }
+
+    /// The response to [`DescribeLagRequest`].
+    pub struct DescribeLagResponse, versions 0..=0, flexible 0 {
+        throttle_time_ms: i32 = 0, 0..;
+        error_code: i16 = 0, 0..;
+        error_message: Option<String> = None, 0..;
+        groups: Vec<GroupLag> = Vec::new(), 0..;
+    }
+
+    /// The lag and the rebalances of one group.
+    pub struct GroupLag, versions 0..=0, flexible 0 {
+        group: String = String::new(), 0..;
+        /// As in DescribeGroups.
+        state: String = String::new(), 0..;
+        /// When the group entered this state; 0 if that is unknown.
+        state_since_ms: i64 = 0, 0..;
+        members: i32 = 0, 0..;
+        /// The IDs of the first members for which a rebalance waits.
+        waiting_for: Vec<String> = Vec::new(), 0..;
+        /// Since this broker became the coordinator.
+        rebalances: Vec<RebalanceCount> = Vec::new(), 0..;
+        /// Subscribed topics that do not exist.
+        missing_topics: Vec<String> = Vec::new(), 0..;
+        /// Sorted by name.
+        topics: Vec<TopicLag> = Vec::new(), 0..;
+        /// Oldest first.
+        history: Vec<LagSample> = Vec::new(), 0..;
+    }
+
+    /// Part of [`GroupLag`].
+    pub struct RebalanceCount, versions 0..=0, flexible 0 {
+        /// Such as "joined", "left" or "expired".
+        cause: String = String::new(), 0..;
+        count: i64 = 0, 0..;
+    }
+
+    /// The sum of a group's partitions in one topic.
+    pub struct TopicLag, versions 0..=0, flexible 0 {
+        topic: String = String::new(), 0..;
+        /// Whether the group has a committed offset in the topic.
+        has_offsets: bool = false, 0..;
+        records: i64 = 0, 0..;
+        /// Of the partition with the most records.
+        records_max: i64 = 0, 0..;
+        /// The age of the oldest unread record.
+        age_ms: i64 = 0, 0..;
+        /// The time until retention may delete an unread record; -1 means never.
+        time_to_loss_ms: i64 = -1, 0..;
+        /// The partitions that the sum lacks, because no replica has responded.
+        unknown_partitions: i32 = 0, 0..;
+        /// Sorted by number.
+        partitions: Vec<PartitionLag> = Vec::new(), 0..;
+    }
+
+    /// Part of [`TopicLag`].
+    #[derive(Copy)]
+    pub struct PartitionLag, versions 0..=0, flexible 0 {
+        partition: i32 = 0, 0..;
+        /// -1 if there is none. The records since the last rebalance are unread then.
+        committed: i64 = -1, 0..;
+        /// Since when the offset has not changed although there are records; 0 if there are none.
+        stalled_since_ms: i64 = 0, 0..;
+        /// How long the previous stall lasted. This is usually the interval of commits.
+        previous_stall_ms: i64 = 0, 0..;
+        unread: Unread = Unread::default(), 0..;
+    }
+
+    /// The lag of a group in all its topics at one time.
+    #[derive(Copy)]
+    pub struct LagSample, versions 0..=0, flexible 0 {
+        time_ms: i64 = 0, 0..;
+        records: i64 = 0, 0..;
+        age_ms: i64 = 0, 0..;
+        /// Since the previous sample.
+        rebalances: i64 = 0, 0..;
+    }
+}
+
+impl GroupLag {
+    /// The unread records in all topics.
+    #[must_use]
+    pub fn records(&self) -> i64 {
+        self.topics.iter().fold(0, |sum, topic| sum.saturating_add(topic.records))
+    }
+
+    /// The age of the oldest unread record.
+    #[must_use]
+    pub fn age_ms(&self) -> i64 {
+        self.topics.iter().map(|topic| topic.age_ms).max().unwrap_or(0)
+    }
+
+    /// The time until retention may delete an unread record.
+    #[must_use]
+    pub fn time_to_loss_ms(&self) -> Option<i64> {
+        self.topics.iter().map(|topic| topic.time_to_loss_ms).filter(|ms| *ms >= 0).min()
+    }
+
+    /// All partitions, each with the name of its topic.
+    pub fn partitions(&self) -> impl Iterator<Item = (&str, &PartitionLag)> {
+        self.topics.iter().flat_map(|it| it.partitions.iter().map(|one| (it.topic.as_str(), one)))
+    }
+
+    /// Finds a partition by binary search.
+    #[must_use]
+    pub fn partition(&self, topic: &str, partition: i32) -> Option<&PartitionLag> {
+        let index = self.topics.binary_search_by(|it| it.topic.as_str().cmp(topic)).ok()?;
+        let partitions = &self.topics[index].partitions;
+        partitions.get(partitions.binary_search_by_key(&partition, |it| it.partition).ok()?)
+    }
+}

@@ -1,0 +1,394 @@
+//! Each test plants one cause, and the first finding of `varve why` must name it. The causes that need
+//! logins or certificates are in `tests/integration/src/why.rs`.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+use varve_client::quota::{EntityName, QuotaEntity, QuotaKey};
+use varve_client::{
+    Client, CommitPolicy, CommittedOffset, ConfigChange, ConfigResource, Consumer, NewTopic,
+    Producer, ProducerRecord, TopicPartition,
+};
+use varve_inspect::{Facts, Finding, doctor, why_group, why_partition, why_slow};
+use varve_test::{BrokerId, TestCluster};
+
+use crate::reader;
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+const PARTITIONS: i32 = 3;
+const COMMITS: CommitPolicy = CommitPolicy::Marked { every: Duration::from_secs(5) };
+const SICK: BrokerId = BrokerId(2);
+
+#[derive(Clone, Copy)]
+enum Question {
+    Partition,
+    Group,
+    Slow,
+    Doctor,
+}
+
+struct Scene {
+    cluster: TestCluster,
+    client: Client,
+    producer: Producer,
+}
+
+impl Scene {
+    /// Partition 0 of `orders` has these replicas.
+    async fn start(cluster: TestCluster, replicas: &[i32]) -> Self {
+        let client = cluster.client().await;
+        let topic = (0..PARTITIONS)
+            .fold(NewTopic::new("orders"), |topic, it| topic.assignment(it, replicas.to_vec()));
+        client.admin().create_topic(topic).await.unwrap();
+        let producer = client.producer().delivery_timeout(10 * MINUTE).build().await.unwrap();
+        Self { cluster, client, producer }
+    }
+
+    async fn set(&self, key: &str, value: &str) {
+        let topic = ConfigResource::Topic("orders".to_owned());
+        self.client
+            .admin()
+            .alter_config(&topic, &[ConfigChange::set(key, value)], false)
+            .await
+            .unwrap();
+    }
+
+    /// Sends ten records a second, with different keys or with this one. Does not wait for them.
+    async fn produce(&self, lasting: Duration, key: Option<&'static str>) {
+        for number in 0..10 * lasting.as_secs() {
+            let key = key.map_or_else(|| number.to_string(), str::to_owned);
+            drop(
+                self.producer
+                    .enqueue(ProducerRecord::new("orders", vec![0; 200]).key(key))
+                    .await
+                    .unwrap(),
+            );
+            sleep(SECOND / 10).await;
+        }
+    }
+
+    /// Produces, while a member of `billing` needs `work` for each record.
+    async fn run(&self, lasting: Duration, key: Option<&'static str>, work: Duration) -> Consumer {
+        let mut consumer = reader(&self.client, "billing", COMMITS).await;
+        let consuming = async {
+            while let Some(record) = consumer.recv().await.unwrap() {
+                sleep(work).await;
+                consumer.mark(&record);
+            }
+        };
+        tokio::select! {
+            () = self.produce(lasting, key) => {}
+            () = consuming => {}
+        }
+        consumer
+    }
+
+    async fn commit(&self, offset: i64) {
+        let offsets = [(TopicPartition::new("orders", 0), CommittedOffset::new(offset))];
+        self.client.admin().alter_group_offsets("billing", &offsets).await.unwrap();
+    }
+
+    async fn limit(&self, key: QuotaKey) {
+        let all = QuotaEntity { client_id: EntityName::Default, ..QuotaEntity::default() };
+        self.client.admin().alter_quotas(&all, &[(key, Some(1_000.0))]).await.unwrap();
+    }
+
+    async fn ask(&self, question: Question) -> Vec<Finding> {
+        let client = self.cluster.client_builder().api_timeout(5 * SECOND).build().await.unwrap();
+        let facts =
+            Facts::gather(&client.admin(), self.cluster.wall_ms(), 60 * MINUTE).await.unwrap();
+        match question {
+            Question::Partition => {
+                why_partition(&client, &facts, &TopicPartition::new("orders", 0), PARTITIONS).await
+            }
+            Question::Group => why_group(&client, &facts, "billing").await.unwrap(),
+            Question::Slow => why_slow(&facts),
+            Question::Doctor => doctor(&client.admin(), &facts).await,
+        }
+    }
+
+    /// The first finding has this kind, and this text in its cause.
+    async fn expect(&self, questions: &[Question], kind: &str, text: &str) {
+        for question in questions {
+            let findings = self.ask(*question).await;
+            let is_right = |it: &Finding| {
+                it.kind == kind && it.cause.contains(text) && it.command.starts_with("varve ")
+            };
+            assert!(findings.first().is_some_and(is_right), "expected {kind}: {findings:#?}");
+        }
+    }
+}
+
+fn check(plant: impl AsyncFnOnce(Scene)) {
+    check_with(&[1, 2, 3], plant);
+}
+
+fn check_with(replicas: &[i32], plant: impl AsyncFnOnce(Scene)) {
+    varve_test::run(async {
+        plant(Scene::start(TestCluster::start(1).await, replicas).await).await
+    });
+}
+
+/// A fault of broker 2 under load.
+fn check_broker(kind: &str, plant: impl FnOnce(&TestCluster)) {
+    check(async |scene| {
+        scene.produce(5 * SECOND, None).await;
+        plant(&scene.cluster);
+        scene.produce(12 * SECOND, None).await;
+        scene.expect(&[Question::Partition, Question::Slow], kind, "broker 2").await;
+    });
+}
+
+#[test]
+fn a_healthy_cluster_has_no_cause_also_after_a_restart() {
+    check(async |scene| {
+        scene.produce(5 * SECOND, None).await;
+        scene.cluster.crash(SICK);
+        sleep(5 * SECOND).await;
+        scene.cluster.restart(SICK);
+        let _consumer = scene.run(2 * MINUTE, None, Duration::ZERO).await;
+        for question in [Question::Partition, Question::Group, Question::Slow] {
+            assert_eq!(scene.ask(question).await, []);
+        }
+    });
+}
+
+#[test]
+fn a_dead_broker() {
+    check_broker("broker-down", |it| it.crash(SICK));
+}
+
+#[test]
+fn a_full_disk() {
+    check_broker("full-disk", |it| it.set_disk_full(SICK, true));
+}
+
+#[test]
+fn a_failed_disk() {
+    check_broker("failed-disk", |it| it.fail_disk(SICK));
+}
+
+#[test]
+fn a_hung_disk() {
+    check_broker("hung-disk", |it| it.delay_syncs(SICK, Duration::MAX, 2 * MINUTE));
+}
+
+#[test]
+fn a_slow_disk() {
+    check_broker("slow-disk", |it| it.delay_syncs(SICK, SECOND / 5, 2 * MINUTE));
+}
+
+#[test]
+fn a_slow_link() {
+    check_broker("slow-link", |it| it.delay_links(SICK, SECOND / 5, 2 * MINUTE));
+}
+
+#[test]
+fn a_lost_quorum() {
+    check(async |scene| {
+        [2, 3].into_iter().for_each(|id| scene.cluster.crash(BrokerId(id)));
+        sleep(10 * SECOND).await;
+        scene.expect(&[Question::Partition, Question::Slow], "no-quorum", "no controller").await;
+    });
+}
+
+#[test]
+fn a_missing_rack() {
+    check_with(&[1, 2], async |scene| {
+        scene.set("min.insync.domains", "2").await;
+        scene.cluster.crash(SICK);
+        sleep(5 * SECOND).await;
+        scene.expect(&[Question::Partition], "missing-rack", "orders/0").await;
+    });
+}
+
+#[test]
+fn a_partition_without_a_leader_stops_a_group() {
+    check_with(&[2], async |scene| {
+        let _consumer = scene.run(20 * SECOND, None, Duration::ZERO).await;
+        scene.expect(&[Question::Doctor], "one-replica", "one replica").await;
+        scene.cluster.crash(SICK);
+        sleep(15 * SECOND).await;
+        scene.expect(&[Question::Partition, Question::Group], "broker-down", "has no leader").await;
+    });
+}
+
+/// Replicas that are not in sync copy almost nothing.
+async fn throttle_followers(scene: &Scene) {
+    scene.set("leader.replication.throttled.replicas", "*").await;
+    let rate = ConfigChange::set("leader.replication.throttled.rate", "1000");
+    scene.client.admin().alter_config(&ConfigResource::Broker(1), &[rate], false).await.unwrap();
+}
+
+async fn fill(scene: &Scene) {
+    for _ in 0..12 {
+        scene
+            .producer
+            .send(ProducerRecord::new("orders", vec![0; 900_000]).partition(0))
+            .await
+            .unwrap();
+    }
+}
+
+#[test]
+fn a_slow_follower() {
+    check(async |scene| {
+        throttle_followers(&scene).await;
+        scene.cluster.crash(SICK);
+        fill(&scene).await;
+        scene.cluster.restart(SICK);
+        sleep(15 * SECOND).await;
+        scene.expect(&[Question::Partition], "slow-follower", "broker 2").await;
+    });
+}
+
+#[test]
+fn a_move() {
+    check_with(&[1], async |scene| {
+        throttle_followers(&scene).await;
+        fill(&scene).await;
+        let moves = [(TopicPartition::new("orders", 0), Some(vec![2]))];
+        scene.client.admin().alter_reassignments(&moves).await.unwrap();
+        sleep(5 * SECOND).await;
+        scene.expect(&[Question::Partition, Question::Slow], "move", "moving").await;
+        let left = scene.client.admin().describe_activity(1, MINUTE).await.unwrap().move_bytes_left;
+        assert!((900_000..11_000_000).contains(&left), "{left}");
+    });
+}
+
+#[test]
+fn a_batch_that_is_too_large() {
+    check(async |scene| {
+        scene.set("max.message.bytes", "1000").await;
+        sleep(SECOND).await;
+        scene.producer.send(ProducerRecord::new("orders", vec![0; 5_000])).await.unwrap_err();
+        sleep(6 * SECOND).await;
+        scene.expect(&[Question::Partition], "rejected-batch", "too large").await;
+    });
+}
+
+#[test]
+fn an_open_transaction() {
+    check(async |scene| {
+        let producer = scene.client.producer().transactional_id("payments").build().await.unwrap();
+        let transaction = producer.begin().await.unwrap();
+        transaction.send(ProducerRecord::new("orders", "x").partition(0)).await.unwrap();
+        scene.commit(0).await;
+        scene.produce(20 * SECOND, None).await;
+        scene.expect(&[Question::Partition, Question::Group], "open-transaction", "payments").await;
+    });
+}
+
+#[test]
+fn a_hot_key() {
+    check(async |scene| {
+        // The partitioner puts this key into partition 0.
+        let _consumer = scene.run(MINUTE, Some("tenant-3"), SECOND / 2).await;
+        scene.expect(&[Question::Group, Question::Partition], "hot-key", "tenant-3").await;
+    });
+}
+
+#[test]
+fn slow_consumers() {
+    check(async |scene| {
+        let _consumer = scene.run(MINUTE, None, SECOND / 5).await;
+        scene.expect(&[Question::Group], "slow-consumers", "slower").await;
+    });
+}
+
+#[test]
+fn a_stuck_member() {
+    check(async |scene| {
+        let _consumer = scene.run(20 * SECOND, None, Duration::ZERO).await;
+        scene.produce(50 * SECOND, None).await;
+        scene.expect(&[Question::Group], "stuck-member", "is stuck").await;
+    });
+}
+
+#[test]
+fn a_group_without_members() {
+    check(async |scene| {
+        scene.run(20 * SECOND, None, Duration::ZERO).await.close().await.unwrap();
+        scene.produce(5 * SECOND, None).await;
+        scene.expect(&[Question::Group], "no-members", "no members").await;
+    });
+}
+
+#[test]
+fn a_rebalance_loop() {
+    check(async |scene| {
+        for _ in 0..5 {
+            scene.run(10 * SECOND, None, Duration::ZERO).await.close().await.unwrap();
+        }
+        scene.expect(&[Question::Group], "rebalance-loop", "loop").await;
+    });
+}
+
+#[test]
+fn a_rebalance_that_waits_for_a_member() {
+    check(async |scene| {
+        let client = scene.cluster.client_builder().client_id("sleeper").build().await.unwrap();
+        let sleeper = client.consumer("billing").subscribe(["orders"]).group_instance_id("a");
+        let sleeper = sleeper.session_timeout(5 * MINUTE).build().await.unwrap();
+        sleep(10 * SECOND).await;
+        // A static member does not leave when it closes.
+        sleeper.close().await.unwrap();
+        let _consumer = scene.run(20 * SECOND, None, Duration::ZERO).await;
+        scene.expect(&[Question::Group], "rebalance-waits", "sleeper").await;
+    });
+}
+
+#[test]
+fn records_that_were_deleted_before_they_were_read() {
+    check(async |scene| {
+        scene.commit(0).await;
+        scene.produce(5 * SECOND, None).await;
+        scene
+            .client
+            .admin()
+            .delete_records(&[(TopicPartition::new("orders", 0), 5)])
+            .await
+            .unwrap();
+        scene.expect(&[Question::Group], "records-deleted", "5 records").await;
+    });
+}
+
+#[test]
+fn an_offset_beyond_the_end() {
+    check(async |scene| {
+        scene.commit(1_000).await;
+        scene.expect(&[Question::Group], "offset-beyond-end", "orders/0").await;
+    });
+}
+
+#[test]
+fn a_quota_of_producers() {
+    check(async |scene| {
+        scene.limit(QuotaKey::ProducerByteRate).await;
+        scene.produce(20 * SECOND, None).await;
+        scene.expect(&[Question::Slow], "quota", "producer_byte_rate").await;
+    });
+}
+
+#[test]
+fn a_quota_of_consumers() {
+    check(async |scene| {
+        scene.limit(QuotaKey::ConsumerByteRate).await;
+        let _consumer = scene.run(40 * SECOND, None, Duration::ZERO).await;
+        scene.expect(&[Question::Group, Question::Slow], "quota", "consumer_byte_rate").await;
+    });
+}
+
+#[test]
+fn the_doctor_finds_slow_syncs() {
+    check(async |scene| {
+        scene
+            .cluster
+            .brokers()
+            .into_iter()
+            .for_each(|id| scene.cluster.delay_syncs(id, SECOND / 40, 2 * MINUTE));
+        scene.produce(MINUTE, None).await;
+        assert!(scene.ask(Question::Doctor).await.iter().any(|it| it.kind == "slow-syncs"));
+    });
+}
