@@ -16,14 +16,16 @@ need_package() {
     $sudo apt-get update -qq && $sudo apt-get install -qq -y --no-install-recommends "$package" >/dev/null
 }
 
-# Installs a Cargo tool, unless it exists. Compiling one takes minutes, so a build from conda-forge comes first.
-need_tool() {
-    local tool=$1 action=create
-    command -v "$tool" >/dev/null && return
+# Installs a package of conda-forge, unless its program exists.
+need_conda() {
+    local program=$1 package=$2 action=create
+    command -v "$program" >/dev/null && return
     [ ! -d "$tools/conda-meta" ] || action=install
-    command -v micromamba >/dev/null && micromamba "$action" -q -y -p "$tools" -c conda-forge "$tool" && return
-    cargo install --quiet --locked --root "$tools" "$tool"
+    micromamba "$action" -q -y -p "$tools" -c conda-forge "$package"
 }
+
+# Installs a Cargo tool, unless it exists. Compiling one takes minutes, so a build from conda-forge comes first.
+need_tool() { need_conda "$1" "$1" 2>/dev/null || cargo install --quiet --locked --root "$tools" "$1"; }
 
 # The processor time that all programs have used since the machine started, in seconds.
 processor_seconds() { awk -v hz="$(getconf CLK_TCK)" '/^cpu /{print int(($2 + $3 + $4 + $7 + $8) / hz)}' /proc/stat; }

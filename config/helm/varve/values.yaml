@@ -1,0 +1,62 @@
+# Required: the image of `just dist` in your registry, with its tag.
+image: ""
+imagePullSecrets: []
+
+# Decommission a broker before you lower this number.
+replicas: 3
+# How many of the first pods create the cluster: 1, 3 or 5.
+voters: 3
+
+# Further keys of the broker's configuration, as TOML. They override those of the chart.
+config: ""
+# Further Secrets for `config`. Each is mounted at /run/secrets/NAME.
+extraSecrets: []
+
+# The volume of each broker. Kubernetes does not let you change these values later.
+storage:
+  size: 20Gi
+  className: ""
+
+resources:
+  requests:
+    cpu: 500m
+    memory: 2Gi
+  limits:
+    memory: 2Gi
+
+security:
+  # false: no TLS and no logins. Every pod that reaches a broker may then do everything.
+  enabled: true
+  # A Secret with tls.crt, tls.key and ca.crt. If empty, the chart creates one.
+  tlsSecret: ""
+  # A Secret with the first `password` of the user admin. If empty, the chart creates one.
+  adminSecret: ""
+
+# A listener for clients outside Kubernetes, with one load balancer for each broker.
+outside:
+  # Turns the listener on. Clients connect to POD.DOMAIN:9094.
+  domain: ""
+  # A Secret with tls.crt and tls.key for these names. The default is security.tlsSecret.
+  tlsSecret: ""
+  annotations: {}
+  sourceRanges: []
+
+# A ServiceMonitor and a PrometheusRule for the Prometheus Operator.
+monitoring:
+  enabled: false
+  # The rules cover all clusters of a Prometheus, so one release needs them.
+  rules: true
+  # The labels by which your Prometheus selects them.
+  labels: {}
+  # A Secret with the `username` and the `password` of Prometheus. Required with security.enabled.
+  loginSecret: ""
+
+# false allows several brokers on one node, for tests.
+oneBrokerPerNode: true
+# Zones are only a preference by default. true enforces an even spread, and needs nodes with a zone label.
+requireZones: false
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+clusterDomain: cluster.local

@@ -1,0 +1,256 @@
+"""A Kubernetes cluster without a container engine: the real control plane, and a substitute for the kubelet.
+
+The substitute runs each scheduled pod with crun in a network namespace, and reports its probes. A hosts file
+replaces DNS and load balancers. Call all of this inside `distribution.sandbox`.
+"""
+
+import base64
+import itertools
+import json
+import os
+import pathlib
+import re
+import secrets
+import ssl
+import subprocess
+import threading
+import time
+import urllib.error
+import urllib.request
+
+from distribution import output, wait_for
+
+GATEWAY = "10.77.0.1"
+# A new pod reaches other pods only after this time. Otherwise it would catch up before any probe, even a wrong one.
+NETWORK_DELAY_SECONDS = 6
+SERVER = "https://127.0.0.1:6443"
+# Like a kubelet, the probes do not verify certificates.
+OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}),
+                                     urllib.request.HTTPSHandler(context=ssl._create_unverified_context()))
+
+
+def request(url, method="GET", body=None, headers=(), seconds=30):
+    """The status and the text of a response. The status is 0 if there is no response."""
+    try:
+        with OPENER.open(urllib.request.Request(url, body, dict(headers), method=method), timeout=seconds) as response:
+            return response.status, response.read().decode()
+    except urllib.error.HTTPError as error:
+        return error.code, error.read().decode()
+    except OSError as error:
+        return 0, str(error)
+
+
+class ControlPlane:
+    """etcd, the API server, the controllers and the scheduler. kubectl and helm use them afterwards."""
+
+    def __init__(self, folder):
+        self.folder, self.token = folder, secrets.token_hex()
+        output("ip", "link", "add", "pods", "type", "bridge")
+        output("ip", "address", "add", f"{GATEWAY}/24", "dev", "pods")
+        output("ip", "link", "set", "pods", "up")
+        key, tokens, config = folder / "accounts.key", folder / "tokens.csv", folder / "kubeconfig"
+        output("openssl", "genrsa", "-out", key, "2048")
+        tokens.write_text(f"{self.token},test,test,system:masters\n")
+        os.environ.update(KUBECONFIG=str(config), HOME=str(folder), NO_PROXY="*")
+        output("kubectl", "config", "set-cluster", "test", f"--server={SERVER}", "--insecure-skip-tls-verify")
+        output("kubectl", "config", "set-credentials", "test", f"--token={self.token}")
+        output("kubectl", "config", "set-context", "test", "--cluster=test", "--user=test")
+        output("kubectl", "config", "use-context", "test")
+        self.start("etcd", "--data-dir=/run/etcd")
+        self.start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--cert-dir={folder}/certs",
+                   f"--advertise-address={GATEWAY}", "--service-cluster-ip-range=10.78.0.0/24", f"--token-auth-file={tokens}",
+                   f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}",
+                   "--service-account-issuer=test", "--disable-admission-plugins=TaintNodesByCondition,ServiceAccount",
+                   "--feature-gates=PodTopologyLabelsAdmission=true")
+        wait_for("the API server", lambda: self.call("/readyz")[0] == 200)
+        options = (f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0")
+        self.start("kube-controller-manager", *options, "--controllers=statefulset,disruption,persistentvolume-binder")
+        self.start("kube-scheduler", *options)
+
+    def start(self, *command):
+        with open(self.folder / f"{command[0]}.log", "w") as log:
+            subprocess.Popen(command, stdout=log, stderr=log)
+
+    def call(self, path, method="GET", body=None):
+        kind = "merge-patch+json" if method == "PATCH" else "json"
+        return request(SERVER + path, method, body and json.dumps(body).encode(),
+                       {"Authorization": f"Bearer {self.token}", "Content-Type": f"application/{kind}"})
+
+    def api(self, path, method="GET", body=None):
+        status, text = self.call(path, method, body)
+        assert status in (200, 201), f"{method} {path}: {status} {text}"
+        return json.loads(text)
+
+    def add_node(self, name, zone):
+        labels = {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": zone}
+        self.api("/api/v1/nodes", "POST", {"metadata": {"name": name, "labels": labels},
+                                           "status": {"capacity": {"cpu": "8", "memory": "32Gi", "pods": "10"}}})
+
+    def add_volume(self, name):
+        self.api("/api/v1/persistentvolumes", "POST", {"metadata": {"name": name}, "spec": {
+            "capacity": {"storage": "1Ti"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": f"{self.folder}/{name}"}}})
+
+
+class Kubelet(threading.Thread):
+    """Runs the pods of all nodes. `before_stop` is called with each container before it gets SIGTERM."""
+
+    def __init__(self, plane, dist):
+        super().__init__(daemon=True)
+        self.plane, self.dist = plane, dist
+        self.containers = {}
+        self.before_stop = lambda container: None
+        # Crashes and failed liveness probes. No container is restarted.
+        self.failures = []
+        self.numbers = itertools.count(2)
+        self.hosts = plane.folder / "hosts"
+        self.hosts.write_text("127.0.0.1 localhost\n")
+        output("mount", "--bind", self.hosts, "/etc/hosts")
+        # crun rejects some layouts of cgroups, even if it does not use them.
+        output("mount", "-t", "tmpfs", "tmpfs", "/sys/fs/cgroup")
+        self.start()
+
+    def run(self):
+        while True:
+            for pod in self.plane.api("/api/v1/pods")["items"]:
+                if "nodeName" in pod["spec"]:
+                    self.sync(pod)
+            self.write_hosts()
+            time.sleep(0.3)
+
+    def sync(self, pod):
+        metadata = pod["metadata"]
+        path = f"/api/v1/namespaces/{metadata['namespace']}/pods/{metadata['name']}"
+        if (container := self.containers.get(metadata["uid"])) is None:
+            container = self.containers[metadata["uid"]] = Container(self, pod, next(self.numbers))
+        if "deletionTimestamp" in metadata:
+            self.before_stop(container)
+            self.failures += container.stop()
+            del self.containers[metadata["uid"]]
+            self.plane.api(path, "DELETE", {"gracePeriodSeconds": 0})
+        elif time.monotonic() >= container.next_probe:
+            self.failures += container.probe()
+            self.plane.api(f"{path}/status", "PATCH", {"status": {
+                "phase": "Running", "conditions": [{"type": "Ready", "status": str(container.is_ready)}]}})
+
+    def write_hosts(self):
+        lines = ["127.0.0.1 localhost"]
+        for service in self.plane.api("/api/v1/services")["items"]:
+            metadata, spec = service["metadata"], service["spec"]
+            name = f"{metadata['name']}.{metadata['namespace']}.svc.cluster.local"
+            name = metadata.get("annotations", {}).get("external-dns.alpha.kubernetes.io/hostname", name)
+            for container in self.containers.values():
+                pod = container.pod
+                is_selected = (pod["metadata"]["namespace"] == metadata["namespace"]
+                               and spec.get("selector", {}).items() <= pod["metadata"]["labels"].items())
+                if is_selected and (container.is_ready or spec.get("publishNotReadyAddresses")):
+                    lines.append(f"{container.address} {name}")
+                    if spec["clusterIP"] == "None" and pod["spec"]["subdomain"] == metadata["name"]:
+                        lines.append(f"{container.address} {pod['spec']['hostname']}.{name}")
+        # Without truncation, so that no reader finds an empty file.
+        with open(self.hosts, "r+") as hosts:
+            hosts.write("\n".join(lines).ljust(4095) + "\n")
+
+
+class Container:
+    """The only container of a pod. Each one has a new address."""
+
+    def __init__(self, kubelet, pod, number):
+        self.plane, self.pod = kubelet.plane, pod
+        self.spec, = pod["spec"]["containers"]
+        self.id, self.address = f"{pod['metadata']['name']}.{number}", f"10.77.0.{number}"
+        self.is_started = self.is_ready = False
+        self.next_probe = self.missed_probes = 0
+        self.bundle = self.plane.folder / self.id
+        self.bundle.mkdir()
+        output("ip", "netns", "add", self.id)
+        output("ip", "link", "add", f"pod{number}", "master", "pods", "up", "type", "veth", "peer", "eth0", "netns", self.id)
+        ip = ["ip", "-n", self.id]
+        output(*ip, "-batch", "-", input=f"address add {self.address} peer {GATEWAY} dev eth0\nlink set eth0 up\nlink set lo up\n")
+        threading.Timer(NETWORK_DELAY_SECONDS, subprocess.run, [[*ip, "route", "add", "default", "dev", "eth0"]]).start()
+        (self.bundle / "config.json").write_text(json.dumps(self.runtime_config(kubelet.dist, kubelet.hosts)))
+        with open(self.bundle / "log", "w") as log:
+            self.process = subprocess.Popen(["crun", "--cgroup-manager=disabled", "run", "--bundle", self.bundle, self.id],
+                                            stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def runtime_config(self, dist, hosts):
+        user = self.pod["spec"]["securityContext"]
+        volumes = {it["name"]: self.volume(it, user["fsGroup"]) for it in self.pod["spec"]["volumes"]}
+        mounts = [{"mountPath": "/etc/hosts", "source": hosts, "readOnly": True},
+                  *({**it, "source": volumes[it["name"]]} for it in self.spec["volumeMounts"])]
+        return {
+            "ociVersion": "1.0.2",
+            "root": {"path": str(dist.rootfs), "readonly": self.spec["securityContext"]["readOnlyRootFilesystem"]},
+            "process": {"args": dist.image["Entrypoint"] + self.spec["args"], "cwd": dist.image["WorkingDir"],
+                        "env": dist.image["Env"] + [f"{name}={value}" for name, value in self.environment().items()],
+                        "user": {"uid": user["runAsUser"], "gid": user["runAsGroup"], "additionalGids": [user["fsGroup"]]},
+                        "noNewPrivileges": True, "capabilities": {}},
+            "mounts": [{"destination": "/proc", "type": "proc", "source": "proc"},
+                       {"destination": "/dev", "type": "tmpfs", "source": "tmpfs"},
+                       *({"destination": it["mountPath"], "source": str(it["source"]),
+                          "options": ["bind", "ro" if it.get("readOnly") else "rw"]} for it in mounts)],
+            "linux": {"namespaces": [{"type": "pid"}, {"type": "mount"}, {"type": "ipc"},
+                                     {"type": "network", "path": f"/run/netns/{self.id}"}]},
+        }
+
+    def environment(self):
+        metadata, values = self.pod["metadata"], {}
+        fields = {"metadata.name": metadata["name"],
+                  **{f"metadata.labels['{name}']": value for name, value in metadata["labels"].items()}}
+        for variable in self.spec["env"]:
+            if "valueFrom" in variable:
+                values[variable["name"]] = fields.get(variable["valueFrom"]["fieldRef"]["fieldPath"], "")
+            else:
+                values[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda it: values.get(it[1], it[0]), variable["value"])
+        return values
+
+    def volume(self, volume, group):
+        """The directory of a volume. As in Kubernetes, it belongs to root and to the pod's fsGroup."""
+        objects = f"/api/v1/namespaces/{self.pod['metadata']['namespace']}"
+        directory, files = self.bundle / volume["name"], {}
+        if source := volume.get("persistentVolumeClaim"):
+            name = self.plane.api(f"{objects}/persistentvolumeclaims/{source['claimName']}")["spec"]["volumeName"]
+            directory = pathlib.Path(self.plane.api(f"/api/v1/persistentvolumes/{name}")["spec"]["hostPath"]["path"])
+        elif source := volume.get("configMap"):
+            data = self.plane.api(f"{objects}/configmaps/{source['name']}")["data"]
+            files = {it["path"]: data[it["key"]].encode() for it in source["items"]}
+        elif source := volume["secret"]:
+            data = self.plane.api(f"{objects}/secrets/{source['secretName']}")["data"]
+            files = {name: base64.b64decode(value) for name, value in data.items()}
+        output("install", "-d", "-m", "2775", "-g", group, directory)
+        for name, content in files.items():
+            (directory / name).parent.mkdir(exist_ok=True)
+            (directory / name).write_bytes(content)
+            (directory / name).chmod(source["defaultMode"])
+        return directory
+
+    def get(self, path, headers=(), seconds=30):
+        """Requests a path from the port of the probes."""
+        target = self.spec["readinessProbe"]["httpGet"]
+        port, = (it["containerPort"] for it in self.spec["ports"] if it["name"] == target["port"])
+        return request(f"{target['scheme'].lower()}://{self.address}:{port}{path}", headers=headers, seconds=seconds)
+
+    def probe(self):
+        def passes(probe):
+            return self.get(self.spec[probe]["httpGet"]["path"], seconds=self.spec[probe]["timeoutSeconds"])[0] == 200
+        self.is_started = self.is_started or passes("startupProbe")
+        self.is_ready = self.is_started and passes("readinessProbe")
+        self.next_probe = time.monotonic() + self.spec["readinessProbe"]["periodSeconds"]
+        # A decommissioned broker exits with 0.
+        is_live = not self.is_started or self.process.poll() == 0 or passes("livenessProbe")
+        self.missed_probes = 0 if is_live else self.missed_probes + 1
+        if self.process.poll() or self.missed_probes >= self.spec["livenessProbe"]["failureThreshold"]:
+            return [f"{self.id} is not alive: {self.log()}"]
+        return []
+
+    def execute(self, *command, **options):
+        """Like `kubectl exec`."""
+        return output("crun", "--cgroup-manager=disabled", "exec", self.id, *command, **options)
+
+    def stop(self):
+        self.process.terminate()
+        code = self.process.wait(self.pod["spec"]["terminationGracePeriodSeconds"])
+        output("ip", "netns", "delete", self.id)
+        return [f"{self.id} exited with {code}: {self.log()}"] if code else []
+
+    def log(self):
+        return (self.bundle / "log").read_text()[-1500:]
