@@ -18,12 +18,14 @@ pub(crate) enum GenerateCommand {
     /// Print the alert rules for Prometheus
     AlertRules,
     /// Print a dashboard for Grafana
+    #[command(arg_required_else_help = true)]
     GrafanaDashboard { dashboard: Dashboard },
     /// Print a unit for systemd
     SystemdUnit,
     /// Write the manual pages into a directory
     Man { directory: PathBuf },
     /// Print shell completions
+    #[command(arg_required_else_help = true)]
     Completions { shell: clap_complete::Shell },
 }
 

@@ -2,12 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use varve_client::{Admin, AdminError, IsolationLevel, OffsetSpec, TopicPartition};
+use futures_util::future::join_all;
+use varve_client::{
+    Admin, AdminError, IsolationLevel, OffsetSpec, TopicDescription, TopicPartition,
+};
 use varve_inspect::timestamp;
 
 use super::clock;
 use super::exit::CliError;
 use super::offsets::Position;
+
+const LEADER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The offset or the error of each partition of a topic.
 pub(crate) type Listed = BTreeMap<i32, Result<i64, AdminError>>;
@@ -27,6 +32,27 @@ pub(crate) async fn listed(
         .into_iter()
         .map(|(at, result)| (at.partition, result.map(|listed| listed.offset)))
         .collect())
+}
+
+/// The start and the end of each partition of a topic. Descriptions are wanted during outages, so
+/// partitions are missing if they have no leader, or if it does not respond soon.
+pub(crate) async fn bounds(admin: &Admin, topic: &TopicDescription) -> [Listed; 2] {
+    let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    for (leader, number) in
+        topic.partitions.iter().filter_map(|it| Some((it.leader?, it.partition)))
+    {
+        by_leader.entry(leader).or_default().push(number);
+    }
+    let ask = async |spec| {
+        let asked = by_leader.values().map(|numbers| {
+            tokio::time::timeout(
+                LEADER_TIMEOUT,
+                listed(admin, &topic.name, numbers, spec, IsolationLevel::ReadUncommitted),
+            )
+        });
+        join_all(asked).await.into_iter().flatten().flatten().flatten().collect()
+    };
+    tokio::join!(ask(OffsetSpec::Earliest), ask(OffsetSpec::Latest)).into()
 }
 
 /// Returns the offset of `position` in each partition.

@@ -67,7 +67,7 @@ pub(crate) async fn run(connection: &ConnectionArgs, command: &WhyCommand) -> Re
         }
         WhyCommand::Group { group, .. } => (
             varve_inspect::why_group(&client, &facts, group).await?,
-            "No cause found: the group keeps up. A stuck member shows after 30 s.",
+            "No cause found. A stuck or slow member shows after 30 s.",
         ),
         WhyCommand::Slow { .. } => (
             varve_inspect::why_slow(&facts),

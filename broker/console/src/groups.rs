@@ -34,6 +34,10 @@ fn known(value: i64, format: fn(i64) -> String) -> String {
     or_dash((value >= 0).then(|| format(value)))
 }
 
+fn lower_bound(lag: &GroupLag) -> &'static str {
+    if lag.is_complete() { "" } else { "at least " }
+}
+
 fn loss(time_ms: Option<i64>) -> String {
     or_dash(time_ms.filter(|ms| *ms >= 0).map(span))
 }
@@ -43,7 +47,7 @@ pub(crate) async fn list(
     Query(listing): Query<Listing>,
 ) -> Result<Page, Page> {
     let totals = visit.totals(false).await?;
-    let mut groups = totals.groups;
+    let (notices, mut groups) = (totals.notices(), totals.groups);
     groups.retain(|it| listing.accepts(&it.group));
     let rows = html! {
         @for group in listing.rows(&groups) {
@@ -51,7 +55,7 @@ pub(crate) async fn list(
                 td.name { (group_link(&group.group)) }
                 td { (badge(&group.state)) }
                 td.number { (group.members) }
-                td.number { (count(group.records())) }
+                td.number { (lower_bound(group)) (count(group.records())) }
                 td.number { (span(group.age_ms())) }
                 td.number { (loss(group.time_to_loss_ms())) }
                 td {
@@ -63,11 +67,13 @@ pub(crate) async fn list(
     };
     let body = html! {
         div.heading { h1 { "Groups" } (listing.search_box("Filter by name")) }
+        (notices)
         section.card {
-            @for id in totals.silent { p.notice { "Broker " (id) " has not responded, so its groups are missing." } }
             @if !groups.is_empty() {
                 (table(&["Name", "State", "#Members", "#Lag", "#Lag in time", "#Time to loss", "Topics"], rows))
                 (listing.pager(groups.len(), &[]))
+            } @else if !totals.silent.is_empty() {
+                (empty("The groups are unknown", html! { "The " a href="/ui" { "overview" } " shows what is wrong with the brokers." }))
             } @else if listing.filter.is_empty() {
                 (empty("No groups", html! { "A group appears a few seconds after its first consumer, such as " code { "varve consume orders -g billing" } "." }))
             } @else {
@@ -107,7 +113,7 @@ pub(crate) async fn show(
             @if visit.may(Operation::Read, Resource::group(&name)) { a.button href=(url("/ui/group/reset", &[("name", &name)])) { "Reset offsets" } }
         }
         dl.card.stats {
-            (stat("Lag", plural(lag.records(), "record")))
+            (stat("Lag", format!("{}{}", lower_bound(&lag), plural(lag.records(), "record"))))
             (stat("Lag in time", span(lag.age_ms())))
             (stat("Time to loss", loss(lag.time_to_loss_ms())))
             (stat("Members", lag.members))
@@ -189,7 +195,7 @@ pub(crate) async fn why(
         (subheading(&name, "Why"))
         section.card {
             @if !sees_brokers { p.notice { "Brokers, quotas and denials were not checked, because that needs Describe on the cluster." } }
-            @if causes.is_empty() { (empty("No cause found", html! { "The group keeps up. A stuck member shows after 30 s." })) }
+            @if causes.is_empty() { (empty("No cause found", html! { "A stuck or slow member shows after 30 s." })) }
             (findings(&causes, visit.now_ms))
         }
     };

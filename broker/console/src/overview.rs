@@ -43,10 +43,10 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>) -> Page {
         (health(&facts))
         dl.card.stats {
             (stat("Brokers", format!("{} of {}", brokers.iter().filter(|it| !it.is_fenced).count(), brokers.len())))
-            (stat("Partitions", count(partitions.len() as u64)))
+            (stat("Partitions, with internal ones", count(partitions.len() as u64)))
             (stat("Stored, with replicas", sum(size(topics().map(|it| it.stored_bytes).sum()))))
-            (stat("In", sum(rate(topics().map(|it| it.bytes_in_per_second).sum()))))
-            (stat("Out", sum(rate(topics().map(|it| it.bytes_out_per_second).sum()))))
+            (stat("In, last 30 s", sum(rate(topics().map(|it| it.bytes_in_per_second).sum()))))
+            (stat("Out, last 30 s", sum(rate(topics().map(|it| it.bytes_out_per_second).sum()))))
             (stat("Connections", sum(count(facts.activity.values().map(|it| it.connections).sum::<u64>()))))
         }
         div.pair {
@@ -72,7 +72,7 @@ fn health(facts: &Facts) -> Markup {
     html! {
         section class={ "card health " (tone) } aria-label="Health" {
             h2 { (title) @if tone == "good" { span.muted { "Every partition has a leader, and all replicas are in sync." } } }
-            ul { @for line in health.reasons.iter().chain(&health.warnings) { li { (line) } } @for gap in &facts.gaps { li { "not checked: " (gap) } } }
+            ul { @for line in health.reasons.iter().chain(&health.warnings) { li { @for (index, part) in line.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } } } } @for gap in &facts.gaps { li { "not checked: " (gap) } } }
             (findings(&causes, facts.now_ms))
         }
     }
@@ -133,8 +133,9 @@ fn broker(facts: &Facts, broker: &BrokerOverview) -> Markup {
     html! {
         article.broker {
             h3 { "Broker " (id) " " (badge(broker.state())) @if overview.controller == Some(id) { " " span.badge.plain { "controller" } } }
-            p.muted { "leads " (count(leads as u64)) " of " (plural(holds, "replica")) " · " (or_dash(activity.map(|it| size(it.disk_free_bytes)))) " free" }
+            p.muted { "leads " (count(leads as u64)) " of " (plural(holds, "replica")) }
             @if let Some(it) = activity {
+                p.muted { "disk: " (size(it.disk_free_bytes)) " of " (size(it.disk_total_bytes)) " free" }
                 progress value=(it.disk_total_bytes.saturating_sub(it.disk_free_bytes)) max=(it.disk_total_bytes) aria-label="Used disk space" {}
             }
         }

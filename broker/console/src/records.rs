@@ -11,7 +11,9 @@ use maud::{Markup, html};
 use memchr::memmem::Finder;
 use serde::Deserialize;
 use varve_client::acl::{Operation, Resource};
-use varve_client::{ConsumerRecord, OffsetSpec, ProducerRecord, TopicDescription, TopicPartition};
+use varve_client::{
+    ConsumerRecord, OffsetSpec, ProducerRecord, RecordPage, TopicDescription, TopicPartition,
+};
 use varve_inspect::timestamp;
 use varve_inspect::units::{count, plural, size};
 
@@ -69,12 +71,13 @@ impl Selection {
         self.cursor.split(',').filter_map(|it| parse(it.split_once(':')?)).collect()
     }
 
-    /// The offsets to read in each partition, and how many partitions with records that leaves out.
+    /// The offsets to read in each partition, and how many partitions that leaves out: because of
+    /// the limit, and because they are unavailable.
     async fn ranges(
         &self,
         visit: &Visit,
         topic: &TopicDescription,
-    ) -> Result<(BTreeMap<i32, Range<i64>>, usize), Page> {
+    ) -> Result<(BTreeMap<i32, Range<i64>>, [usize; 2]), Page> {
         let (only, cursor) = (number::<i32>(&self.partition, "The partition")?, self.cursor());
         let mut partitions = topic.partitions.clone();
         partitions.retain(|it| {
@@ -126,7 +129,7 @@ impl Selection {
                 false => range.start = range.start.max(edge),
             }
         }
-        Ok((ranges, omitted + unavailable))
+        Ok((ranges, [omitted, unavailable]))
     }
 
     async fn scan(
@@ -182,7 +185,7 @@ fn time_of(record: &ConsumerRecord) -> String {
 
 fn row(record: &ConsumerRecord) -> Markup {
     html! {
-        tr {
+        tr.record {
             td.nowrap { a href=(path_of(&record.topic, record.partition, record.offset)) { (time_of(record)) } }
             td.number { (record.partition) }
             td.number { (record.offset) }
@@ -218,17 +221,24 @@ async fn records(
     topic: &TopicDescription,
     selection: &Selection,
 ) -> Result<Markup, Page> {
-    let (ranges, omitted) = selection.ranges(visit, topic).await?;
+    let (ranges, [omitted, unavailable]) = selection.ranges(visit, topic).await?;
     let live_url = (selection.from == "live").then(|| selection.live_url(&topic.name, &ranges));
     let Scanned { rows, record_count, rest } = selection.scan(visit, &topic.name, ranges).await?;
     let is_search = !selection.search.is_empty();
     Ok(html! {
         @if omitted > 0 {
-            p.notice { "This leaves out " (plural(omitted, "partition")) ". A page shows at most " (PARTITIONS_MAX) ", and only those with a leader. Enter the number of another one." }
+            p.notice { "This leaves out " (plural(omitted, "partition")) ". A page shows at most " (PARTITIONS_MAX) ". Enter the number of another one." }
+        }
+        @if unavailable > 0 {
+            p.notice { "This leaves out " (plural(unavailable, "partition")) " without a working leader. The " a href="/ui" { "overview" } " shows why." }
         }
         @if let Some(url) = &live_url { p.notice.live data-live=(url) { "New records appear at the top. If there are many, only the newest are shown." } }
         @if !rows.is_empty() || live_url.is_some() {
             (table(&["Time (UTC)", "#Partition", "#Offset", "Key", "Value"], html! { @for row in &rows { (row) } }))
+        } @else if unavailable > 0 {
+            (empty("No records are available", html! { "They appear again when the partitions have leaders." }))
+        } @else if !is_search && ["time", "offset"].contains(&&*selection.from) {
+            (empty("No records here", html! { "There is no record at or after this position." }))
         } @else if is_search {
             (empty("No record matches", html! { "The search compares exact text, with its case." }))
         } @else {
@@ -265,6 +275,8 @@ async fn find(
     visit: &Visit,
     Path((topic, partition, offset)): Place,
 ) -> Result<ConsumerRecord, Page> {
+    // A fetch names the topic by its ID, so it cannot tell a denial from a missing topic.
+    visit.admin.describe_topic(&topic).await?;
     let mut page =
         visit.client.read_records(&TopicPartition::new(topic, partition), offset, 1).await?;
     let detail = "This offset has no record that can be read. Compaction may have removed it, or its transaction is not committed.";
@@ -300,7 +312,7 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>, place: Place) -> Re
         (viewer("Value", record.value.as_ref()))
         (viewer("Key", record.key.as_ref()))
         @if !record.headers.is_empty() {
-            section.card { header { h2 { "Headers " span.muted { (record.headers.len()) } } } (table(&["Key", "Value"], headers)) }
+            section.card { header { h2 { "Headers " span.muted { (record.headers.len()) @if record.headers.len() == RecordPage::HEADERS_MAX { " or more" } } } } (table(&["Key", "Value"], headers)) }
         }
     };
     Ok(Page::new(format!("{topic}/{}@{}", record.partition, record.offset), body)
@@ -361,6 +373,9 @@ pub(crate) async fn send_again(
     place: Place,
 ) -> Result<Redirect, Page> {
     let record = find(&visit, place).await?;
+    if record.headers.len() == RecordPage::HEADERS_MAX {
+        return Err(Page::invalid("The record has too many headers for the console."));
+    }
     send(&visit, record.to_producer_record(&record.topic).partition(record.partition)).await
 }
 

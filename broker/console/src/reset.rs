@@ -111,7 +111,7 @@ fn changes(reset: &Reset, lag: &GroupLag, offsets: &[(i32, i64)]) -> Markup {
                 td { (reset.topic) "/" (number) }
                 td.number { (or_dash(old.map(count))) }
                 td.number { strong { (count(*new)) } }
-                td { @match old.map_or(0, |old| new - old) {
+                td { @match new - old.or(lag.partition(&reset.topic, *number).map(|it| it.unread.log_start)).filter(|it| *it >= 0).unwrap_or(*new) {
                     0 => span.muted { @if old.is_some() { "no change" } @else { "first offset" } },
                     skipped @ 1.. => span.badge.warn { "skips " (plural(skipped, "offset")) },
                     repeated => span.badge.accent { "reads " (plural(-repeated, "offset")) " again" },

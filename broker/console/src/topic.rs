@@ -12,7 +12,7 @@ use varve_client::{
     ConfigChange, ConfigEntry, ConfigResource, ConfigSource, PartitionDescription,
     TopicDescription, TopicPartition,
 };
-use varve_inspect::units::{count, setting, size};
+use varve_inspect::units::{count, setting, setting_value, size};
 
 use crate::page::{Page, Section};
 use crate::scan::readable_ranges;
@@ -31,17 +31,18 @@ pub(crate) async fn frame(
     content: Markup,
 ) -> Result<Page, Page> {
     let (name, totals) = (&topic.name, visit.totals(true).await?);
-    let usage = totals.usage.map(|all| all.get(name).copied().unwrap_or_default());
+    let usage = totals.usage.as_ref().map(|all| all.get(name).copied().unwrap_or_default());
     let readers =
         totals.groups.iter().filter(|group| group.topics.iter().any(|it| it.topic == *name));
     let body = html! {
         div.heading { h1 { a.muted href="/ui/topics" { "Topics" } span.muted { " / " } (name) } }
+        (totals.notices())
         dl.card.stats {
             (stat("Partitions", count(topic.partitions.len() as u64)))
             (stat("Size", or_dash(usage.map(|it| size(it.bytes)))))
             (stat("In", or_dash(usage.map(|it| rate(it.rate_in)))))
             (stat("Out", or_dash(usage.map(|it| rate(it.rate_out)))))
-            div.stat.wide { dt { "Read by" } dd { (reader_links(&Vec::from_iter(readers.map(|it| &*it.group)))) } }
+            div.stat.wide { dt { "Read by" } dd { (reader_links(&totals, &Vec::from_iter(readers.map(|it| &*it.group)))) } }
         }
         nav.tabs aria-label="Topic" {
             @for (path, title) in [("", "Records"), ("/partitions", "Partitions"), ("/settings", "Settings")] {
@@ -169,7 +170,7 @@ pub(crate) async fn configure(
     }
     let change = match form.value.trim() {
         "" => ConfigChange::delete(form.name),
-        value => ConfigChange::set(form.name, value),
+        value => ConfigChange::set(&form.name, setting_value(&form.name, value)),
     };
     visit.admin.alter_config(&ConfigResource::Topic(topic.clone()), &[change], false).await?;
     Ok(Redirect::to(&format!("/ui/topics/{topic}/settings")))

@@ -8,10 +8,10 @@ use axum::{Extension, Form};
 use maud::{Markup, html};
 use serde::Deserialize;
 use varve_client::NewTopic;
-use varve_inspect::units::size;
+use varve_inspect::units::{setting_value, size};
 
 use crate::page::{Page, Section};
-use crate::visit::Visit;
+use crate::visit::{Totals, Visit};
 use crate::widgets::{
     Dialog, Listing, empty, group_link, number, or_dash, rate, table, topic_link,
 };
@@ -41,7 +41,7 @@ pub(crate) async fn list(
                 td.number { (or_dash(usage.map(|it| size(it.bytes)))) }
                 td.number { (or_dash(usage.map(|it| rate(it.rate_in)))) }
                 td.number { (or_dash(usage.map(|it| rate(it.rate_out)))) }
-                td { (reader_links(readers.get(&*topic.name).map_or(&[], Vec::as_slice))) }
+                td { (reader_links(&totals, readers.get(&*topic.name).map_or(&[], Vec::as_slice))) }
             }
         }
     };
@@ -51,6 +51,7 @@ pub(crate) async fn list(
             (listing.search_box("Filter by name"))
             @if !visit.user.is_read_only() { (create_dialog()) }
         }
+        (totals.notices())
         section.card {
             @if !topics.is_empty() {
                 (table(&["Name", "#Partitions", "#Replicas", "#Size", "#In", "#Out", "Read by"], rows))
@@ -65,11 +66,11 @@ pub(crate) async fn list(
     Ok(Page::new("Topics", body).section(Section::Topics).refreshed())
 }
 
-pub(crate) fn reader_links(groups: &[&str]) -> Markup {
+pub(crate) fn reader_links(totals: &Totals, groups: &[&str]) -> Markup {
     html! {
         @for (index, group) in groups.iter().take(READERS_SHOWN).enumerate() { @if index > 0 { ", " } (group_link(group)) }
         @if groups.len() > READERS_SHOWN { span.muted { " and " (groups.len() - READERS_SHOWN) " more" } }
-        @if groups.is_empty() { span.muted { "no group" } }
+        @if groups.is_empty() { span.muted { @if totals.silent.is_empty() { "no group" } @else { "–" } } }
     }
 }
 
@@ -87,7 +88,7 @@ fn create_dialog() -> Markup {
             label { "Partitions" input name="partitions" type="number" min="1" placeholder="default"; }
             label { "Replicas" input name="replicas" type="number" min="1" placeholder="default"; }
         }
-        label { "Settings, one in each line" textarea name="settings" rows="3" placeholder="retention.ms=86400000" {} }
+        label { "Settings, one in each line" textarea name="settings" rows="3" placeholder="retention.ms=1d" {} }
     })
 }
 
@@ -116,7 +117,7 @@ pub(crate) async fn create(
         let (key, value) = line
             .split_once('=')
             .ok_or_else(|| Page::invalid("Write each setting as name=value."))?;
-        topic = topic.config(key.trim(), value.trim());
+        topic = topic.config(key.trim(), setting_value(key.trim(), value.trim()));
     }
     visit.admin.create_topic(topic).await?;
     Ok(Redirect::to(&format!("/ui/topics/{name}")))

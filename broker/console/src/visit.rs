@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use maud::{Markup, html};
 use varve_client::acl::{Operation, Resource};
 use varve_client::{Admin, Client, Dial, Dialing, GroupLag, Stream};
 use varve_inspect::ask_each;
@@ -41,6 +42,17 @@ pub(crate) struct Totals {
     pub(crate) groups: Vec<GroupLag>,
     /// The brokers whose groups are missing.
     pub(crate) silent: Vec<i32>,
+    down: Vec<i32>,
+}
+
+impl Totals {
+    /// Says what is missing.
+    pub(crate) fn notices(&self) -> Markup {
+        html! {
+            @for id in &self.down { p.card.notice { "Broker " (id) " is down. Partitions without a leader are missing in sizes and lags." } }
+            @for id in &self.silent { p.card.notice { "Broker " (id) " does not respond or has no controller, so its groups are missing." } }
+        }
+    }
 }
 
 impl Visit {
@@ -62,7 +74,10 @@ impl Visit {
     }
 
     pub(crate) async fn totals(&self, with_usage: bool) -> Result<Totals, Page> {
-        let ids = self.broker_ids().await?;
+        let brokers = self.admin.describe_all_brokers().await?.brokers;
+        let [ids, down] = [false, true].map(|is_fenced| {
+            Vec::from_iter(brokers.iter().filter(|it| it.is_fenced == is_fenced).map(|it| it.id))
+        });
         let with_usage = with_usage && self.user.allows(Operation::Describe, Resource::CLUSTER);
         let (activity, lags) = tokio::join!(
             ask_each(if with_usage { &ids } else { &[] }, |id| self
@@ -83,7 +98,7 @@ impl Visit {
         groups.sort_by(|left, right| left.group.cmp(&right.group));
         // After a failover, two brokers report a group for a moment.
         groups.dedup_by(|left, right| left.group == right.group);
-        Ok(Totals { usage: is_complete.then_some(usage), groups, silent })
+        Ok(Totals { usage: is_complete.then_some(usage), groups, silent, down })
     }
 }
 

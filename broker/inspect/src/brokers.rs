@@ -73,7 +73,10 @@ impl Facts {
         if let Some(stop) = stop.filter(|it| it.reason.ends_with(FAILED_DISK)) {
             return Some(failed_disk(id).since(stop.time_ms));
         }
-        let event = self.last_event(&format!("broker {id}"), &["fenced"]);
+        // Without a controller, nobody fences a broker, and the last such event is from an earlier outage.
+        let event = self
+            .last_event(&format!("broker {id}"), &["fenced", "unfenced"])
+            .filter(|it| it.change == "fenced");
         let finding = Finding::new("broker-down", format!("broker {id} is down"))
             .since(event.map(|event| event.time_ms))
             .evidence(event.map_or("it does not respond".to_owned(), |it| {

@@ -114,7 +114,8 @@ fn filling_disk(
         let bytes_max = kept.unwrap_or(u64::MAX).saturating_sub(*stored.get(topic)?);
         Some(Growth { topic, bytes_per_second, bytes_max })
     });
-    let growths: Vec<_> = growths.collect();
+    let is_full = facts.conditions(id, varve_client::activity::DISK_FAULT).next().is_some();
+    let growths: Vec<_> = growths.filter(|_| !is_full).collect();
     let hours = hours_until(activity.disk_free_bytes, &growths)?;
     let most = growths.iter().max_by_key(|it| grown(it, hours))?;
     let finding = Finding::new(
@@ -211,8 +212,10 @@ fn fragile_topics(facts: &Facts) -> Vec<Finding> {
             .len()
     };
     let has_racks = rack_count(&|_| true) > 1;
-    let add =
-        if overview.brokers.len() < 3 { "add brokers, and then replicas" } else { "add replicas" };
+    let add = match overview.brokers.iter().filter(|it| !it.is_fenced).count() {
+        3.. => "add replicas",
+        _ => "run three brokers, and then add replicas",
+    };
     let risks = [
         (
             Finding::new(

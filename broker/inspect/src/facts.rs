@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use varve_client::activity::{BrokerActivity, Incident};
-use varve_client::{Admin, AdminError, ClusterEvent, DescribedDenial, ErrorCode};
+use varve_client::{
+    Admin, AdminError, ClusterDescription, ClusterEvent, DescribedDenial, ErrorCode,
+};
 use varve_server::overview::ClusterOverview;
 
 use crate::gather::{Gathered, gather};
@@ -14,6 +16,8 @@ use crate::gather::{Gathered, gather};
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Requests about the whole cluster take long only if brokers do not respond.
 const GATHER_TIMEOUT: Duration = Duration::from_secs(15);
+/// The controller fences a broker within this time after it has failed to respond to `gather`.
+const FENCING_TIME: Duration = Duration::from_secs(3);
 const EVENTS_MAX: u32 = 2_000;
 /// A client often stops at its first error, and somebody looks a little later.
 pub(crate) const RECENT_MS: i64 = 120_000;
@@ -44,14 +48,14 @@ impl Facts {
     pub async fn gather(admin: &Admin, now_ms: i64, window: Duration) -> Result<Self, AdminError> {
         let gap = match tokio::time::timeout(GATHER_TIMEOUT, gather(admin)).await {
             Ok(Ok(Gathered { overview, cluster })) => {
-                let has_controller = overview.controller.is_some();
-                let is_silent = |id| overview.brokers.iter().any(|it| it.id == id && it.is_fenced);
-                let unreachable = cluster
-                    .brokers
-                    .iter()
-                    .filter(|it| has_controller && !it.is_fenced && is_silent(it.id));
-                let unreachable =
-                    unreachable.map(|it| (it.id, format!("{}:{}", it.host, it.port))).collect();
+                let mut unreachable = unreachable(&overview, &cluster);
+                if !unreachable.is_empty() {
+                    tokio::time::sleep(FENCING_TIME).await;
+                    let later = admin.describe_all_brokers().await;
+                    let later =
+                        later.map(|it| self::unreachable(&overview, &it)).unwrap_or_default();
+                    unreachable.retain(|id, _| later.contains_key(id));
+                }
                 return Ok(Self { unreachable, ..Self::of(admin, overview, now_ms, window).await });
             }
             Ok(Err(error)) if error.code() == Some(ErrorCode::ClusterAuthorizationFailed) => {
@@ -127,6 +131,16 @@ impl Facts {
         let mut events = self.events.iter().rev().filter(|event| event.subject == subject);
         events.find(|event| changes.iter().any(|change| event.change.starts_with(change)))
     }
+}
+
+/// The addresses of the brokers that have not responded, although the controller has not fenced them.
+fn unreachable(overview: &ClusterOverview, cluster: &ClusterDescription) -> BTreeMap<i32, String> {
+    let is_silent = |id| overview.brokers.iter().any(|it| it.id == id && it.is_fenced);
+    let found = cluster
+        .brokers
+        .iter()
+        .filter(|it| overview.controller.is_some() && !it.is_fenced && is_silent(it.id));
+    found.map(|it| (it.id, format!("{}:{}", it.host, it.port))).collect()
 }
 
 /// Asks brokers at the same time. Those that fail or are late are missing in the result.

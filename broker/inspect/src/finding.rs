@@ -35,12 +35,13 @@ impl Finding {
     }
 }
 
-/// Quotes a name for a shell, if that is necessary.
+/// Makes an argument of a name, for a shell. No option may follow it.
 pub(crate) fn quote(name: &str) -> String {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "._-:/=@".contains(it);
+    let end_of_options = if name.starts_with('-') { "-- " } else { "" };
     match !name.is_empty() && name.chars().all(is_plain) {
-        true => name.to_owned(),
-        false => format!("'{}'", name.replace('\'', r"'\''")),
+        true => format!("{end_of_options}{name}"),
+        false => format!("{end_of_options}'{}'", name.replace('\'', r"'\''")),
     }
 }
 

@@ -10,7 +10,7 @@ use varve_client::{
 use crate::facts::Facts;
 use crate::finding::{Finding, quote, some_of};
 use crate::hot_key;
-use crate::partition::{CHECK_TIMEOUT, open_transaction, replica_causes};
+use crate::partition::{CHECK_TIMEOUT, open_transaction, pending_offsets, replica_causes};
 use crate::units::{count, plural, span};
 
 /// A partition is stalled if its offset has not moved for twice as long as before, within these limits.
@@ -36,38 +36,58 @@ pub async fn why_group(
     facts: &Facts,
     name: &str,
 ) -> Result<Vec<Finding>, AdminError> {
-    let mut findings = facts.denials_on(&format!("Group:{name}"), |_| true);
+    let mut denials = facts.denials_on(&format!("Group:{name}"), |_| true);
     let admin = client.admin();
     let (lag, group) = match tokio::try_join!(admin.describe_lag(name), admin.describe_group(name))
     {
         Ok(described) => described,
         Err(error) => {
-            if error.is_retriable() {
-                findings.extend(facts.broker_causes(|_| true));
-            }
+            let mut findings =
+                if error.is_retriable() { facts.broker_causes(|_| true) } else { Vec::new() };
+            findings.append(&mut denials);
             return if findings.is_empty() { Err(error) } else { Ok(findings) };
         }
     };
     let case = Case { facts, lag: &lag, group: &group };
-    findings.extend(case.lost_records());
+    let mut findings = case.lost_records();
     findings.extend(case.rebalances());
+    findings.extend(case.silent_members());
     findings.extend(case.blocked(client).await);
-    for topic in lag.topics.iter().filter(|it| it.records > 0) {
-        findings.extend(facts.denials_on(&format!("Topic:{}", topic.topic), |it| it == "Read"));
-    }
     findings.extend(facts.throttles(|it| {
         it.detail != "producer_byte_rate"
             && group.members.iter().any(|member| member.client_id == it.subject)
     }));
     findings.extend(case.missing_topics());
-    // The remaining causes are also the symptoms of those above.
-    if findings.is_empty() {
-        findings.extend(case.without_members().into_iter().chain(case.stuck_members()));
+    // The next causes are also the symptoms of those above.
+    let is_explained = !findings.is_empty();
+    // Anybody can cause a denial. It comes before the symptoms only if it can explain them.
+    if lag.members == 0 {
+        findings.append(&mut denials);
     }
-    if findings.is_empty() && case.is_behind() {
-        findings.push(case.hot_key(client).await.unwrap_or_else(|| case.too_slow()));
+    let unread = lag.topics.iter().filter(|it| it.records > 0);
+    let read_denials =
+        unread.flat_map(|it| facts.denials_on(&format!("Topic:{}", it.topic), |it| it == "Read"));
+    if !is_explained {
+        let stopped = if lag.members == 0 {
+            Vec::from_iter(case.without_members())
+        } else {
+            case.stuck_members()
+        };
+        if !stopped.is_empty() {
+            findings.extend(read_denials.chain(stopped));
+        } else if let Some(wait_ms) = case.long_wait_ms() {
+            findings.push(
+                case.hot_key(client)
+                    .await
+                    .unwrap_or_else(|| case.too_slow())
+                    .since(facts.now_ms - wait_ms),
+            );
+        }
+    } else {
+        findings.extend(read_denials);
     }
-    findings.extend(case.near_loss());
+    findings.extend(case.near_loss(!findings.is_empty()));
+    findings.append(&mut denials);
     Ok(findings)
 }
 
@@ -90,10 +110,19 @@ impl Case<'_> {
         )
     }
 
-    fn is_behind(&self) -> bool {
-        self.lag.partitions().any(|(_, it)| {
-            it.unread.age_ms >= LAG_MS_MIN.max(3 * it.previous_stall_ms.min(*STALL_MS.end()))
-        })
+    /// How long records have waited in partitions whose offsets move, if that is unusually long.
+    fn long_wait_ms(&self) -> Option<i64> {
+        let now_ms = self.facts.now_ms;
+        let waits = self.lag.partitions().filter_map(|(_, it)| {
+            let interval_ms = it.previous_stall_ms.min(*STALL_MS.end());
+            let moves =
+                interval_ms > 0 && now_ms - it.stalled_since_ms <= LAG_MS_MIN.max(2 * interval_ms);
+            let wait_ms = (now_ms - it.goal_since_ms).max(it.previous_goal_ms);
+            let wait_ms = wait_ms.min(it.unread.age_ms);
+            (moves && it.goal_since_ms > 0 && wait_ms >= LAG_MS_MIN.max(3 * interval_ms))
+                .then_some(wait_ms)
+        });
+        waits.max()
     }
 
     /// Since when the offset of a partition has not moved, if that is unusually long.
@@ -124,8 +153,8 @@ impl Case<'_> {
             let finding = Finding::new("offset-beyond-end", format!("the committed offset of {topic}/{} is beyond the end of its log, so the group skips records", it.partition))
                 .evidence(format!("it has committed {}, and the log ends at {}", it.committed, it.unread.high_watermark));
             findings.push(finding.next(
-                "stop the members, and move the offsets back",
-                format!("{} --topics {topic} --to end --dry-run", self.command("seek")),
+                "stop the members, and move the offsets; if the topic was created again, --to end would skip its new records",
+                self.command(&format!("seek --topics {topic} --to start --dry-run")),
             ));
         }
         let deleted: Vec<_> =
@@ -140,7 +169,7 @@ impl Case<'_> {
             });
             let finding = Finding::new(
                 "records-deleted",
-                format!("{records} of {topic} were deleted before the group read them"),
+                format!("{records} of {topic} were deleted before the group committed them"),
             )
             .evidence(format!("the offsets of {} are gone", some_of(places)));
             let advice = "members continue as auto.offset.reset says; raise the retention so that it does not happen again";
@@ -205,6 +234,21 @@ impl Case<'_> {
         ))
     }
 
+    /// Members that have stopped without leaving. Their partitions wait for their session timeout.
+    fn silent_members(&self) -> Vec<Finding> {
+        let finding = self.lag.silent_members.iter().filter_map(|silent| {
+            let member = self.group.members.iter().find(|it| it.member_id == silent.member_id)?;
+            let owned = member.assignment.iter().filter_map(|at| self.lag.partition(&at.topic, at.partition));
+            let records: i64 = owned.map(|it| it.unread.records.max(0)).sum();
+            let finding = Finding::new("silent-member", format!("member {} sends no heartbeats", describe(member)))
+                .since(silent.since_ms)
+                .evidence(format!("its partitions have {}", plural(records, "unread record")));
+            let advice = "see whether its process runs; the others get its partitions after its session.timeout.ms";
+            (records > 0).then(|| finding.next(advice, self.command("describe")))
+        });
+        finding.collect()
+    }
+
     /// Partitions that the group cannot read.
     async fn blocked(&self, client: &Client) -> Vec<Finding> {
         let (mut findings, admin) = (Vec::<Finding>::new(), client.admin());
@@ -216,14 +260,22 @@ impl Case<'_> {
             findings
                 .extend(replica_causes(self.facts, &TopicPartition::new(&it.topic, it.partition)));
         }
+        // A group that has committed beyond an open transaction does not wait for it.
         let waiting = self.lag.partitions().filter(|(_, it)| {
-            it.unread.records > 0 && it.unread.first_offset >= it.unread.last_stable
+            it.unread.records > 0
+                && (it.committed..=it.unread.first_offset).contains(&it.unread.last_stable)
         });
+        let mut transactions = Vec::new();
         for at in waiting.take(EXAMINED_MAX).map(name).collect::<Vec<_>>() {
-            let found = open_transaction(&admin, &at, self.facts.now_ms).await;
-            findings.extend(
-                found.filter(|it| findings.iter().all(|known| known.command != it.command)),
-            );
+            transactions.extend(open_transaction(&admin, &at, self.facts.now_ms).await);
+        }
+        for producer_id in self.lag.pending_producers.iter().take(EXAMINED_MAX) {
+            transactions.extend(pending_offsets(&admin, *producer_id, self.facts.now_ms).await);
+        }
+        for found in transactions {
+            if findings.iter().all(|known| known.command != found.command) {
+                findings.push(found);
+            }
         }
         let stalled = self.lag.partitions().filter(|(_, it)| self.stalled_since(it).is_some());
         let stalled: Vec<_> = stalled.take(EXAMINED_MAX).map(|it| (name(it), *it.1)).collect();
@@ -265,11 +317,15 @@ impl Case<'_> {
 
     fn without_members(&self) -> Option<Finding> {
         // Consumers that assign partitions themselves commit without being members.
-        let commits =
-            |it: &PartitionLag| it.previous_stall_ms > 0 && self.stalled_since(it).is_none();
-        let is_used =
-            self.lag.rebalances.is_empty() && self.lag.partitions().any(|(_, it)| commits(it));
-        (self.lag.members == 0 && self.lag.records() > 0 && !is_used).then(|| {
+        let had_members = !self.group.protocol_type.is_empty();
+        let may_commit = |it: &PartitionLag| {
+            it.committed >= 0
+                && (it.previous_stall_ms > 0 || !had_members)
+                && self.stalled_since(it).is_none()
+        };
+        let mut waiting = self.lag.partitions().filter(|(_, it)| it.unread.records > 0);
+        let is_used = |it| self.lag.rebalances.is_empty() && may_commit(it);
+        waiting.any(|(_, it)| !is_used(it)).then(|| {
             Finding::new("no-members", "the group has no members")
                 .since(self.lag.state_since_ms)
                 .evidence(self.summary())
@@ -325,12 +381,16 @@ impl Case<'_> {
                 )
                 .next(
                     "subscribe to the topic again, or delete its offsets",
-                    format!("{} --help", self.command("offset-delete")),
+                    "varve group offset-delete --help",
                 ),
             };
             finding
                 .since(partitions.iter().map(|(.., since_ms)| *since_ms).min())
                 .evidence(format!("the offset has not moved in {}", some_of(places)))
+                .evidence((first.previous_stall_ms == 0).then(|| {
+                    "no earlier commit was seen, so the consumers may also just commit rarely"
+                        .to_owned()
+                }))
         };
         stalled.into_iter().rev().map(finding).collect()
     }
@@ -354,7 +414,7 @@ impl Case<'_> {
             count(own),
             count(all.records)
         );
-        Some(finding.since(self.facts.now_ms - lag.unread.age_ms).evidence(share))
+        Some(finding.evidence(share))
     }
 
     fn too_slow(&self) -> Finding {
@@ -382,7 +442,7 @@ impl Case<'_> {
                 ))
             }
             None => Finding::new("slow-consumers", "the consumers are slower than the producers")
-                .evidence(recent().next().map(|it| {
+                .evidence(recent().next().filter(|it| it.time_ms < now_ms).map(|it| {
                     format!(
                         "it was {} behind {} ago",
                         plural(it.records, "record"),
@@ -393,22 +453,21 @@ impl Case<'_> {
         let partitions = lag.partitions().count();
         let advice = match self.group.members.len() < partitions {
             true => format!(
-                "add members: {} share {}",
+                "add members: it has {} for {}",
                 plural(lag.members, "member"),
                 plural(partitions, "partition")
             ),
             false => "each partition has its own member, so make them faster or add partitions"
                 .to_owned(),
         };
-        finding
-            .since(now_ms.saturating_sub(lag.age_ms()))
-            .evidence(self.summary())
-            .next(advice, self.command("describe"))
+        finding.evidence(self.summary()).next(advice, self.command("describe"))
     }
 
-    fn near_loss(&self) -> Option<Finding> {
+    /// A group that keeps up loses nothing, also if the retention is short.
+    fn near_loss(&self, has_cause: bool) -> Option<Finding> {
         let is_near = |it: &&varve_client::TopicLag| {
-            (0..LOSS_WARNING_MS.min(it.age_ms)).contains(&it.time_to_loss_ms)
+            (0..LOSS_WARNING_MS).contains(&it.time_to_loss_ms)
+                && (has_cause || it.time_to_loss_ms < it.age_ms)
         };
         Some(time_to_loss(
             self.lag,

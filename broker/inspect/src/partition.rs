@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use varve_client::activity::{REJECTED_BATCH, UNREADABLE};
-use varve_client::{Admin, Client, IsolationLevel, OffsetSpec, TopicPartition};
+use varve_client::{
+    Admin, Client, IsolationLevel, OffsetSpec, TopicPartition, TransactionDescription,
+};
 use varve_server::overview::{PartitionOverview, PartitionState};
 
 use crate::facts::{Facts, RECENT_MS};
@@ -27,7 +29,6 @@ pub async fn why_partition(
 ) -> Vec<Finding> {
     let mut findings = replica_causes(facts, at);
     findings.extend(rejections(facts, &at.topic));
-    findings.extend(facts.denials_on(&format!("Topic:{}", at.topic), |_| true));
     if facts.partition(at).is_none_or(|partition| partition.leader.is_some()) {
         let admin = client.admin();
         let (transaction, load) = tokio::join!(
@@ -39,6 +40,8 @@ pub async fn why_partition(
         );
         findings.extend(transaction.into_iter().chain(load.ok().flatten()));
     }
+    // Anybody can cause a denial, and it affects nobody else.
+    findings.extend(facts.denials_on(&format!("Topic:{}", at.topic), |_| true));
     findings
 }
 
@@ -100,10 +103,12 @@ pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding>
             ),
         );
         let command = format!(
-            "varve topic alter {topic} --replication-factor {}",
-            partition.min_insync_replicas
+            "varve topic alter-config {topic} --set min.insync.replicas={}",
+            partition.replicas.len() / 2 + 1
         );
-        findings.push(finding.next("add replicas, or lower the setting", command));
+        findings.push(
+            finding.next("lower the setting, or add replicas with varve topic alter", command),
+        );
     }
     for (id, it) in partition
         .leader
@@ -194,11 +199,8 @@ pub(crate) async fn open_transaction(
         .iter()
         .filter_map(|it| Some((it.transaction_start?, it)))
         .min_by_key(|(start, _)| *start)?;
-    let described = tokio::time::timeout(CHECK_TIMEOUT, async {
-        let listed = admin.list_transactions(&[], &[producer.producer_id]).await.ok()?.pop()?;
-        admin.describe_transaction(&listed.transactional_id).await.ok()
-    });
-    let transaction = described.await.ok().flatten().filter(|it| it.partitions.contains(at));
+    let transaction =
+        transaction_of(admin, producer.producer_id).await.filter(|it| it.partitions.contains(at));
     let since_ms =
         transaction.as_ref().and_then(|it| it.start_ms).unwrap_or(producer.last_timestamp_ms);
     if now_ms.saturating_sub(since_ms) < TRANSACTION_AGE_MS_MIN {
@@ -216,21 +218,52 @@ pub(crate) async fn open_transaction(
         .since(since_ms)
         .evidence(format!("they cannot read beyond offset {start}"));
     Some(match transaction {
-        Some(it) => finding
-            .evidence(format!(
-                "its state is {}, and its coordinator aborts it after {}",
-                it.state,
-                span(it.timeout_ms.into())
-            ))
-            .next(
-                "let the producer commit; if it is gone, abort its transaction, which fences it",
-                format!("varve txn abort {}", quote(&it.transactional_id)),
-            ),
+        Some(it) => advise_abort(finding, &it),
         None => finding.next(
             "check whether a coordinator will end it",
             format!("varve txn find-hanging {} --before=-10s", at.topic),
         ),
     })
+}
+
+/// An open transaction with offsets of a group, unless it is young. New members wait for its end.
+pub(crate) async fn pending_offsets(
+    admin: &Admin,
+    producer_id: i64,
+    now_ms: i64,
+) -> Option<Finding> {
+    let transaction = transaction_of(admin, producer_id).await?;
+    let since_ms =
+        transaction.start_ms.filter(|it| now_ms.saturating_sub(*it) >= TRANSACTION_AGE_MS_MIN)?;
+    let cause = format!(
+        "an open transaction of {} holds offsets of the group",
+        transaction.transactional_id
+    );
+    let finding = Finding::new("open-transaction", cause)
+        .since(since_ms)
+        .evidence("they are not committed, and a new member waits for them".to_owned());
+    Some(advise_abort(finding, &transaction))
+}
+
+async fn transaction_of(admin: &Admin, producer_id: i64) -> Option<TransactionDescription> {
+    let described = tokio::time::timeout(CHECK_TIMEOUT, async {
+        let listed = admin.list_transactions(&[], &[producer_id]).await.ok()?.pop()?;
+        admin.describe_transaction(&listed.transactional_id).await.ok()
+    });
+    described.await.ok()?
+}
+
+fn advise_abort(finding: Finding, transaction: &TransactionDescription) -> Finding {
+    let timeout = span(transaction.timeout_ms.into());
+    finding
+        .evidence(format!(
+            "its state is {}, and its coordinator aborts it after {timeout}",
+            transaction.state
+        ))
+        .next(
+            "let the producer commit; if it is gone, abort its transaction, which fences it",
+            format!("varve txn abort {}", quote(&transaction.transactional_id)),
+        )
 }
 
 /// Whether this partition has recently received much more than the others.

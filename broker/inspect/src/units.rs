@@ -75,9 +75,39 @@ pub fn setting(name: &str, value: &str) -> Option<String> {
     }
 }
 
+/// The number for a setting that was entered with a unit, as [`setting`] prints it. Other values stay.
+#[must_use]
+pub fn setting_value(name: &str, text: &str) -> String {
+    let compact = text.replace(' ', "");
+    let number = match name.rsplit('.').next() {
+        _ if text.parse::<i64>().is_ok() => None,
+        Some("ms" | "bytes") if text == "unlimited" && name.starts_with("retention") => Some(-1),
+        Some("ms") if text == "unlimited" => Some(i64::MAX),
+        Some("ms") => crate::timestamp::parse(&format!("+{compact}"), 0),
+        Some("bytes") => {
+            varve_config::ByteSize::parse(&compact).and_then(|it| it.0.try_into().ok())
+        }
+        _ => None,
+    };
+    number.map_or_else(|| text.to_owned(), |number| number.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn settings_can_be_entered_as_they_are_printed() {
+        for (name, value) in [
+            ("retention.ms", "604800000"),
+            ("retention.bytes", "-1"),
+            ("segment.bytes", "1073741824"),
+            ("flush.ms", "9223372036854775807"),
+        ] {
+            assert_eq!(setting_value(name, &setting(name, value).unwrap()), value);
+        }
+        assert_eq!(setting_value("retention.ms", "soon"), "soon");
+    }
 
     #[test]
     fn numbers_get_units() {

@@ -21,7 +21,7 @@ use varve_config::ByteSize;
 use self::payload::{HEADER_BYTES, Stamp, Values, Verifier};
 use self::report::Side;
 use crate::connection::ConnectionArgs;
-use crate::exit::CliError;
+use crate::exit::{CliError, EXIT_FAILED};
 use crate::offsets::Position;
 use crate::output::{OutputArgs, print_note};
 use crate::progress::Progress;
@@ -31,6 +31,8 @@ use crate::{clock, positions};
 const DEFAULT_RATE: u64 = 1_000;
 /// Records that do not arrive in this time are missing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Records that are behind their schedule are still sent for this time after the end.
+const OVERRUN_MAX: Duration = Duration::from_secs(10);
 const RECORD_BYTES_MAX: u64 = 64 << 20;
 /// After this many records, the producer lets the client and the measurement run.
 const BURST_MAX: u64 = 64;
@@ -67,14 +69,14 @@ pub(crate) struct LoadArgs {
     /// How long records are produced, such as 30s or 5m
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     duration: Duration,
-    /// Records in this first part have no latency
+    /// Records in this first part have no latency; at most half of the duration
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
     warmup: Duration,
     /// The size of each value, such as 100 or 1KiB
     #[arg(long, default_value = "1KiB", value_parser = parse_size)]
     record_size: usize,
     /// The partitions of the topic, if it does not exist. It then keeps records for an hour
-    #[arg(short, long, default_value_t = 6)]
+    #[arg(short, long, default_value_t = 6, value_parser = clap::value_parser!(i32).range(1..))]
     partitions: i32,
 }
 
@@ -105,7 +107,10 @@ pub(crate) async fn run(
 
 async fn consume(client: &Client, arguments: &TopicArgs) -> Result<(), CliError> {
     let admin = client.admin();
-    let count = admin.describe_topic(&arguments.topic).await?.partitions.len() as i32;
+    let count = partition_count(client, &arguments.topic).await?.ok_or_else(|| {
+        CliError::failed(format!("{} does not exist", arguments.topic))
+            .help("run varve bench produce first")
+    })?;
     let numbers = Vec::from_iter(0..count);
     let starts = positions::resolve(&admin, &arguments.topic, &numbers, &Position::Start).await?;
     let mut ends = positions::resolve(&admin, &arguments.topic, &numbers, &Position::End).await?;
@@ -135,6 +140,19 @@ async fn consume(client: &Client, arguments: &TopicArgs) -> Result<(), CliError>
     progress.finish();
     verifier.missing += ends.len() as u64;
     report::print(&[("consumed", side)], arguments.verify.then_some(&verifier), &arguments.output)
+}
+
+/// `None` if the topic does not exist. Fails if a partition has no leader.
+async fn partition_count(client: &Client, topic: &str) -> Result<Option<i32>, CliError> {
+    let partitions = match client.admin().describe_topic(topic).await {
+        Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => return Ok(None),
+        described => described?.partitions,
+    };
+    match partitions.iter().find(|it| it.leader.is_none()) {
+        Some(it) => Err(CliError::failed(format!("{topic}/{} has no leader", it.partition))
+            .help(format!("run varve why partition {topic}/{}", it.partition))),
+        None => Ok(Some(partitions.len() as i32)),
+    }
 }
 
 async fn open_consumer(
@@ -172,11 +190,7 @@ async fn load(
 ) -> Result<(), CliError> {
     let TopicArgs { topic, verify, output } = &arguments.common;
     let admin = client.admin();
-    if admin
-        .describe_topic(topic)
-        .await
-        .is_err_and(|it| it.code() == Some(ErrorCode::UnknownTopicOrPartition))
-    {
+    if partition_count(client, topic).await?.is_none() {
         admin
             .create_topic(
                 NewTopic::new(topic)
@@ -249,6 +263,19 @@ impl Run<'_> {
                 // An error means that a delivery has failed, which ends the run.
                 let _ = sender.send(async move { delivery.await.map(|_| due) });
             }
+            Ok(())
+        };
+        // The records that were sent are still measured and verified.
+        let sending = async {
+            tokio::select! {
+                result = sending => return result,
+                () = tokio::time::sleep(duration + OVERRUN_MAX) => print_note("Stopped behind the schedule: the cluster or this program cannot reach the rate."),
+                _ = tokio::signal::ctrl_c() => print_note("Interrupted."),
+            }
+            // The handler has replaced the default one.
+            tokio::spawn(async {
+                tokio::signal::ctrl_c().await.map(|()| std::process::exit(EXIT_FAILED.into()))
+            });
             Ok(())
         };
         let measuring = async {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde_json::{Map, json};
-use varve_inspect::units::{count, latency};
+use varve_inspect::units::{count, latency, plural};
 
 use super::payload::Verifier;
 use crate::exit::{CliError, EXIT_UNHEALTHY};
@@ -71,9 +71,9 @@ pub(super) fn print(
             "latency_us": latency_us,
         });
         document.insert((*name).to_owned(), fields);
-        let (total, seconds) = (count(side.records), side.elapsed.as_secs_f64());
+        let (total, seconds) = (plural(side.records, "record"), side.elapsed.as_secs_f64());
         lines.push(format!(
-            "{name:<10}{total} records in {seconds:.1} s: {} records/s, {:.1} MB/s",
+            "{name:<10}{total} in {seconds:.1} s: {} records/s, {:.1} MB/s",
             count(records as u64),
             bytes / 1e6
         ));

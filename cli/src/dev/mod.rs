@@ -208,6 +208,11 @@ fn welcome(folder: &Folder, cluster: &DevCluster, no_profile: bool, has_prompt: 
     }
     if let Some(http) = brokers.iter().find_map(|broker| broker.http.as_ref()) {
         text.push_str(&format!("\n  console {}", style.bold(&format!("http://{http}/ui"))));
+        if cluster.admin.is_some() {
+            text.push_str(&format!(
+                "  as admin, with the password in {certificates}/admin-password"
+            ));
+        }
     }
     let kept = match folder {
         Folder::Temporary(_) => "removed on exit",

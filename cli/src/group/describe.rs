@@ -3,17 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
-use varve_client::{
-    Admin, Client, GroupDescription, GroupLag, IsolationLevel, OffsetSpec, PartitionLag,
-    TopicPartition,
-};
-use varve_inspect::units::span;
+use varve_client::{Admin, Client, GroupDescription, GroupLag, PartitionLag, TopicPartition};
+use varve_inspect::units::{plural, span};
 
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
 use crate::name_filter::NameFilter;
-use crate::output::{OutputArgs, print_json, print_text};
-use crate::style::Style;
+use crate::output::{OutputArgs, print_json, print_note, print_text};
+use crate::style::{Style, one_line};
 use crate::table::Table;
 use crate::{clock, lag_time, positions};
 
@@ -52,10 +49,10 @@ pub(super) async fn describe(
     let mut texts = Vec::new();
     for name in &names {
         let group = admin.describe_group(name).await?;
-        let mut lags = Lags::of(&admin, &group).await?;
-        if let Ok(measured) = admin.describe_lag(name).await {
-            lags.correct(&measured);
-        }
+        let measured = admin.describe_lag(name).await.unwrap_or_default();
+        let mut lags = Lags::of(&admin, &group, &measured).await?;
+        lags.correct(&measured);
+        lags.note_gaps();
         if !arguments.no_lag_time {
             lags.measure_time(&client).await;
         }
@@ -75,10 +72,10 @@ pub(super) async fn describe(
         let summary = format!(
             "GROUP        {}\nCOORDINATOR  {}\nSTATE        {}\nBALANCER     {}\nMEMBERS      {}\n\
              TOTAL-LAG    {}",
-            group.group,
+            one_line(&group.group),
             group.coordinator,
             group.state,
-            if group.protocol.is_empty() { "-" } else { &group.protocol },
+            one_line(if group.protocol.is_empty() { "-" } else { &group.protocol }),
             group.members.len(),
             lags.total(),
         );
@@ -145,7 +142,11 @@ struct Lags {
 }
 
 impl Lags {
-    async fn of(admin: &Admin, group: &GroupDescription) -> Result<Self, CliError> {
+    async fn of(
+        admin: &Admin,
+        group: &GroupDescription,
+        measured: &GroupLag,
+    ) -> Result<Self, CliError> {
         let mut partitions: BTreeMap<TopicPartition, Lag> = BTreeMap::new();
         for (at, committed) in admin.list_group_offsets(&group.group, None).await? {
             let committed = committed?.map(|committed| committed.offset);
@@ -154,26 +155,20 @@ impl Lags {
         for at in group.members.iter().flat_map(|member| &member.assignment) {
             partitions.entry(at.clone()).or_default();
         }
+        for (topic, it) in measured.partitions().filter(|(_, it)| it.unread.records > 0) {
+            partitions.entry(TopicPartition::new(topic, it.partition)).or_default();
+        }
         let topics: BTreeSet<String> = partitions.keys().map(|at| at.topic.to_string()).collect();
-        for topic in topics {
-            let numbers: Vec<i32> =
-                partitions.keys().filter(|at| *at.topic == *topic).map(|at| at.partition).collect();
-            let isolation = IsolationLevel::ReadUncommitted;
-            let starts =
-                positions::listed(admin, &topic, &numbers, OffsetSpec::Earliest, isolation).await?;
-            let ends =
-                positions::listed(admin, &topic, &numbers, OffsetSpec::Latest, isolation).await?;
-            for number in numbers {
-                let Some(lag) = partitions.get_mut(&TopicPartition::new(topic.as_str(), number))
-                else {
-                    continue;
-                };
-                let offset = |from: &positions::Listed| match from.get(&number) {
-                    Some(Ok(offset)) => Some(*offset),
-                    _ => None,
-                };
-                lag.log_start = offset(&starts);
-                lag.log_end = offset(&ends);
+        let names = Vec::from_iter(topics.iter().map(String::as_str));
+        let described =
+            if names.is_empty() { Vec::new() } else { admin.describe_topics(&names).await? };
+        let described = described.iter().filter_map(|(_, topic)| topic.as_ref().ok());
+        let bounds = described.map(async |topic| (topic, positions::bounds(admin, topic).await));
+        for (topic, [starts, ends]) in futures_util::future::join_all(bounds).await {
+            for (at, lag) in partitions.iter_mut().filter(|(at, _)| *at.topic == *topic.name) {
+                let offset =
+                    |from: &positions::Listed| from.get(&at.partition)?.as_ref().ok().copied();
+                (lag.log_start, lag.log_end) = (offset(&starts), offset(&ends));
             }
         }
         Ok(Self { partitions })
@@ -189,6 +184,21 @@ impl Lags {
             };
             (lag.unread, lag.behind_ms) = (known(unread.records), known(unread.age_ms));
             lag.time_to_loss_ms = known(unread.time_to_loss_ms);
+        }
+    }
+
+    fn note_gaps(&self) {
+        if let Some((at, _)) = self.partitions.iter().find(|(_, lag)| lag.records().is_none()) {
+            let unknown = self.partitions.values().filter(|lag| lag.records().is_none()).count();
+            print_note(&format!(
+                "The lag lacks {}. Run varve why partition {}/{}.",
+                plural(unknown, "partition"),
+                at.topic,
+                at.partition
+            ));
+        }
+        if self.partitions.values().any(|lag| lag.committed.is_none() && lag.records() > Some(0)) {
+            print_note("Without a committed offset, the lag counts from the start of the log.");
         }
     }
 

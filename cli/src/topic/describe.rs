@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 use varve_client::{
-    Admin, AdminError, ConfigEntry, ConfigResource, ConfigSource, IsolationLevel, OffsetSpec,
-    RequestError, TopicDescription,
+    Admin, AdminError, ConfigEntry, ConfigResource, ConfigSource, RequestError, TopicDescription,
 };
 use varve_inspect::units::setting;
 
@@ -63,7 +62,7 @@ pub(super) async fn describe(
                 continue;
             }
         };
-        let partitions = partition_table(&admin, &topic, &racks).await?;
+        let partitions = partition_table(&admin, &topic, &racks).await;
         let configs = match admin.describe_config(&ConfigResource::Topic(name.clone())).await {
             Err(error)
                 if error.code() == Some(varve_client::ErrorCode::TopicAuthorizationFailed)
@@ -144,25 +143,8 @@ async fn partition_table(
     admin: &Admin,
     topic: &TopicDescription,
     racks: &BTreeMap<i32, String>,
-) -> Result<Table, CliError> {
-    let name = topic.name.as_str();
-    let numbers: Vec<i32> = topic.partitions.iter().map(|partition| partition.partition).collect();
-    let starts = positions::listed(
-        admin,
-        name,
-        &numbers,
-        OffsetSpec::Earliest,
-        IsolationLevel::ReadUncommitted,
-    );
-    let starts = starts.await?;
-    let ends = positions::listed(
-        admin,
-        name,
-        &numbers,
-        OffsetSpec::Latest,
-        IsolationLevel::ReadUncommitted,
-    );
-    let ends = ends.await?;
+) -> Table {
+    let [starts, ends] = positions::bounds(admin, topic).await;
     let mut table = Table::new([
         "PARTITION",
         "LEADER",
@@ -180,7 +162,12 @@ async fn partition_table(
         let offset = |from: &BTreeMap<i32, Result<i64, AdminError>>| -> Cell {
             from.get(&number).and_then(|result| result.as_ref().ok()).copied().into()
         };
-        let wrong = starts.get(&number).and_then(|result| result.as_ref().err());
+        let wrong = match starts.get(&number) {
+            Some(result) => result.as_ref().err().map(ToString::to_string),
+            None => {
+                Some(format!("no working leader; run varve why partition {}/{number}", topic.name))
+            }
+        };
         table.row([
             number.into(),
             partition.leader.into(),
@@ -191,7 +178,7 @@ async fn partition_table(
             racks_of(&partition.replicas, racks).into(),
             offset(&starts),
             offset(&ends),
-            wrong.map(|error| error.to_string()).into(),
+            wrong.into(),
         ]);
     }
     if topic
@@ -201,7 +188,7 @@ async fn partition_table(
     {
         table.drop_last_column();
     }
-    Ok(table)
+    table
 }
 
 /// The racks of the replicas, in the same order. `None` if no broker has a rack.

@@ -74,6 +74,9 @@ pub(super) struct Reading {
     put_back: Option<ConsumerRecord>,
     /// The offset after the last record or batch so far.
     position: i64,
+    headers_max: usize,
+    /// No further batch is read when this many bytes have been decompressed.
+    bytes_left: usize,
 }
 
 impl Reading {
@@ -93,7 +96,14 @@ impl Reading {
             checks_crcs,
             put_back: None,
             position: chunk.from,
+            headers_max: usize::MAX,
+            bytes_left: usize::MAX,
         }
+    }
+
+    /// Limits the headers of each record, and ends after the batch that reaches `bytes_max`.
+    pub(super) fn limited(self, headers_max: usize, bytes_max: usize) -> Self {
+        Self { headers_max, bytes_left: bytes_max, ..self }
     }
 
     /// The offset after the last record or batch so far, including those that are not delivered.
@@ -147,6 +157,9 @@ impl Reading {
                 self.position = self.position.max(batch.header().next_offset().0);
                 self.current = None;
             }
+            if self.bytes_left == 0 {
+                return Ok(None);
+            }
             let Some(batch) = self.batches.next() else { return Ok(None) };
             let batch = batch.map_err(|error| error.to_string())?;
             if batch.header().next_offset().0 <= self.from {
@@ -161,7 +174,8 @@ impl Reading {
             }
             let records =
                 batch.records(&DecompressLimits::STORED).map_err(|error| error.to_string())?;
-            self.current = Some((batch, records));
+            self.bytes_left = self.bytes_left.saturating_sub(records.size_bytes());
+            self.current = Some((batch, records.headers_max(self.headers_max)));
         }
     }
 
@@ -249,6 +263,18 @@ mod tests {
         }
         assert_eq!(found.join(" "), expected);
         assert_eq!(reading.position(), position);
+    }
+
+    #[test]
+    fn a_limited_reading_has_few_headers_and_ends_at_a_batch() {
+        let headers = vec![varve_protocol::records::Header::default(); 5];
+        let mut builder = BatchBuilder::new(Compression::Lz4);
+        builder.push(NewRecord { headers: &headers, ..NewRecord::default() }).unwrap();
+        let batches = [builder.build().unwrap(), batch(1, 0, &["a"])];
+        let mut reading = Reading::new(chunk(0, &batches, &[], false), true).limited(2, 1);
+        assert_eq!(reading.next().unwrap().unwrap().headers.len(), 2);
+        assert!(reading.next().unwrap().is_none());
+        assert_eq!(reading.position(), 1);
     }
 
     #[test]

@@ -13,6 +13,8 @@ use crate::record::{ConsumerRecord, TopicPartition};
 
 const WHAT: &str = "reading records";
 const READ_COMMITTED: i8 = 1;
+/// A page ends after the batch with which this much has been decompressed.
+const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
 
 /// The committed records of one fetch. It decompresses one batch at a time.
 #[derive(Debug)]
@@ -22,6 +24,9 @@ pub struct RecordPage {
 }
 
 impl RecordPage {
+    /// A record of a page lacks its further headers, so that a hostile one cannot fill the memory.
+    pub const HEADERS_MAX: usize = 1_000;
+
     /// The offset after the records that were returned or skipped so far.
     #[must_use]
     pub fn next_offset(&self) -> i64 {
@@ -105,6 +110,9 @@ impl Client {
             aborted: aborted.into(),
             is_read_committed: true,
         };
-        Ok(RecordPage { size_bytes: chunk.bytes.len(), reading: Reading::new(chunk, true) })
+        let size_bytes = chunk.bytes.len();
+        let reading =
+            Reading::new(chunk, true).limited(RecordPage::HEADERS_MAX, DECOMPRESSED_BYTES_MAX);
+        Ok(RecordPage { size_bytes, reading })
     }
 }

@@ -25,8 +25,8 @@ pub enum AdminError {
     },
     /// No response arrived. The request may still have taken effect.
     #[error(
-        "{what} failed: {source}{context}; check the connection, and whether the request took \
-         effect before you retry"
+        "{what} failed: {source}{context}{}",
+        if source.code().is_some() { "" } else { "; check the connection, and whether the request took effect before you retry" }
     )]
     Transport {
         /// What was asked.

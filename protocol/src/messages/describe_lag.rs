@@ -31,6 +31,10 @@ message! {
         members: i32 = 0, 0..;
         /// The IDs of the first members for which a rebalance waits.
         waiting_for: Vec<String> = Vec::new(), 0..;
+        /// The first members that have sent no heartbeat for a while.
+        silent_members: Vec<SilentMember> = Vec::new(), 0..;
+        /// The IDs of the first producers whose open transactions have offsets of the group.
+        pending_producers: Vec<i64> = Vec::new(), 0..;
         /// Since this broker became the coordinator.
         rebalances: Vec<RebalanceCount> = Vec::new(), 0..;
         /// Subscribed topics that do not exist.
@@ -46,6 +50,13 @@ message! {
         /// Such as "joined", "left" or "expired".
         cause: String = String::new(), 0..;
         count: i64 = 0, 0..;
+    }
+
+    /// Part of [`GroupLag`].
+    pub struct SilentMember, versions 0..=0, flexible 0 {
+        member_id: String = String::new(), 0..;
+        /// The time of its last heartbeat.
+        since_ms: i64 = 0, 0..;
     }
 
     /// The sum of a group's partitions in one topic.
@@ -70,12 +81,19 @@ message! {
     #[derive(Copy)]
     pub struct PartitionLag, versions 0..=0, flexible 0 {
         partition: i32 = 0, 0..;
-        /// -1 if there is none. The records since the last rebalance are unread then.
+        /// -1 if there is none. The records since the last rebalance are unread then, or all records
+        /// if the group has no members.
         committed: i64 = -1, 0..;
         /// Since when the offset has not changed although there are records; 0 if there are none.
         stalled_since_ms: i64 = 0, 0..;
         /// How long the previous stall lasted. This is usually the interval of commits.
         previous_stall_ms: i64 = 0, 0..;
+        /// An earlier end of the log that the group has not reached, and when it was the end; 0 if
+        /// there are no records. This shows how long records wait, whatever their timestamps are.
+        goal_offset: i64 = 0, 0..;
+        goal_since_ms: i64 = 0, 0..;
+        /// How long the group needed for the previous goal.
+        previous_goal_ms: i64 = 0, 0..;
         unread: Unread = Unread::default(), 0..;
     }
 
@@ -95,6 +113,12 @@ impl GroupLag {
     #[must_use]
     pub fn records(&self) -> i64 {
         self.topics.iter().fold(0, |sum, topic| sum.saturating_add(topic.records))
+    }
+
+    /// Whether [`Self::records`] covers all partitions.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.topics.iter().all(|topic| topic.unknown_partitions == 0)
     }
 
     /// The age of the oldest unread record.

@@ -79,7 +79,13 @@ impl RecordBatch {
             0 if packed.is_empty() => packed,
             _ => decompress(compression, &packed, limits)?,
         };
-        Ok(Records { records, position: 0, index: 0, count: self.header.record_count })
+        Ok(Records {
+            records,
+            position: 0,
+            index: 0,
+            count: self.header.record_count,
+            headers_max: usize::MAX,
+        })
     }
 
     /// The absolute offset of a record of this batch.
@@ -105,6 +111,21 @@ pub struct Records {
     position: usize,
     index: i32,
     count: i32,
+    headers_max: usize,
+}
+
+impl Records {
+    /// Returns only the first headers of each record. A decoded header can need 32 times its size.
+    #[must_use]
+    pub fn headers_max(self, headers_max: usize) -> Self {
+        Self { headers_max, ..self }
+    }
+
+    /// The size of all records after decompression.
+    #[must_use]
+    pub fn size_bytes(&self) -> usize {
+        self.records.len()
+    }
 }
 
 impl Iterator for Records {
@@ -119,7 +140,7 @@ impl Iterator for Records {
         }
         let index = self.index;
         self.index += 1;
-        Some(Record::read(&self.records, &mut self.position).map_err(|source| {
+        Some(Record::read(&self.records, &mut self.position, self.headers_max).map_err(|source| {
             self.index = self.count;
             let is_at_end = self.position == self.records.len();
             self.position = self.records.len();

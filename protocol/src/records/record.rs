@@ -45,9 +45,14 @@ pub struct Record {
 
 impl Record {
     /// Reads the record at `*position` of `records` and advances the position past it.
-    pub(super) fn read(records: &Bytes, position: &mut usize) -> Result<Self, RecordError> {
-        let span = skim_record(records, *position)?;
+    pub(super) fn read(
+        records: &Bytes,
+        position: &mut usize,
+        headers_max: usize,
+    ) -> Result<Self, RecordError> {
+        let mut span = skim_record(records, *position)?;
         *position = span.end;
+        span.header_count = span.header_count.min(headers_max);
         Self::from_span(records, span)
     }
 

@@ -45,6 +45,14 @@ pub struct Member {
 }
 
 impl Member {
+    /// The time since its last heartbeat. It is 0 while the member waits for a response.
+    #[must_use]
+    pub fn silence_ms(&self, now: MonotonicMs) -> i64 {
+        let is_waiting = self.awaiting_join.is_some() || self.awaiting_sync.is_some();
+        let silence_ms = i64::from(self.session_timeout_ms) - (self.session.deadline - now);
+        if is_waiting { 0 } else { silence_ms.max(0) }
+    }
+
     /// Whether it brings exactly what it brought before.
     pub(super) fn matches(&self, protocols: &[Protocol]) -> bool {
         self.protocols == protocols

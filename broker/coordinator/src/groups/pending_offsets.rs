@@ -42,7 +42,7 @@ impl PendingOffsets {
     }
 
     /// The producers, ordered by ID.
-    pub(super) fn producers(&self) -> impl Iterator<Item = ProducerId> {
+    pub fn producers(&self) -> impl Iterator<Item = ProducerId> {
         self.producers.keys().copied()
     }
 

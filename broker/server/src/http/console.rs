@@ -9,6 +9,7 @@ use std::time::Instant;
 use tokio::io::DuplexStream;
 use varve_config::{KAFKA_LISTENER, KafkaListenerConfig};
 use varve_protocol::acl::{Operation, Resource};
+use varve_protocol::scram::Credential;
 use varve_runtime::clock;
 
 use super::access::{Credentials, Viewer, Visitor};
@@ -41,6 +42,8 @@ pub struct ConsoleUser {
     broker: Arc<Broker>,
     caller: Arc<Caller>,
     proof: Proof,
+    /// At the login. A new password ends the session.
+    credentials: Arc<[Credential]>,
     expires_at: Option<Instant>,
 }
 
@@ -127,7 +130,8 @@ impl ConsoleAccess {
     fn user_of(&self, caller: Caller, proof: Proof) -> ConsoleUser {
         let expires_at = self.broker.security.lifetime(&proof).map(|time| clock::now() + time);
         let (observed, broker) = (Arc::clone(&self.observed), Arc::clone(&self.broker));
-        ConsoleUser { observed, broker, caller: Arc::new(caller), proof, expires_at }
+        let credentials = broker.security.credentials_of(&proof).into();
+        ConsoleUser { observed, broker, caller: Arc::new(caller), proof, credentials, expires_at }
     }
 }
 
@@ -150,6 +154,7 @@ impl ConsoleUser {
         self.caller.host == access.visitor.address.to_canonical()
             && self.expires_at.is_none_or(|at| clock::now() < at)
             && !self.broker.security.is_deleted(&self.proof)
+            && self.broker.security.credentials_of(&self.proof) == *self.credentials
     }
 
     #[must_use]

@@ -5,6 +5,11 @@ use varve_runtime::metrics::{Exposition, Kind, seconds};
 
 use super::monitored_broker::Detail;
 
+/// Clients choose the names and the number of groups, so their series are limited to about this size.
+const SERIES_BYTES_MAX: usize = 32 << 20;
+/// A line without the names of its group and its topic.
+const LINE_BYTES: usize = 80;
+
 /// A name, its help text, and its value if it has one.
 type Family<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
 
@@ -51,13 +56,25 @@ const PARTITION_FAMILIES: [Family<PartitionLag>; 4] = [
 
 /// Writes the metrics of one endpoint.
 pub fn write_groups(groups: &[GroupLag], detail: Detail, out: &mut Exposition) {
+    let (total, groups) = (groups.len(), smallest(groups, detail, SERIES_BYTES_MAX));
+    let name = if detail == Detail::Topics {
+        "varve_groups_omitted"
+    } else {
+        "varve_partition_groups_omitted"
+    };
+    out.family(
+        name,
+        Kind::Gauge,
+        "The largest groups, which this page lacks because its groups may use only 32 MiB.",
+    );
+    out.count(name, &[], (total - groups.len()) as u64);
     // A group that never commits may keep its offsets elsewhere.
     let topics = || {
         let all = groups.iter().flat_map(|it| it.topics.iter().map(|topic| (&*it.group, topic)));
         all.filter(|(_, topic)| topic.has_offsets)
     };
     if detail == Detail::Topics {
-        write_members(groups, out);
+        write_members(&groups, out);
         for (name, help, read) in TOPIC_FAMILIES {
             out.family(name, Kind::Gauge, help);
             for (group, topic) in topics() {
@@ -79,7 +96,28 @@ pub fn write_groups(groups: &[GroupLag], detail: Detail, out: &mut Exposition) {
     }
 }
 
-fn write_members(groups: &[GroupLag], out: &mut Exposition) {
+/// As many groups as fit, the smallest first.
+fn smallest(groups: &[GroupLag], detail: Detail, mut bytes_left: usize) -> Vec<&GroupLag> {
+    let size = |group: &GroupLag| {
+        // Escaping can double a name.
+        let line = LINE_BYTES + 2 * group.group.len();
+        let lines = |topic: &TopicLag| match detail {
+            Detail::Topics => TOPIC_FAMILIES.len(),
+            _ => PARTITION_FAMILIES.len() * topic.partitions.len(),
+        };
+        let topics = group.topics.iter().map(|it| lines(it) * (line + it.topic.len()));
+        (2 + group.rebalances.len()) * line + topics.sum::<usize>()
+    };
+    let mut sized: Vec<_> = groups.iter().map(|group| (size(group), group)).collect();
+    sized.sort_by_key(|(size, _)| *size);
+    let fit = sized.into_iter().map_while(|(size, group)| {
+        bytes_left = bytes_left.checked_sub(size)?;
+        Some(group)
+    });
+    fit.collect()
+}
+
+fn write_members(groups: &[&GroupLag], out: &mut Exposition) {
     out.family("varve_group_members", Kind::Gauge, "Members.");
     for group in groups {
         out.position("varve_group_members", &[("group", &group.group)], group.members.into());
@@ -105,4 +143,21 @@ fn count(value: i64) -> Option<f64> {
 
 fn time(milliseconds: i64) -> Option<f64> {
     u64::try_from(milliseconds).ok().map(seconds)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_with_huge_names_neither_fill_the_page_nor_hide_others() {
+        let group = |group| GroupLag { group, ..GroupLag::default() };
+        let huge = (0..1_000).map(|number| format!("a{number}{}", "\"".repeat(30_000)));
+        let groups: Vec<_> = huge.chain(["billing".to_owned()]).map(group).collect();
+        let mut out = Exposition::default();
+        write_groups(&groups, Detail::Topics, &mut out);
+        let text = out.into_text();
+        assert!(text.len() <= SERIES_BYTES_MAX && text.contains("{group=\"billing\"}"));
+        assert!(text.contains("\nvarve_groups_omitted 7"), "{}", &text[..200]);
+    }
 }

@@ -1,6 +1,6 @@
 //! Measures the lag of the groups that this broker coordinates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,9 @@ use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::CountUnreadRequest;
 use varve_protocol::messages::count_unread::{ReadPosition, Unread};
-use varve_protocol::messages::describe_lag::{GroupLag, PartitionLag, RebalanceCount, TopicLag};
+use varve_protocol::messages::describe_lag::{
+    GroupLag, PartitionLag, RebalanceCount, SilentMember, TopicLag,
+};
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
 use varve_runtime::{clock, spawn};
 
@@ -30,6 +32,8 @@ const PARTITIONS_MAX: usize = 500_000;
 const SHORT_WORK_MAX: usize = 1_000;
 /// The limit for each list of names in a [`GroupLag`].
 const NAMES_MAX: usize = 10;
+/// Clients send a heartbeat every three seconds by default.
+const SILENCE_MS_MIN: i64 = 10_000;
 
 #[derive(Debug)]
 pub(crate) struct LagMeter {
@@ -193,13 +197,23 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
         lag.partitions.push(PartitionLag { partition, committed, ..PartitionLag::default() });
         true
     };
-    for (topic, partition, committed) in group.offsets().iter() {
-        if crate::coordinator::is_live(image, topic, committed.topic_id) {
-            add(topic, partition, committed.offset.0);
-        }
+    let live = || {
+        group
+            .offsets()
+            .iter()
+            .filter(|(topic, _, it)| crate::coordinator::is_live(image, topic, it.topic_id))
+    };
+    for (topic, partition, committed) in live() {
+        add(topic, partition, committed.offset.0);
     }
     let mut missing_topics = Vec::new();
-    for name in group.subscribed_topics().filter(|_| group.members().len() > 0) {
+    // Members that have left had whole topics. Consumers that were never members choose their partitions.
+    let names: BTreeSet<&str> = match group.members().len() {
+        0 if group.protocol_type().is_none_or(str::is_empty) => BTreeSet::new(),
+        0 => live().map(|(topic, ..)| topic).collect(),
+        _ => group.subscribed_topics().collect(),
+    };
+    for name in names {
         let Some(topic) = image.topic(name) else {
             missing_topics.extend((missing_topics.len() < NAMES_MAX).then(|| name.to_owned()));
             continue;
@@ -215,12 +229,25 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
         cause: cause.as_str().to_owned(),
         count: count.cast_signed(),
     });
+    let now = clock::both();
+    let silent = group.members().filter_map(|member| {
+        let silence_ms =
+            Some(member.silence_ms(now.monotonic)).filter(|ms| *ms >= SILENCE_MS_MIN)?;
+        Some(SilentMember { member_id: member.id.to_string(), since_ms: now.wall.0 - silence_ms })
+    });
     GroupLag {
         group: group.id().to_owned(),
         state: group.state().as_str().to_owned(),
         state_since_ms: group.state_since().map_or(0, |time| time.0),
         members: i32::try_from(group.members().len()).unwrap_or(i32::MAX),
         waiting_for: group.awaited_members().take(NAMES_MAX).map(|it| it.id.to_string()).collect(),
+        silent_members: silent.take(NAMES_MAX).collect(),
+        pending_producers: group
+            .pending_offsets()
+            .producers()
+            .take(NAMES_MAX)
+            .map(|it| it.0)
+            .collect(),
         rebalances: rebalances.collect(),
         missing_topics,
         topics: topics.into_iter().map(named).collect(),
@@ -229,7 +256,7 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
 }
 
 /// Without a committed offset, a member starts wherever its settings say. In any case it has to read
-/// what has arrived since the last rebalance.
+/// what has arrived since the last rebalance. Without members, all records are unread.
 fn for_each_position(
     groups: &mut [GroupLag],
     image: &MetadataImage,
@@ -240,7 +267,11 @@ fn for_each_position(
             let Some(topic_id) = image.topic_id(&topic.topic) else { continue };
             for lag in &mut topic.partitions {
                 let (partition, offset) = (lag.partition, lag.committed);
-                let since_ms = if offset < 0 { group.state_since_ms } else { -1 };
+                let since_ms = match (offset, group.members) {
+                    (0.., _) => -1,
+                    (_, 0) => 0,
+                    _ => group.state_since_ms,
+                };
                 visit(lag, ReadPosition { topic_id, partition, offset, since_ms });
             }
         }
@@ -262,6 +293,14 @@ fn sum_up(topic: &mut TopicLag, before: Option<&GroupLag>, now_ms: i64) {
             0 => 0,
             _ if was_stalled && !has_moved => before.stalled_since_ms,
             _ => now_ms,
+        };
+        (lag.goal_offset, lag.goal_since_ms, lag.previous_goal_ms) = match before.goal_since_ms {
+            _ if lag.unread.records <= 0 => (0, 0, 0),
+            0 => (lag.unread.high_watermark, now_ms, 0),
+            since_ms if lag.committed >= before.goal_offset => {
+                (lag.unread.high_watermark, now_ms, now_ms - since_ms)
+            }
+            since_ms => (before.goal_offset, since_ms, before.previous_goal_ms),
         };
         let Unread { records, age_ms, time_to_loss_ms, .. } = lag.unread;
         topic.unknown_partitions += i32::from(records < 0);

@@ -235,6 +235,14 @@ impl Security {
         })
     }
 
+    /// The credentials that the user of a password has now. Empty for other proofs.
+    pub(crate) fn credentials_of(&self, proof: &Proof) -> Vec<Credential> {
+        let image = self.metadata.load();
+        let user =
+            image.security().users.get(&proof.user).filter(|it| Some(it.id) == proof.user_id);
+        user.map(|user| user.credentials.clone()).unwrap_or_default()
+    }
+
     /// Takes the same time for a user that does not exist.
     pub(crate) async fn check_password(
         &self,

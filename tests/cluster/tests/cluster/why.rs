@@ -187,8 +187,18 @@ fn a_slow_link() {
 #[test]
 fn a_lost_quorum() {
     check(async |scene| {
+        scene.cluster.crash(SICK);
+        sleep(10 * SECOND).await;
+        scene.cluster.restart(SICK);
+        sleep(MINUTE).await;
+        let healthy_ms = scene.cluster.wall_ms();
         [2, 3].into_iter().for_each(|id| scene.cluster.crash(BrokerId(id)));
         sleep(10 * SECOND).await;
+        let findings = scene.ask(Question::Slow).await;
+        assert!(
+            findings.iter().all(|it| it.since_ms.is_none_or(|ms| ms >= healthy_ms)),
+            "{findings:#?}"
+        );
         scene.expect(&[Question::Partition, Question::Slow], "no-quorum", "no controller").await;
     });
 }
@@ -307,11 +317,69 @@ fn a_stuck_member() {
 }
 
 #[test]
-fn a_group_without_members() {
+fn old_timestamps_are_no_cause() {
     check(async |scene| {
-        scene.run(20 * SECOND, None, Duration::ZERO).await.close().await.unwrap();
-        scene.produce(5 * SECOND, None).await;
+        let mut consumer = reader(&scene.client, "billing", COMMITS).await;
+        let replaying = async {
+            loop {
+                let record = ProducerRecord::new("orders", "x")
+                    .timestamp_ms(scene.cluster.wall_ms() - 86_400_000);
+                scene.producer.send(record).await.unwrap();
+                let record = consumer.recv().await.unwrap().unwrap();
+                consumer.mark(&record);
+                sleep(SECOND / 10).await;
+            }
+        };
+        let asking = async {
+            for _ in 0..8 {
+                sleep(7 * SECOND).await;
+                assert_eq!(scene.ask(Question::Group).await, []);
+            }
+        };
+        tokio::select! { () = replaying => {} () = asking => {} }
+    });
+}
+
+#[test]
+fn a_member_that_has_gone_without_leaving() {
+    check(async |scene| {
+        let member = scene.client.consumer("billing").subscribe(["orders"]).group_instance_id("a");
+        let member = member.session_timeout(5 * MINUTE).build().await.unwrap();
+        sleep(10 * SECOND).await;
+        // A static member does not leave when it closes.
+        member.close().await.unwrap();
+        scene.produce(20 * SECOND, None).await;
+        scene.expect(&[Question::Group], "silent-member", "no heartbeats").await;
+    });
+}
+
+#[test]
+fn an_open_transaction_with_offsets() {
+    check(async |scene| {
+        let producer = scene.client.producer().transactional_id("payments").build().await.unwrap();
+        let mut consumer = reader(&scene.client, "billing", CommitPolicy::Manual).await;
+        scene.produce(SECOND, None).await;
+        let record = consumer.recv().await.unwrap().unwrap();
+        consumer.mark(&record);
+        let mut transaction = producer.begin().await.unwrap();
+        transaction.commit_offsets(&consumer).await.unwrap();
+        sleep(20 * SECOND).await;
+        scene.expect(&[Question::Group], "open-transaction", "holds offsets").await;
+    });
+}
+
+#[test]
+fn a_group_without_members_also_lacks_partitions_in_which_it_never_committed() {
+    check(async |scene| {
+        let consumer = scene.run(20 * SECOND, Some("tenant-3"), Duration::ZERO).await;
+        consumer.close().await.unwrap();
+        let lag = async || scene.client.admin().describe_lag("billing").await.unwrap().records();
+        sleep(SECOND).await;
+        let before = lag().await;
+        scene.produce(40 * SECOND, None).await;
+        assert_eq!(lag().await - before, 400);
         scene.expect(&[Question::Group], "no-members", "no members").await;
+        assert_eq!(scene.ask(Question::Group).await.len(), 1);
     });
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::describe_lag::{GroupLag, TopicLag};
 use varve_protocol::messages::{DescribeLagRequest, DescribeLagResponse};
 
@@ -13,6 +14,10 @@ impl Handler for DescribeLagRequest {
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let Some(name) = self.group else {
+            if broker.has_lost_controller() {
+                let error_code = ErrorCode::CoordinatorNotAvailable.code();
+                return DescribeLagResponse { error_code, ..Default::default() };
+            }
             let groups = broker.lag.latest().groups.iter().map(without_partitions).collect();
             return DescribeLagResponse { groups, ..Default::default() };
         };
