@@ -249,8 +249,10 @@ impl LeaderReplica {
     ///
     /// # Panics
     /// If the log is shorter than before: a leader never truncates.
-    pub fn on_appended(&mut self, log_end: Offset) {
-        assert!(log_end >= self.positions.log_end, "a leader's log never shrinks");
+    pub fn on_appended(&mut self, log_end: Offset, now: MonotonicMs) {
+        let before = self.positions.log_end;
+        assert!(log_end >= before, "a leader's log never shrinks");
+        self.followers.values_mut().for_each(|progress| progress.on_append(before, now));
         self.positions.log_end = log_end;
         self.advance();
     }

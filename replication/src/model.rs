@@ -244,7 +244,7 @@ impl Model {
             node.log.push(Entry { epoch, value: self.next_value });
             self.next_value += 1;
         }
-        leader.on_appended(Offset(node.log.len() as i64));
+        leader.on_appended(Offset(node.log.len() as i64), MonotonicMs(self.now));
         self.trace.push(format!("{at} appends to {}", node.log.len()));
     }
 

@@ -98,6 +98,14 @@ impl Progress {
         self.fetched_at = Some(now);
     }
 
+    /// The leader appends to a log that ends at `leader_end`. A follower does not fetch an idle
+    /// partition, so its lag counts from this append, not from its last fetch.
+    pub fn on_append(&mut self, leader_end: Offset, now: MonotonicMs) {
+        if self.log_end >= leader_end {
+            self.caught_up_at = self.caught_up_at.max(Some(now));
+        }
+    }
+
     /// Whether it has the whole log, or had it within the last `lag_ms_max`.
     #[must_use]
     pub fn is_caught_up(&self, leader_end: Offset, now: MonotonicMs, lag_ms_max: i64) -> bool {
@@ -131,6 +139,10 @@ mod tests {
         let mut progress = Progress::unknown(MonotonicMs(0), true);
         progress.on_fetch(Offset(5), Offset(5), Offset(5), MonotonicMs(10));
         assert!(progress.is_caught_up(Offset(5), MonotonicMs(1_000_000), 100));
-        assert!(!progress.is_caught_up(Offset(6), MonotonicMs(1_000_000), 100));
+        progress.on_append(Offset(5), MonotonicMs(1_000_000));
+        for (now, is_caught_up) in [(1_000_100, true), (1_000_101, false)] {
+            progress.on_append(Offset(6), MonotonicMs(now));
+            assert_eq!(progress.is_caught_up(Offset(6), MonotonicMs(now), 100), is_caught_up);
+        }
     }
 }

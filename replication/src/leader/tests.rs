@@ -51,7 +51,7 @@ fn step(leader: &mut LeaderReplica, input: &str, now: &mut i64) -> Result<(), St
     let number = |text: &str| text.parse::<i64>().unwrap();
     let (kind, rest) = input.split_at(1);
     match kind {
-        "a" => leader.on_appended(Offset(number(rest))),
+        "a" => leader.on_appended(Offset(number(rest)), MonotonicMs(*now)),
         "d" => leader.on_durable(Offset(number(rest))),
         "t" => {
             *now = number(rest);
@@ -243,6 +243,21 @@ fn a_rejected_follower_does_not_block_others() {
     );
 }
 
+/// Regression: the lag counted from the last fetch, so the first write after a pause failed.
+#[test]
+fn followers_of_an_idle_partition_have_the_whole_time_for_the_next_append() {
+    check(
+        leader(&[1, 2, 3], &[1, 2, 3], Durability::Disk),
+        "f2:0/0 ->
+         f3:0/0 ->
+         t900 ->
+         a5 ->
+         t1000 ->
+         f2:5/5 ->
+         t1001 -> isr=1,2@10",
+    );
+}
+
 #[test]
 fn a_lagging_follower_leaves_only_once_the_controller_commits_it() {
     check(
@@ -362,7 +377,7 @@ fn min_isr_is_checked_against_the_minimal_isr() {
     let rule = AckRule { replicas_min: 2, domains_min: 1 };
     leader.on_assignment(assignment(&[1, 2], &[1, 2], 10, rule), MonotonicMs(0));
     assert!(!leader.is_under_min_in_sync());
-    leader.on_appended(Offset(1));
+    leader.on_appended(Offset(1), MonotonicMs(0));
     leader.on_tick(MonotonicMs(1_000));
     assert!(leader.is_under_min_in_sync());
 }
@@ -374,7 +389,7 @@ fn nothing_is_committed_below_min_in_sync() {
     let mut leader = leader(&[1, 2], &[1, 2], Durability::Disk);
     let rule = AckRule { replicas_min: 2, domains_min: 1 };
     leader.on_assignment(assignment(&[1, 2], &[1], 11, rule), MonotonicMs(0));
-    leader.on_appended(Offset(3));
+    leader.on_appended(Offset(3), MonotonicMs(0));
     leader.on_durable(Offset(3));
     assert_eq!(drain(&mut leader), "");
     leader.on_assignment(assignment(&[1], &[1], 12, rule), MonotonicMs(0));
@@ -437,7 +452,7 @@ proptest! {
         for step in steps {
             let log_end = leader.positions().log_end;
             match step {
-                Step::Append(count) => leader.on_appended(log_end + count),
+                Step::Append(count) => leader.on_appended(log_end + count, MonotonicMs(now)),
                 Step::Durable(back) => {
                     let end = Offset(log_end.0 - back).max(leader.synced_end);
                     leader.on_durable(end);

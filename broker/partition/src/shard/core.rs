@@ -450,7 +450,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             self.logs.append(&tp, &batch, leader_epoch, origin, transaction, now.wall)?;
         let log_end = self.logs.log(&tp).expect("it was just appended to").log_end();
         partition.rejections.on_handled(&batch.header, now.monotonic);
-        partition.leader_mut().expect("it leads the partition").on_appended(log_end);
+        partition.leader_mut().expect("it leads the partition").on_appended(log_end, now.monotonic);
         let until = appended.last_offset + 1;
         let is_committed = partition.high_watermark() >= until;
         if partition.has_followers() && !appended.duplicate {
