@@ -240,7 +240,7 @@ impl<D: Disk> CompactionJob<D> {
                 return Ok(());
             }
             let batch = load(file, scanned)?;
-            for record in batch.records(&DecompressLimits::STORED)? {
+            for record in batch.records(&DecompressLimits::STORED)?.headers_max(0) {
                 let record = record?;
                 let offset = batch.offset_of(&record).0;
                 let Some(key) = record.key.filter(|_| offset >= from) else { continue };

@@ -226,7 +226,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         // the batch.
         let mut stays = Vec::new();
         let mut has_tombstone = false;
-        for record in records.clone() {
+        for record in records.clone().headers_max(0) {
             let record = record?;
             stays.push(self.stays(batch, &record));
             has_tombstone |= record.value.is_none() && stays.last() == Some(&true);

@@ -153,7 +153,7 @@ fn first_record_at(
     let batch = RecordBatch::parse(&bytes)?;
     batch.check_crc()?;
     let leader_epoch = batch.header().partition_leader_epoch;
-    for record in batch.records(&DecompressLimits::STORED)? {
+    for record in batch.records(&DecompressLimits::STORED)?.headers_max(0) {
         let record = record?;
         let offset = batch.offset_of(&record);
         let found = batch.timestamp_of(&record);

@@ -2,16 +2,17 @@
 
 use std::convert::Infallible;
 use std::net::{IpAddr, TcpListener};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
 use axum::http::{Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tower_service::Service;
 use varve_net::listener::{Admission, LOGIN_FRAME_BYTES_MAX, LOGIN_TIMEOUT, PeerCertificate, Tls};
 use varve_protocol::codec::Secret;
@@ -29,6 +30,11 @@ const READERS: usize = 2;
 const READERS_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time for a whole connection. Its handshake and its header each have [`LOGIN_TIMEOUT`].
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
+/// For the responses that clients have not read yet. The console has its own budget, because every
+/// user may use it, and must not keep scrapes out.
+const UNREAD_BYTES_MAX: usize = 128 << 20;
+/// Smaller responses need no budget, so probes always work.
+const SMALL_RESPONSE_BYTES_MAX: usize = 64 << 10;
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after a failed accept, for example for lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
@@ -48,6 +54,8 @@ struct Port {
     admission: Admission,
     observed: Arc<dyn MonitoredBroker>,
     router: Router,
+    /// In bytes: for the other paths, and for the console.
+    unread: [Semaphore; 2],
 }
 
 /// Serves the HTTP port until `shutdown` resolves or its sender is dropped. Blocks, so it needs its
@@ -64,8 +72,9 @@ pub fn serve(
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.max_blocking_threads(READERS).enable_all().build()?;
     let admission = Admission::new(options.connections_max, 0, Turns::new(1));
-    let port =
-        Arc::new(Port { options, admission, router: router(Arc::clone(&observed)), observed });
+    let (router, unread) =
+        (router(Arc::clone(&observed)), [UNREAD_BYTES_MAX; 2].map(Semaphore::new));
+    let port = Arc::new(Port { options, admission, observed, router, unread });
     let served = runtime.block_on(async move {
         listener.set_nonblocking(true)?;
         let listener = tokio::net::TcpListener::from_std(listener)?;
@@ -127,9 +136,11 @@ impl Port {
         address: IpAddr,
         certificate: PeerCertificate,
     ) {
+        let held = OnceLock::new();
         let service = hyper::service::service_fn(|request| {
+            let budget = &self.unread[usize::from(is_for_console(&request))];
             let response = self.respond(request, address, certificate.clone());
-            async { Ok::<_, Infallible>(response.await) }
+            async { Ok::<_, Infallible>(within_budget(response.await, budget, &held)) }
         });
         let mut builder = hyper::server::conn::http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(LOGIN_TIMEOUT);
@@ -154,7 +165,7 @@ impl Port {
             }
             let authorization = request.headers().get(header::AUTHORIZATION).map(Secret::new);
             let visitor = Visitor { address, certificate, authorization };
-            if request.uri().path().split('/').nth(1) == Some("ui") {
+            if is_for_console(&request) {
                 return self.console(request, visitor).await;
             }
             match self.observed.admit(visitor).await {
@@ -180,5 +191,45 @@ impl Port {
         request.extensions_mut().insert(access);
         let Ok(response) = console.call(request).await;
         response
+    }
+}
+
+fn is_for_console(request: &Request<Incoming>) -> bool {
+    request.uri().path().split('/').nth(1) == Some("ui")
+}
+
+/// Puts the share of a large response into `held`, or replaces the response with an error.
+fn within_budget<'a>(
+    response: Response,
+    budget: &'a Semaphore,
+    held: &OnceLock<SemaphorePermit<'a>>,
+) -> Response {
+    let bytes = (response.body().size_hint().lower() as usize).min(UNREAD_BYTES_MAX);
+    if bytes <= SMALL_RESPONSE_BYTES_MAX {
+        return response;
+    }
+    let Ok(permit) = budget.try_acquire_many(bytes as u32) else {
+        let reason = "other clients have not read their responses yet; try again\n";
+        return (StatusCode::SERVICE_UNAVAILABLE, reason).into_response();
+    };
+    held.get_or_init(|| permit);
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unread_responses_keep_out_only_large_ones() {
+        let budget = Semaphore::new(3 << 20);
+        let status = |bytes: usize, held: &_| {
+            within_budget(vec![0; bytes].into_response(), &budget, held).status().as_u16()
+        };
+        let first = OnceLock::new();
+        assert_eq!(status(2 << 20, &first), 200);
+        assert_eq!([2 << 20, 100].map(|bytes| status(bytes, &OnceLock::new())), [503, 200]);
+        drop(first);
+        assert_eq!(status(2 << 20, &OnceLock::new()), 200);
     }
 }
