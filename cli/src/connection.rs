@@ -166,6 +166,18 @@ impl ConnectionArgs {
             .map_err(|error| connect_failed(&error, &target))
     }
 
+    /// Connects for a command that is wanted during outages. Its calls fail after `api_timeout`, unless
+    /// the user has set another timeout.
+    pub(crate) async fn connect_within(
+        &self,
+        api_timeout: std::time::Duration,
+    ) -> Result<Client, CliError> {
+        let target = self.target()?;
+        Client::with_config(target.config_within(api_timeout))
+            .await
+            .map_err(|error| connect_failed(&error, &target))
+    }
+
     /// Connects to the cluster, and returns the admin API.
     pub(crate) async fn admin(&self) -> Result<Admin, CliError> {
         Ok(self.connect().await?.admin())
@@ -199,6 +211,17 @@ impl ConnectionArgs {
                 Ok((key.trim().to_owned(), value.trim().to_owned()))
             })
             .collect()
+    }
+}
+
+impl Target {
+    /// See [`ConnectionArgs::connect_within`].
+    pub(crate) fn config_within(&self, api_timeout: std::time::Duration) -> ClientConfig {
+        let mut config = self.config.clone();
+        if config.api_timeout == ClientConfig::default().api_timeout {
+            config.api_timeout = api_timeout;
+        }
+        config
     }
 }
 

@@ -87,8 +87,21 @@ impl From<AdminError> for CliError {
                     | ErrorCode::ClusterAuthorizationFailed
             )
         );
-        let help =
-            is_denied.then(|| "an administrator sees why with varve security denials".to_owned());
+        let help = match is_denied {
+            true => Some("an administrator sees why with varve security denials".to_owned()),
+            false if error.code() == Some(ErrorCode::GroupIdNotFound) => {
+                Some("list the groups: varve group list".to_owned())
+            }
+            false => matches!(
+                error.code(),
+                Some(
+                    ErrorCode::CoordinatorLoadInProgress
+                        | ErrorCode::CoordinatorNotAvailable
+                        | ErrorCode::NotCoordinator
+                )
+            )
+            .then(|| "find the cause with varve why slow".to_owned()),
+        };
         Self { code, help, ..Self::failed(error) }
     }
 }

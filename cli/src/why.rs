@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use varve_client::{Client, ClientConfig, TopicPartition};
+use varve_client::{Client, TopicPartition};
 use varve_inspect::timestamp::readable;
 use varve_inspect::units::span;
 use varve_inspect::{Facts, Finding};
@@ -92,11 +92,7 @@ async fn connect(
     output: &OutputArgs,
 ) -> Result<(Client, Facts), CliError> {
     let target = connection.target()?;
-    let mut config = target.config.clone();
-    if config.api_timeout == ClientConfig::default().api_timeout {
-        config.api_timeout = API_TIMEOUT;
-    }
-    let error = match Client::with_config(config).await {
+    let error = match Client::with_config(target.config_within(API_TIMEOUT)).await {
         Ok(client) => {
             let facts = Facts::gather(&client.admin(), clock::unix_ms(), RATE_WINDOW).await?;
             return Ok((client, Facts { now_ms: clock::unix_ms(), ..facts }));

@@ -207,9 +207,16 @@ const tests = {
     }
     await open("/topics");
     assert.match(await submit("Create topic", { name: "mine" }), /AuthorizationFailed/);
-    const ann = page;
+    let ann = page;
     page = admin;
     await eventually("/security", "Create on Topic:mine");
+    await change("Set password", { password: "another password", confirm: "ann" }, row("ann"));
+    page = ann;
+    await eventually("/topics", "Log in");
+    await logIn("ann", "another password");
+    await see("You may not describe the cluster");
+    ann = page;
+    page = admin;
     const card = (name) => page.getByRole("region", { name });
     await change("Delete", { confirm: "Group:readers" }, card("ACLs"));
     await change("Remove", { confirm: "ann" }, card("Roles").getByRole("row").filter({ hasText: "readers" }));

@@ -83,7 +83,7 @@ impl Facts {
                 format!("the controller has fenced it ({})", it.reason)
             }));
         Some(finding.next(
-            format!("start broker {id}; its log says why it has stopped"),
+            format!("start broker {id}, whose log says why it has stopped; if it runs, check its machine and its network"),
             "varve cluster health --watch",
         ))
     }

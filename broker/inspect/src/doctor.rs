@@ -228,7 +228,7 @@ fn fragile_topics(facts: &Facts) -> Vec<Finding> {
         (
             Finding::new(
                 "no-spare-replica",
-                "topics need all their replicas for acks=all, so each restart stops their producers",
+                "topics have no spare replica for acks=all, so their producers stop at each restart, or already do",
             ),
             topics(&|it| it.replicas.len() > 1 && it.min_insync_replicas >= it.replicas.len()),
             ("add a replica, or lower min.insync.replicas", "varve topic describe TOPIC"),

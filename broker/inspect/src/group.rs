@@ -50,6 +50,7 @@ pub async fn why_group(
     };
     let case = Case { facts, lag: &lag, group: &group };
     let mut findings = case.lost_records();
+    let losses = findings.len();
     findings.extend(case.rebalances());
     findings.extend(case.silent_members());
     findings.extend(case.blocked(client).await);
@@ -59,10 +60,10 @@ pub async fn why_group(
     }));
     findings.extend(case.missing_topics());
     // The next causes are also the symptoms of those above.
-    let is_explained = !findings.is_empty();
+    let is_explained = findings.len() > losses;
     // Anybody can cause a denial. It comes before the symptoms only if it can explain them.
     if lag.members == 0 {
-        findings.append(&mut denials);
+        findings.extend(denials.extract_if(.., |it| it.cause.contains(" denied Read on ")));
     }
     let unread = lag.topics.iter().filter(|it| it.records > 0);
     let read_denials =
@@ -228,10 +229,13 @@ impl Case<'_> {
                     lag.state,
                     some_of(&lag.waiting_for)
                 ));
-        Some(finding.next(
-            "restart this member; otherwise the group waits for its max.poll.interval.ms",
-            self.command("describe"),
-        ))
+        let advice = match lag.silent_members.iter().any(|it| it.member_id == *id) {
+            true => {
+                "it sends no heartbeats, so the group continues without it after its session.timeout.ms"
+            }
+            false => "restart this member; otherwise the group waits for its max.poll.interval.ms",
+        };
+        Some(finding.next(advice, self.command("describe")))
     }
 
     /// Members that have stopped without leaving. Their partitions wait for their session timeout.
@@ -452,6 +456,7 @@ impl Case<'_> {
         };
         let partitions = lag.partitions().count();
         let advice = match self.group.members.len() < partitions {
+            _ if lag.members == 0 => "its consumers choose their partitions themselves, so make them faster or divide the partitions among more".to_owned(),
             true => format!(
                 "add members: it has {} for {}",
                 plural(lag.members, "member"),

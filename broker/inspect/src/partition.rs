@@ -17,6 +17,7 @@ use crate::units::{count, plural, size, span};
 const TRANSACTION_AGE_MS_MIN: i64 = 10_000;
 /// The load of partitions is compared over this time.
 const LOAD_WINDOW_MS: i64 = 300_000;
+const LASTING_LOAD_MS_MIN: i64 = 30_000;
 /// For each check that needs a leader or a coordinator.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -295,6 +296,14 @@ async fn uneven_load(
     let (own, all) = (records(range), ranges.iter().map(records).sum::<i64>());
     let mean = (all - own).checked_div(i64::from(partitions) - 1)?;
     if own < hot_key::RECORDS_MIN.max(hot_key::FACTOR_MIN * mean) {
+        return None;
+    }
+    // One burst is no overload.
+    let recent = [(at.clone(), OffsetSpec::Timestamp(now_ms - LASTING_LOAD_MS_MIN / 2))];
+    let (_, recent) =
+        admin.list_offsets(&recent, IsolationLevel::ReadUncommitted).await.ok()?.pop()?;
+    if recent.ok()?.offset < 0 || now_ms.saturating_sub(range.0.timestamp_ms) < LASTING_LOAD_MS_MIN
+    {
         return None;
     }
     let finding =

@@ -17,6 +17,7 @@ use varve_client::{
     TopicPartition,
 };
 use varve_config::ByteSize;
+use varve_inspect::units::plural;
 
 use self::payload::{HEADER_BYTES, Stamp, Values, Verifier};
 use self::report::Side;
@@ -97,7 +98,7 @@ pub(crate) async fn run(
     connection: &ConnectionArgs,
     command: &BenchCommand,
 ) -> Result<(), CliError> {
-    let client = connection.connect().await?;
+    let client = connection.connect_within(IDLE_TIMEOUT).await?;
     match command {
         BenchCommand::Consume(arguments) => consume(&client, arguments).await,
         BenchCommand::Produce(arguments) => load(connection, &client, arguments, false).await,
@@ -270,7 +271,7 @@ impl Run<'_> {
             tokio::select! {
                 result = sending => return result,
                 () = tokio::time::sleep(duration + OVERRUN_MAX) => print_note("Stopped behind the schedule: the cluster or this program cannot reach the rate."),
-                _ = tokio::signal::ctrl_c() => print_note("Interrupted."),
+                _ = tokio::signal::ctrl_c() => print_note("Interrupted. Waiting for the records that were sent; press Ctrl-C again to exit."),
             }
             // The handler has replaced the default one.
             tokio::spawn(async {
@@ -280,16 +281,24 @@ impl Run<'_> {
         };
         let measuring = async {
             let (mut side, mut pending) = (Side::new(), FuturesUnordered::new());
-            loop {
+            let mut is_sending = true;
+            while is_sending || !pending.is_empty() {
                 tokio::select! {
-                    Some(delivery) = deliveries.recv() => pending.push(delivery),
+                    delivery = deliveries.recv(), if is_sending => {
+                        is_sending = delivery.is_some();
+                        pending.extend(delivery);
+                    }
                     Some(due) = pending.next() => {
-                        self.count(&mut side, due.map_err(CliError::failed)?);
+                        self.count(&mut side, Result::map_err(due, CliError::failed)?);
                         progress.add(1);
                     }
-                    else => return Ok::<_, CliError>(side),
+                    () = tokio::time::sleep(IDLE_TIMEOUT), if !is_sending => {
+                        let message = format!("the cluster has not acknowledged {}", plural(pending.len(), "record"));
+                        return Err(CliError::failed(message).help("find the cause with varve why slow"));
+                    }
                 }
             }
+            Ok(side)
         };
         let ((), side) = tokio::try_join!(sending, measuring)?;
         progress.finish();

@@ -134,6 +134,9 @@ impl DevCluster {
         }
         member.is_serving = true;
         member.ports = started.ports;
+        // The link to the console stays valid after a restart.
+        let http = member.ports.http.map(|http| format!("http.bind={http}"));
+        member.sets.extend(http.filter(|set| !member.sets.contains(set)));
         self.write_down()?;
         Ok(true)
     }

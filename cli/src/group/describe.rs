@@ -42,7 +42,7 @@ pub(super) async fn describe(
     connection: &ConnectionArgs,
     arguments: &DescribeArgs,
 ) -> Result<(), CliError> {
-    let client = connection.connect().await?;
+    let client = connection.connect_within(super::API_TIMEOUT).await?;
     let admin = client.admin();
     let names = matching(&admin, arguments).await?;
     let mut documents = Vec::new();

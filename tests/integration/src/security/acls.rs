@@ -106,7 +106,8 @@ fn http_hides_the_names_that_a_user_may_not_describe() {
         ["topic=\"open", "topic=\"closed", "group=\"closed", "\"closed\""]
             .map(|name| text.contains(name))
     };
-    assert_eq!((shown(ADMIN), shown("ann")), ([true; 4], [true, false, false, false]));
+    wait_for("the metrics of the groups", PATIENCE, || (shown(ADMIN) == [true; 4]).then_some(()));
+    assert_eq!(shown("ann"), [true, false, false, false]);
     let status = |host| get_with(tenant.broker.http(), "/metrics", &format!("Host: {host}:9644")).0;
     assert_eq!((status("known.example"), status("evil.example")), (401, 421));
 }
