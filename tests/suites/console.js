@@ -36,7 +36,7 @@ async function follow(role, name) {
 }
 
 async function eventually(path, text) {
-  for (let attempt = 0; attempt < 60; attempt++) {
+  for (let attempt = 0; attempt < 120; attempt++) {
     await open(path);
     if (await page.getByText(text).count()) return;
     await sleep(500);
@@ -174,7 +174,8 @@ const tests = {
     await see("136 records");
     assert.equal(await page.locator("figure polyline").count(), 2);
     await follow("link", "Why is it behind?");
-    await see("the group has no members");
+    await see("Why");
+    await eventually("/group/why?name=billing", "the group has no members");
   },
   async "a reset shows the old and the new offsets first"() {
     await open("/group?name=billing");

@@ -43,7 +43,7 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>) -> Page {
         (health(&facts))
         dl.card.stats {
             (stat("Brokers", format!("{} of {}", brokers.iter().filter(|it| !it.is_fenced).count(), brokers.len())))
-            (stat("Partitions, with internal ones", count(partitions.len() as u64)))
+            (stat("All partitions", count(partitions.len() as u64)))
             (stat("Stored, with replicas", sum(size(topics().map(|it| it.stored_bytes).sum()))))
             (stat("In, last 30 s", sum(rate(topics().map(|it| it.bytes_in_per_second).sum()))))
             (stat("Out, last 30 s", sum(rate(topics().map(|it| it.bytes_out_per_second).sum()))))
