@@ -22,7 +22,7 @@ use varve_inspect::units::plural;
 use self::payload::{HEADER_BYTES, Stamp, Values, Verifier};
 use self::report::Side;
 use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, EXIT_FAILED};
+use crate::exit::CliError;
 use crate::offsets::Position;
 use crate::output::{OutputArgs, print_note};
 use crate::progress::Progress;
@@ -271,12 +271,8 @@ impl Run<'_> {
             tokio::select! {
                 result = sending => return result,
                 () = tokio::time::sleep(duration + OVERRUN_MAX) => print_note("Stopped behind the schedule: the cluster or this program cannot reach the rate."),
-                _ = tokio::signal::ctrl_c() => print_note("Interrupted. Waiting for the records that were sent; press Ctrl-C again to exit."),
+                _ = tokio::signal::ctrl_c() => print_note("Interrupted. Waiting for the records that were sent."),
             }
-            // The handler has replaced the default one.
-            tokio::spawn(async {
-                tokio::signal::ctrl_c().await.map(|()| std::process::exit(EXIT_FAILED.into()))
-            });
             Ok(())
         };
         let measuring = async {
