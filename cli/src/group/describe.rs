@@ -14,6 +14,9 @@ use crate::style::{Style, one_line};
 use crate::table::Table;
 use crate::{clock, lag_time, positions};
 
+/// `list` and `describe` are wanted during outages, so they do not wait long for a coordinator.
+pub(super) const API_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct DescribeArgs {
     /// Group ids, or regular expressions with -r
@@ -42,7 +45,7 @@ pub(super) async fn describe(
     connection: &ConnectionArgs,
     arguments: &DescribeArgs,
 ) -> Result<(), CliError> {
-    let client = connection.connect_within(super::API_TIMEOUT).await?;
+    let client = connection.connect_within(API_TIMEOUT).await?;
     let admin = client.admin();
     let names = matching(&admin, arguments).await?;
     let mut documents = Vec::new();

@@ -13,9 +13,6 @@ use super::exit::{CliError, EXIT_FAILED};
 use super::output::{OutputArgs, confirm};
 use super::table::{Cell, Table};
 
-/// `list` and `describe` are wanted during outages, so they do not wait long for a coordinator.
-const API_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
-
 /// The commands about consumer groups.
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
@@ -80,7 +77,7 @@ pub(crate) async fn run(
 }
 
 async fn list(connection: &ConnectionArgs, arguments: &ListArgs) -> Result<(), CliError> {
-    let admin = connection.connect_within(API_TIMEOUT).await?.admin();
+    let admin = connection.connect_within(describe::API_TIMEOUT).await?.admin();
     let states: Vec<&str> = arguments.states.iter().map(String::as_str).collect();
     let mut groups = admin.list_groups(&states, &[]).await?;
     groups.sort_by(|left, right| left.group.cmp(&right.group));

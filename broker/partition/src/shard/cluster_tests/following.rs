@@ -101,6 +101,8 @@ fn a_partition_that_was_idle_is_checked_after_a_change() {
     cluster.produce(1, NOBODY, Acks::Leader, "two");
     cluster.flush_and_copy(1, &[2]);
     cluster.tick(500);
+    assert!(cluster.node(1).proposals.is_empty(), "the lag counts from the append");
+    cluster.tick(10_000);
     assert_eq!(cluster.grant(), "1,2");
     cluster.assign(&[1, 2]);
     assert_eq!(unsettled(&mut cluster), [1, 3], "follower 3 may join again");
