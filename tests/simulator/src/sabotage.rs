@@ -191,7 +191,7 @@ impl Bug {
         core("wake no readers", Sabotage::WakeNoReaders, 200).only_if(|run| run.groups > 0),
         with_damage("elect the first report", Sabotage::ElectFirstReport, 200),
         with_damage("trust any directory", Sabotage::TrustAnyDirectory, 1_000).slow(),
-        with_damage("trust damaged metadata", Sabotage::TrustDamagedMetadata, 500),
+        with_damage("trust damaged metadata", Sabotage::TrustDamagedMetadata, 500).slow(),
         with_damage("trust old metadata", Sabotage::TrustOldMetadata, 500).slow(),
         with_damage("vote before catching up", Sabotage::VoteBeforeCatchingUp, 500),
         core("try one address of a broker", Sabotage::TryOneAddress, 100)
