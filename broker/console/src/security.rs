@@ -6,8 +6,8 @@ use axum::{Extension, Form};
 use maud::{Markup, html};
 use serde::Deserialize;
 use varve_client::acl::{
-    Acl, AclFilter, CLUSTER_NAME, Operation, PatternFilter, PatternType, Permission, Resource,
-    ResourceType, WILDCARD,
+    Acl, AclFilter, CLUSTER_NAME, Operation, PatternType, Permission, Resource, ResourceType,
+    WILDCARD,
 };
 use varve_client::{DescribedDenial, RoleMember, Secret, UserDescription};
 use varve_inspect::ask_each;
@@ -301,15 +301,6 @@ pub(crate) async fn change_acl(
         visit.admin.create_acls(&[acl]).await?;
         return Ok(Redirect::to(PATH));
     }
-    let filter = AclFilter {
-        resource_type: Some(acl.resource_type),
-        pattern: PatternFilter::Only(acl.pattern_type),
-        name: Some(acl.name),
-        principal: Some(acl.principal),
-        host: Some(acl.host),
-        operation: Some(acl.operation),
-        permission: Some(acl.permission),
-    };
-    visit.admin.delete_acls(&[filter]).await?;
+    visit.admin.delete_acls(&[AclFilter::from(acl)]).await?;
     Ok(Redirect::to(PATH))
 }

@@ -27,6 +27,7 @@ fn a_stall_shows_in_the_percentiles_and_all_records_are_verified() {
             wait_for("a record", PATIENCE, || {
                 (broker.connect().offset_at("t", 0, -1).ok()? > 0).then_some(())
             });
+            // The latencies must include this stall.
             broker.pause();
             std::thread::sleep(Duration::from_secs(2));
             broker.resume();
