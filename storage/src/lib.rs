@@ -76,7 +76,9 @@ pub use format::layout::{FORMAT_FILE, RESTORED_FILE, SET_ASIDE_DIR};
 pub use label::{read_label, write_label};
 pub use log::{AppendBatchesError, AppendError, Appended, AppendedBatches, Log, TruncateError};
 pub use producers::{AbortedTransaction, BATCHES_RETAINED, ProducerSummary, TransactionCheck};
-pub use reader::{Backlog, FileSlice, LogReader, ReadError, ReadSlices, TimestampOffset};
+pub use reader::{
+    Backlog, FileSlice, LogReader, OffsetsChecksum, ReadError, ReadSlices, TimestampOffset,
+};
 pub use recovery::{CorruptLog, OpenError, RecoveryReport};
 pub use reshard::reshard;
 pub use segment::{Corruption, CorruptionKind};

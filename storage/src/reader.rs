@@ -11,6 +11,7 @@ mod behind;
 mod checked;
 mod compacted;
 mod headers;
+mod offsets_checksum;
 mod shared;
 mod slice;
 mod timestamps;
@@ -28,6 +29,7 @@ use crate::segment::{Corruption, CorruptionKind, Segment};
 pub use backlog::Backlog;
 use behind::{release_behind, release_segment};
 use checked::{CheckedRange, RangeLimits, check_range, find_corruption};
+pub use offsets_checksum::OffsetsChecksum;
 pub(crate) use shared::LogShared;
 pub use slice::FileSlice;
 
@@ -59,6 +61,8 @@ pub struct ReadSlices<D: Disk> {
     pub next_offset: Offset,
     /// The total size of all ranges.
     pub len: usize,
+    /// The offsets and leader epochs that the batches had during the read.
+    pub offsets_checksum: OffsetsChecksum,
 }
 
 /// Why a read failed.
@@ -268,8 +272,13 @@ impl<D: Disk> LogReader<D> {
         let log_end = self.log_end();
         self.check_range(from, log_end)?;
         let upper = upper.0.min(log_end.0);
-        let mut read =
-            ReadSlices { slices: Vec::new(), first_batch: None, next_offset: from, len: 0 };
+        let mut read = ReadSlices {
+            slices: Vec::new(),
+            first_batch: None,
+            next_offset: from,
+            len: 0,
+            offsets_checksum: OffsetsChecksum::default(),
+        };
         let segments = self.shared.segments();
         let mut number = segments.partition_point(|segment| segment.base_offset <= from.0);
         number = number.saturating_sub(1);
@@ -294,12 +303,8 @@ impl<D: Disk> LogReader<D> {
             let at_least_one = at_least_one && is_first;
             let rest =
                 ReadRequest { max_bytes: room, upper: Offset(upper), at_least_one, ..request };
-            match self.read_segment(segment, read.next_offset.0, rest) {
-                Ok(SegmentRead::Range { slice, first_batch, next_offset, is_segment_end }) => {
-                    read.first_batch.get_or_insert(first_batch);
-                    read.next_offset = next_offset;
-                    read.len += slice.len_bytes();
-                    read.slices.push(slice);
+            match self.read_segment(segment, rest, &mut read) {
+                Ok(SegmentRead::Range { is_segment_end }) => {
                     if !is_segment_end {
                         break;
                     }
@@ -326,12 +331,14 @@ impl<D: Disk> LogReader<D> {
         Ok(read)
     }
 
+    /// Adds the next batches of one segment to `read`.
     fn read_segment(
         &self,
         segment: &Arc<Segment<D>>,
-        from: i64,
         request: ReadRequest,
-    ) -> Result<SegmentRead<D>, SegmentFault> {
+        read: &mut ReadSlices<D>,
+    ) -> Result<SegmentRead, SegmentFault> {
+        let from = read.next_offset.0;
         let ReadRequest { max_bytes: room, upper: Offset(upper), at_least_one, .. } = request;
         let segment_end = segment.end();
         let (end_position, segment_next) = segment_end;
@@ -360,13 +367,16 @@ impl<D: Disk> LogReader<D> {
         if !is_hot && limit.min(end_position) >= begin + SEQUENTIAL_READ_BYTES_MIN {
             file.advise_sequential();
         }
+        let checksum = read.offsets_checksum;
         let wanted = RangeLimits { limit, at_least_one, upper, segment_end };
         let is_trusted = request.is_for_replica && segment.is_fresh(begin, self.shared.hot_bytes());
         // The check reports any corruption there.
         let trusted = is_trusted.then(|| segment.find_end(&file, first, limit, upper));
         let range = match trusted {
-            Some(Ok(Some((end, next_offset)))) => CheckedRange::trusted(end, next_offset),
-            _ => check_range(&self.shared, segment, &file, first, wanted)?,
+            Some(Ok(Some((end, next_offset)))) => {
+                CheckedRange::trusted(&first.batch.header, end, next_offset, checksum)
+            }
+            _ => check_range(&self.shared, segment, &file, first, wanted, checksum)?,
         };
         if range.end == begin {
             return match range.corruption {
@@ -378,12 +388,12 @@ impl<D: Disk> LogReader<D> {
             release_behind(&self.shared, segment, begin..range.end);
         }
         let len = usize::try_from(range.end - begin).expect("a segment fits into memory");
-        Ok(SegmentRead::Range {
-            slice: FileSlice::new(Arc::clone(segment), file, begin, len, is_hot),
-            first_batch: first.batch.header.base_offset,
-            next_offset: Offset(range.next_offset),
-            is_segment_end: range.end >= end_position,
-        })
+        read.slices.push(FileSlice::new(Arc::clone(segment), file, begin, len, is_hot));
+        read.first_batch.get_or_insert(first.batch.header.base_offset);
+        read.next_offset = Offset(range.next_offset);
+        read.len += len;
+        read.offsets_checksum = range.checksum;
+        Ok(SegmentRead::Range { is_segment_end: range.end >= end_position })
     }
 
     fn check_range(&self, from: Offset, log_end: Offset) -> Result<(), ReadError> {
@@ -499,7 +509,7 @@ struct ReadRequest {
     is_for_replica: bool,
 }
 
-enum SegmentRead<D: Disk> {
-    Range { slice: FileSlice<D>, first_batch: Offset, next_offset: Offset, is_segment_end: bool },
+enum SegmentRead {
+    Range { is_segment_end: bool },
     Nothing { is_segment_end: bool },
 }

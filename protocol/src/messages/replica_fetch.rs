@@ -61,6 +61,9 @@ message! {
         1 => cleaned_end: i64 = 0, 0..;
         // The end of the leader's log at the start of its epoch.
         2 => epoch_start: i64 = 0, 0..;
+        // A checksum of the base offsets and leader epochs in `records`, as an unsigned number of
+        // 32 bits; -1 for none.
+        3 => offsets_checksum: i64 = -1, 0..;
     }
 
     /// The largest epoch that both logs may share, and its end offset in the leader's log. An epoch

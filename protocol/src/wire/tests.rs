@@ -226,6 +226,7 @@ fn messages_between_brokers_return() {
     let fetched = replica_fetch::ReplicaFetchedPartition {
         cleaned_end: 40,
         epoch_start: 0,
+        offsets_checksum: u32::MAX.into(),
         topic_id,
         partition: 4,
         error_code: 0,

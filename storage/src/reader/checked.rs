@@ -22,8 +22,8 @@ use std::sync::Arc;
 use varve_protocol::records::{BatchHeader, HEADER_BYTES};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset};
 
-use super::LogShared;
 use super::headers::HeaderCheck;
+use super::{LogShared, OffsetsChecksum};
 use crate::disk::Disk;
 use crate::format::index::HeaderMark;
 use crate::format::scan::{CheckedScan, ScanSource, ScannedBatch};
@@ -48,30 +48,40 @@ pub(super) struct RangeLimits {
 }
 
 /// A range of complete, valid batches.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct CheckedRange {
     /// The end of the last batch. The start of the range if there is none.
     pub(super) end: u64,
     /// The offset at which the next read continues.
     pub(super) next_offset: i64,
+    /// Covers the whole read up to the end of this range.
+    pub(super) checksum: OffsetsChecksum,
     /// The corruption at which the range ends, if any.
     pub(super) corruption: Option<Corruption>,
 }
 
 impl CheckedRange {
-    /// A range that does not need a check.
-    pub(super) fn trusted(end: u64, next_offset: i64) -> Self {
-        Self { end, next_offset, corruption: None }
+    /// A range that does not need a check. It starts with `first`, and must be one run. Otherwise
+    /// the follower rejects it, and its next fetch is checked.
+    pub(super) fn trusted(
+        first: &BatchHeader,
+        end: u64,
+        next_offset: i64,
+        mut checksum: OffsetsChecksum,
+    ) -> Self {
+        checksum.add_run(first.base_offset..Offset(next_offset), first.partition_leader_epoch);
+        Self { end, next_offset, checksum, corruption: None }
     }
 }
 
-/// Checks the requested batches from `first` on.
+/// Checks the requested batches from `first` on, and adds them to `checksum`.
 pub(super) fn check_range<D: Disk>(
     shared: &LogShared<D>,
     segment: &Arc<Segment<D>>,
     file: &D::File,
     first: FoundBatch,
     wanted: RangeLimits,
+    checksum: OffsetsChecksum,
 ) -> io::Result<CheckedRange> {
     let begin = first.batch.position;
     let marks = segment.marks(begin, wanted.limit.max(first.batch.end_position()))?;
@@ -81,14 +91,15 @@ pub(super) fn check_range<D: Disk>(
         // The segment may have been truncated a moment ago.
         segment_end = segment_end.min(end);
     }
-    let range = CheckedRange::trusted(begin, first.expected);
+    let range =
+        CheckedRange { end: begin, next_offset: first.expected, checksum, corruption: None };
     if begin >= segment_end {
         return Ok(range);
     }
     // The header after the last requested batch must be read to detect the end of the range.
     let ahead_end = wanted.limit.saturating_add(HEADER_BYTES as u64);
     let scan = CheckedScan::within(file, begin..segment_end, ahead_end, BUFFER.take());
-    let verified = (begin, first.expected);
+    let verified = range.clone();
     let mut check = RangeCheck { shared, segment, scan, range, headers, verified, epoch: None };
     let result = check.run(file, wanted);
     BUFFER.set(check.scan.into_buffer());
@@ -101,8 +112,8 @@ struct RangeCheck<'a, D: Disk> {
     scan: CheckedScan<'a, D::File>,
     range: CheckedRange,
     headers: HeaderCheck,
-    /// The end of the part whose headers are known to be valid, and the offset there.
-    verified: (u64, i64),
+    /// The part whose headers are known to be valid.
+    verified: CheckedRange,
     /// The epoch that was looked up last, and the offset at which it ends.
     epoch: Option<(LeaderEpoch, Offset)>,
 }
@@ -158,11 +169,12 @@ impl<D: Disk> RangeCheck<'_, D> {
             }
             self.range.end = end;
             self.range.next_offset = header.next_offset().0;
+            self.range.checksum.add_batch(&header);
             if !self.headers.take(&ScannedBatch { position, header }) {
                 return Ok(false);
             }
             if self.headers.is_at_mark() {
-                self.verified = (end, self.range.next_offset);
+                self.verified = self.range.clone();
             }
         }
     }
@@ -185,8 +197,7 @@ impl<D: Disk> RangeCheck<'_, D> {
         let next_offset = next.and_then(offset).or_else(segment_next).map(Offset);
         let kind = CorruptionKind::Headers { end: next.unwrap_or(mark).position };
         let corruption = self.corruption_at(mark.position, from, kind, next_offset);
-        let (end, next_offset) = self.verified;
-        self.range = CheckedRange { end, next_offset, corruption: Some(corruption) };
+        self.range = CheckedRange { corruption: Some(corruption), ..self.verified };
     }
 
     fn corruption_at(
@@ -234,6 +245,7 @@ pub(super) fn find_corruption<D: Disk>(
         upper: i64::MAX,
         segment_end: segment.end(),
     };
-    let range = check_range(shared, segment, file, FoundBatch { batch, expected }, wanted)?;
+    let first = FoundBatch { batch, expected };
+    let range = check_range(shared, segment, file, first, wanted, OffsetsChecksum::default())?;
     Ok(range.corruption)
 }

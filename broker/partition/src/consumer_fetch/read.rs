@@ -11,7 +11,7 @@ use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
 use varve_protocol::wire::{RecordPiece, RecordSet};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::spawn;
-use varve_storage::{AnyDisk, LogReader, ReadError, ReadSlices};
+use varve_storage::{AnyDisk, Disk, LogReader, ReadError, ReadSlices};
 
 use super::session::{MarkedPartition, RequestedPartition};
 use crate::shard::error_codes::read_error;
@@ -224,7 +224,7 @@ fn aborted_transactions(
 /// Converts the result of a read for a response. The data is in the page cache, because it was just
 /// read for verification, or just appended. So `sendfile` on a network worker does not wait for the
 /// disk.
-pub(crate) fn record_set(read: ReadSlices<AnyDisk>) -> RecordSet {
+pub(crate) fn record_set<D: Disk>(read: ReadSlices<D>) -> RecordSet {
     let piece = |slice| RecordPiece::Source(Arc::new(slice));
     RecordSet { pieces: read.slices.into_iter().map(piece).collect() }
 }

@@ -325,6 +325,7 @@ pub(crate) fn read_response(response: ReplicaFetchedPartition) -> Option<Fetched
     let records: Bytes = response.records.to_bytes().ok()?;
     Some(Fetched::Records {
         records,
+        offsets_checksum: u32::try_from(response.offsets_checksum).ok(),
         high_watermark: Offset(response.high_watermark),
         log_start: Offset(response.log_start),
         epoch_start: Offset(response.epoch_start),

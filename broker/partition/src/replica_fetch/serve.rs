@@ -12,9 +12,8 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::replica_fetch::{Divergence, ReplicaFetchedPartition};
 use varve_protocol::messages::{ReplicaFetchRequest, ReplicaFetchResponse};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
-use varve_protocol::wire::RecordSet;
 use varve_runtime::{clock, spawn};
-use varve_storage::{Disk, LogReader, ReadError};
+use varve_storage::{AnyDisk, Disk, LogReader, ReadError, ReadSlices};
 
 use super::outbox::SessionOutbox;
 use super::session::{
@@ -379,7 +378,7 @@ pub(crate) fn read_partition<D: Disk>(
     leader_partition: &LeaderPartition<'_, D>,
     position: FollowerPosition,
     has_positions: bool,
-    read: impl FnOnce(Offset) -> Result<RecordSet, ReadError>,
+    read: impl FnOnce(Offset) -> Result<ReadSlices<D>, ReadError>,
 ) -> ReadOutcome {
     let LeaderPartition { partition: tp, role, reader, leader_positions } = *leader_partition;
     let view = LeaderView {
@@ -414,9 +413,10 @@ pub(crate) fn read_partition<D: Disk>(
             Ok(_) if reader.cleaned_end() != leader_positions.cleaned_end => {
                 ReadOutcome::ResponseFull
             }
-            Ok(records) if records.is_empty() => ReadOutcome::ResponseFull,
-            Ok(records) => ReadOutcome::Response(ReplicaFetchedPartition {
-                records,
+            Ok(read) if read.len == 0 => ReadOutcome::ResponseFull,
+            Ok(read) => ReadOutcome::Response(ReplicaFetchedPartition {
+                offsets_checksum: read.offsets_checksum.value().into(),
+                records: record_set(read),
                 ..accepted(tp, role, leader_positions)
             }),
             Err(error) => {
@@ -454,7 +454,7 @@ fn read(
     log_end: Offset,
     bytes_max: usize,
     is_first: bool,
-) -> Result<RecordSet, ReadError> {
+) -> Result<ReadSlices<AnyDisk>, ReadError> {
     let Target { handle, position, has_positions, .. } = target;
     let (reader, from) = (handle.reader(), position.fetch_offset);
     // No CRC covers the leader epoch of a batch. A follower can check it only if one value is possible.
@@ -463,7 +463,7 @@ fn read(
         true => reader.read_for_follower(from, bytes_max, log_end, is_first),
         false => reader.read_checked_for_follower(from, bytes_max, log_end, is_first),
     };
-    read.map(record_set).inspect_err(|error| handle.report(error))
+    read.inspect_err(|error| handle.report(error))
 }
 
 pub(crate) fn accepted(

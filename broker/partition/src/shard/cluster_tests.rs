@@ -13,9 +13,8 @@ use varve_protocol::vocabulary::{
     Acks, BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Now, Offset, PartitionIndex,
     TimestampMs, TopicId, TopicIdPartition,
 };
-use varve_protocol::wire::RecordSet;
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
-use varve_storage::{AppendOrigin, LogShard, ReadError, SimDisk};
+use varve_storage::{AppendOrigin, LogShard, ReadError, ReadSlices, SimDisk};
 
 use super::command::{AppendItem, Command, DeleteRecordsError, Effect, NewLog, Outcome};
 use super::core::{CoreSettings, ShardCore};
@@ -67,7 +66,14 @@ fn build(mut builder: BatchBuilder, values: &[&str]) -> ValidatedBatch {
 /// The response of a leader that has deleted nothing, and whose epoch starts at offset 0.
 fn fetched_records(records: Bytes, high_watermark: Offset) -> Fetched {
     let (log_start, epoch_start, cleaned_end) = (Offset(0), Offset(0), Offset(0));
-    Fetched::Records { records, high_watermark, log_start, epoch_start, cleaned_end }
+    Fetched::Records {
+        records,
+        offsets_checksum: None,
+        high_watermark,
+        log_start,
+        epoch_start,
+        cleaned_end,
+    }
 }
 
 struct Node {
@@ -185,10 +191,9 @@ impl Node {
         from: Offset,
         bytes_max: usize,
         now_ms: i64,
-    ) -> Result<Bytes, ReadError> {
+    ) -> Result<ReadSlices<SimDisk>, ReadError> {
         let reader = self.core.reader(&TIP).unwrap();
         let read = reader.read(from, bytes_max, reader.log_end(), true);
-        let read = read.map(|read| read.slices.iter().flat_map(|it| it.bytes().unwrap()).collect());
         if let Err(ReadError::Corrupt(corruption)) = &read {
             self.command(Command::ReportCorruption { corruption: corruption.clone() }, now_ms);
         }
@@ -207,7 +212,7 @@ impl Node {
         };
         let partition = LeaderPartition { partition: TIP, role, reader, leader_positions };
         let position = FollowerPosition { leader_epoch, fetch_offset, last_fetched_epoch };
-        let read = |_| self.read_and_report(fetch_offset, bytes_max, now_ms).map(RecordSet::from);
+        let read = |_| self.read_and_report(fetch_offset, bytes_max, now_ms);
         match read_partition(&partition, position, false, read) {
             ReadOutcome::Positions(response, _) | ReadOutcome::Response(response) => {
                 read_response(response)

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use thiserror::Error;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::{LogReport, Recovery};
-use varve_storage::DirectoryFailed;
+use varve_storage::{DirectoryFailed, OffsetsChecksum};
 
 /// The role that the metadata assigns to a replica on this broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,6 +135,8 @@ pub enum Fetched {
     Records {
         /// Complete, consecutive batches, exactly as in the leader's log.
         records: Bytes,
+        /// The [`OffsetsChecksum`] of the batches when the leader read them. Older brokers send none.
+        offsets_checksum: Option<u32>,
         /// The leader's high watermark.
         high_watermark: Offset,
         /// The leader's log start offset.
@@ -156,6 +158,14 @@ pub enum Fetched {
         /// The leader's log start offset.
         log_start: Offset,
     },
+}
+
+impl Fetched {
+    /// Whether an offset or a leader epoch differs from what the sender has read and checked.
+    pub(crate) fn has_changed_offsets(&self) -> bool {
+        matches!(self, Self::Records { records, offsets_checksum: Some(stated), .. }
+            if OffsetsChecksum::of(records).value() != *stated)
+    }
 }
 
 /// A leader's response for one partition, addressed to the partition's shard.

@@ -179,3 +179,31 @@ fn the_deletion_of_an_unreadable_range_ends_it() {
         assert_eq!(cluster.node(id).log(), [(2, 1), (3, 1), (4, 1)]);
     }
 }
+
+/// A base offset changed between the leader's check and its `sendfile`. The follower took it for a
+/// gap from compaction, and lacked a committed record.
+#[test]
+fn a_follower_rejects_offsets_and_epochs_that_change_after_the_leaders_check() {
+    // The base offset, then the leader epoch.
+    for position_in_batch in (0..8).chain(12..16) {
+        for changed in 0..3 {
+            let mut cluster = ShardCluster::new();
+            for _ in 0..3 {
+                cluster.produce(1, NOBODY, Acks::All, "a");
+            }
+            let position = cluster.node(2).position.unwrap();
+            let mut fetched = cluster.node(1).serve(position, usize::MAX, 0).unwrap();
+            let Fetched::Records { records, .. } = &mut fetched else { panic!("{fetched:?}") };
+            let mut bytes = records.to_vec();
+            bytes[records.len() / 3 * changed + position_in_batch] ^= 1;
+            *records = bytes.into();
+            let FetchPosition { leader_epoch, fetch_offset, .. } = position;
+            let append = ReplicaAppend { partition: TIP, leader_epoch, fetch_offset, fetched };
+            cluster.command(2, Command::ReplicaAppend { appends: vec![append], response: 99 });
+            let stored = cluster.node(2).bytes(Offset(0));
+            assert!(stored.is_empty(), "byte {position_in_batch} of batch {changed}");
+            cluster.fetch(2);
+            assert_eq!(cluster.node(2).bytes(Offset(0)), cluster.node(1).bytes(Offset(0)));
+        }
+    }
+}

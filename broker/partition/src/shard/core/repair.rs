@@ -96,6 +96,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             return;
         }
         let is_usable = is_accepted
+            && !it.has_changed_offsets()
             && matches!(&it, Fetched::Records { records, .. } if log.add_copies(offset, records));
         repair.on_response(is_usable, now.monotonic);
         self.update_fetcher(tp);

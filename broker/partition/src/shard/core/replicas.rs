@@ -119,6 +119,11 @@ impl<D: Disk, A> ShardCore<D, A> {
             self.on_copies(&tp, fetch_offset, fetched, now);
             return Err(gone);
         }
+        if fetched.has_changed_offsets() {
+            return Err(ReplicaAppendError::CorruptRecords(format!(
+                "the offsets of the batches from {fetch_offset} on do not match their checksum"
+            )));
+        }
         let partition = self.partitions.get_mut(&tp).ok_or(gone.clone())?;
         let log = self.logs.log_mut(&tp).ok_or(gone.clone())?;
         let reader = log.reader();
@@ -149,15 +154,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             }
             Ok(FollowerStep::Append) => {
                 check_epochs(&records, leader_epoch)?;
-                if let LeaderResponse::Records { high_watermark, epoch_start, .. } = response {
-                    let gap = unexplained_gap(&records, fetch_offset, high_watermark, epoch_start);
-                    if std::mem::replace(&mut partition.doubted_gap, gap) != gap
-                        && let Some(gap) = gap
-                    {
-                        return Err(ReplicaAppendError::CorruptRecords(format!(
-                            "the batch at offset {gap} skips offsets that are not committed"
-                        )));
-                    }
+                if let LeaderResponse::Records { high_watermark, .. } = response {
                     self.check_committed_end(&tp, high_watermark)?;
                 }
                 if self.follow_cleaned_end(&tp, cleaned_end, !was_reconciled, now)? {
@@ -436,30 +433,12 @@ fn check_epochs(mut records: &[u8], leader_epoch: LeaderEpoch) -> Result<(), Rep
     Ok(())
 }
 
-/// The first batch after a gap that neither compaction nor an earlier leader explains.
-///
-/// No CRC covers a base offset, and the disk can change one between the leader's check and its
-/// `sendfile`. So a follower accepts such a gap only when the leader has checked and sent it again.
-fn unexplained_gap(
-    mut records: &[u8],
-    mut expected: Offset,
-    high_watermark: Offset,
-    epoch_start: Offset,
-) -> Option<Offset> {
-    while let Ok(header) = BatchHeader::parse(records) {
-        if header.base_offset > expected.max(epoch_start) && header.next_offset() > high_watermark {
-            return Some(header.base_offset);
-        }
-        expected = header.next_offset();
-        records = records.get(header.size()..).unwrap_or_default();
-    }
-    None
-}
-
 /// Splits a response into its positions, its records and the leader's cleaned end.
 fn parse(fetched: Fetched) -> (LeaderResponse, Bytes, Offset) {
     match fetched {
-        Fetched::Records { records, high_watermark, log_start, epoch_start, cleaned_end } => (
+        Fetched::Records {
+            records, high_watermark, log_start, epoch_start, cleaned_end, ..
+        } => (
             LeaderResponse::Records { high_watermark, log_start, epoch_start },
             records,
             cleaned_end,
@@ -493,34 +472,6 @@ impl From<TruncateError> for ReplicaAppendError {
             TruncateError::DiskFull => Self::DiskFull,
             TruncateError::DirectoryFailed(failed) => failed.into(),
             other => Self::Rejected(other.to_string()),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-
-    #[test]
-    fn only_gaps_among_the_uncommitted_records_of_this_leader_are_doubted() {
-        let batch = |base| {
-            let mut builder = BatchBuilder::new(Compression::None);
-            builder.set_base_offset(Offset(base)).push(NewRecord::default()).unwrap();
-            builder.build().unwrap()
-        };
-        // The fetch offset is 10.
-        for (bases, high_watermark, epoch_start, expected) in [
-            ([10, 11], 0, 0, None),
-            ([12, 15], 16, 0, None),
-            ([15, 16], 10, 15, None),
-            ([10, 12], 12, 0, Some(12)),
-            ([10, 131_083], 12, 12, Some(131_083)),
-        ] {
-            let records = bases.map(batch).concat();
-            let gap =
-                unexplained_gap(&records, Offset(10), Offset(high_watermark), Offset(epoch_start));
-            assert_eq!(gap, expected.map(Offset), "{bases:?}");
         }
     }
 }

@@ -34,8 +34,6 @@ pub struct Partition {
     pub(crate) candidacy: Candidacy,
     /// Present while the log has an unreadable range.
     pub(crate) repair: Option<Repair>,
-    /// The offset after a gap in the leader's last response, which this follower has rejected once.
-    pub(crate) doubted_gap: Option<Offset>,
     /// The leader in the latest metadata.
     leader: Option<BrokerId>,
     /// The ISR in the latest metadata or in the controller's latest response.
@@ -89,7 +87,6 @@ impl Partition {
             rejections: Rejections::default(),
             candidacy: Candidacy::new(broker, log.newest_epoch),
             repair: None,
-            doubted_gap: None,
             leader: None,
             isr: Vec::new(),
             replicas: Vec::new(),
