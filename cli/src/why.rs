@@ -21,6 +21,15 @@ const RATE_WINDOW: Duration = Duration::from_secs(3_600);
 /// The text has only the first findings.
 const PRINTED_MAX: usize = 20;
 
+/// The words of one command's report.
+#[derive(Clone, Copy)]
+struct Wording {
+    /// Precedes each finding.
+    label: &'static str,
+    /// Printed if there is no finding.
+    otherwise: &'static str,
+}
+
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum WhyCommand {
     /// Why a partition is unavailable, rejects records, or holds up consumers
@@ -74,7 +83,7 @@ pub(crate) async fn run(connection: &ConnectionArgs, command: &WhyCommand) -> Re
             "No cause found: the brokers respond quickly, and throttle nobody. For a consumer, run varve why group NAME.",
         ),
     };
-    print(&findings, &facts, ("Cause", otherwise), output)
+    print(&findings, &facts, Wording { label: "Cause", otherwise }, output)
 }
 
 pub(crate) async fn doctor(
@@ -83,7 +92,7 @@ pub(crate) async fn doctor(
 ) -> Result<(), CliError> {
     let (client, facts) = connect(connection, output).await?;
     let findings = varve_inspect::doctor(&client.admin(), &facts).await;
-    print(&findings, &facts, ("Risk", "No risk found."), output)
+    print(&findings, &facts, Wording { label: "Risk", otherwise: "No risk found." }, output)
 }
 
 /// An expired certificate is a cause, and also prevents the connection.
@@ -113,15 +122,14 @@ async fn connect(
         advice: "replace the file; a broker loads it without a restart".to_owned(),
         command: "varve doctor".to_owned(),
     };
-    print(&[finding], &Facts::default(), ("Cause", ""), output)?;
+    print(&[finding], &Facts::default(), Wording { label: "Cause", otherwise: "" }, output)?;
     Err(CliError::reported(EXIT_UNHEALTHY))
 }
 
-/// `label` names a finding, and `otherwise` is the text without any.
 fn print(
     findings: &[Finding],
     facts: &Facts,
-    (label, otherwise): (&str, &str),
+    Wording { label, otherwise }: Wording,
     output: &OutputArgs,
 ) -> Result<(), CliError> {
     if output.is_json() {

@@ -36,7 +36,9 @@ pub async fn why_group(
     facts: &Facts,
     name: &str,
 ) -> Result<Vec<Finding>, AdminError> {
-    let mut denials = facts.denials_on(&format!("Group:{name}"), |_| true);
+    let resource = format!("Group:{name}");
+    let mut join_denials = facts.denials_on(&resource, |operation| operation == "Read");
+    let other_denials = facts.denials_on(&resource, |operation| operation != "Read");
     let admin = client.admin();
     let (lag, group) = match tokio::try_join!(admin.describe_lag(name), admin.describe_group(name))
     {
@@ -44,7 +46,7 @@ pub async fn why_group(
         Err(error) => {
             let mut findings =
                 if error.is_retriable() { facts.broker_causes(|_| true) } else { Vec::new() };
-            findings.append(&mut denials);
+            findings.extend(join_denials.into_iter().chain(other_denials));
             return if findings.is_empty() { Err(error) } else { Ok(findings) };
         }
     };
@@ -63,7 +65,7 @@ pub async fn why_group(
     let is_explained = findings.len() > losses;
     // Anybody can cause a denial. It comes before the symptoms only if it can explain them.
     if lag.members == 0 {
-        findings.extend(denials.extract_if(.., |it| it.cause.contains(" denied Read on ")));
+        findings.append(&mut join_denials);
     }
     let unread = lag.topics.iter().filter(|it| it.records > 0);
     let read_denials =
@@ -88,7 +90,7 @@ pub async fn why_group(
         findings.extend(read_denials);
     }
     findings.extend(case.near_loss(!findings.is_empty()));
-    findings.append(&mut denials);
+    findings.extend(join_denials.into_iter().chain(other_denials));
     Ok(findings)
 }
 

@@ -78,7 +78,7 @@ impl Scans {
             if unread.records == 0 {
                 return unread;
             }
-            let found = self.backlog(&log, (position, &unread), now.monotonic, &mut batches_left);
+            let found = self.backlog(&log, position, &unread, now.monotonic, &mut batches_left);
             let Some(backlog) = found else { return unread };
             let records = backlog.records(Offset(unread.high_watermark));
             let age_ms =
@@ -100,7 +100,8 @@ impl Scans {
     fn backlog(
         &mut self,
         log: &PartitionHandle,
-        (position, unread): (&ReadPosition, &Unread),
+        position: &ReadPosition,
+        unread: &Unread,
         now: MonotonicMs,
         batches_left: &mut usize,
     ) -> Option<Backlog> {
