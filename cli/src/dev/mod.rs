@@ -354,7 +354,7 @@ async fn watch(
                 // failed.
                 Some(failure) if !is_ready => return Err(failure),
                 Some(failure) => failure.print(),
-                None if is_single => {
+                None if is_single && !is_ready => {
                     return Err(CliError::failed(format!(
                         "the broker stopped unexpectedly: {status}"
                     )));
