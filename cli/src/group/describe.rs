@@ -105,7 +105,9 @@ async fn matching(admin: &Admin, arguments: &DescribeArgs) -> Result<Vec<String>
         return Ok(arguments.groups.clone());
     }
     let filter = NameFilter::new(&arguments.groups, true)?;
+    let coordinators = super::coordinators(admin).await;
     let groups = admin.list_groups(&[], &[]).await?;
+    super::check_complete(admin, &coordinators).await?;
     let names: Vec<String> =
         groups.into_iter().map(|group| group.group).filter(|name| filter.accepts(name)).collect();
     if names.is_empty() {

@@ -6,7 +6,7 @@ mod seek;
 
 use clap::Subcommand;
 use regex::Regex;
-use varve_client::TopicPartition;
+use varve_client::{Admin, TopicPartition};
 
 use super::connection::ConnectionArgs;
 use super::exit::{CliError, EXIT_FAILED};
@@ -79,13 +79,31 @@ pub(crate) async fn run(
 async fn list(connection: &ConnectionArgs, arguments: &ListArgs) -> Result<(), CliError> {
     let admin = connection.connect_within(describe::API_TIMEOUT).await?.admin();
     let states: Vec<&str> = arguments.states.iter().map(String::as_str).collect();
+    let coordinators = coordinators(&admin).await;
     let mut groups = admin.list_groups(&states, &[]).await?;
+    let completeness = check_complete(&admin, &coordinators).await;
     groups.sort_by(|left, right| left.group.cmp(&right.group));
     let mut table = Table::new(["BROKER", "GROUP", "STATE"]);
     for group in groups {
         table.row([group.coordinator.into(), group.group.into(), group.state.into()]);
     }
-    table.print(&arguments.output)
+    table.print(&arguments.output).and(completeness)
+}
+
+/// The leaders of the partitions that store groups. Empty if the user may not describe them.
+async fn coordinators(admin: &Admin) -> Vec<Option<i32>> {
+    let described = admin.describe_topic("__consumer_offsets").await.into_iter();
+    described.flat_map(|topic| topic.partitions).map(|partition| partition.leader).collect()
+}
+
+/// Each broker lists only the groups that it coordinates. So a list is complete only if each
+/// partition had the same leader before and after it.
+async fn check_complete(admin: &Admin, before: &[Option<i32>]) -> Result<(), CliError> {
+    if before.is_empty() || (!before.contains(&None) && coordinators(admin).await == before) {
+        return Ok(());
+    }
+    Err(CliError::failed("groups may be missing, because coordinators are down or have just moved")
+        .help("try again, or run varve why slow"))
 }
 
 async fn delete(connection: &ConnectionArgs, arguments: &DeleteArgs) -> Result<(), CliError> {
