@@ -6,13 +6,16 @@ use varve_client::DescribedDenial;
 use varve_client::activity::{DISK_FAULT, Incident, SLOW_LINK, SLOW_SYNCS, THROTTLED};
 use varve_server::overview::BrokerOverview;
 
-use crate::facts::Facts;
+use crate::facts::{Facts, RECENT_MS};
 use crate::finding::{Finding, quote, some_of};
 use crate::timestamp::readable;
 use crate::units::{latency, plural, size, span};
 
 /// A client that is throttled sends a request at least this often, unless it is far above its quota.
 const THROTTLE_AGE_MS_MAX: i64 = 30_000;
+/// A broker is unstable if it has failed this often within the window, and also recently.
+const FAILURES_MIN: usize = 3;
+const FAILURE_WINDOW_MS: i64 = 600_000;
 const FAILED_DISK: &str = "failed disk";
 
 fn failed_disk(broker: i32) -> Finding {
@@ -25,7 +28,12 @@ impl Facts {
     /// A lost quorum, and then what is wrong with each wanted broker.
     pub(crate) fn broker_causes(&self, is_wanted: impl Fn(i32) -> bool) -> Vec<Finding> {
         let brokers = self.overview.brokers.iter().filter(|broker| is_wanted(broker.id));
-        let causes = brokers.filter_map(|it| self.absence(it).or_else(|| self.sickness(it)));
+        let causes = brokers.flat_map(|it| {
+            self.absence(it)
+                .or_else(|| self.sickness(it))
+                .into_iter()
+                .chain(self.instability(it.id))
+        });
         self.lost_quorum()
             .into_iter()
             .chain(causes)
@@ -85,6 +93,38 @@ impl Facts {
         Some(finding.next(
             format!("start broker {id}, whose log says why it has stopped; if it runs, check its machine and its network"),
             "varve cluster health --watch",
+        ))
+    }
+
+    /// A broker that keeps crashing or freezing looks healthy in between.
+    fn instability(&self, id: i32) -> Option<Finding> {
+        let subject = format!("broker {id}");
+        let (mut failures, mut is_planned) = (Vec::new(), false);
+        for event in self.events.iter().filter(|it| it.subject == subject) {
+            match event.change.as_str() {
+                "shutting down" => is_planned = true,
+                "unfenced" => is_planned = false,
+                "fenced" if !is_planned && self.now_ms - event.time_ms <= FAILURE_WINDOW_MS => {
+                    failures.push(event);
+                }
+                _ => {}
+            }
+        }
+        let (first, last) = (failures.first()?, failures.last()?);
+        if failures.len() < FAILURES_MIN || self.now_ms - last.time_ms > RECENT_MS {
+            return None;
+        }
+        let cause = format!("broker {id} keeps crashing, freezing or losing its connection");
+        let finding =
+            Finding::new("unstable-broker", cause).since(first.time_ms).evidence(format!(
+                "the controller has fenced it {}, the last time {} ago ({})",
+                plural(failures.len(), "time"),
+                span((self.now_ms - last.time_ms).max(0)),
+                last.reason
+            ));
+        Some(finding.next(
+            "see its log, and check the memory, the processor limits and the network of its machine",
+            "varve cluster events --since -10m",
         ))
     }
 

@@ -212,7 +212,7 @@ fn fragile_topics(facts: &Facts) -> Vec<Finding> {
             .len()
     };
     let has_racks = rack_count(&|_| true) > 1;
-    let add = match overview.brokers.iter().filter(|it| !it.is_fenced).count() {
+    let add = match overview.brokers.len() {
         3.. => "add replicas",
         _ => "run three brokers, and then add replicas",
     };

@@ -22,6 +22,7 @@ const REBALANCE_MS_MAX: i64 = 10_000;
 /// A loop is this many samples with a rebalance within the window.
 const LOOP_SAMPLES_MIN: usize = 4;
 const LOOP_WINDOW_MS: i64 = 1_800_000;
+const SAMPLE_INTERVAL_MS: i64 = 5_000;
 const TREND_WINDOW_MS: i64 = 120_000;
 const LOSS_WARNING_MS: i64 = 3_600_000;
 /// The partitions whose logs are looked at.
@@ -55,7 +56,12 @@ pub async fn why_group(
     let losses = findings.len();
     findings.extend(case.rebalances());
     findings.extend(case.silent_members());
-    findings.extend(case.blocked(client).await);
+    let blocked = case.blocked(client).await;
+    // An end of the blockage would not help a group whose members have left.
+    if !blocked.is_empty() && lag.members == 0 && case.had_members() && join_denials.is_empty() {
+        findings.extend(case.without_members());
+    }
+    findings.extend(blocked);
     findings.extend(facts.throttles(|it| {
         it.detail != "producer_byte_rate"
             && group.members.iter().any(|member| member.client_id == it.subject)
@@ -89,9 +95,15 @@ pub async fn why_group(
     } else {
         findings.extend(read_denials);
     }
+    if findings.is_empty() {
+        findings.extend(case.undecided());
+    }
     findings.extend(case.near_loss(!findings.is_empty()));
-    findings.extend(join_denials.into_iter().chain(other_denials));
-    Ok(findings)
+    findings.extend(join_denials);
+    if !findings.is_empty() {
+        findings.extend(other_denials);
+    }
+    Ok(findings.into_iter().map(|finding| case.qualify_since(finding)).collect())
 }
 
 struct Case<'a> {
@@ -111,6 +123,43 @@ impl Case<'_> {
             plural(self.lag.records(), "record"),
             span(self.lag.age_ms())
         )
+    }
+
+    fn had_members(&self) -> bool {
+        !self.group.protocol_type.is_empty()
+    }
+
+    /// A coordinator's history of a group begins when it takes the group over.
+    fn watched_since_ms(&self) -> i64 {
+        self.lag.history.first().map_or(self.facts.now_ms, |sample| sample.time_ms)
+    }
+
+    fn qualify_since(&self, finding: Finding) -> Finding {
+        let is_first_sample = |ms: i64| (ms - self.watched_since_ms()).abs() <= SAMPLE_INTERVAL_MS;
+        let note =
+            "the coordinator has watched the group only since then, so the cause may be older";
+        let note = finding.since_ms.is_some_and(is_first_sample).then(|| note.to_owned());
+        finding.evidence(note)
+    }
+
+    /// Old records wait, but the coordinator has not watched the group long enough to say why.
+    fn undecided(&self) -> Option<Finding> {
+        let watched_ms = self.facts.now_ms - self.watched_since_ms();
+        let waits = |(_, it): (&str, &PartitionLag)| {
+            it.committed >= 0 && it.previous_stall_ms == 0 && it.unread.age_ms >= *STALL_MS.start()
+        };
+        (watched_ms < 2 * STALL_MS.start() && self.lag.partitions().any(waits)).then(|| {
+            Finding::new(
+                "no-commits-yet",
+                "the group is behind, and its offsets have not moved yet",
+            )
+            .evidence(self.summary())
+            .evidence(format!(
+                "its coordinator has watched it for only {}, which is too short to name the cause",
+                span(watched_ms.max(0))
+            ))
+            .next("ask again in 30 s", format!("varve why group {}", quote(&self.lag.group)))
+        })
     }
 
     /// How long records have waited in partitions whose offsets move, if that is unusually long.
@@ -323,13 +372,12 @@ impl Case<'_> {
 
     fn without_members(&self) -> Option<Finding> {
         // Consumers that assign partitions themselves commit without being members.
-        let had_members = !self.group.protocol_type.is_empty();
         let may_commit = |it: &PartitionLag| {
             it.committed >= 0
-                && (it.previous_stall_ms > 0 || !had_members)
+                && (it.previous_stall_ms > 0 || !self.had_members())
                 && self.stalled_since(it).is_none()
         };
-        let mut waiting = self.lag.partitions().filter(|(_, it)| it.unread.records > 0);
+        let mut waiting = self.lag.partitions().filter(|(_, it)| it.unread.records != 0);
         let is_used = |it| self.lag.rebalances.is_empty() && may_commit(it);
         waiting.any(|(_, it)| !is_used(it)).then(|| {
             Finding::new("no-members", "the group has no members")

@@ -160,6 +160,49 @@ fn a_dead_broker() {
 }
 
 #[test]
+fn a_broker_that_keeps_crashing() {
+    check(async |scene| {
+        for _ in 0..3 {
+            scene.cluster.crash(SICK);
+            scene.produce(4 * SECOND, None).await;
+            scene.cluster.restart(SICK);
+            scene.produce(6 * SECOND, None).await;
+        }
+        scene.expect(&[Question::Slow, Question::Doctor], "unstable-broker", "broker 2").await;
+        sleep(3 * MINUTE).await;
+        assert_eq!(scene.ask(Question::Slow).await, []);
+    });
+}
+
+#[test]
+fn a_new_coordinator_does_not_hide_a_stuck_member() {
+    check(async |scene| {
+        let _consumer = scene.run(20 * SECOND, None, Duration::ZERO).await;
+        scene.produce(50 * SECOND, None).await;
+        let group = scene.client.admin().describe_group("billing").await.unwrap();
+        scene.cluster.crash(BrokerId(group.coordinator));
+        sleep(2 * SECOND).await;
+        scene.cluster.restart(BrokerId(group.coordinator));
+        for _ in 0..20 {
+            sleep(5 * SECOND).await;
+            assert_ne!(scene.ask(Question::Group).await, []);
+        }
+        scene.expect(&[Question::Group], "stuck-member", "is stuck").await;
+    });
+}
+
+#[test]
+fn a_partition_without_a_leader_does_not_hide_missing_members() {
+    check_with(&[2], async |scene| {
+        scene.run(20 * SECOND, None, Duration::ZERO).await.close().await.unwrap();
+        scene.produce(10 * SECOND, None).await;
+        scene.cluster.crash(SICK);
+        sleep(15 * SECOND).await;
+        scene.expect(&[Question::Group], "no-members", "no members").await;
+    });
+}
+
+#[test]
 fn a_full_disk() {
     check_broker("full-disk", |it| it.set_disk_full(SICK, true));
 }
