@@ -2,7 +2,8 @@
 //!
 //! Recording never waits for a disk. Equal events are counted, and a full log counts what it drops.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -77,7 +78,7 @@ struct State {
     /// By outcome.
     pending: [BTreeMap<Event, Tally>; OUTCOME_NAMES.len()],
     totals: [u64; OUTCOME_NAMES.len()],
-    recent: VecDeque<(Event, Tally)>,
+    recent: Vec<(Event, Tally)>,
     dropped: u64,
     /// How many of the dropped events the log has reported.
     reported: u64,
@@ -116,10 +117,9 @@ impl Audit {
             );
         }
         events.retain(|(event, _)| event.is_denial());
-        let newest = events.split_off(events.len().saturating_sub(RECENT_MAX));
         let recent = &mut self.state.lock().recent;
-        recent.drain(..(recent.len() + newest.len()).saturating_sub(RECENT_MAX));
-        recent.extend(newest);
+        recent.extend(events);
+        trim_fairly(recent);
         lines
     }
 
@@ -174,6 +174,22 @@ impl Audit {
     }
 }
 
+/// Drops the oldest denials of the users that have the most, so that nobody can displace those of
+/// others. Failed logins count as one user, because clients choose their names.
+fn trim_fairly(denials: &mut Vec<(Event, Tally)>) {
+    if denials.len() <= RECENT_MAX {
+        return;
+    }
+    let mut counts: BTreeMap<Option<&str>, usize> = BTreeMap::new();
+    let ranks = denials.iter().rev().map(|(event, tally)| {
+        let user = (event.outcome != Outcome::Failed).then_some(event.principal.as_str());
+        (*counts.entry(user).and_modify(|count| *count += 1).or_default(), Reverse(tally.number))
+    });
+    let mut ranks: Vec<_> = ranks.collect();
+    let limit = *ranks.clone().select_nth_unstable(RECENT_MAX).1;
+    denials.retain(|_| ranks.pop().is_some_and(|rank| rank < limit));
+}
+
 fn line(event: &Event, tally: &Tally) -> String {
     let line = json!({
         "time_ms": tally.time.0,
@@ -192,6 +208,27 @@ fn line(event: &Event, tally: &Tally) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_user_cannot_displace_the_denials_of_another() {
+        let audit = Audit::default();
+        let floods = (0..2 * RECENT_MAX).map(|index| ("nobody", index));
+        for (user, index) in std::iter::once(("writer", 0)).chain(floods) {
+            audit.record(Event {
+                outcome: Outcome::Denied,
+                principal: user.to_owned(),
+                host: [10, 0, 0, 1].into(),
+                listener: "kafka".into(),
+                api: "",
+                action: index.to_string(),
+                reason: String::new(),
+            });
+        }
+        audit.take_lines();
+        let denials = audit.denials();
+        assert_eq!((denials.len(), &*denials[0].principal), (RECENT_MAX, "writer"));
+        assert_eq!(denials[RECENT_MAX - 1].action, (2 * RECENT_MAX - 1).to_string());
+    }
 
     #[test]
     fn a_flood_of_denials_is_counted_and_displaces_no_change() {
