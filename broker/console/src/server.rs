@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tower_service::Service;
 use varve_runtime::ThreadKind;
 use varve_runtime::spawn::Thread;
-use varve_server::http::{ConsoleAccess, ConsoleUser};
+use varve_server::http::{ConsoleAccess, ConsoleUser, ResponseReader};
 
 use crate::page::Page;
 use crate::sessions::Sessions;
@@ -140,10 +140,11 @@ impl Console {
             .into_response(),
             false => self.route(&user, request).await.into_response(),
         };
-        match response.extensions_mut().remove::<Page>() {
-            Some(page) => page.render(&access, Some(&user)),
-            None => response,
+        if let Some(page) = response.extensions_mut().remove::<Page>() {
+            response = page.render(&access, Some(&user));
         }
+        response.extensions_mut().insert(ResponseReader(key_of(&user)));
+        response
     }
 
     async fn route(&self, user: &ConsoleUser, request: Request) -> Result<Response, Page> {
@@ -169,8 +170,7 @@ impl Console {
     }
 
     fn turns_of(&self, user: &ConsoleUser) -> Arc<Semaphore> {
-        let key =
-            user.name().map_or_else(|| user.address().to_string(), |name| format!("User:{name}"));
+        let key = key_of(user);
         let mut all = self.user_turns.lock();
         all.retain(|_, turns| turns.strong_count() > 0);
         all.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -191,4 +191,9 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
         (None, Some((_, authority))) => Some(authority) == text("host"),
         (None, None) => false,
     }
+}
+
+/// Limits apply to each user, and without a login to each address.
+fn key_of(user: &ConsoleUser) -> String {
+    user.name().map_or_else(|| user.address().to_string(), |name| format!("User:{name}"))
 }

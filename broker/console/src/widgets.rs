@@ -71,7 +71,10 @@ pub(crate) fn topic_link(topic: &str) -> Markup {
 }
 
 pub(crate) fn group_link(group: &str) -> Markup {
-    html! { a href=(url("/ui/group", &[("name", group)])) { (visible(group, 120)) } }
+    // A list of longer names would be huge, and the HTTP port would reject the longest as a URL.
+    const LINKED_BYTES_MAX: usize = 1_024;
+    let link = (group.len() <= LINKED_BYTES_MAX).then(|| url("/ui/group", &[("name", group)]));
+    html! { a href=[link] { (visible(group, 120)) } }
 }
 
 /// A table with these headings. Those that start with `#` are over numbers.

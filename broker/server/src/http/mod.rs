@@ -20,6 +20,7 @@ mod port;
 mod response;
 mod routes;
 mod tunnel;
+mod unread;
 
 #[cfg(test)]
 mod tests;
@@ -33,3 +34,4 @@ pub use monitored_broker::{Detail, MonitoredBroker};
 pub use port::{PortOptions, serve};
 pub(crate) use routes::blocked_ms;
 pub use routes::{STALL_MS_MAX, handle_get};
+pub use unread::ResponseReader;

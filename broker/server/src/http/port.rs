@@ -12,7 +12,6 @@ use hyper::body::{Body, Incoming};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tower_service::Service;
 use varve_net::listener::{Admission, LOGIN_FRAME_BYTES_MAX, LOGIN_TIMEOUT, PeerCertificate, Tls};
 use varve_protocol::codec::Secret;
@@ -23,6 +22,7 @@ use super::access::{Hosts, Visitor};
 use super::console::ConsoleAccess;
 use super::monitored_broker::MonitoredBroker;
 use super::routes::{PROBES, router};
+use super::unread::{Reservation, ResponseReader, UnreadBudget};
 
 /// The number of threads for all endpoints except probes. Further requests wait.
 const READERS: usize = 2;
@@ -54,8 +54,8 @@ struct Port {
     admission: Admission,
     observed: Arc<dyn MonitoredBroker>,
     router: Router,
-    /// In bytes: for the other paths, and for the console.
-    unread: [Semaphore; 2],
+    /// For the other paths, and for the console.
+    unread: [UnreadBudget; 2],
 }
 
 /// Serves the HTTP port until `shutdown` resolves or its sender is dropped. Blocks, so it needs its
@@ -73,7 +73,7 @@ pub fn serve(
     let runtime = builder.max_blocking_threads(READERS).enable_all().build()?;
     let admission = Admission::new(options.connections_max, 0, Turns::new(1));
     let (router, unread) =
-        (router(Arc::clone(&observed)), [UNREAD_BYTES_MAX; 2].map(Semaphore::new));
+        (router(Arc::clone(&observed)), [UNREAD_BYTES_MAX; 2].map(UnreadBudget::new));
     let port = Arc::new(Port { options, admission, observed, router, unread });
     let served = runtime.block_on(async move {
         listener.set_nonblocking(true)?;
@@ -140,7 +140,8 @@ impl Port {
         let service = hyper::service::service_fn(|request| {
             let budget = &self.unread[usize::from(is_for_console(&request))];
             let response = self.respond(request, address, certificate.clone());
-            async { Ok::<_, Infallible>(within_budget(response.await, budget, &held)) }
+            let held = &held;
+            async move { Ok::<_, Infallible>(within_budget(response.await, address, budget, held)) }
         });
         let mut builder = hyper::server::conn::http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(LOGIN_TIMEOUT);
@@ -200,19 +201,22 @@ fn is_for_console(request: &Request<Incoming>) -> bool {
 
 /// Puts the share of a large response into `held`, or replaces the response with an error.
 fn within_budget<'a>(
-    response: Response,
-    budget: &'a Semaphore,
-    held: &OnceLock<SemaphorePermit<'a>>,
+    mut response: Response,
+    address: IpAddr,
+    budget: &'a UnreadBudget,
+    held: &OnceLock<Reservation<'a>>,
 ) -> Response {
-    let bytes = (response.body().size_hint().lower() as usize).min(UNREAD_BYTES_MAX);
+    let bytes = response.body().size_hint().lower() as usize;
     if bytes <= SMALL_RESPONSE_BYTES_MAX {
         return response;
     }
-    let Ok(permit) = budget.try_acquire_many(bytes as u32) else {
-        let reason = "other clients have not read their responses yet; try again\n";
+    let reader = response.extensions_mut().remove();
+    let reader = reader.unwrap_or_else(|| ResponseReader(address.to_string()));
+    let Some(reservation) = budget.reserve(reader, bytes) else {
+        let reason = "earlier responses have not been read yet; try again\n";
         return (StatusCode::SERVICE_UNAVAILABLE, reason).into_response();
     };
-    held.get_or_init(|| permit);
+    held.get_or_init(|| reservation);
     response
 }
 
@@ -222,9 +226,10 @@ mod tests {
 
     #[test]
     fn unread_responses_keep_out_only_large_ones() {
-        let budget = Semaphore::new(3 << 20);
+        let budget = UnreadBudget::new(3 << 20);
         let status = |bytes: usize, held: &_| {
-            within_budget(vec![0; bytes].into_response(), &budget, held).status().as_u16()
+            let response = vec![0; bytes].into_response();
+            within_budget(response, [10, 0, 0, 1].into(), &budget, held).status().as_u16()
         };
         let first = OnceLock::new();
         assert_eq!(status(2 << 20, &first), 200);
