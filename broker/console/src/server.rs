@@ -1,6 +1,7 @@
 //! The way of a request to its page: the origin, the login, the limits and the thread.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -157,8 +158,9 @@ impl Console {
             return Err(Page::invalid("The form is larger than 2 MiB, or did not arrive in time."));
         };
         let _turn = self.turns.acquire().await;
+        let is_throttled = Arc::new(AtomicBool::new(false));
         let preparing = async {
-            parts.extensions.insert(Visit::open(user.clone()).await?);
+            parts.extensions.insert(Visit::open(user.clone(), Arc::clone(&is_throttled)).await?);
             let Ok(response) =
                 self.routes.clone().call(Request::from_parts(parts, Body::from(body))).await;
             Ok(response)
@@ -166,7 +168,14 @@ impl Console {
         let detail = "The brokers did not respond in time. A change may still take effect.";
         let late =
             |_| Err(Page::problem(StatusCode::GATEWAY_TIMEOUT, "The cluster is slow", detail));
-        tokio::time::timeout(PAGE_TIMEOUT, preparing).await.unwrap_or_else(late)
+        let prepared = tokio::time::timeout(PAGE_TIMEOUT, preparing).await.unwrap_or_else(late);
+        let has_failed = !prepared.as_ref().is_ok_and(|it| !it.status().is_server_error());
+        if has_failed && is_throttled.load(Ordering::Relaxed) {
+            let detail = "You have read or written more than your quota allows. Wait until your \
+                          rate is below it again, or ask an administrator to raise it.";
+            return Err(Page::problem(StatusCode::TOO_MANY_REQUESTS, "Quota exceeded", detail));
+        }
+        prepared
     }
 
     fn turns_of(&self, user: &ConsoleUser) -> Arc<Semaphore> {

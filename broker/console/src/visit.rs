@@ -1,6 +1,8 @@
 //! The user of one request, and the client that acts for that user.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use maud::{Markup, html};
@@ -56,11 +58,14 @@ impl Totals {
 }
 
 impl Visit {
-    pub(crate) async fn open(user: ConsoleUser) -> Result<Self, Page> {
+    pub(crate) async fn open(
+        user: ConsoleUser,
+        is_throttled: Arc<AtomicBool>,
+    ) -> Result<Self, Page> {
         let builder = Client::builder(user.bootstrap_address()).client_id("varve-console");
         let builder = builder.api_timeout(CALL_TIMEOUT).request_timeout(CALL_TIMEOUT);
-        let client =
-            builder.dial_with(Tunnels(user.clone())).build().await.map_err(Page::unavailable)?;
+        let tunnels = Tunnels { user: user.clone(), is_throttled };
+        let client = builder.dial_with(tunnels).build().await.map_err(Page::unavailable)?;
         Ok(Self { user, admin: client.admin(), client, now_ms: clock::wall().0 })
     }
 
@@ -102,17 +107,21 @@ impl Visit {
     }
 }
 
-struct Tunnels(ConsoleUser);
+struct Tunnels {
+    user: ConsoleUser,
+    is_throttled: Arc<AtomicBool>,
+}
 
 impl Dial for Tunnels {
     fn dial(&self, host: &str, port: u16) -> Dialing {
-        let stream = self.0.connect(host, port).map(|stream| Box::new(stream) as Box<dyn Stream>);
+        let stream = self.user.connect(host, port, Arc::clone(&self.is_throttled));
+        let stream = stream.map(|stream| Box::new(stream) as Box<dyn Stream>);
         Box::pin(std::future::ready(stream))
     }
 }
 
 impl std::fmt::Debug for Tunnels {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Tunnels").field(&self.0.name()).finish()
+        f.debug_tuple("Tunnels").field(&self.user.name()).finish()
     }
 }

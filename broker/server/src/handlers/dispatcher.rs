@@ -150,10 +150,11 @@ pub(crate) async fn handle_forwarded(
     if request.is_from_console {
         let mut session = Session::new(Login::of_console(caller));
         // Each page has new connections, so only this applies the quotas.
-        let served = match session.first_mute() {
-            None => dispatcher.on_frame(&mut session, request.frame),
-            Some(_) => Err("the user is far above a quota".to_owned()),
-        };
+        if session.first_mute().is_some() {
+            let error_code = ErrorCode::ThrottlingQuotaExceeded.code();
+            return ForwardResponse { error_code, ..ForwardResponse::default() };
+        }
+        let served = dispatcher.on_frame(&mut session, request.frame);
         return forward::respond(0, response_of(served).await.as_ref());
     }
     let Ok((route, incoming)) = dispatcher.read_header(caller, request.frame) else {

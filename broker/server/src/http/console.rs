@@ -4,6 +4,7 @@
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use tokio::io::DuplexStream;
@@ -184,11 +185,17 @@ impl ConsoleUser {
     }
 
     /// Connects to the broker that advertises this address on `listeners.kafka`. The connection speaks
-    /// the Kafka protocol, and is logged in as this user. It does not use that listener.
+    /// the Kafka protocol, and is logged in as this user. It does not use that listener. If a broker closes
+    /// it because of a quota, it sets `is_throttled`.
     ///
     /// # Errors
     /// If this broker is not connected to that broker.
-    pub fn connect(&self, host: &str, port: u16) -> io::Result<DuplexStream> {
+    pub fn connect(
+        &self,
+        host: &str,
+        port: u16,
+        is_throttled: Arc<AtomicBool>,
+    ) -> io::Result<DuplexStream> {
         let (image, own) = (self.broker.metadata.load(), self.broker.metadata.broker_id());
         let mut brokers = image.brokers().filter(|broker| {
             let endpoint = broker.endpoint(KAFKA_LISTENER);
@@ -198,8 +205,9 @@ impl ConsoleUser {
             true => Some(own),
             false => brokers.next().map(|broker| broker.id),
         };
-        let opened =
-            target.and_then(|id| tunnel::open(&self.broker, id, &self.caller, self.is_read_only()));
+        let opened = target.and_then(|id| {
+            tunnel::open(&self.broker, id, &self.caller, self.is_read_only(), is_throttled)
+        });
         opened.ok_or_else(|| io::Error::other("the broker is down, or not reachable from this one"))
     }
 }

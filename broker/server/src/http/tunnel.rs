@@ -2,11 +2,13 @@
 //! request, so the broker that handles it applies the ACLs and the quotas of that user.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use varve_net::peers::PrivateLink;
 use varve_protocol::ApiKey;
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::ForwardRequest;
 use varve_protocol::vocabulary::BrokerId;
 
@@ -18,20 +20,26 @@ const BUFFER_BYTES: usize = 64 << 10;
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// `None` if this broker is not connected to `target`.
+/// Sets `is_throttled` if a quota ends the tunnel. `None` if this broker is not connected to `target`.
 pub(super) fn open(
     broker: &Arc<Broker>,
     target: BrokerId,
     caller: &Arc<Caller>,
     is_read_only: bool,
+    is_throttled: Arc<AtomicBool>,
 ) -> Option<DuplexStream> {
     let link = match target == broker.metadata.broker_id() {
         true => None,
         false => Some(broker.forwarder.as_ref()?.peers().private_link(target)?),
     };
     let (client, server) = tokio::io::duplex(BUFFER_BYTES);
-    let tunnel =
-        Tunnel { broker: Arc::clone(broker), link, caller: Arc::clone(caller), is_read_only };
+    let tunnel = Tunnel {
+        broker: Arc::clone(broker),
+        link,
+        caller: Arc::clone(caller),
+        is_read_only,
+        is_throttled,
+    };
     // On the network workers, because handlers start tasks that must outlive the request.
     let serving = async move {
         tunnel.serve(server).await;
@@ -46,6 +54,7 @@ struct Tunnel {
     link: Option<PrivateLink>,
     caller: Arc<Caller>,
     is_read_only: bool,
+    is_throttled: Arc<AtomicBool>,
 }
 
 impl Tunnel {
@@ -68,6 +77,9 @@ impl Tunnel {
                 Some(link) => link.request(&request, RESPONSE_TIMEOUT).await.ok()?,
                 None => handle_forwarded(Arc::clone(&self.broker), request).await,
             };
+            if response.error_code == ErrorCode::ThrottlingQuotaExceeded.code() {
+                self.is_throttled.store(true, Ordering::Relaxed);
+            }
             let frame = response.frame?;
             stream.write_u32(u32::try_from(frame.len()).ok()?).await.ok()?;
             stream.write_all(&frame).await.ok()?;
