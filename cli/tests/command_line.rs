@@ -495,6 +495,17 @@ fn dev_passes_settings_to_its_brokers() {
     check(&misspelled, 78, "", "num_partitions");
 }
 
+/// `varve dev` ended with its only broker, and removed the data.
+#[test]
+fn a_single_broker_can_be_killed_and_revived() {
+    let dev = Dev::start(&[]);
+    dev.says(&["topic", "create", "orders"], "");
+    dev.says(&["produce", "orders"], "kept\n");
+    dev.says(&["dev", "kill", "1"], "");
+    dev.says(&["dev", "revive", "1"], "");
+    assert_eq!(dev.says(&["consume", "orders", "-n", "1", "-f", "%v"], ""), "kept");
+}
+
 #[test]
 fn dev_removes_what_it_made() {
     let mut dev = Dev::start(&[]);

@@ -134,9 +134,14 @@ impl DevCluster {
         }
         member.is_serving = true;
         member.ports = started.ports;
-        // The link to the console stays valid after a restart.
+        // The profile and the link to the console stay valid after a restart.
+        let kafka = format!("listeners.kafka.bind={}", member.ports.kafka);
         let http = member.ports.http.map(|http| format!("http.bind={http}"));
-        member.sets.extend(http.filter(|set| !member.sets.contains(set)));
+        for set in http.into_iter().chain([kafka]) {
+            if !member.sets.contains(&set) {
+                member.sets.push(set);
+            }
+        }
         self.write_down()?;
         Ok(true)
     }

@@ -186,7 +186,7 @@ impl Reader {
         };
         let is_fault =
             ["varve dev kill", "varve dev revive"].iter().any(|it| command.starts_with(it));
-        // A cluster of one ends with its broker.
+        // A cluster of one has no failover to show.
         if is_fault && self.nodes == 1 {
             return;
         }
