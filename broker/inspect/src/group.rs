@@ -148,8 +148,13 @@ impl Case<'_> {
         let waits = |(_, it): (&str, &PartitionLag)| {
             it.committed >= 0 && it.previous_stall_ms == 0 && it.unread.age_ms >= *STALL_MS.start()
         };
-        (watched_ms < 2 * STALL_MS.start() && self.lag.partitions().any(waits)).then(|| {
-            Finding::new(
+        // Other members have joined at an earlier coordinator.
+        let joined =
+            self.lag.rebalances.iter().filter(|it| it.cause == "joined").map(|it| it.count);
+        let has_moved = joined.sum::<i64>() < self.lag.members.into();
+        (has_moved && watched_ms < 2 * STALL_MS.start() && self.lag.partitions().any(waits)).then(
+            || {
+                Finding::new(
                 "no-commits-yet",
                 "the group is behind, and its offsets have not moved yet",
             )
@@ -159,7 +164,8 @@ impl Case<'_> {
                 span(watched_ms.max(0))
             ))
             .next("ask again in 30 s", format!("varve why group {}", quote(&self.lag.group)))
-        })
+            },
+        )
     }
 
     /// How long records have waited in partitions whose offsets move, if that is unusually long.
