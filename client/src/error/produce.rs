@@ -11,8 +11,8 @@ use varve_protocol::error_code::ErrorCode;
 pub enum ProduceError {
     /// The record alone is larger than any request may be.
     #[error(
-        "the record needs {size} bytes, more than max_request_size of {size_max}{context}; send \
-         smaller records, or raise max_request_size and the topic's max.message.bytes"
+        "the record needs {size} bytes, more than max.request.size of {size_max}{context}; send \
+         smaller records, or raise max.request.size and the topic's max.message.bytes"
     )]
     RecordTooLarge {
         /// Bytes that the record needs in a batch.
