@@ -225,6 +225,21 @@ const tests = {
     await see("No ACLs");
     assert.equal((await ann.reload()).status(), 401);
   },
+  async "a user above a quota is told so"() {
+    const admin = page;
+    await open("/security");
+    await change("Create user", { user: "bob", password: "a long password" });
+    for (const line of ["acl allow bob read topic:large", "quota set user=bob consumer_byte_rate=1KiB"]) varve(`security ${line}`);
+    varve("topic create large -p 1");
+    varve("produce large", `${"x".repeat(500000)}\n`);
+    await logIn("bob", "a long password");
+    await see("You may not describe the cluster");
+    await eventually("/topics/large/records/0/0", "Quota exceeded");
+    assert.equal((await page.reload()).status(), 429);
+    page = admin;
+    await open("/topics/large/settings");
+    await change("Delete topic", { confirm: "large" });
+  },
   async "another site cannot submit a form"() {
     const site = `${settings.url.replace("127.0.0.1", "localhost")}/other`;
     await page.route(site, (route) => route.fulfill({ contentType: "text/html", body:

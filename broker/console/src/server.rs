@@ -169,8 +169,9 @@ impl Console {
         let late =
             |_| Err(Page::problem(StatusCode::GATEWAY_TIMEOUT, "The cluster is slow", detail));
         let prepared = tokio::time::timeout(PAGE_TIMEOUT, preparing).await.unwrap_or_else(late);
-        let has_failed = !prepared.as_ref().is_ok_and(|it| !it.status().is_server_error());
-        if has_failed && is_throttled.load(Ordering::Relaxed) {
+        // A redirection reports a change that has succeeded.
+        let has_changed = prepared.as_ref().is_ok_and(|it| it.status().is_redirection());
+        if !has_changed && is_throttled.load(Ordering::Relaxed) {
             let detail = "You have read or written more than your quota allows. Wait until your \
                           rate is below it again, or ask an administrator to raise it.";
             return Err(Page::problem(StatusCode::TOO_MANY_REQUESTS, "Quota exceeded", detail));

@@ -14,6 +14,7 @@ use varve_controller::check_security_version;
 use varve_net::listener::{
     Handled, Owner, Peer, PeerCertificate, Response, ResponseFuture, Service, SessionEnd,
 };
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{
     self, ApiVersionsRequest, ForwardRequest, ForwardResponse, ProduceRequest,
 };
