@@ -55,13 +55,29 @@ pub(crate) struct Measurement {
     pub(crate) groups: Vec<GroupLag>,
     /// For each group: since when this broker has measured it.
     since_ms: Vec<i64>,
+    /// For each group: the first record that its members had to read in partitions without a commit.
+    first_unread: BTreeMap<String, FirstUnread>,
 }
+
+type FirstUnread = BTreeMap<(String, i32), i64>;
 
 impl Measurement {
     /// A group, and since when this broker has measured it.
     pub(crate) fn group(&self, name: &str) -> Option<(&GroupLag, i64)> {
         let index = self.groups.binary_search_by(|it| it.group.as_str().cmp(name)).ok()?;
         Some((&self.groups[index], self.since_ms[index]))
+    }
+
+    /// Unread records stay unread until a commit, however often the members restart.
+    fn first_unread_after(&self, group: &GroupLag) -> FirstUnread {
+        if group.members == 0 {
+            return self.first_unread.get(&group.group).cloned().unwrap_or_default();
+        }
+        let unread = group.partitions().filter(|(_, it)| it.committed < 0 && it.unread.records > 0);
+        let known = unread.filter(|(_, it)| it.unread.first_offset >= 0);
+        known
+            .map(|(topic, it)| ((topic.to_owned(), it.partition), it.unread.first_offset))
+            .collect()
     }
 }
 
@@ -101,7 +117,12 @@ impl LagMeter {
         let (previous, now_ms) = (self.latest(), clock::wall().0);
         let since_ms = |it: &GroupLag| previous.group(&it.group).map_or(now_ms, |(_, since)| since);
         let since_ms = groups.iter().map(since_ms).collect();
-        self.latest.store(Arc::new(Measurement { groups, since_ms }));
+        let first_unread = groups.iter().filter_map(|group| {
+            let offsets = previous.first_unread_after(group);
+            (!offsets.is_empty()).then(|| (group.group.clone(), offsets))
+        });
+        let first_unread = first_unread.collect();
+        self.latest.store(Arc::new(Measurement { groups, since_ms, first_unread }));
     }
 
     /// # Errors
@@ -125,9 +146,10 @@ impl LagMeter {
     /// Adds what the leaders know to listed groups.
     async fn complete(&self, groups: &mut [GroupLag], image: &MetadataImage) {
         let is_long = groups.iter().flat_map(GroupLag::partitions).nth(SHORT_WORK_MAX).is_some();
+        let previous = self.latest();
         let mut positions: BTreeMap<Option<BrokerId>, Vec<ReadPosition>> = BTreeMap::new();
         work(is_long, || {
-            for_each_position(groups, image, |_, position| {
+            for_each_position(groups, image, &previous, |_, position| {
                 let partition = PartitionIndex(position.partition);
                 let name = TopicIdPartition { topic_id: position.topic_id, partition };
                 let leader = image.partition(&name).and_then(|partition| partition.leader);
@@ -146,10 +168,10 @@ impl LagMeter {
             positions.into_iter().zip(results)
         });
         let results = join_all(asked).await;
-        let (previous, now_ms) = (self.latest(), clock::wall().0);
+        let now_ms = clock::wall().0;
         work(is_long, || {
             let results: BTreeMap<ReadPosition, Unread> = results.into_iter().flatten().collect();
-            for_each_position(groups, image, |partition, position| {
+            for_each_position(groups, image, &previous, |partition, position| {
                 partition.unread = results.get(&position).copied().unwrap_or_default();
             });
             for group in groups {
@@ -256,17 +278,23 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
 }
 
 /// Without a committed offset, a member starts wherever its settings say. In any case it has to read
-/// what has arrived since the last rebalance. Without members, all records are unread.
+/// what has arrived while the group had members. Without members, all records are unread.
 fn for_each_position(
     groups: &mut [GroupLag],
     image: &MetadataImage,
+    previous: &Measurement,
     mut visit: impl FnMut(&mut PartitionLag, ReadPosition),
 ) {
     for group in groups {
+        let first_unread = previous.first_unread.get(&group.group).filter(|_| group.members > 0);
         for topic in &mut group.topics {
             let Some(topic_id) = image.topic_id(&topic.topic) else { continue };
             for lag in &mut topic.partitions {
-                let (partition, offset) = (lag.partition, lag.committed);
+                let partition = lag.partition;
+                let first_unread = first_unread.filter(|_| lag.committed < 0);
+                let first_unread =
+                    first_unread.and_then(|it| it.get(&(topic.topic.clone(), partition)));
+                let offset = first_unread.copied().unwrap_or(lag.committed);
                 let since_ms = match (offset, group.members) {
                     (0.., _) => -1,
                     (_, 0) => 0,
