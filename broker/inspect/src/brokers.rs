@@ -28,17 +28,21 @@ impl Facts {
     /// A lost quorum, and then what is wrong with each wanted broker.
     pub(crate) fn broker_causes(&self, is_wanted: impl Fn(i32) -> bool) -> Vec<Finding> {
         let brokers = self.overview.brokers.iter().filter(|broker| is_wanted(broker.id));
-        let causes = brokers.flat_map(|it| {
-            self.absence(it)
-                .or_else(|| self.sickness(it))
-                .into_iter()
-                .chain(self.instability(it.id))
-        });
+        let causes = brokers.filter_map(|it| self.absence(it).or_else(|| self.sickness(it)));
         self.lost_quorum()
             .into_iter()
             .chain(causes)
             .chain(self.expired_certificates(&is_wanted))
+            .chain(self.instabilities(&is_wanted))
             .collect()
+    }
+
+    pub(crate) fn instabilities(
+        &self,
+        is_wanted: impl Fn(i32) -> bool,
+    ) -> impl Iterator<Item = Finding> {
+        let ids = self.overview.brokers.iter().map(|broker| broker.id);
+        ids.filter(move |id| is_wanted(*id)).filter_map(|id| self.instability(id))
     }
 
     fn lost_quorum(&self) -> Option<Finding> {

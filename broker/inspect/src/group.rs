@@ -95,8 +95,10 @@ pub async fn why_group(
     } else {
         findings.extend(read_denials);
     }
-    if findings.is_empty() {
-        findings.extend(case.undecided());
+    if findings.is_empty()
+        && let Some(undecided) = case.undecided()
+    {
+        findings.extend(facts.instabilities(|_| true).chain([undecided]));
     }
     findings.extend(case.near_loss(!findings.is_empty()));
     findings.extend(join_denials);
@@ -152,20 +154,32 @@ impl Case<'_> {
         let joined =
             self.lag.rebalances.iter().filter(|it| it.cause == "joined").map(|it| it.count);
         let has_moved = joined.sum::<i64>() < self.lag.members.into();
-        (has_moved && watched_ms < 2 * STALL_MS.start() && self.lag.partitions().any(waits)).then(
-            || {
-                Finding::new(
-                "no-commits-yet",
-                "the group is behind, and its offsets have not moved yet",
-            )
-            .evidence(self.summary())
-            .evidence(format!(
-                "its coordinator has watched it for only {}, which is too short to name the cause",
-                span(watched_ms.max(0))
-            ))
-            .next("ask again in 30 s", format!("varve why group {}", quote(&self.lag.group)))
-            },
+        let stalled_since_ms = self.stalled_across_rebalances_since();
+        let reason = match stalled_since_ms {
+            Some(_) => {
+                format!(
+                    "its last rebalance was {} ago",
+                    span((self.facts.now_ms - self.lag.state_since_ms).max(0))
+                )
+            }
+            None if has_moved
+                && watched_ms < 2 * STALL_MS.start()
+                && self.lag.partitions().any(waits) =>
+            {
+                format!("its coordinator has watched it for only {}", span(watched_ms.max(0)))
+            }
+            None => return None,
+        };
+        let finding = Finding::new(
+            "no-commits-yet",
+            "the group is behind, and its offsets have not moved yet",
         )
+        .since(stalled_since_ms)
+        .evidence(self.summary())
+        .evidence(format!("{reason}, which is too short to name the cause"));
+        let advice =
+            "ask again in 30 s; if this stays, see whether its members or its coordinator restart";
+        Some(finding.next(advice, format!("varve why group {}", quote(&self.lag.group))))
     }
 
     /// How long records have waited in partitions whose offsets move, if that is unusually long.
@@ -185,10 +199,22 @@ impl Case<'_> {
 
     /// Since when the offset of a partition has not moved, if that is unusually long.
     fn stalled_since(&self, lag: &PartitionLag) -> Option<i64> {
-        let since_ms = lag.stalled_since_ms.max(self.lag.state_since_ms);
-        let limit_ms = (2 * lag.previous_stall_ms).clamp(*STALL_MS.start(), *STALL_MS.end());
-        (lag.stalled_since_ms > 0 && self.facts.now_ms - since_ms >= limit_ms)
+        self.is_long_stall(lag, lag.stalled_since_ms.max(self.lag.state_since_ms))
             .then_some(lag.stalled_since_ms)
+    }
+
+    fn is_long_stall(&self, lag: &PartitionLag, since_ms: i64) -> bool {
+        let limit_ms = (2 * lag.previous_stall_ms).clamp(*STALL_MS.start(), *STALL_MS.end());
+        lag.stalled_since_ms > 0 && self.facts.now_ms - since_ms >= limit_ms
+    }
+
+    /// Like [`Self::stalled_since`] for any partition, but a rebalance does not restart the wait.
+    fn stalled_across_rebalances_since(&self) -> Option<i64> {
+        let partitions = self.lag.partitions().map(|(_, it)| it);
+        partitions
+            .filter(|it| self.is_long_stall(it, it.stalled_since_ms))
+            .map(|it| it.stalled_since_ms)
+            .min()
     }
 
     /// Committed offsets outside their logs.
@@ -243,10 +269,16 @@ impl Case<'_> {
             .iter()
             .filter(|it| it.rebalances > 0 && now_ms - it.time_ms <= LOOP_WINDOW_MS);
         let times: Vec<_> = times.map(|it| it.time_ms).collect();
-        if let Some(last) = times.last_chunk::<LOOP_SAMPLES_MIN>()
-            && now_ms - last[LOOP_SAMPLES_MIN - 1]
-                <= (last[LOOP_SAMPLES_MIN - 1] - last[0]) / 2 + REBALANCE_MS_MAX
-        {
+        let is_frequent =
+            times.last_chunk::<LOOP_SAMPLES_MIN>().is_some_and(|[first, .., last]| {
+                now_ms - last <= (last - first) / 2 + REBALANCE_MS_MAX
+            });
+        // One restart is two rebalances. Crashed members also stay until their sessions end.
+        let is_fruitless = self.stalled_across_rebalances_since().is_some_and(|since_ms| {
+            let during: Vec<_> = times.iter().filter(|time| **time >= since_ms).collect();
+            matches!(during[..], [_, _, .., last] if now_ms - last <= TREND_WINDOW_MS)
+        });
+        if is_frequent || (is_fruitless && lag.members > 0) {
             let recent = lag
                 .history
                 .iter()
@@ -288,7 +320,7 @@ impl Case<'_> {
                 ));
         let advice = match lag.silent_members.iter().any(|it| it.member_id == *id) {
             true => {
-                "it sends no heartbeats, so the group continues without it after its session.timeout.ms"
+                "it sends no heartbeats, so see its log; the group continues without it after its session.timeout.ms"
             }
             false => "restart this member; otherwise the group waits for its max.poll.interval.ms",
         };

@@ -202,6 +202,23 @@ fn a_partition_without_a_leader_does_not_hide_missing_members() {
     });
 }
 
+/// Each restart began the lag and the wait for a commit anew.
+#[test]
+fn members_that_restart_before_their_first_commit() {
+    check(async |scene| {
+        for round in 0..8 {
+            let consumer = reader(&scene.client, "billing", CommitPolicy::Manual).await;
+            scene.produce(15 * SECOND, None).await;
+            if round >= 3 {
+                scene.expect(&[Question::Group], "rebalance-loop", "loop").await;
+                let lag = scene.client.admin().describe_lag("billing").await.unwrap();
+                assert!(lag.records() > 150 * round, "{} in round {round}", lag.records());
+            }
+            consumer.close().await.unwrap();
+        }
+    });
+}
+
 #[test]
 fn a_full_disk() {
     check_broker("full-disk", |it| it.set_disk_full(SICK, true));
