@@ -81,8 +81,8 @@ message! {
     #[derive(Copy)]
     pub struct PartitionLag, versions 0..=0, flexible 0 {
         partition: i32 = 0, 0..;
-        /// -1 if there is none. The records since the last rebalance are unread then, or all records
-        /// if the group has no members.
+        /// -1 if there is none. The records since members first joined are unread then, or all
+        /// records if the group has no members.
         committed: i64 = -1, 0..;
         /// Since when the offset has not changed although there are records; 0 if there are none.
         stalled_since_ms: i64 = 0, 0..;
