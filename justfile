@@ -53,7 +53,7 @@ compare-clients *options:
     cargo build --release -p varve-cli
     cargo run --release -p varve-benches --features compare-clients -- compare-clients {{options}}
 
-# The responses of varve and of Apache Kafka to the same requests, of transactions and of denied users, in every version (needs Java 17 and Maven)
+# The responses of varve and of Apache Kafka to the same requests, of transactions, groups and denied users, in every version (needs Java 17 and Maven)
 compare-answers *options:
     tests/suites/compare-answers {{options}}
 
@@ -76,11 +76,11 @@ sanitize sanitizer *arguments:
 deny:
     cargo deny check
 
-# Another project's tests against a broker: kafka-python, kafkajs, librdkafka, rdkafka, kafka-tools
+# Another project's tests against a broker: kafka-python, kafkajs, librdkafka, rdkafka, kafka-tools, groups
 suite name *options:
     tests/suites/{{name}} {{options}}
 
-# --long: minutes of calm clients and rare faults; --threads 1; --report SECONDS; 0 seeds: runs until it is stopped
+# --long: minutes of calm clients and rare faults; --groups: only consumer groups and queues; --threads 1; --report SECONDS; 0 seeds: runs until it is stopped
 # Simulates one cluster of three to seven brokers for each seed; a seed that fails prints the command that replays it
 simulate seeds="1000" *options:
     cargo run --profile simulate -p varve-simulator -- --seeds {{seeds}} {{options}}
@@ -123,6 +123,11 @@ failover-rounds *options:
 # Three brokers and an application that copies records exactly once; one of their processes is killed every 4 s
 exactly-once-rounds *options:
     cargo run --release -p varve-harness -- exactly-once-rounds {{options}}
+
+# --kills 200
+# Three brokers and the workers of a queue are killed in turn; checks that each record is accepted or is a dead letter
+queue-rounds *options:
+    cargo run --release -p varve-harness -- queue-rounds {{options}}
 
 # Three brokers with 10,000 partitions and 10,000 groups: the time for each page of the console, and for a scrape
 monitoring *options:

@@ -8,8 +8,8 @@ use serde_json::json;
 use varve_client::{Admin, ConfigChange, ConfigEntry, ConfigResource, ConfigSource};
 use varve_config::{BrokerConfig, KeyInfo, Origin, Sources, cluster_setting, nearest};
 use varve_metadata::topic_config::{
-    BROKER_CONFIGS, ConfigDefinition, ConfigScope, Support, TOPIC_CONFIGS, Validator,
-    broker_config, is_cluster_setting, topic_config,
+    BROKER_CONFIGS, ConfigDefinition, ConfigScope, GROUP_CONFIGS, Support, TOPIC_CONFIGS,
+    Validator, broker_config, group_config, is_cluster_setting, topic_config,
 };
 
 use super::connection::ConnectionArgs;
@@ -82,7 +82,7 @@ pub(crate) struct ResetArgs {
 /// The commands about configuration that need no broker.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Explain a key of the broker's file, the cluster or a topic
+    /// Explain a key of the broker's file, the cluster, a topic or a group
     Explain(ExplainArgs),
 }
 
@@ -201,25 +201,31 @@ fn unknown<'a>(key: &str, known: impl Iterator<Item = &'a str>) -> CliError {
     let error = CliError::usage(format!("unknown key `{key}`"));
     match nearest(key, known) {
         Some(near) => error.help(format!("did you mean `{near}`?")),
-        None => error.help("list all keys of the cluster: varve cluster config list"),
+        None => error.help("list the keys: varve cluster config list, or varve group config GROUP"),
     }
 }
 
-async fn set(admin: &Admin, arguments: &SetArgs) -> Result<(), CliError> {
-    let mut changes = Vec::new();
-    for setting in &arguments.settings {
-        let Some((key, value)) = setting.split_once('=') else {
-            return Err(CliError::usage(format!(
-                "{setting:?}: invalid format, expected KEY=VALUE"
-            )));
-        };
-        let key = key.trim();
+/// Parses words of the form `KEY=VALUE`.
+pub(crate) fn parse_settings(
+    settings: &[String],
+    known: &[ConfigDefinition],
+) -> Result<Vec<ConfigChange>, CliError> {
+    let parse = |setting: &String| {
+        let pair = setting.split_once('=').map(|(key, value)| (key.trim(), value.trim()));
+        let (key, value) = pair.ok_or_else(|| {
+            CliError::usage(format!("{setting:?}: invalid format, expected KEY=VALUE"))
+        })?;
         // The broker also rejects unknown keys, but it does not suggest a similar key.
-        if broker_config(key).is_none() {
-            return Err(unknown(key, BROKER_CONFIGS.iter().map(|definition| definition.name)));
+        if known.iter().all(|it| it.name != key) {
+            return Err(unknown(key, known.iter().map(|it| it.name)));
         }
-        changes.push(ConfigChange::set(key, value.trim()));
-    }
+        Ok(ConfigChange::set(key, value))
+    };
+    settings.iter().map(parse).collect()
+}
+
+async fn set(admin: &Admin, arguments: &SetArgs) -> Result<(), CliError> {
+    let changes = parse_settings(&arguments.settings, &BROKER_CONFIGS)?;
     alter(admin, arguments.broker, &changes, arguments.dry_run).await?;
     let verb = if arguments.dry_run { "would be set" } else { "set" };
     print_text(&format!("{} {verb}", arguments.settings.join(", ")))
@@ -247,10 +253,13 @@ fn explain(arguments: &ExplainArgs) -> Result<(), CliError> {
     if let Some(definition) = broker_config(key) {
         facts.push(of_definition(definition, "cluster configuration"));
     }
+    if let Some(definition) = group_config(key) {
+        facts.push(of_definition(definition, "group configuration"));
+    }
     if facts.is_empty() {
         let node = BrokerConfig::keys();
         let node = node.iter().map(|info| info.name.as_str());
-        let others = TOPIC_CONFIGS.iter().chain(BROKER_CONFIGS.iter());
+        let others = TOPIC_CONFIGS.iter().chain(BROKER_CONFIGS.iter()).chain(GROUP_CONFIGS);
         let all: Vec<&str> = node.chain(others.map(|definition| definition.name)).collect();
         return Err(unknown(key, all.into_iter()));
     }
@@ -315,6 +324,7 @@ fn of_definition(definition: &ConfigDefinition, kind: &str) -> Facts {
     let name = definition.name;
     let set_by = match definition.scope {
         ConfigScope::Topic => format!("varve topic alter-config TOPIC --set {name}=…"),
+        ConfigScope::Group => format!("varve group config GROUP {name}=…"),
         ConfigScope::Dynamic | ConfigScope::Cluster => format!("varve cluster config set {name}=…"),
         ConfigScope::ReadOnly => "the broker's file, with its own key names".to_owned(),
     };
@@ -341,6 +351,8 @@ fn takes(definition: &ConfigDefinition) -> String {
     let kind = definition.kind.name().to_lowercase();
     match definition.validator {
         Validator::Any => kind,
+        Validator::OffsetReset => "latest, earliest or by_duration:PT1H".to_owned(),
+        Validator::DeadLetterTopic => "the name of a topic that begins with dlq.".to_owned(),
         Validator::AtLeast(least) => format!("{kind}, at least {least}"),
         Validator::Between(least, most) => format!("{kind}, {least} to {most}"),
         Validator::Ratio => format!("{kind}, 0 to 1"),

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 use varve_client::{
-    Admin, CommitPolicy, Consumer, ConsumerRecord, IsolationLevel, OffsetReset, OffsetSpec,
-    PartitionBounds, TopicPartition,
+    Admin, CommitPolicy, ConfigResource, Consumer, ConsumerRecord, IsolationLevel, OffsetReset,
+    OffsetSpec, PartitionBounds, ShareConsumer, TopicPartition,
 };
 
 use super::connection::ConnectionArgs;
@@ -18,11 +20,13 @@ use super::exit::CliError;
 use super::format::{Format, RecordView};
 use super::name_filter::matching;
 use super::offsets::{OffsetRange, Position};
-use super::output::quiet_pipe;
+use super::output::{print_note, quiet_pipe};
 use super::positions;
 
 /// How often the command checks for the end of a range while no records arrive.
 const END_CHECK: Duration = Duration::from_millis(100);
+/// The records of a share group that the command holds at once.
+const SHARE_BATCH_MAX: u64 = 500;
 
 /// The options of `varve consume`.
 #[derive(Debug, clap::Args)]
@@ -48,6 +52,12 @@ pub(crate) struct ConsumeArgs {
     /// Consumer group; commits the offsets of printed records
     #[arg(short, long, value_name = "GROUP", conflicts_with = "partitions")]
     group: Option<String>,
+    /// Treat the group as a share group, and accept each printed record
+    ///
+    /// The settings share.auto.offset.reset and share.isolation.level of the group replace -o and --read-committed: see
+    /// `varve group config`. By default, a new group starts at the end.
+    #[arg(long, requires = "group", conflicts_with_all = ["offset", "tail", "read_committed"])]
+    share: bool,
     /// Only these partitions
     #[arg(short, long, value_delimiter = ',', value_name = "LIST")]
     partitions: Vec<i32>,
@@ -73,6 +83,21 @@ pub(crate) async fn run(
     let client = connection.connect().await?;
     let admin = client.admin();
     let topics = matching(&admin, &arguments.topics, arguments.regex).await?;
+    if let Some(group) = &arguments.group {
+        crate::group::lookup::check_type(&admin, group, arguments.share).await?;
+    }
+    if let Some(group) = arguments.group.as_ref().filter(|_| arguments.share) {
+        for topic in &topics {
+            admin.describe_topic(topic).await?;
+        }
+        note_start(&admin, group, &topics).await;
+        let prefetch = arguments.num.unwrap_or(SHARE_BATCH_MAX).clamp(1, SHARE_BATCH_MAX) as usize;
+        let queue =
+            client.share_consumer(group).subscribe(topics).prefetch(prefetch).build().await?;
+        let outcome = read_shared(&queue, &printer, arguments.num).await;
+        queue.close().await;
+        return outcome;
+    }
     let mut builder = client.consumer(arguments.group.clone().unwrap_or_default());
     for (key, value) in connection.further_properties(|key, value| {
         varve_client::ConsumerConfig::default().property(key, value)
@@ -126,6 +151,71 @@ pub(crate) async fn run(
     let closed = consumer.close().await;
     outcome?;
     closed.map_err(|error| CliError::failed(error.to_string()))
+}
+
+/// Unlike `-g`, a new share group skips the present records by default.
+async fn note_start(admin: &Admin, group: &str, topics: &[String]) {
+    let resource = ConfigResource::Group(group.to_owned());
+    let (Ok(settings), Ok(offsets)) =
+        tokio::join!(admin.describe_config(&resource), admin.list_share_offsets(group))
+    else {
+        return;
+    };
+    let skips = settings.iter().any(|it| it.name == "share.auto.offset.reset" && it.is_default());
+    if let Some(topic) =
+        topics.iter().find(|topic| skips && offsets.iter().all(|(at, _)| *at.topic != ***topic))
+    {
+        print_note(&format!(
+            "The group starts at the end of {topic}. For earlier records, stop it and run varve group seek {group} --to start."
+        ));
+    }
+}
+
+/// Prints records of a share group, and accepts them after the write.
+async fn read_shared(
+    queue: &ShareConsumer,
+    printer: &Printer,
+    count_max: Option<u64>,
+) -> Result<(), CliError> {
+    let (mut interrupt, mut terminate) =
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let (mut printed, count_max) = (0, count_max.unwrap_or(u64::MAX));
+    while printed < count_max {
+        let first = tokio::select! {
+            biased;
+            _ = interrupt.recv() => break,
+            _ = terminate.recv() => break,
+            record = queue.recv() => record.map_err(CliError::failed)?,
+        };
+        let ready = std::iter::from_fn(|| queue.recv().now_or_never()?.ok()?);
+        let records: Vec<_> = first
+            .into_iter()
+            .chain(ready)
+            .take((count_max - printed).min(SHARE_BATCH_MAX) as usize)
+            .collect();
+        let mut text = Vec::new();
+        for record in &records {
+            printed += 1;
+            printer.print(record, None, printed, &mut text)?;
+        }
+        // The locks are renewed while the output blocks.
+        tokio::select! {
+            biased;
+            written = crate::spawn::blocking(move || write_out(&text)) => written?,
+            _ = interrupt.recv() => break,
+            _ = terminate.recv() => break,
+        }
+        let results = join_all(records.into_iter().map(|record| record.accept())).await;
+        if let Some(error) = results.into_iter().find_map(Result::err) {
+            print_note(&format!("Failed to accept printed records: {error}."));
+        }
+    }
+    Ok(())
+}
+
+fn write_out(text: &[u8]) -> Result<(), CliError> {
+    let mut out = std::io::stdout().lock();
+    quiet_pipe(out.write_all(text).and_then(|()| out.flush()))
 }
 
 /// The first offset to read from each partition, and the end offset if the range has an end.
@@ -206,8 +296,7 @@ struct Output {
 impl Output {
     /// Marks the records only after the write, so that a group never commits what was not printed.
     fn flush(&mut self, consumer: &Consumer) -> Result<(), CliError> {
-        let mut out = std::io::stdout().lock();
-        quiet_pipe(out.write_all(&self.text).and_then(|()| out.flush()))?;
+        write_out(&self.text)?;
         self.text.clear();
         self.records.drain(..).for_each(|record| consumer.mark(&record));
         Ok(())

@@ -91,7 +91,7 @@ enum Command {
     Consume(consume::ConsumeArgs),
     /// Produce and consume while a broker is killed and restarted, and check that no record is lost
     Demo(demo::DemoArgs),
-    /// List, describe and delete consumer groups, and change their committed offsets
+    /// List, describe and delete consumer groups and share groups, and change their offsets and settings
     #[command(subcommand)]
     Group(group::GroupCommand),
     /// List, describe and abort transactions

@@ -8,3 +8,10 @@ use std::thread::JoinHandle;
 pub(crate) fn thread(body: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
     std::thread::spawn(body)
 }
+
+/// Runs `body` on such a thread, and returns its result.
+pub(crate) async fn blocking<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> T {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    thread(move || drop(sender.send(body())));
+    receiver.await.expect("a panic ends the process")
+}

@@ -40,7 +40,7 @@ pub(crate) enum WhyCommand {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Why a consumer group is behind
+    /// Why a consumer group or a share group is behind
     Group {
         group: String,
         #[command(flatten)]

@@ -367,16 +367,16 @@ fn dev_ends_in_order_and_resumes() {
     let log = std::fs::read_to_string(folder.path().join("broker-1.log")).expect("kept");
     assert!(log.contains("\"shutdown complete\""), "{log}");
 
-    let mut dev = Dev::start(&["--persist", path, "--no-profile"]);
+    let dev = Dev::start(&["--persist", path, "--no-profile"]);
     let kept = ["--brokers", &dev.address, "consume", "kept", "-o", ":end", "-f", "%v\\n"];
     assert_eq!(dev.says(&kept, ""), "one\n");
-    // If its only broker is killed, `varve dev` exits with an error.
+    // The records also survive SIGKILL.
     let brokers = std::fs::read_to_string(folder.path().join("brokers.json")).expect("written");
     let brokers: serde_json::Value = serde_json::from_str(&brokers).expect("JSON");
     let id = brokers[0]["pid"].as_i64().and_then(|id| i32::try_from(id).ok()).expect("a number");
     let id = rustix::process::Pid::from_raw(id).expect("a process");
     rustix::process::kill_process(id, Signal::KILL).expect("it is there");
-    assert_eq!(dev.child.wait().expect("it ends").code(), Some(1));
+    drop(dev);
 
     let dev = Dev::start(&["--persist", path, "--no-profile"]);
     let kept = ["--brokers", &dev.address, "consume", "kept", "-o", ":end", "-f", "%v\\n"];

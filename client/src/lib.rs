@@ -132,7 +132,6 @@ mod client;
 mod clock;
 mod config;
 mod consumer;
-mod consumer_protocol;
 mod error;
 mod exactly_once;
 #[cfg(feature = "metrics")]
@@ -158,21 +157,22 @@ pub use admin::{
     CreatedTopic, ElectionType, GroupDescription, GroupListing, ListedOffset, LogDirDescription,
     LogDirPartition, MemberDescription, NewPartitions, NewTopic, OffsetSpec, PartitionDescription,
     PerSubject, PlacementChange, PlacementPlan, PlannedMove, ProducerDescription,
-    QuorumDescription, QuorumMember, Quota, Reassignment, SecurityDescription, TopicDescription,
-    TopicListing, TransactionDescription, TransactionListing, UserDescription,
+    QuorumDescription, QuorumMember, Quota, Reassignment, SecurityDescription, ShareOffset,
+    TopicDescription, TopicListing, TransactionDescription, TransactionListing, UserDescription,
 };
 pub use client::{Client, ClientBuilder};
 pub use config::{
-    AssignmentStrategy, ClientConfig, CommitPolicy, ConfigError, ConsumerConfig, IsolationLevel,
-    OffsetReset, Partitioner, ProducerConfig, SaslConfig, SaslMechanism, TlsConfig, Transport,
+    AssignmentStrategy, ClientConfig, CommitPolicy, ConfigError, ConsumerConfig, GroupProtocol,
+    IsolationLevel, OffsetReset, Partitioner, ProducerConfig, SaslConfig, SaslMechanism, TlsConfig,
+    Transport,
 };
 pub use consumer::{
-    CommitReport, Concurrency, Consumer, ConsumerBuilder, ConsumerHandle, Event, Events,
-    RecordPage, RunError,
+    Acknowledgement, CommitReport, Concurrency, Consumer, ConsumerBuilder, ConsumerHandle, Event,
+    Events, RecordPage, RunError, ShareConsumer, ShareConsumerBuilder, ShareRecord,
 };
 pub use error::{
-    AdminError, CommitError, ConnectError, ConsumeError, ErrorContext, FenceReason, ProduceError,
-    RequestError, TransactionError, TryEnqueueError,
+    AcknowledgeError, AdminError, CommitError, ConnectError, ConsumeError, ErrorContext,
+    FenceReason, ProduceError, RequestError, TransactionError, TryEnqueueError,
 };
 pub use exactly_once::{ExactlyOnce, ExactlyOnceError};
 pub use net::{Dial, Dialing, Stream, Token};

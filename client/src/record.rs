@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
+pub use varve_protocol::consumer_protocol::TopicPartition;
 use varve_protocol::records::{Attributes, Header, TimestampType};
 
 /// A topic's name on a record: borrowed from the program text, or shared. Making one from `&'static
@@ -268,34 +269,6 @@ pub struct PartitionBounds {
     pub last_stable: i64,
     /// Consumers read up to here.
     pub high_watermark: i64,
-}
-
-/// A partition of a topic, by name.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TopicPartition {
-    /// The name of the topic.
-    pub topic: Arc<str>,
-    /// The index of the partition, from 0.
-    pub partition: i32,
-}
-
-impl TopicPartition {
-    /// A partition of a topic.
-    pub fn new(topic: impl AsRef<str>, partition: i32) -> Self {
-        TopicPartition { topic: topic.as_ref().into(), partition }
-    }
-}
-
-impl<T: AsRef<str>> From<(T, i32)> for TopicPartition {
-    fn from((topic, partition): (T, i32)) -> Self {
-        TopicPartition::new(topic, partition)
-    }
-}
-
-impl fmt::Display for TopicPartition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.topic, self.partition)
-    }
 }
 
 #[cfg(test)]

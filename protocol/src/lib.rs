@@ -3,8 +3,10 @@
 #![warn(missing_docs)]
 
 pub mod acl;
+pub mod assignor;
 pub mod backoff;
 pub mod codec;
+pub mod consumer_protocol;
 pub mod error_code;
 pub mod messages;
 pub mod quota;

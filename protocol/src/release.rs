@@ -16,8 +16,10 @@ impl ClusterVersion {
     pub const FIRST: Self = Self(4);
     /// Adds users, roles, ACLs and quotas.
     pub const SECURITY: Self = Self(5);
+    /// Adds consumer groups of KIP-848, share groups, and the settings of groups.
+    pub const GROUPS: Self = Self(6);
     /// The highest version that this build supports.
-    pub const NEWEST: Self = Self(5);
+    pub const NEWEST: Self = Self(6);
     /// Its name among Kafka's features.
     pub const FEATURE: &str = "cluster.version";
 

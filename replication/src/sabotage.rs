@@ -56,6 +56,24 @@ pub enum Sabotage {
     LoadGroupsEarly,
     /// Generations that were assigned but not stored are assigned again.
     ForgetGenerations,
+    /// A consumer group passes a partition on before its owner has confirmed the revocation.
+    ReleaseUnconfirmed,
+    /// A member gets its epoch and its partitions before they are stored.
+    AssignBeforeStoring,
+    /// A member that has missed a response is fenced.
+    ForgetPreviousEpoch,
+    /// A member commits with an epoch from before it got the partition.
+    CommitWithOldEpochs,
+    /// The coordinator of a share group accepts a window from an earlier owner.
+    WriteOldWindows,
+    /// An acknowledgement gets its response before the window is stored.
+    AcknowledgeBeforeStoring,
+    /// A window forgets the records that are acquired when it is stored.
+    StoreOnlyAvailable,
+    /// A member can acquire records that another one holds.
+    AcquireLockedRecords,
+    /// A failed record is finished without its dead letter.
+    SkipDeadLetters,
     /// DeleteRecords gets its response as soon as the leader has deleted the records. Followers that
     /// still have them can join the ISR.
     DeleteAlone,

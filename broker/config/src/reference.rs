@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use varve_metadata::topic_config::TOPIC_CONFIGS;
+use varve_metadata::topic_config::{GROUP_CONFIGS, TOPIC_CONFIGS};
 
 use crate::schema::BrokerConfig;
 
@@ -38,6 +38,16 @@ Some keys are marked as the first value of a cluster setting. They apply only wh
 Later, change them with [`varve cluster config set`](operations.md#change-the-configuration).
 
 Sizes are written as `\"64MiB\"` or as a number of bytes, durations as `\"7d\"` or as a number of milliseconds.
+";
+
+const GROUPS_HEAD: &str = "
+## Settings of groups
+
+These settings of [consumer groups and share groups](groups.md) are stored in the cluster. Change them with \
+`varve group config GROUP KEY=VALUE`.
+
+| key | default | meaning |
+|---|---|---|
 ";
 
 const TOPICS_HEAD: &str = "
@@ -87,9 +97,11 @@ impl BrokerConfig {
             }
             row(name, &key.default, &key.doc, &mut out);
         }
-        out.push_str(TOPICS_HEAD);
-        for key in TOPIC_CONFIGS {
-            row(key.name, key.default.unwrap_or_default(), key.documentation, &mut out);
+        for (head, keys) in [(TOPICS_HEAD, TOPIC_CONFIGS), (GROUPS_HEAD, GROUP_CONFIGS)] {
+            out.push_str(head);
+            for key in keys {
+                row(key.name, key.default.unwrap_or_default(), key.documentation, &mut out);
+            }
         }
         out
     }

@@ -431,6 +431,14 @@ settings! {
         session_timeout_min_ms: DurationMs = DurationMs::seconds(6);
         /// Maximum session timeout of group members.
         session_timeout_max_ms: DurationMs = DurationMs::seconds(1_800);
+        /// Remove a member soon after its connection has closed, unless it returns: after two of its
+        /// heartbeat intervals, and at least two seconds. Otherwise its partitions wait for its session
+        /// timeout. A member that is only cut off may process some records at the same time as their next
+        /// owner. Static members are never removed early.
+        remove_disconnected_members: bool = true;
+        /// Maximum number of share sessions on this broker. A member of a share group has one on each
+        /// leader of its partitions.
+        share_sessions_max: u32 = 10_000;
         /// Maximum number of members in a group.
         members_max: u32 = 10_000;
         /// Maximum number of groups on this broker.

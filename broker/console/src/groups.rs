@@ -54,6 +54,7 @@ pub(crate) async fn list(
             tr {
                 td.name { (group_link(&group.group)) }
                 td { (badge(&group.state)) }
+                td { (group.group_type) }
                 td.number { (group.members) }
                 td.number { (lower_bound(group)) (count(group.records())) }
                 td.number { (span(group.age_ms())) }
@@ -70,7 +71,7 @@ pub(crate) async fn list(
         (notices)
         section.card {
             @if !groups.is_empty() {
-                (table(&["Name", "State", "#Members", "#Lag", "#Lag in time", "#Time to loss", "Topics"], rows))
+                (table(&["Name", "State", "Type", "#Members", "#Lag", "#Lag in time", "#Time to loss", "Topics"], rows))
                 (listing.pager(groups.len(), &[]))
             } @else if !totals.silent.is_empty() {
                 (empty("The groups are unknown", html! { "The " a href="/ui" { "overview" } " shows what is wrong with the brokers." }))
@@ -117,6 +118,11 @@ pub(crate) async fn show(
             (stat("Lag in time", span(lag.age_ms())))
             (stat("Time to loss", loss(lag.time_to_loss_ms())))
             (stat("Members", lag.members))
+            (stat("Type", lag.group_type.clone()))
+            @if lag.is_share() {
+                (stat("Retried", count(lag.partitions().map(|(_, it)| i64::from(it.retried)).sum::<i64>())))
+                (stat("Waiting dead letters", count(lag.partitions().map(|(_, it)| i64::from(it.failed)).sum::<i64>())))
+            }
             (stat("Coordinator", format!("broker {}", group.coordinator)))
         }
         div.pair {
@@ -153,7 +159,7 @@ fn partitions(lag: &GroupLag, group: &GroupDescription, listing: &Listing) -> Ma
             header { h2 { "Partitions" } span.muted { "Transaction markers and aborted records are no lag." } }
             @if all.is_empty() { (empty("No offsets", html! { "The group has not committed an offset in a topic that you may describe." })) }
             @else {
-                (table(&["Partition", "#Committed", "#End", "#Lag", "#Lag in time", "#Time to loss", "Client"], rows))
+                (table(&["Partition", if lag.is_share() { "#First unfinished" } else { "#Committed" }, "#End", "#Lag", "#Lag in time", "#Time to loss", "Client"], rows))
                 (listing.pager(all.len(), &[("name", &lag.group)]))
             }
         }
@@ -174,7 +180,7 @@ fn members(group: &GroupDescription) -> Markup {
     html! {
         section.card {
             header { h2 { "Members" } @if group.members.len() > MEMBERS_SHOWN { span.muted { "the first " (MEMBERS_SHOWN) } } }
-            @if group.members.is_empty() { (empty("No members", html! { "No consumer is connected. The offsets stay until they expire." })) }
+            @if group.members.is_empty() { (empty("No members", html! { "No consumer is connected." @if !group.is_share() { " The offsets stay until they expire." } })) }
             @else { (table(&["Client", "Host", "#Partitions", "ID"], rows)) }
         }
     }

@@ -140,19 +140,18 @@ pub(crate) async fn apply(
     confirm(&reset.confirm, &reset.name)?;
     let parse = |pair: &str| {
         let (number, offset) = pair.split_once(':')?;
-        Some((
-            TopicPartition::new(&reset.topic, number.parse().ok()?),
-            CommittedOffset::new(offset.parse().ok()?),
-        ))
+        Some((TopicPartition::new(&reset.topic, number.parse().ok()?), offset.parse::<i64>().ok()?))
     };
     let offsets: Option<Vec<_>> = reset.offsets.split(',').map(parse).collect();
     let offsets =
         offsets.ok_or_else(|| Page::invalid("The form has no offsets. Open the preview again."))?;
-    visit
-        .admin
-        .alter_group_offsets(&reset.name, &offsets)
-        .await?
-        .into_iter()
-        .try_for_each(|(_, result)| result)?;
+    let results = if visit.admin.describe_group(&reset.name).await.is_ok_and(|it| it.is_share()) {
+        visit.admin.alter_share_offsets(&reset.name, &offsets).await?
+    } else {
+        let offsets: Vec<_> =
+            offsets.into_iter().map(|(at, offset)| (at, CommittedOffset::new(offset))).collect();
+        visit.admin.alter_group_offsets(&reset.name, &offsets).await?
+    };
+    results.into_iter().try_for_each(|(_, result)| result)?;
     Ok(Redirect::to(&url("/ui/group", &[("name", &reset.name)])))
 }

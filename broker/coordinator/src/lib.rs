@@ -3,7 +3,7 @@
 //! Each partition of an internal topic has one [`StateMachine`], whose state is the replay of the
 //! partition's records. [`groups`] contains the state machine of consumer groups, [`transactions`]
 //! that of transactions. [`CoordinatorCore`] adds the election, the pending requests and the queue
-//! of appends.
+//! of appends. [`window`] has the delivery state of share groups, which the leaders of partitions keep.
 //!
 //! This crate does no I/O and reads no clock. The broker loads the logs, appends the records, runs
 //! the timers and sends the markers of transactions.
@@ -19,6 +19,7 @@ mod timers;
 pub mod transactions;
 mod usage;
 mod versioned;
+pub mod window;
 
 pub use self::batch::{LogAppend, Operation};
 pub use self::core::{CoordinatorCore, Output};

@@ -11,8 +11,10 @@
 //! ```
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::ConfigLayers;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
@@ -72,6 +74,9 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
 
     /// The settings of the cluster. Called before any other input, and when they have changed.
     fn on_cluster_settings(&mut self, _settings: &ConfigLayers<'_>) {}
+
+    /// The newest committed metadata. Called before the log is loaded, and when it may have changed.
+    fn on_metadata(&mut self, _image: &Arc<MetadataImage>) {}
 
     /// These topics were deleted.
     fn on_topics_deleted(&mut self, _now: Now, _topics: &[(String, TopicId)]) {}

@@ -12,6 +12,20 @@ pub struct Usage {
     /// Groups, or transactional IDs.
     pub entries: usize,
     pub bytes: usize,
+    /// The members whose heartbeat interval the coordinators choose.
+    pub members: usize,
+}
+
+impl Usage {
+    /// This sum after one of its parts has changed.
+    #[must_use]
+    pub fn replacing(self, old: Self, new: Self) -> Self {
+        Self {
+            entries: self.entries + new.entries - old.entries,
+            bytes: self.bytes + new.bytes - old.bytes,
+            members: self.members + new.members - old.members,
+        }
+    }
 }
 
 /// An upper estimate of the bytes of one state machine. Requests add to it, and the machine counts

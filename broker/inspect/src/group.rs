@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use varve_client::{
-    AdminError, Client, ErrorCode, GroupDescription, GroupLag, MemberDescription, PartitionLag,
-    TopicPartition,
+    Admin, AdminError, Client, ConfigEntry, ConfigResource, ErrorCode, GroupDescription, GroupLag,
+    MemberDescription, PartitionLag, TopicPartition,
 };
 
 use crate::facts::Facts;
@@ -54,7 +54,8 @@ pub async fn why_group(
     let case = Case { facts, lag: &lag, group: &group };
     let mut findings = case.lost_records();
     let losses = findings.len();
-    findings.extend(case.rebalances());
+    // Nobody waits for a rebalance of a share group.
+    findings.extend(case.rebalances().filter(|_| !lag.is_share()));
     findings.extend(case.silent_members());
     let blocked = case.blocked(client).await;
     // An end of the blockage would not help a group whose members have left.
@@ -67,6 +68,9 @@ pub async fn why_group(
             && group.members.iter().any(|member| member.client_id == it.subject)
     }));
     findings.extend(case.missing_topics());
+    let has_failed = lag.partitions().any(|(_, it)| it.failed > 0);
+    let unusable = if has_failed { check_dead_letter_topic(&admin, name).await } else { None };
+    findings.extend(unusable.or_else(|| case.failed_records()));
     // The next causes are also the symptoms of those above.
     let is_explained = findings.len() > losses;
     // Anybody can cause a denial. It comes before the symptoms only if it can explain them.
@@ -106,6 +110,38 @@ pub async fn why_group(
         findings.extend(other_denials);
     }
     Ok(findings.into_iter().map(|finding| case.qualify_since(finding)).collect())
+}
+
+/// Checks that the dead-letter topic of a group exists and accepts letters.
+pub async fn check_dead_letter_topic(admin: &Admin, group: &str) -> Option<Finding> {
+    const ENABLE: &str = "errors.deadletterqueue.group.enable";
+    let value = |entries: &[ConfigEntry], key: &str| {
+        entries.iter().find(|it| it.name == key)?.value.clone()
+    };
+    let settings = admin.describe_config(&ConfigResource::Group(group.to_owned())).await.ok()?;
+    let topic =
+        value(&settings, "errors.deadletterqueue.topic.name").filter(|it| !it.is_empty())?;
+    let set = |setting: &str| format!("varve topic alter-config {topic} --set {setting}");
+    let (fault, command) = match admin.describe_config(&ConfigResource::Topic(topic.clone())).await
+    {
+        Ok(entries) if value(&entries, ENABLE)? == "false" => {
+            (format!("lacks {ENABLE}=true"), set(&format!("{ENABLE}=true")))
+        }
+        Ok(entries) if value(&entries, "cleanup.policy")?.contains("compact") => {
+            ("is compacted, but letters may have no key".to_owned(), set("cleanup.policy=delete"))
+        }
+        Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {
+            ("does not exist".to_owned(), format!("varve topic create {topic} -c {ENABLE}=true"))
+        }
+        _ => return None,
+    };
+    let finding =
+        Finding::new("dead-letters-blocked", format!("the dead-letter topic {topic} {fault}"));
+    Some(
+        finding
+            .evidence("failed records stay unfinished until their letters are written".to_owned())
+            .next("make the topic accept letters", command),
+    )
 }
 
 struct Case<'a> {
@@ -256,7 +292,14 @@ impl Case<'_> {
                 format!("{records} of {topic} were deleted before the group committed them"),
             )
             .evidence(format!("the offsets of {} are gone", some_of(places)));
-            let advice = "members continue as auto.offset.reset says; raise the retention so that it does not happen again";
+            let advice = match self.lag.is_share() {
+                true => {
+                    "some of them may have been finished; raise the retention so that it does not happen again"
+                }
+                false => {
+                    "members continue as auto.offset.reset says; raise the retention so that it does not happen again"
+                }
+            };
             findings.push(finding.next(advice, format!("varve topic describe {topic}")));
         }
         findings
@@ -395,6 +438,49 @@ impl Case<'_> {
         findings
     }
 
+    /// Records of a share group that wait for the dead-letter topic, or for their next delivery.
+    fn failed_records(&self) -> Option<Finding> {
+        let waits = |it: &PartitionLag| {
+            self.stalled_since(it).is_some()
+                || (it.unread.age_ms >= *STALL_MS.start()
+                    && 2 * i64::from(it.retried + it.failed) >= it.unread.records)
+        };
+        let waiting = || self.lag.partitions().filter(|(_, it)| waits(it));
+        if let Some((topic, it)) = self
+            .lag
+            .partitions()
+            .find(|(_, it)| it.failed > 0 && (self.lag.members == 0 || waits(it)))
+        {
+            let finding = Finding::new(
+                "dead-letters-blocked",
+                "the group cannot write to its dead-letter topic",
+            )
+            .evidence(format!(
+                "it keeps {} of {topic}/{} until it can",
+                plural(it.failed, "failed record"),
+                it.partition
+            ));
+            let advice = "the topic needs enough in-sync replicas, and a max.message.bytes above the size of each letter; the log of the partition's leader has the error";
+            return Some(finding.next(advice, self.command("config")));
+        }
+        let (topic, it) = waiting().find(|(_, it)| it.retried > 0 && self.lag.members > 0)?;
+        let finding = Finding::new(
+            "records-retried",
+            format!("members fail to process records of {topic}/{}", it.partition),
+        )
+        .evidence(format!(
+            "it retries {}, until share.delivery.count.limit",
+            plural(it.retried, "record")
+        ))
+        .evidence(self.summary());
+        let command = format!(
+            "varve consume {topic} -p {} -o {} -n 1",
+            it.partition,
+            it.committed.max(it.unread.log_start)
+        );
+        Some(finding.next("see the logs of the members, and the oldest unfinished record", command))
+    }
+
     fn missing_topics(&self) -> Option<Finding> {
         let topic = self.lag.missing_topics.first()?;
         let finding = Finding::new(
@@ -488,7 +574,11 @@ impl Case<'_> {
     }
 
     async fn hot_key(&self, client: &Client) -> Option<Finding> {
-        let (topic, lag) = self.lag.partitions().max_by_key(|(_, it)| it.unread.records)?;
+        let (topic, lag) = self
+            .lag
+            .partitions()
+            .max_by_key(|(_, it)| it.unread.records)
+            .filter(|_| !self.lag.is_share())?;
         let all = self.lag.topics.iter().find(|it| it.topic == topic)?;
         let own = lag.unread.records;
         let mean = (all.records - own).checked_div(all.partitions.len() as i64 - 1)?;
@@ -545,6 +635,7 @@ impl Case<'_> {
         let partitions = lag.partitions().count();
         let advice = match self.group.members.len() < partitions {
             _ if lag.members == 0 => "its consumers choose their partitions themselves, so make them faster or divide the partitions among more".to_owned(),
+            _ if lag.is_share() => "add members, or let each process more records at once; share.partition.max.record.locks limits those of a partition".to_owned(),
             true => format!(
                 "add members: it has {} for {}",
                 plural(lag.members, "member"),

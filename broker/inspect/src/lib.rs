@@ -20,6 +20,6 @@ pub mod units;
 pub use doctor::doctor;
 pub use facts::{Facts, ask_each};
 pub use finding::Finding;
-pub use group::why_group;
+pub use group::{check_dead_letter_topic, why_group};
 pub use partition::why_partition;
 pub use slow::why_slow;

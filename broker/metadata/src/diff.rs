@@ -36,6 +36,7 @@ pub fn diff(old: &MetadataImage, new: &MetadataImage) -> Delta {
         broker_epoch_last: _,
         topics_created: _,
         security: _,
+        group_configs: _,
     } = new;
     diff_brokers(&old.brokers, brokers, &mut delta);
     diff_topics(&old.topics, topics, &mut delta);

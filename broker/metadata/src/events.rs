@@ -171,6 +171,12 @@ impl EntryEvents {
                 };
                 self.push(EventKind::Config, subject, || config_change(config));
             }
+            MetadataRecord::GroupConfig(it) => {
+                self.push(EventKind::Config, Subject::Cluster, || {
+                    // Events are visible to users who may not describe the group.
+                    format!("{} of a group changed", it.name)
+                })
+            }
             MetadataRecord::ClusterVersion(it) => {
                 self.push(EventKind::Config, Subject::Cluster, || {
                     format!("cluster version {}", it.version)

@@ -18,7 +18,7 @@ use super::topic_image::{PartitionImage, TopicImage};
 use crate::security_image::SecurityImage;
 use crate::shared_list::SharedList;
 use crate::shared_map::SharedMap;
-use crate::topic_config::{ConfigLayers, ConfigMap, StaticConfig};
+use crate::topic_config::{ConfigLayers, ConfigMap, GroupValues, StaticConfig};
 
 /// All metadata, as of one index of the metadata log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,6 +36,8 @@ pub struct MetadataImage {
     pub(crate) partition_count: usize,
     pub(crate) broker_configs: BTreeMap<BrokerId, Arc<ConfigMap>>,
     pub(crate) cluster_configs: Arc<ConfigMap>,
+    /// Invariant: no map is empty.
+    pub(crate) group_configs: Arc<BTreeMap<Arc<str>, Arc<ConfigMap>>>,
     /// `None` until the first broker has registered.
     pub(crate) cluster_settings: Option<Arc<ConfigMap>>,
     pub(crate) producer_ids: Option<ProducerIdsImage>,
@@ -200,6 +202,18 @@ impl MetadataImage {
     #[must_use]
     pub fn cluster_configs(&self) -> &ConfigMap {
         &self.cluster_configs
+    }
+
+    /// The settings of a group, which need not exist.
+    #[must_use]
+    pub fn group_values(&self, group: &str) -> GroupValues<'_> {
+        static EMPTY: ConfigMap = ConfigMap::new();
+        GroupValues(self.group_configs.get(group).map_or(&EMPTY, Arc::as_ref))
+    }
+
+    /// The groups that have settings, sorted by name.
+    pub fn configured_groups(&self) -> impl ExactSizeIterator<Item = &str> {
+        self.group_configs.keys().map(|group| &**group)
     }
 
     /// The first values of the settings of the whole cluster. A registered broker always has them.

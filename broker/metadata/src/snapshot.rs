@@ -8,8 +8,9 @@ use super::codec::encode_batch;
 use super::image::{MetadataImage, ProducerIdsImage};
 use super::record::{
     AclRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord, ConfigRecord,
-    ConfigTarget, LostDirectoriesRecord, MetadataRecord, PartitionRecord, ProducerIdBlockRecord,
-    QuotaRecord, RoleMemberRecord, SecretRecord, TopicRecord, TopicsCreatedRecord,
+    ConfigTarget, GroupConfigRecord, LostDirectoriesRecord, MetadataRecord, PartitionRecord,
+    ProducerIdBlockRecord, QuotaRecord, RoleMemberRecord, SecretRecord, TopicRecord,
+    TopicsCreatedRecord,
 };
 use super::topic_image::{PartitionImage, TopicImage};
 use crate::security_image::{SecurityImage, User};
@@ -29,6 +30,7 @@ impl MetadataImage {
             topics,
             broker_configs,
             cluster_configs,
+            group_configs,
             cluster_settings,
             producer_ids,
             topics_created,
@@ -72,6 +74,12 @@ impl MetadataImage {
             records.push(TopicsCreatedRecord { count: *topics_created }.into());
         }
         push_security_records(security, &mut records);
+        for (group, configs) in group_configs.iter() {
+            records.extend(configs.iter().map(|(name, value)| {
+                let (group, name, value) = (group.to_string(), name.clone(), Some(value.clone()));
+                MetadataRecord::from(GroupConfigRecord { group, name, value })
+            }));
+        }
         records
     }
 

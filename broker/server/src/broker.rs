@@ -19,6 +19,7 @@ use varve_runtime::turns::Turns;
 use varve_runtime::{Executor, clock};
 use varve_storage::{AnyDisk, AppendOrigin, Disk};
 
+use crate::connections::{ClosedConnection, Connections};
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::TransactionCoordinator;
 use crate::coordinator::transactions::marker_writer::MarkerWriter;
@@ -32,6 +33,7 @@ use crate::lease::Lease;
 use crate::metadata_log::MetadataHandle;
 use crate::response_cache::ResponseCache;
 use crate::security::Security;
+use crate::share::ShareLeader;
 
 /// After this time without a successful heartbeat, the broker may be fenced. The controller fences a
 /// broker after one second. The remaining time allows for the election of another controller.
@@ -58,6 +60,8 @@ pub struct Broker {
     pub memory: Memory,
     pub(crate) disk: AnyDisk,
     pub(crate) fetch_sessions: SessionCache,
+    pub(crate) shares: ShareLeader,
+    pub(crate) connections: Connections,
     pub(crate) metadata_responses: ResponseCache,
     pub(crate) marker_writer: MarkerWriter,
     pub(crate) verified_partitions: Arc<VerifiedPartitions>,
@@ -115,6 +119,17 @@ impl Broker {
     pub(crate) fn has_lost_controller(&self) -> bool {
         let silent_ms = self.lease.silent_ms(clock::monotonic());
         self.forwarder.is_some() && silent_ms.is_none_or(|ms| ms > HEARTBEAT_SILENCE_MS_MAX)
+    }
+
+    pub(crate) fn on_connection_closed(&self, closed: ClosedConnection) {
+        if closed.has_share_session {
+            self.shares.on_disconnected(closed.id);
+        }
+        // Clients also leave a broker that is sick or cut off.
+        let is_healthy = self.is_up_to_date() && !self.is_ejected() && !*self.is_suspended.borrow();
+        if is_healthy && self.config.groups.remove_disconnected_members {
+            self.groups.on_disconnected(closed.members, closed.id);
+        }
     }
 
     pub(crate) fn on_incident(&self, occurrence: Occurrence<'_>) {

@@ -19,6 +19,7 @@
 
 mod balancing;
 pub mod broker;
+mod connections;
 pub mod coordinator;
 mod forward;
 mod handlers;
@@ -38,6 +39,7 @@ pub mod recovery;
 mod response_cache;
 mod secrets;
 mod security;
+mod share;
 pub mod start_error;
 
 pub use handlers::permissions_table;

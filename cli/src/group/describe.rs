@@ -6,6 +6,7 @@ use serde_json::json;
 use varve_client::{Admin, Client, GroupDescription, GroupLag, PartitionLag, TopicPartition};
 use varve_inspect::units::{plural, span};
 
+use super::lookup;
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
 use crate::name_filter::NameFilter;
@@ -59,29 +60,44 @@ pub(super) async fn describe(
         if !arguments.no_lag_time {
             lags.measure_time(&client).await;
         }
+        let group_type = if measured.group_type.is_empty() {
+            &group.protocol_type
+        } else {
+            &measured.group_type
+        };
         let commits = lags.commit_table(&group);
         let topics = lags.topic_table();
+        let retried: i64 = measured.partitions().map(|(_, it)| i64::from(it.retried)).sum();
+        let failed: i64 = measured.partitions().map(|(_, it)| i64::from(it.failed)).sum();
         documents.push(json!({
             "group": group.group,
             "coordinator": group.coordinator,
+            "type": group_type,
             "state": group.state,
             "balancer": group.protocol,
             "members": group.members.len(),
             "total_lag": lags.total(),
+            "retried": retried,
+            "failed": failed,
             "topics": topics.json(),
             "commits": commits.json(),
         }));
         let style = Style::of_stdout();
         let summary = format!(
-            "GROUP        {}\nCOORDINATOR  {}\nSTATE        {}\nBALANCER     {}\nMEMBERS      {}\n\
+            "GROUP        {}\nTYPE         {}\nCOORDINATOR  {}\nSTATE        {}\nBALANCER     {}\nMEMBERS      {}\n\
              TOTAL-LAG    {}",
             one_line(&group.group),
+            one_line(group_type),
             group.coordinator,
             group.state,
             one_line(if group.protocol.is_empty() { "-" } else { &group.protocol }),
             group.members.len(),
             lags.total(),
         );
+        let summary = match measured.is_share() {
+            true => format!("{summary}\nRETRIED      {retried}\nFAILED       {failed}"),
+            false => summary,
+        };
         texts.push(if arguments.print_summary {
             summary
         } else if arguments.print_topics {
@@ -105,9 +121,9 @@ async fn matching(admin: &Admin, arguments: &DescribeArgs) -> Result<Vec<String>
         return Ok(arguments.groups.clone());
     }
     let filter = NameFilter::new(&arguments.groups, true)?;
-    let coordinators = super::coordinators(admin).await;
+    let coordinators = lookup::coordinators(admin).await;
     let groups = admin.list_groups(&[], &[]).await?;
-    super::check_complete(admin, &coordinators).await?;
+    lookup::check_complete(admin, &coordinators).await?;
     let names: Vec<String> =
         groups.into_iter().map(|group| group.group).filter(|name| filter.accepts(name)).collect();
     if names.is_empty() {
@@ -153,9 +169,22 @@ impl Lags {
         measured: &GroupLag,
     ) -> Result<Self, CliError> {
         let mut partitions: BTreeMap<TopicPartition, Lag> = BTreeMap::new();
-        for (at, committed) in admin.list_group_offsets(&group.group, None).await? {
-            let committed = committed?.map(|committed| committed.offset);
-            partitions.insert(at, Lag { committed, ..Lag::default() });
+        if group.is_share() {
+            for (at, offset) in admin.list_share_offsets(&group.group).await? {
+                let offset = offset?;
+                partitions.insert(
+                    at,
+                    Lag {
+                        committed: offset.start,
+                        unread: offset.lag.or(Some(0).filter(|_| offset.start.is_none())),
+                        ..Lag::default()
+                    },
+                );
+            }
+        } else {
+            let positions = lookup::positions_of(admin, &group.group, false).await?.into_iter();
+            partitions
+                .extend(positions.map(|(at, committed)| (at, Lag { committed, ..Lag::default() })));
         }
         for at in group.members.iter().flat_map(|member| &member.assignment) {
             partitions.entry(at.clone()).or_default();

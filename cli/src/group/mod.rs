@@ -1,16 +1,20 @@
-//! `varve group`: lists, describes and deletes consumer groups, and changes their committed
-//! offsets.
+//! `varve group`: lists, describes and deletes groups, and changes their offsets and settings.
 
 mod describe;
+pub(crate) mod lookup;
 mod seek;
 
 use clap::Subcommand;
 use regex::Regex;
-use varve_client::{Admin, TopicPartition};
+use varve_client::{Admin, ConfigChange, ConfigResource, TopicPartition};
+use varve_inspect::units::plural;
+use varve_metadata::topic_config::GROUP_CONFIGS;
 
+use self::lookup::{check_complete, coordinators, is_share};
 use super::connection::ConnectionArgs;
 use super::exit::{CliError, EXIT_FAILED};
-use super::output::{OutputArgs, confirm};
+use super::output::{OutputArgs, confirm, print_note, print_text};
+use super::style::one_line;
 use super::table::{Cell, Table};
 
 /// The commands about consumer groups.
@@ -22,6 +26,8 @@ pub(crate) enum GroupCommand {
     /// Describe groups: state, members, committed offsets and lag
     #[command(visible_alias = "info")]
     Describe(describe::DescribeArgs),
+    /// Show or change the settings of a consumer group or a share group
+    Config(ConfigArgs),
     /// Change the committed offsets of a group without members
     Seek(seek::SeekArgs),
     /// Delete groups and their committed offsets
@@ -35,6 +41,24 @@ pub(crate) struct ListArgs {
     /// Only groups in these states, such as Stable,Empty
     #[arg(short, long, value_delimiter = ',', value_name = "LIST")]
     states: Vec<String>,
+    /// Only groups of these types
+    #[arg(short, long, value_delimiter = ',', value_name = "LIST", value_parser = ["classic", "consumer", "share"])]
+    types: Vec<String>,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ConfigArgs {
+    /// Group id; the group need not exist yet
+    #[arg(value_name = "GROUP")]
+    group: String,
+    /// New values, such as share.retry.backoff.ms=1000
+    #[arg(value_name = "KEY=VALUE")]
+    settings: Vec<String>,
+    /// Reset this key to its default
+    #[arg(long, value_name = "KEY")]
+    reset: Vec<String>,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -70,6 +94,7 @@ pub(crate) async fn run(
     match command {
         GroupCommand::List(arguments) => list(connection, arguments).await,
         GroupCommand::Describe(arguments) => describe::describe(connection, arguments).await,
+        GroupCommand::Config(arguments) => config(connection, arguments).await,
         GroupCommand::Seek(arguments) => seek::seek(connection, arguments).await,
         GroupCommand::Delete(arguments) => delete(connection, arguments).await,
         GroupCommand::OffsetDelete(arguments) => offset_delete(connection, arguments).await,
@@ -80,30 +105,51 @@ async fn list(connection: &ConnectionArgs, arguments: &ListArgs) -> Result<(), C
     let admin = connection.connect_within(describe::API_TIMEOUT).await?.admin();
     let states: Vec<&str> = arguments.states.iter().map(String::as_str).collect();
     let coordinators = coordinators(&admin).await;
-    let mut groups = admin.list_groups(&states, &[]).await?;
+    let types: Vec<&str> = arguments.types.iter().map(String::as_str).collect();
+    let mut groups = admin.list_groups(&states, &types).await?;
     let completeness = check_complete(&admin, &coordinators).await;
     groups.sort_by(|left, right| left.group.cmp(&right.group));
-    let mut table = Table::new(["BROKER", "GROUP", "STATE"]);
+    let mut table = Table::new(["BROKER", "GROUP", "STATE", "TYPE"]);
     for group in groups {
-        table.row([group.coordinator.into(), group.group.into(), group.state.into()]);
+        table.row([
+            group.coordinator.into(),
+            group.group.into(),
+            group.state.into(),
+            group.group_type.into(),
+        ]);
     }
     table.print(&arguments.output).and(completeness)
 }
 
-/// The leaders of the partitions that store groups. Empty if the user may not describe them.
-async fn coordinators(admin: &Admin) -> Vec<Option<i32>> {
-    let described = admin.describe_topic("__consumer_offsets").await.into_iter();
-    described.flat_map(|topic| topic.partitions).map(|partition| partition.leader).collect()
-}
-
-/// Each broker lists only the groups that it coordinates. So a list is complete only if each
-/// partition had the same leader before and after it.
-async fn check_complete(admin: &Admin, before: &[Option<i32>]) -> Result<(), CliError> {
-    if before.is_empty() || (!before.contains(&None) && coordinators(admin).await == before) {
-        return Ok(());
+async fn config(connection: &ConnectionArgs, arguments: &ConfigArgs) -> Result<(), CliError> {
+    let mut changes = crate::config::parse_settings(&arguments.settings, GROUP_CONFIGS)?;
+    changes.extend(arguments.reset.iter().map(ConfigChange::delete));
+    let (admin, group) =
+        (connection.admin().await?, ConfigResource::Group(arguments.group.clone()));
+    if !changes.is_empty() {
+        admin.alter_config(&group, &changes, false).await?;
+        if let Some(finding) =
+            varve_inspect::check_dead_letter_topic(&admin, &arguments.group).await
+        {
+            print_note(&format!(
+                "Failed records can get stuck, because {}. Run {}",
+                finding.cause, finding.command
+            ));
+        }
+        return print_text(&format!(
+            "{} of group {} changed",
+            plural(changes.len(), "setting"),
+            one_line(&arguments.group)
+        ));
     }
-    Err(CliError::failed("groups may be missing, because coordinators are down or have just moved")
-        .help("try again, or run varve why slow"))
+    let mut entries = admin.describe_config(&group).await?;
+    entries.sort_by_key(|it| (it.is_default(), it.name.clone()));
+    let mut table = Table::new(["KEY", "VALUE", "SOURCE"]);
+    for entry in entries {
+        let source = if entry.is_default() { "default" } else { "group" };
+        table.row([entry.name.into(), entry.value.into(), source.into()]);
+    }
+    table.print(&arguments.output)
 }
 
 async fn delete(connection: &ConnectionArgs, arguments: &DeleteArgs) -> Result<(), CliError> {
@@ -130,6 +176,9 @@ async fn offset_delete(
 ) -> Result<(), CliError> {
     let form = Regex::new(r"^([^:]+)(?::([0-9,]+))?$").map_err(CliError::failed)?;
     let admin = connection.admin().await?;
+    if is_share(&admin, &arguments.group).await {
+        return delete_share_offsets(&admin, arguments).await;
+    }
     let committed = admin.list_group_offsets(&arguments.group, None).await?;
     let mut partitions = Vec::new();
     for word in &arguments.topics {
@@ -159,6 +208,22 @@ async fn offset_delete(
     for (at, result) in results {
         has_failed |= result.is_err();
         table.row([at.topic.to_string().into(), at.partition.into(), Cell::status(result)]);
+    }
+    table.print(&arguments.output)?;
+    if has_failed { Err(CliError::reported(EXIT_FAILED)) } else { Ok(()) }
+}
+
+async fn delete_share_offsets(admin: &Admin, arguments: &OffsetDeleteArgs) -> Result<(), CliError> {
+    let topics: Vec<&str> = arguments.topics.iter().map(String::as_str).collect();
+    if topics.iter().any(|it| it.contains(':')) {
+        return Err(CliError::usage("a share group can only forget whole topics")
+            .help("to move partitions: varve group seek"));
+    }
+    let results = admin.delete_share_offsets(&arguments.group, &topics).await?;
+    let has_failed = results.iter().any(|(_, result)| result.is_err());
+    let mut table = Table::new(["TOPIC", "STATUS"]);
+    for (topic, result) in results {
+        table.row([topic.into(), Cell::status(result)]);
     }
     table.print(&arguments.output)?;
     if has_failed { Err(CliError::reported(EXIT_FAILED)) } else { Ok(()) }

@@ -7,6 +7,7 @@ use varve_client::{
     Admin, AdminError, CommittedOffset, IsolationLevel, OffsetSpec, TopicPartition,
 };
 
+use super::lookup;
 use crate::connection::ConnectionArgs;
 use crate::exit::{CliError, EXIT_FAILED};
 use crate::offsets::{OffsetRange, Position};
@@ -35,6 +36,9 @@ pub(crate) struct SeekArgs {
     /// Allow topics without committed offsets of the group
     #[arg(long)]
     allow_new_topics: bool,
+    /// The group is a share group; create it and add the topics if necessary
+    #[arg(long)]
+    share: bool,
     /// Print the new offsets without committing them
     #[arg(long)]
     dry_run: bool,
@@ -47,12 +51,11 @@ pub(super) async fn seek(
     arguments: &SeekArgs,
 ) -> Result<(), CliError> {
     let admin = connection.admin().await?;
-    let mut prior: BTreeMap<TopicPartition, i64> = BTreeMap::new();
-    for (at, committed) in admin.list_group_offsets(&arguments.group, None).await? {
-        if let Ok(Some(committed)) = committed {
-            prior.insert(at, committed.offset);
-        }
+    if arguments.share {
+        lookup::check_type(&admin, &arguments.group, true).await?;
     }
+    let is_share = arguments.share || lookup::is_share(&admin, &arguments.group).await;
+    let prior = known_positions(&admin, &arguments.group, is_share).await?;
     let wanted = wanted_offsets(&admin, arguments, &prior).await?;
     if wanted.is_empty() && arguments.to.is_none() {
         return Err(CliError::failed("the source has no offsets for these topics"));
@@ -62,15 +65,17 @@ pub(super) async fn seek(
             "group {} has no committed offsets to change",
             arguments.group
         ))
-        .help("to commit offsets of new topics, use --topics LIST --allow-new-topics"));
+        .help("to commit offsets of new topics, use --topics LIST --allow-new-topics, or --share for a share group"));
     }
     check_ends(&admin, &wanted).await?;
-    let offsets: Vec<(TopicPartition, CommittedOffset)> =
-        wanted.iter().map(|(at, offset)| (at.clone(), CommittedOffset::new(*offset))).collect();
+    let offsets = wanted.iter().map(|(at, offset)| (at.clone(), *offset));
     let results: Vec<(TopicPartition, Result<(), AdminError>)> = if arguments.dry_run {
-        offsets.into_iter().map(|(at, _)| (at, Ok(()))).collect()
+        offsets.map(|(at, _)| (at, Ok(()))).collect()
+    } else if is_share {
+        admin.alter_share_offsets(&arguments.group, &Vec::from_iter(offsets)).await?
     } else {
-        admin.alter_group_offsets(&arguments.group, &offsets).await?
+        let offsets = offsets.map(|(at, offset)| (at, CommittedOffset::new(offset)));
+        admin.alter_group_offsets(&arguments.group, &Vec::from_iter(offsets)).await?
     };
     let mut table = Table::new(["TOPIC", "PARTITION", "PRIOR-OFFSET", "CURRENT-OFFSET", "ERROR"]);
     let mut has_failed = false;
@@ -93,6 +98,15 @@ pub(super) async fn seek(
     if has_failed { Err(CliError::reported(EXIT_FAILED)) } else { Ok(()) }
 }
 
+async fn known_positions(
+    admin: &Admin,
+    group: &str,
+    is_share: bool,
+) -> Result<BTreeMap<TopicPartition, i64>, AdminError> {
+    let positions = lookup::positions_of(admin, group, is_share).await?.into_iter();
+    Ok(positions.filter_map(|(at, offset)| Some((at, offset?))).collect())
+}
+
 async fn wanted_offsets(
     admin: &Admin,
     arguments: &SeekArgs,
@@ -100,11 +114,7 @@ async fn wanted_offsets(
 ) -> Result<BTreeMap<TopicPartition, i64>, CliError> {
     let mut wanted = BTreeMap::new();
     if let Some(group) = &arguments.to_group {
-        for (at, committed) in admin.list_group_offsets(group, None).await? {
-            if let Some(committed) = committed? {
-                wanted.insert(at, committed.offset);
-            }
-        }
+        wanted = known_positions(admin, group, lookup::is_share(admin, group).await).await?;
     } else if let Some(path) = &arguments.to_file {
         let text = std::fs::read_to_string(path)
             .map_err(|error| CliError::failed(format!("{}: {error}", path.display())))?;
@@ -128,14 +138,16 @@ async fn wanted_offsets(
         .map(|at| &*at.topic)
         .filter(|topic| !prior.keys().any(|at| *at.topic == **topic))
         .collect();
-    if !new.is_empty() && !arguments.allow_new_topics {
+    if !new.is_empty() && !arguments.allow_new_topics && !arguments.share {
         let names: Vec<&str> = new.into_iter().collect();
         return Err(CliError::failed(format!(
             "group {} has no committed offsets for {}",
             arguments.group,
             names.join(", ")
         ))
-        .help("to commit offsets of new topics, use --allow-new-topics"));
+        .help(
+            "to commit offsets of new topics, use --allow-new-topics, or --share for a share group",
+        ));
     }
     Ok(wanted)
 }

@@ -2,16 +2,21 @@
 
 use super::call::{ResponseOutcome, again_or, check, is_target_unavailable};
 use super::{Admin, PerSubject, only};
-use crate::consumer_protocol::Assignment;
 use crate::error::{AdminError, ErrorContext};
 use crate::net::Target;
 use crate::record::TopicPartition;
 use bytes::Bytes;
+use varve_protocol::consumer_protocol::Assignment;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{
-    DeleteGroupsRequest, DescribeGroupsRequest, ListGroupsRequest,
+    ConsumerGroupDescribeRequest, DeleteGroupsRequest, DescribeGroupsRequest, ListGroupsRequest,
+    ShareGroupDescribeRequest,
+    consumer_group_describe::DescribedAssignment,
     describe_groups::{DescribedGroup, DescribedGroupMember},
 };
+
+const DESCRIBE: &str = "describing a group";
+const SHARE: &str = "share";
 
 /// One line of a list of groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -140,7 +145,77 @@ impl Admin {
     /// # Errors
     /// The broker's rejection, or a failed request.
     pub async fn describe_group(&self, group: &str) -> Result<GroupDescription, AdminError> {
-        const WHAT: &str = "describing a group";
+        // Apache Kafka has another request for each type of group.
+        match self.describe_classic_group(group).await {
+            Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => {
+                match self.describe_consumer_group(group).await {
+                    Ok(described) => Ok(described),
+                    Err(_) => self.describe_share_group(group).await.map_err(|_| error),
+                }
+            }
+            described => described,
+        }
+    }
+
+    async fn describe_consumer_group(&self, group: &str) -> Result<GroupDescription, AdminError> {
+        let request = |_version| ConsumerGroupDescribeRequest {
+            group_ids: vec![group.to_owned()],
+            ..Default::default()
+        };
+        self.call(DESCRIBE, Target::GroupCoordinator(group), request, |mut response, attempt| {
+            let found = response.groups.pop().unwrap_or_default();
+            check(DESCRIBE, found.error_code, None, ErrorContext::group(group))?;
+            let members = found.members.into_iter().map(|it| MemberDescription {
+                group_instance_id: it.instance_id,
+                ..MemberDescription::assigned(
+                    it.member_id,
+                    it.client_id,
+                    it.client_host,
+                    &it.assignment,
+                )
+            });
+            Ok(ResponseOutcome::Done(GroupDescription {
+                group: found.group_id,
+                state: found.group_state,
+                protocol_type: "consumer".to_owned(),
+                protocol: found.assignor_name,
+                coordinator: attempt.connection.broker().unwrap_or(-1),
+                members: members.collect(),
+            }))
+        })
+        .await
+    }
+
+    async fn describe_share_group(&self, group: &str) -> Result<GroupDescription, AdminError> {
+        let request = |_version| ShareGroupDescribeRequest {
+            group_ids: vec![group.to_owned()],
+            ..Default::default()
+        };
+        self.call(DESCRIBE, Target::GroupCoordinator(group), request, |mut response, attempt| {
+            let found = response.groups.pop().unwrap_or_default();
+            check(DESCRIBE, found.error_code, None, ErrorContext::group(group))?;
+            let members = found.members.into_iter().map(|it| {
+                MemberDescription::assigned(
+                    it.member_id,
+                    it.client_id,
+                    it.client_host,
+                    &it.assignment,
+                )
+            });
+            Ok(ResponseOutcome::Done(GroupDescription {
+                group: found.group_id,
+                state: found.group_state,
+                protocol_type: SHARE.to_owned(),
+                protocol: found.assignor_name,
+                coordinator: attempt.connection.broker().unwrap_or(-1),
+                members: members.collect(),
+            }))
+        })
+        .await
+    }
+
+    async fn describe_classic_group(&self, group: &str) -> Result<GroupDescription, AdminError> {
+        const WHAT: &str = DESCRIBE;
         self.call(
             WHAT,
             Target::GroupCoordinator(group),
@@ -216,6 +291,12 @@ impl Admin {
 }
 
 impl GroupDescription {
+    /// Whether this is a share group. Its offsets have their own calls, such as
+    /// [`Admin::list_share_offsets`].
+    pub fn is_share(&self) -> bool {
+        self.protocol_type == SHARE
+    }
+
     fn from_wire(group: DescribedGroup, coordinator: i32) -> Self {
         GroupDescription {
             group: group.group_id,
@@ -229,6 +310,26 @@ impl GroupDescription {
 }
 
 impl MemberDescription {
+    fn assigned(
+        member_id: String,
+        client_id: String,
+        client_host: String,
+        assignment: &DescribedAssignment,
+    ) -> Self {
+        let topics = assignment.topic_partitions.iter();
+        let assignment = topics.flat_map(|topic| {
+            topic.partitions.iter().map(|it| TopicPartition::new(&topic.topic_name, *it))
+        });
+        Self {
+            member_id,
+            group_instance_id: None,
+            client_id,
+            client_host,
+            assignment: assignment.collect(),
+            metadata: Bytes::new(),
+        }
+    }
+
     fn from_wire(member: DescribedGroupMember) -> Self {
         let assignment =
             Assignment::decode(member.member_assignment).map(|a| a.partitions).unwrap_or_default();

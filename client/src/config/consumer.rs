@@ -132,6 +132,22 @@ impl AssignmentStrategy {
     }
 }
 
+/// How the members of a group agree on their partitions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum GroupProtocol {
+    /// `Consumer` if the broker and the group accept it, otherwise `Classic`. It is also `Classic`
+    /// with a setting that only `Classic` has, and for a static member, which can then replace a
+    /// crashed process at once.
+    #[default]
+    Auto,
+    /// One member assigns the partitions, and all members take part in each rebalance.
+    Classic,
+    /// The broker assigns the partitions, and only those that move are paused (KIP-848). The broker
+    /// also chooses the session timeout and the heartbeat interval.
+    Consumer,
+}
+
 /// How a consumer fetches, shares partitions and commits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -142,7 +158,12 @@ pub struct ConsumerConfig {
     /// Which offsets are committed, and when. `enable.auto.commit=true` selects `Polled`, `false`
     /// selects `Manual`; `auto.commit.interval.ms` sets how often.
     pub commit: CommitPolicy,
-    /// Strategies in order of preference. `partition.assignment.strategy`.
+    /// `group.protocol`.
+    pub group_protocol: GroupProtocol,
+    /// The assignor that this member asks the broker for: `uniform` or `range`. Only for the
+    /// protocol `Consumer`. `group.remote.assignor`.
+    pub remote_assignor: Option<String>,
+    /// Strategies of the classic protocol, in order of preference. `partition.assignment.strategy`.
     pub assignment_strategies: Vec<AssignmentStrategy>,
     /// Name under which this member keeps its partitions through a restart (KIP-345).
     /// `group.instance.id`.
@@ -196,6 +217,8 @@ impl Default for ConsumerConfig {
         ConsumerConfig {
             auto_offset_reset: OffsetReset::Latest,
             commit: CommitPolicy::default(),
+            group_protocol: GroupProtocol::Auto,
+            remote_assignor: None,
             assignment_strategies: vec![
                 AssignmentStrategy::Range,
                 AssignmentStrategy::CooperativeSticky,
@@ -221,6 +244,22 @@ impl Default for ConsumerConfig {
 }
 
 impl ConsumerConfig {
+    /// Whether the member starts with the protocol of KIP-848.
+    pub(crate) fn prefers_consumer_protocol(&self) -> bool {
+        let classic_settings = |it: &Self| {
+            (
+                it.assignment_strategies.clone(),
+                it.session_timeout,
+                it.heartbeat_interval,
+                it.group_instance_id.is_some(),
+            )
+        };
+        match self.group_protocol {
+            GroupProtocol::Auto => classic_settings(self) == classic_settings(&Self::default()),
+            protocol => protocol == GroupProtocol::Consumer,
+        }
+    }
+
     /// Checks values that depend on each other.
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         if self.assignment_strategies.is_empty() {

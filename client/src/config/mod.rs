@@ -11,7 +11,9 @@ mod security;
 mod table;
 
 pub use client::ClientConfig;
-pub use consumer::{AssignmentStrategy, CommitPolicy, ConsumerConfig, IsolationLevel, OffsetReset};
+pub use consumer::{
+    AssignmentStrategy, CommitPolicy, ConsumerConfig, GroupProtocol, IsolationLevel, OffsetReset,
+};
 pub use producer::{Partitioner, ProducerConfig};
 pub use property::ConfigError;
 pub use sasl::{SaslConfig, SaslMechanism};

@@ -3,7 +3,8 @@
 use super::Consumer;
 use crate::client::Client;
 use crate::config::{
-    AssignmentStrategy, CommitPolicy, ConfigError, ConsumerConfig, IsolationLevel, OffsetReset,
+    AssignmentStrategy, CommitPolicy, ConfigError, ConsumerConfig, GroupProtocol, IsolationLevel,
+    OffsetReset,
 };
 use crate::error::ConnectError;
 use crate::record::TopicPartition;
@@ -148,6 +149,12 @@ impl ConsumerBuilder {
     /// Fetching pauses while this many bytes are buffered.
     pub fn prefetch_bytes_max(mut self, bytes: usize) -> Self {
         self.config.prefetch_bytes_max = bytes;
+        self
+    }
+
+    /// How the members of the group agree on their partitions.
+    pub fn group_protocol(mut self, protocol: GroupProtocol) -> Self {
+        self.config.group_protocol = protocol;
         self
     }
 

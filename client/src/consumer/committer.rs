@@ -278,7 +278,9 @@ fn read_response(response: OffsetCommitResponse, offsets: &[Committable]) -> Com
                     return CommitOutcome::Fenced(code);
                 }
                 // The member is still part of the group. Only its generation is outdated.
-                ErrorCode::RebalanceInProgress | ErrorCode::IllegalGeneration => {
+                ErrorCode::RebalanceInProgress
+                | ErrorCode::IllegalGeneration
+                | ErrorCode::StaleMemberEpoch => {
                     return CommitOutcome::Rebalancing;
                 }
                 ErrorCode::GroupAuthorizationFailed | ErrorCode::InvalidGroupId => {

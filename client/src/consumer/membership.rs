@@ -1,5 +1,6 @@
-//! Membership in a group (classic protocol): join, assign partitions, send heartbeats, revoke
-//! partitions.
+//! Membership in a group: join, receive partitions, send heartbeats, revoke partitions.
+//!
+//! With the protocol of KIP-848, heartbeats do all of that (`reconciling`). The classic one has phases:
 //!
 //! ```text
 //!         ┌────────────────────── rebalance ─────────────────────┐
@@ -37,6 +38,7 @@ use varve_protocol::messages::leave_group::MemberIdentity;
 use varve_protocol::wire::Request;
 
 mod joining;
+mod reconciling;
 mod stable;
 
 /// How long after the rebalance timeout a broker may respond to a join.
@@ -58,6 +60,11 @@ pub(super) struct GroupMember<'a> {
     /// Number of partitions of all the group's topics when this member assigned them; `None` if it is not the leader.
     assignment_snapshot: Option<BTreeMap<Arc<str>, i32>>,
     backoff: Backoff,
+    /// The ID of this member while it uses the protocol of KIP-848. It stays after a fencing, so that
+    /// the coordinator does not wait for an earlier self.
+    own_id: Option<String>,
+    /// The time until the next heartbeat.
+    heartbeat_interval: Duration,
 }
 
 /// The broker that coordinates the group.
@@ -93,6 +100,11 @@ impl<'a> GroupMember<'a> {
             previous: Vec::new(),
             assignment_snapshot: None,
             backoff: config.backoff(),
+            own_id: shared
+                .config
+                .prefers_consumer_protocol()
+                .then(|| shared.cluster.new_member_id()),
+            heartbeat_interval: shared.config.heartbeat_interval,
         }
     }
 
@@ -110,7 +122,7 @@ impl<'a> GroupMember<'a> {
             () = self.participate() => return,
         }
         // Static members come back under the same name and keep their partitions (KIP-345).
-        if shared.config.group_instance_id.is_none() {
+        if shared.config.group_instance_id.is_none() || self.own_id.is_some() {
             self.leave("the consumer was closed", shared.close_deadline()).await;
         }
     }
@@ -118,9 +130,12 @@ impl<'a> GroupMember<'a> {
     /// Joins the group again and again. Returns after an error that no retry can solve.
     async fn participate(&mut self) {
         loop {
-            let step = match self.join().await {
-                Ok(()) => self.stay().await,
-                Err(step) => step,
+            let step = match self.own_id.clone() {
+                Some(id) => self.reconcile(id).await,
+                None => match self.join().await {
+                    Ok(()) => self.stay().await,
+                    Err(step) => step,
+                },
             };
             match step {
                 Step::Rejoin => {}
@@ -289,18 +304,27 @@ impl<'a> GroupMember<'a> {
             return;
         }
         let cluster = &self.shared.cluster;
-        let request = |version: i16| self.leave_request(reason, version);
         let target = Target::GroupCoordinator(self.group);
         let mut backoff = COORDINATOR_BACKOFF;
         loop {
-            let has_moved = match cluster.ask(target, request, deadline).await {
-                Ok((response, _, _)) => is_target_unavailable(response.error_code),
-                Err(error) => {
-                    tracing::debug!(group = self.group, %error, "failed to leave group");
-                    matches!(error, RequestError::Moved { .. })
+            let code = match self.own_id {
+                Some(_) => cluster
+                    .ask(target, |_| self.last_heartbeat(), deadline)
+                    .await
+                    .map(|it| it.0.error_code),
+                None => {
+                    let request = |version| self.leave_request(reason, version);
+                    cluster.ask(target, request, deadline).await.map(|it| it.0.error_code)
                 }
             };
-            if !has_moved {
+            let may_succeed = match code {
+                Ok(code) => is_target_unavailable(code),
+                Err(error) => {
+                    tracing::debug!(group = self.group, %error, "failed to leave group");
+                    matches!(error, RequestError::Moved { .. } | RequestError::Disconnected { .. })
+                }
+            };
+            if !may_succeed || clock::now() >= deadline {
                 break;
             }
             cluster.forget_coordinator(self.group);

@@ -20,6 +20,7 @@ mod progress;
 mod reading;
 mod run;
 mod session;
+mod share;
 mod shared;
 mod state;
 mod sticky_data;
@@ -32,6 +33,7 @@ pub use events::{Event, Events};
 pub use handle::ConsumerHandle;
 pub use page::RecordPage;
 pub use run::{Concurrency, RunError};
+pub use share::{Acknowledgement, ShareConsumer, ShareConsumerBuilder, ShareRecord};
 pub(crate) use transaction::TransactionOffsets;
 
 use std::collections::BTreeSet;

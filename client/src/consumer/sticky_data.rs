@@ -1,10 +1,10 @@
 //! What the sticky strategies of Kafka's Java client keep in a subscription's user data: the partitions of the last
 //! generation and its number (`StickyAssignorUserData` version 1), or the number alone for the cooperative one.
 
-use crate::consumer_protocol::by_topic;
 use crate::record::TopicPartition;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::sync::Arc;
+use varve_protocol::consumer_protocol::by_topic;
 
 pub(super) fn encode(previous: &[TopicPartition], generation: i32) -> Bytes {
     let topics = by_topic(previous);

@@ -1,6 +1,7 @@
 //! Errors: one enum for each operation. Messages state what failed, why, and what to do. All have
 //! `code()`, `is_retriable()`, `is_fatal()` and `possibly_written()`.
 
+mod acknowledge;
 mod admin;
 mod commit;
 mod connect;
@@ -9,6 +10,7 @@ mod context;
 mod produce;
 mod transaction;
 
+pub use acknowledge::AcknowledgeError;
 pub use admin::AdminError;
 pub use commit::CommitError;
 pub use connect::{ConnectError, RequestError};

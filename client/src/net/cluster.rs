@@ -178,6 +178,11 @@ impl Cluster {
         self.environment.draw()
     }
 
+    /// The ID that a member of a consumer group or a share group keeps for its lifetime.
+    pub(crate) fn new_member_id(&self) -> String {
+        format!("{:016x}{:016x}", self.random(), self.random())
+    }
+
     /// Milliseconds since 1970.
     pub(crate) fn wall_ms(&self) -> i64 {
         self.environment.wall_ms()

@@ -89,6 +89,10 @@ impl TopicMetadata {
 }
 
 impl MetadataCache {
+    pub(crate) fn topic_name(&self, id: TopicId) -> Option<&Arc<str>> {
+        self.names.get(&id)
+    }
+
     pub(crate) fn topic(&self, name: &str) -> Option<&Arc<TopicMetadata>> {
         self.topics.get(name)
     }
@@ -98,11 +102,6 @@ impl MetadataCache {
     pub(crate) fn of(topic: TopicMetadata) -> Self {
         let topics = [(Arc::clone(&topic.name), Arc::new(topic))].into();
         Self { topics, ..Self::default() }
-    }
-
-    #[cfg(test)]
-    pub(crate) fn topic_name(&self, id: TopicId) -> Option<&Arc<str>> {
-        self.names.get(&id)
     }
 
     pub(crate) fn partition(&self, topic: &str, partition: i32) -> Option<&PartitionMetadata> {

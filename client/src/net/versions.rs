@@ -45,6 +45,8 @@ pub(super) fn highest_version(api: ApiKey) -> i16 {
         | ApiKey::ElectLeaders
         | ApiKey::DescribeCluster
         | ApiKey::SaslAuthenticate
+        | ApiKey::ShareFetch
+        | ApiKey::ShareAcknowledge
         | ApiKey::DescribeQuorum => 2,
         // Version 0 would drop `validate_only`.
         ApiKey::UpdateFeatures => 2,
@@ -52,6 +54,11 @@ pub(super) fn highest_version(api: ApiKey) -> i16 {
         | ApiKey::AlterPartitionReassignments
         | ApiKey::WriteTxnMarkers
         | ApiKey::SaslHandshake
+        | ApiKey::ConsumerGroupHeartbeat
+        | ApiKey::ConsumerGroupDescribe
+        | ApiKey::ShareGroupHeartbeat
+        | ApiKey::ShareGroupDescribe
+        | ApiKey::DescribeShareGroupOffsets
         | ApiKey::AlterClientQuotas
         | ApiKey::DescribeClientQuotas
         | ApiKey::ListTransactions => 1,

@@ -24,7 +24,9 @@ message! {
     /// The lag and the rebalances of one group.
     pub struct GroupLag, versions 0..=0, flexible 0 {
         group: String = String::new(), 0..;
-        /// As in DescribeGroups.
+        /// "classic", "consumer" or "share".
+        group_type: String = String::new(), 0..;
+        /// As in ListGroups.
         state: String = String::new(), 0..;
         /// When the group entered this state; 0 if that is unknown.
         state_since_ms: i64 = 0, 0..;
@@ -95,6 +97,13 @@ message! {
         /// How long the group needed for the previous goal.
         previous_goal_ms: i64 = 0, 0..;
         unread: Unread = Unread::default(), 0..;
+    } tagged {
+        // In a share group, `committed` is the first unfinished record. This many later ones are
+        // finished, and do not count as unread.
+        0 => finished: i64 = 0, 0..;
+        // The unfinished records whose delivery has failed, and those that wait for the dead-letter topic.
+        1 => retried: i32 = 0, 0..;
+        2 => failed: i32 = 0, 0..;
     }
 
     /// The lag of a group in all its topics at one time.
@@ -109,6 +118,12 @@ message! {
 }
 
 impl GroupLag {
+    /// Whether this is a share group.
+    #[must_use]
+    pub fn is_share(&self) -> bool {
+        self.group_type == "share"
+    }
+
     /// The unread records in all topics.
     #[must_use]
     pub fn records(&self) -> i64 {

@@ -81,8 +81,14 @@ macro_rules! with_apis {
         ListConfigResources = 74, 0..=1, list_config_resources::{ListConfigResourcesRequest, ListConfigResourcesResponse};
         DescribeTopicPartitions = 75, 0..=0, describe_topic_partitions::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
         ShareGroupHeartbeat = 76, 1..=1, share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+        ShareGroupDescribe = 77, 1..=1, share_group_describe::{ShareGroupDescribeRequest, ShareGroupDescribeResponse};
+        ShareFetch = 78, 1..=2, share_fetch::{ShareFetchRequest, ShareFetchResponse};
+        ShareAcknowledge = 79, 1..=2, share_acknowledge::{ShareAcknowledgeRequest, ShareAcknowledgeResponse};
         AddRaftVoter = 80, 0..=0, add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
         RemoveRaftVoter = 81, 0..=0, remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
+        DescribeShareGroupOffsets = 90, 0..=1, describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
+        AlterShareGroupOffsets = 91, 0..=0, alter_share_group_offsets::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
+        DeleteShareGroupOffsets = 92, 0..=0, delete_share_group_offsets::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
         DescribeEvents = 31000, 0..=0, describe_events::{DescribeEventsRequest, DescribeEventsResponse};
         AlterPlacement = 31001, 0..=0, alter_placement::{AlterPlacementRequest, AlterPlacementResponse};
         AlterStopPermit = 31002, 0..=0, alter_stop_permit::{AlterStopPermitRequest, AlterStopPermitResponse};
@@ -105,6 +111,9 @@ macro_rules! with_apis {
         Forward = 30004, 0..=0, forward::{ForwardRequest, ForwardResponse};
         Ping = 30005, 0..=0, ping::{PingRequest, PingResponse};
         CountUnread = 30006, 0..=0, count_unread::{CountUnreadRequest, CountUnreadResponse};
+        StoreWindows = 30007, 0..=0, store_windows::{StoreWindowsRequest, StoreWindowsResponse};
+        AppendDeadLetters = 30008, 0..=0, append_dead_letters::{AppendDeadLettersRequest, AppendDeadLettersResponse};
+        ResumeDeadLetters = 30009, 0..=0, resume_dead_letters::{ResumeDeadLettersRequest, ResumeDeadLettersResponse};
     }
     }};
 }

@@ -15,7 +15,8 @@ pub(crate) fn is_known_difference(codec: &Codec, version: i16) -> bool {
         // It ends at an earlier version.
         ApiKey::ListOffsets => version > 10,
         ApiKey::DescribeLogDirs => version > 4,
-        ApiKey::WriteTxnMarkers => version > 1,
+        ApiKey::WriteTxnMarkers | ApiKey::ShareFetch | ApiKey::ShareAcknowledge => version > 1,
+        ApiKey::DescribeShareGroupOffsets => version > 0,
         ApiKey::OffsetCommit | ApiKey::OffsetFetch if codec.side == Side::Request => version > 9,
         _ => false,
     }

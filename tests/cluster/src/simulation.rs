@@ -5,6 +5,7 @@
 
 #![allow(missing_docs, reason = "the simulator is the main user of this module")]
 
+mod call;
 mod process;
 mod state;
 mod stream;
@@ -25,6 +26,7 @@ use varve_server::http::handle_get;
 use varve_server::lifecycle::{Setup, launch};
 use varve_storage::SimDisk;
 
+pub use self::call::call;
 use self::process::SimThread;
 pub use self::state::{Exit, Timing, WALL_MS};
 use self::state::{Machine, Process, SharedState, State, Thread, drop_tasks, lock_for_change};

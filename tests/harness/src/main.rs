@@ -10,7 +10,7 @@ use serde_json::json;
 use varve_harness::bed::{self, Fault, sandbox};
 use varve_harness::checker::{Progress, check_file};
 use varve_harness::clients::{ClientKind, run_copier};
-use varve_harness::scenarios::{crash, exactly_once, failover, hostile};
+use varve_harness::scenarios::{crash, exactly_once, failover, hostile, queue};
 use varve_harness::{peers, responses};
 
 /// The input is not a history that can be checked (EX_DATAERR).
@@ -41,6 +41,7 @@ enum Command {
     FailoverRounds(failover::Options),
     MixedClients(failover::MixedOptions),
     ExactlyOnceRounds(exactly_once::Options),
+    QueueRounds(queue::Options),
     /// Runs brokers in network namespaces, and injects a different fault in each round. Needs root.
     FaultBed {
         #[command(flatten)]
@@ -64,6 +65,11 @@ enum Command {
         /// Runs the scripts whose names contain this text.
         #[arg(long, default_value = "", value_parser = parse_scripts)]
         only: String,
+    },
+    /// Runs a worker of `queue-rounds`.
+    #[command(hide = true)]
+    Worker {
+        bootstrap: String,
     },
     /// Runs a copier of `exactly-once-rounds`.
     #[command(hide = true)]
@@ -119,6 +125,13 @@ fn main() -> ExitCode {
         }),
         Command::CheckHistory(options) => check_histories(&options),
         Command::CompareAnswers { only } => compare_responses(&only, run.folder.as_deref()),
+        Command::QueueRounds(options) => {
+            run.start(|seed, folder| queue::run(&options, seed, folder))
+        }
+        Command::Worker { bootstrap } => {
+            queue::work(&bootstrap);
+            ExitCode::SUCCESS
+        }
         Command::Copier { process, job } => {
             run_copier(process, &job);
             ExitCode::SUCCESS

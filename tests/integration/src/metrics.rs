@@ -175,7 +175,10 @@ fn use_cluster(cluster: &Cluster) {
             let record = ProducerRecord::new(TOPIC, format!("record {number}"));
             producer.send(record).await.unwrap();
         }
-        let consumer = client.consumer(GROUP).subscribe([TOPIC]);
+        let consumer = client
+            .consumer(GROUP)
+            .subscribe([TOPIC])
+            .group_protocol(varve_client::GroupProtocol::Classic);
         let mut consumer = consumer.auto_offset_reset(OffsetReset::Earliest).build().await.unwrap();
         for _ in 1..RECORDS {
             let record = tokio::time::timeout(PATIENCE, consumer.recv()).await.unwrap();

@@ -4,51 +4,13 @@
 use varve_harness::connection::{commit_request, create_topic_request};
 use varve_harness::process::BrokerProcess;
 use varve_protocol::ErrorCode;
+use varve_protocol::messages::UpdateFeaturesRequest;
 use varve_protocol::messages::update_features::FeatureUpdate;
-use varve_protocol::messages::{
-    ApiVersionsRequest, ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest,
-    ShareGroupHeartbeatRequest, UpdateFeaturesRequest,
-};
-use varve_protocol::wire::ApiKey;
 
-/// librdkafka with `group.protocol=consumer` reported nothing and read nothing, because
-/// ConsumerGroupHeartbeat was not announced. It reports the error of the first heartbeat. The codes are
-/// those of Kafka 4.3.1 with the protocols switched off.
 #[test]
-fn group_protocols_and_features_are_rejected_by_name() {
+fn unknown_features_are_rejected() {
     let broker = BrokerProcess::temporary(&[]);
     let mut connection = broker.connect();
-    let announced = connection.call(0, &ApiVersionsRequest::default()).unwrap().api_keys;
-    for api in [
-        ApiKey::UpdateFeatures,
-        ApiKey::ConsumerGroupHeartbeat,
-        ApiKey::ConsumerGroupDescribe,
-        ApiKey::ShareGroupHeartbeat,
-    ] {
-        assert!(announced.iter().any(|key| key.api_key == api.code()), "{api:?}");
-    }
-    let group_id = "group".to_owned();
-    for version in 0..=1 {
-        let request = ConsumerGroupHeartbeatRequest {
-            group_id: group_id.clone(),
-            subscribed_topic_names: Some(vec!["topic".to_owned()]),
-            ..ConsumerGroupHeartbeatRequest::default()
-        };
-        let response = connection.call(version, &request).unwrap();
-        assert_eq!(response.error_code, ErrorCode::UnsupportedVersion.code());
-        let request = ConsumerGroupDescribeRequest {
-            group_ids: vec![group_id.clone()],
-            ..ConsumerGroupDescribeRequest::default()
-        };
-        let groups = connection.call(version, &request).unwrap().groups;
-        let [group] = &groups[..] else { panic!("{groups:?}") };
-        assert_eq!(group.error_code, ErrorCode::UnsupportedVersion.code());
-        assert_eq!(group.group_id, group_id);
-    }
-    let request = ShareGroupHeartbeatRequest { group_id, ..ShareGroupHeartbeatRequest::default() };
-    let response = connection.call(1, &request).unwrap();
-    assert_eq!(response.error_code, ErrorCode::UnsupportedVersion.code());
-
     let update = FeatureUpdate {
         // The error message quotes the name, and must still fit into a string.
         feature: "x".repeat(32_767),

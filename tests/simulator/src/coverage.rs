@@ -59,6 +59,7 @@ branches! {
     DeadReplicaReplaced => "placement: replica of a dead broker replaced",
     Balanced => "placement: balanced and still",
     RightsRevoked => "access: rights revoked during faults",
+    QueueFinished => "groups: queue finished, consumer group stable",
     MostVotersLost => "recovery: two of three voters lost",
     AllVotersLost => "recovery: all voters lost",
     AllMetadataLost => "recovery: all metadata lost",

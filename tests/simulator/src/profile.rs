@@ -101,6 +101,10 @@ pub struct Profile {
     pub has_disaster: bool,
     /// Whether a second cluster with logins and ACLs runs afterwards.
     pub has_logins: bool,
+    /// Whether a second cluster with a consumer group and a share group runs afterwards.
+    pub has_groups: bool,
+    /// Whether most of the client crate's consumers use the protocol of KIP-848.
+    pub mixes_protocols: bool,
     /// The timestamps of the records.
     pub timestamps: Timestamps,
     /// The interval of the corruption check of all logs on a broker, in runs with damaged disks.
@@ -281,6 +285,8 @@ impl Profile {
             shares_racks: false,
             has_disaster: false,
             has_logins: false,
+            has_groups: false,
+            mixes_protocols: false,
             rolls_often: pick(&[0, 1]) == 1,
             repeats_damage: pick(&[0, 1]) == 1,
             election_wait_ms: pick(&[300, 2_000, 10_000, u64::MAX]).try_into().unwrap_or(-1),
@@ -314,6 +320,8 @@ impl Profile {
         profile.shares_racks = profile.balances && copy.one_in(2);
         profile.has_disaster = copy.one_in(8);
         profile.has_logins = copy.one_in(12);
+        profile.has_groups = copy.one_in(6);
+        profile.mixes_protocols = copy.one_in(2);
         profile
     }
 

@@ -16,6 +16,8 @@ pub struct Bug {
     pub seeds_max: u64,
     /// Whether the search takes minutes.
     pub is_slow: bool,
+    /// Whether the search runs only the cluster with a consumer group and a share group.
+    pub is_in_groups: bool,
     component: Component,
     /// Whether a run with this profile is likely to reveal the bug. The search skips other seeds.
     is_relevant: fn(&Profile) -> bool,
@@ -36,7 +38,7 @@ enum Component {
 }
 
 const fn bug(name: &'static str, component: Component, seeds_max: u64) -> Bug {
-    Bug { name, seeds_max, is_slow: false, component, is_relevant: |_| true }
+    Bug { name, seeds_max, is_slow: false, is_in_groups: false, component, is_relevant: |_| true }
 }
 
 const fn core(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
@@ -51,6 +53,10 @@ const fn in_transactions(name: &'static str, sabotage: Sabotage, seeds_max: u64)
 /// For bugs that only a damaged disk reveals, in runs that excuse no loss because of their topics.
 const fn with_damage(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
     core(name, sabotage, seeds_max).only_if(Profile::tests_one_disk)
+}
+
+const fn in_groups(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
+    Bug { is_in_groups: true, ..core(name, sabotage, seeds_max) }
 }
 
 const fn storage(name: &'static str, sabotage: StorageSabotage, seeds_max: u64) -> Bug {
@@ -185,6 +191,19 @@ impl Bug {
             .only_if(|run| run.has_logins),
         core("trust forwarded requests", Sabotage::TrustForwarded, 10)
             .only_if(|run| run.has_logins),
+        in_groups("move partitions before their revocation", Sabotage::ReleaseUnconfirmed, 50),
+        in_groups("assign before storing", Sabotage::AssignBeforeStoring, 300),
+        in_groups("forget the previous epoch", Sabotage::ForgetPreviousEpoch, 50),
+        in_groups("commit with any old epoch", Sabotage::CommitWithOldEpochs, 50),
+        in_groups("let replaced leaders write windows", Sabotage::WriteOldWindows, 500),
+        in_groups(
+            "confirm acknowledgements before storing",
+            Sabotage::AcknowledgeBeforeStoring,
+            100,
+        ),
+        in_groups("do not store acquired records", Sabotage::StoreOnlyAvailable, 50),
+        in_groups("acquire locked records", Sabotage::AcquireLockedRecords, 50),
+        in_groups("skip dead letters", Sabotage::SkipDeadLetters, 50),
         core("describe default settings", Sabotage::DescribeDefaults, 50),
         core("ignore acks", Sabotage::IgnoreAcks, 50),
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),

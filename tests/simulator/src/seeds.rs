@@ -38,6 +38,8 @@ pub struct SeedsOptions {
     pub length: Length,
     /// If set, only seeds with this number of brokers are run.
     pub brokers: Option<i32>,
+    /// See [`RunOptions::only_groups`].
+    pub only_groups: bool,
     pub threads: usize,
     /// After this many failures, the remaining seeds are skipped.
     pub failures_max: usize,
@@ -76,7 +78,11 @@ pub fn run(options: &SeedsOptions, observer: &Observer) -> Summary {
                 if !options.wants(seed) {
                     continue;
                 }
-                let how = RunOptions { length: options.length, ..RunOptions::default() };
+                let how = RunOptions {
+                    length: options.length,
+                    only_groups: options.only_groups,
+                    ..RunOptions::default()
+                };
                 let outcome = simulate(seed, how);
                 let mut summary = summary.lock();
                 summary.add(&outcome);
@@ -162,7 +168,8 @@ const ROUND_SEEDS: u64 = 100_000;
 /// skips the seeds that are not relevant to the bug.
 #[must_use]
 pub fn search(bug: Bug, from: u64, rounds: u64) -> BugSearch {
-    let options = RunOptions { bug: Some(bug), ..RunOptions::default() };
+    let options =
+        RunOptions { bug: Some(bug), only_groups: bug.is_in_groups, ..RunOptions::default() };
     let is_relevant = |seed: &u64| bug.is_relevant(&Profile::of(*seed, options.length));
     let mut search = BugSearch::default();
     for round in 0..rounds {
@@ -172,7 +179,7 @@ pub fn search(bug: Bug, from: u64, rounds: u64) -> BugSearch {
         for (count, seed) in (1..=bug.seeds_max).zip(seeds) {
             // A seed that also fails without the bug does not show it.
             if let Some(violation) = simulate(seed, options).violation
-                && simulate(seed, RunOptions::default()).violation.is_none()
+                && simulate(seed, RunOptions { bug: None, ..options }).violation.is_none()
             {
                 found = Some(count);
                 search.violations.push((seed, violation.invariant));

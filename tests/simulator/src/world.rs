@@ -8,6 +8,7 @@
 //! | `step` | what follows a step of a broker |
 //! | `convergence` | the stable state at the end |
 //! | `access` | logins and ACLs during faults, after some runs |
+//! | `groups` | a consumer group and a share group during faults, after some runs |
 //! | `disaster` | a recovery from the loss of the quorum, after some runs |
 
 mod access;
@@ -16,6 +17,7 @@ mod convergence;
 mod disaster;
 mod faults;
 mod frame_order;
+mod groups;
 mod logs;
 mod step;
 mod upgrades;
@@ -51,7 +53,7 @@ use crate::world::workloads::transactions::Transactions;
 const STEPS_AT_ONCE_MAX: u64 = 200_000;
 
 /// The result of a run.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Outcome {
     /// The violation, if there is one.
     pub violation: Option<Violation>,
@@ -152,49 +154,74 @@ pub struct RunOptions {
     pub bug: Option<Bug>,
     /// The length of the run.
     pub length: Length,
+    /// Runs only the cluster with a consumer group and a share group, whatever the profile says.
+    pub only_groups: bool,
 }
 
 /// Runs a seed.
 #[must_use]
 pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
     let _armed = Armed::new(options.bug);
-    let mut outcome = varve_test::run(tokio::task::unconstrained(async {
-        let mut world = World::new(seed, options);
-        let ran = world.run().await;
-        outcome(world, ran.err())
-    }));
+    let mut outcome = Outcome::default();
+    if !options.only_groups {
+        outcome = varve_test::run(tokio::task::unconstrained(async {
+            let mut world = World::new(seed, options);
+            let ran = world.run().await;
+            self::outcome(world, ran.err())
+        }));
+    }
     let profile = Profile::of(seed, options.length);
     let builder = |random: &mut Random| {
         TestCluster::builder().seed(seed).brokers(if random.one_in(2) { 3 } else { 5 })
     };
+    if outcome.violation.is_none() && (profile.has_groups || options.only_groups) {
+        add_cluster(&mut outcome, options.keeps_lines, async {
+            let mut random = Random::new(seed.rotate_left(16));
+            let cluster =
+                TestCluster::builder().seed(seed).configure(groups::configure).start().await;
+            groups::run(&cluster, &mut random)
+                .await
+                .map(|()| (Branch::QueueFinished, totals(&cluster)))
+        });
+    }
+    if options.only_groups {
+        return outcome;
+    }
     if outcome.violation.is_none() && profile.has_disaster {
         add_cluster(&mut outcome, options.keeps_lines, async {
             let mut random = Random::new(!seed);
             let cluster = builder(&mut random).start().await;
-            disaster::run(&cluster, random).await.map(|kind| (kind, cluster.history()))
+            disaster::run(&cluster, random).await.map(|kind| (kind, totals(&cluster)))
         });
     }
     if outcome.violation.is_none() && profile.has_logins {
         add_cluster(&mut outcome, options.keeps_lines, async {
             let mut random = Random::new(seed.rotate_left(32));
             let cluster = builder(&mut random).configure(access::configure).start().await;
-            access::run(&cluster, random).await.map(|()| (Branch::RightsRevoked, cluster.history()))
+            access::run(&cluster, random).await.map(|()| (Branch::RightsRevoked, totals(&cluster)))
         });
     }
     outcome
 }
 
-/// `run` returns what it has covered, and the hash of its history.
+/// The hash of a cluster's history, its events, and its time in microseconds.
+fn totals(cluster: &TestCluster) -> [u64; 3] {
+    [cluster.history(), cluster.events(), cluster.now().as_micros() as u64]
+}
+
+/// `run` returns what it has covered, and its [`totals`].
 fn add_cluster(
     outcome: &mut Outcome,
     keeps_lines: bool,
-    run: impl Future<Output = Result<(Branch, u64), Violation>>,
+    run: impl Future<Output = Result<(Branch, [u64; 3]), Violation>>,
 ) {
     let logs = keeps_lines.then(Logs::collect);
     let ran = catch_unwind(AssertUnwindSafe(|| varve_test::run(run)));
     outcome.lines.extend(logs.iter().map(Logs::take).collect::<String>().lines().map(Into::into));
     match ran.unwrap_or_else(|panic| Err(panicked(panic_message(&*panic)))) {
-        Ok((kind, history)) => {
+        Ok((kind, [history, events, simulated_us])) => {
+            outcome.events += events;
+            outcome.simulated_us += simulated_us;
             outcome.coverage.hit(kind);
             outcome.hash ^= history;
         }
@@ -220,7 +247,7 @@ fn outcome(mut world: World, violation: Option<Violation>) -> Outcome {
 }
 
 impl World {
-    fn new(seed: u64, RunOptions { keeps_lines, bug, length }: RunOptions) -> Self {
+    fn new(seed: u64, RunOptions { keeps_lines, bug, length, .. }: RunOptions) -> Self {
         let mut random = Random::new(seed);
         let profile = Profile::draw(&mut random, length);
         let machine = |id| Machine::new(BrokerId(id), random.draw(), &profile);

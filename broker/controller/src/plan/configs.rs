@@ -1,25 +1,34 @@
-//! Changing configuration values of topics and brokers.
+//! Changing configuration values of topics, groups and brokers.
 
-use varve_metadata::record::{ClusterSettingsRecord, ConfigRecord, ConfigTarget, MetadataRecord};
+use varve_metadata::record::{
+    ClusterSettingsRecord, ConfigRecord, ConfigTarget, GroupConfigRecord, MetadataRecord,
+};
 use varve_metadata::topic_config::{
     AlterError, ConfigEdit, ConfigMap, ConfigScope, MAINTENANCE, MIN_INSYNC_REPLICAS, StaticConfig,
-    alter_broker_configs, alter_topic_configs, broker_config,
+    alter_broker_configs, alter_group_configs, alter_topic_configs, broker_config,
 };
 use varve_metadata::{
     CONSUMER_OFFSETS, InvalidTopicName, MetadataImage, TRANSACTION_STATE, check_topic_name,
 };
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::BrokerId;
 
 use super::broker_state::plan_maintenance;
 use super::partition_changes::apply_topic_rules;
 use super::topics::{CLEANUP_POLICY, COMPACT};
 
+/// Every broker keeps the settings of all groups in memory.
+const CONFIGURED_GROUPS_MAX: usize = 10_000;
+const GROUP_NAME_BYTES_MAX: usize = 1_024;
+
 /// What a configuration value belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConfigResource {
     /// A topic, by name.
     Topic(String),
+    /// A group, which need not exist.
+    Group(String),
     Broker(BrokerId),
     /// The default of all brokers.
     Cluster,
@@ -65,6 +74,19 @@ pub enum ConfigError {
     /// The setting applies only when an internal topic is created.
     #[error("{0} cannot change: the topic already exists with {1} partition(s).")]
     FixedPartitionCount(String, i32),
+    /// The cluster version has no settings of groups.
+    #[error(
+        "Settings of groups need cluster version {}. Upgrade all brokers, and run varve cluster \
+         upgrade finalize.",
+        ClusterVersion::GROUPS
+    )]
+    NeedsVersion,
+    #[error("A group with settings needs a name of 1 to {GROUP_NAME_BYTES_MAX} bytes.")]
+    InvalidGroupName,
+    #[error(
+        "At most {CONFIGURED_GROUPS_MAX} groups can have settings. Delete those of unused groups."
+    )]
+    TooManyGroups,
     /// An edit is rejected.
     #[error(transparent)]
     Rejected(#[from] AlterError),
@@ -82,9 +104,12 @@ impl ConfigError {
             Self::UnknownTopic(_) => ErrorCode::UnknownTopicOrPartition,
             Self::UnknownBroker(_)
             | Self::DefaultTopic
+            | Self::InvalidGroupName
             | Self::MaintenanceOfAll
             | Self::FixedPartitionCount(..)
             | Self::NotForOneBroker(_) => ErrorCode::InvalidRequest,
+            Self::NeedsVersion => ErrorCode::UnsupportedVersion,
+            Self::TooManyGroups => ErrorCode::PolicyViolation,
             Self::Rejected(error) => error.code(),
             Self::Unavailable(code, _) => *code,
         }
@@ -118,6 +143,7 @@ pub fn plan_config_change(
             }
             (ConfigTarget::Topic(topic.id), changes)
         }
+        ConfigResource::Group(group) => return plan_group_change(image, group, &change.edits),
         ConfigResource::Broker(id) => {
             image.broker(*id).ok_or(ConfigError::UnknownBroker(*id))?;
             let current = image.broker_configs(*id).unwrap_or(&empty);
@@ -141,6 +167,27 @@ pub fn plan_config_change(
         }
     };
     let record = |(name, value)| MetadataRecord::Config(ConfigRecord { target, name, value });
+    Ok(changes.into_iter().map(record).collect())
+}
+
+fn plan_group_change(
+    image: &MetadataImage,
+    group: &str,
+    edits: &ConfigEdits,
+) -> Result<Vec<MetadataRecord>, ConfigError> {
+    if image.cluster_version() < ClusterVersion::GROUPS {
+        return Err(ConfigError::NeedsVersion);
+    }
+    if !(1..=GROUP_NAME_BYTES_MAX).contains(&group.len()) {
+        return Err(ConfigError::InvalidGroupName);
+    }
+    let current = image.group_values(group).0;
+    let changes = alter_group_configs(current, &edits_of(edits, current))?;
+    let is_new = current.is_empty() && !changes.is_empty();
+    if is_new && image.configured_groups().len() >= CONFIGURED_GROUPS_MAX {
+        return Err(ConfigError::TooManyGroups);
+    }
+    let record = |(name, value)| GroupConfigRecord { group: group.to_owned(), name, value }.into();
     Ok(changes.into_iter().map(record).collect())
 }
 

@@ -6,33 +6,36 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
+use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::ConfigLayers;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Now, ProducerId, TopicId};
 
-use super::effect::{Effect, GroupEvent, JoinResponse, Response, SyncResponse};
-use super::group::{Group, State, StateName};
+use super::classic::group::ClassicGroup;
+use super::effect::{Effect, GroupEvent, Response};
+use super::group::{Group, GroupKind};
 use super::ids::GroupId;
+use super::modern::group::ModernGroup;
 use super::pending::{Pending, commit_error, metadata_error};
 use super::records::CoordinatorRecord;
 use super::replay::Replay;
 use super::settings::GroupSettings;
-use super::step::{Outbox, Step};
+use super::step::{Context, Outbox, Step};
 use super::timer::Timer;
 use crate::state_machine::{AppendId, Phase, StateMachine};
 use crate::usage::{ByteEstimate, Usage};
 
 mod members;
+mod modern;
 mod positions;
 mod removal;
-mod restored;
 mod size;
 mod transactions;
 
 /// The groups of one partition.
 #[derive(Debug)]
 pub struct Coordinator {
-    settings: Arc<GroupSettings>,
+    context: Context,
     phase: Phase,
     groups: BTreeMap<GroupId, Group>,
     /// Producers and the groups for which they have pending offsets. An entry may outlive the
@@ -47,7 +50,7 @@ impl Coordinator {
     #[must_use]
     pub fn new(settings: Arc<GroupSettings>) -> Self {
         Self {
-            settings,
+            context: Context { settings, ..Context::default() },
             phase: Phase::Resigned,
             groups: BTreeMap::new(),
             transactions: BTreeSet::new(),
@@ -67,8 +70,18 @@ impl Coordinator {
     fn activate(&mut self, now: Now, replay: Replay) {
         self.phase = Phase::Active;
         for (id, replayed) in replay.groups {
-            let group =
-                Group::restored(id.into(), replayed, &mut step(&self.settings, &mut self.out, now));
+            let (id, mut step) = (GroupId::from(id), step(&self.context, &mut self.out, now));
+            let kind = match ModernGroup::restored(&id, replayed.modern, &mut step) {
+                Some(group) => GroupKind::Modern(Box::new(group)),
+                None => GroupKind::Classic(Box::new(ClassicGroup::restored(
+                    id.clone(),
+                    replayed.metadata,
+                    &mut step,
+                ))),
+            };
+            let (offsets, pending_offsets) = (replayed.offsets, replayed.pending_offsets);
+            let group = Group { kind, offsets, pending_offsets, ..Group::new(id, now) };
+            self.context.members_here += group.modern().map_or(0, |it| it.members().len());
             for producer_id in group.pending_offsets.producers() {
                 self.transactions.insert((producer_id, group.id.clone()));
             }
@@ -77,7 +90,7 @@ impl Coordinator {
     }
 
     fn is_full(&self) -> bool {
-        self.groups.len() + self.size.elsewhere.entries >= self.settings.groups_max
+        self.groups.len() + self.size.elsewhere.entries >= self.context.settings.groups_max
     }
 
     /// The group, if it exists.
@@ -94,20 +107,49 @@ impl Coordinator {
         self.groups.values()
     }
 
-    /// Removes a group that has no members, no pending members, no offsets and no records in the
-    /// log.
-    fn drop_if_unused(&mut self, id: &GroupId) {
-        let is_unused = self.groups.get(id).is_some_and(|group| {
-            group.state() == StateName::Empty
-                && group.persisted_generation.is_none()
-                && group.generation == 0
-                && group.pending_members.is_empty()
-                && group.offsets.is_empty()
-                && group.pending_offsets.is_empty()
-        });
-        if is_unused {
+    fn drop_if_unused(&mut self, id: &str) {
+        if self.groups.get(id).is_some_and(Group::is_unused) {
             self.groups.remove(id);
         }
+    }
+
+    /// Passes an input to a classic group. `None` if there is no such group.
+    fn with_classic<T>(
+        &mut self,
+        now: Now,
+        id: &str,
+        input: impl FnOnce(&mut ClassicGroup, &mut Step<'_>) -> T,
+    ) -> Option<T> {
+        let group = self.groups.get_mut(id)?.classic_mut()?;
+        let result = input(group, &mut step(&self.context, &mut self.out, now));
+        self.drop_if_unused(id);
+        Some(result)
+    }
+
+    /// Passes an input to a modern group, and stores its changes. `None` if there is no such group.
+    fn with_modern<T>(
+        &mut self,
+        now: Now,
+        id: &str,
+        input: impl FnOnce(&mut ModernGroup, &mut Step<'_>) -> T,
+    ) -> Option<T> {
+        let group = self.groups.get_mut(id)?;
+        let (is_dead, group) = (group.is_dead, group.modern_mut()?);
+        let (count_before, mut step) =
+            (group.members().len(), step(&self.context, &mut self.out, now));
+        let result = input(group, &mut step);
+        if !is_dead {
+            group.write(&mut step);
+        }
+        self.context.members_here =
+            self.context.members_here + group.members().len() - count_before;
+        Some(result)
+    }
+
+    /// Whether a request for a group can be handled. One that is being deleted takes none.
+    fn require_usable(&self, id: &str) -> Result<(), ErrorCode> {
+        let is_dead = self.group(id)?.is_some_and(|group| group.is_dead);
+        if is_dead { Err(ErrorCode::CoordinatorNotAvailable) } else { Ok(()) }
     }
 
     /// Checks what must be true between two inputs.
@@ -115,6 +157,8 @@ impl Coordinator {
     /// # Panics
     /// When a bug has broken it.
     pub fn assert_invariants(&self) {
+        let modern = self.groups.values().filter_map(Group::modern);
+        assert_eq!(modern.map(|it| it.members().len()).sum::<usize>(), self.context.members_here);
         for group in self.groups.values() {
             group.assert_invariants();
             for producer_id in group.pending_offsets.producers() {
@@ -153,43 +197,32 @@ impl StateMachine for Coordinator {
     fn on_resigned(&mut self) {
         self.phase = Phase::Resigned;
         let error = ErrorCode::NotCoordinator;
-        let mut responses = Vec::new();
         for pending in std::mem::take(&mut self.out.appends).into_values() {
             match pending {
                 Pending::Commit { token, .. } | Pending::Marker { token, .. } => {
-                    responses.push((token, Response::Commit(error)));
+                    self.out.respond(token, Response::Commit(error));
                 }
                 Pending::DeleteGroup { token: Some(token), .. }
                 | Pending::RemoveOffsets { token: Some(token), .. } => {
-                    responses.push((token, Response::Delete(error)));
+                    self.out.respond(token, Response::Delete(error));
                 }
                 _ => {}
             }
         }
         for group in std::mem::take(&mut self.groups).into_values() {
-            for member in group.members.into_values() {
-                if let Some(token) = member.awaiting_join {
-                    let response = JoinResponse::error(error, &member.id);
-                    responses.push((token, Response::Join(response)));
-                }
-                if let Some(token) = member.awaiting_sync {
-                    responses.push((token, Response::Sync(SyncResponse::error(error))));
-                }
-            }
+            group.end(&mut self.out, error);
         }
+        self.context.members_here = 0;
         self.transactions.clear();
         self.size.clear();
         self.out.timers.clear();
-        for (token, response) in responses {
-            self.out.effects.push_back(Effect::Response { token, response });
-        }
     }
 
     fn on_appended(&mut self, now: Now, id: AppendId, result: Result<(), ErrorCode>) {
         let Some(first) = self.out.appends.keys().next().copied() else { return };
         let Some(pending) = self.out.appends.remove(&id) else { return };
         assert_eq!(first, id, "appends complete in their order");
-        let mut step = step(&self.settings, &mut self.out, now);
+        let mut step = step(&self.context, &mut self.out, now);
         match pending {
             Pending::Commit { group, producer_id, offsets, token } => {
                 let error = result.map_or_else(commit_error, |()| ErrorCode::None);
@@ -209,35 +242,41 @@ impl StateMachine for Coordinator {
                     self.on_marker_durable(marker);
                 }
             }
-            Pending::Reserve { group: id, generation } => {
-                if let Some(group) = self.groups.get_mut(&id) {
-                    group.on_reserved(&mut step, generation, result);
-                }
-                self.drop_if_unused(&id);
+            Pending::Reserve { group, generation } => {
+                self.with_classic(now, &group, |it, step| it.on_reserved(step, generation, result));
             }
             Pending::Assignment { group, generation, assignments } => {
-                if let Some(group) = self.groups.get_mut(&group) {
-                    group.on_assigned(&mut step, generation, assignments, result);
-                }
+                self.with_classic(now, &group, |it, step| {
+                    it.on_assigned(step, generation, assignments, result)
+                });
             }
             Pending::Replacement(replacement) => {
-                if let Some(group) = self.groups.get_mut(&replacement.group) {
-                    group.on_replaced(&mut step, *replacement, result);
-                }
+                let group = replacement.group.clone();
+                self.with_classic(now, &group, |it, step| {
+                    it.on_replaced(step, *replacement, result)
+                });
             }
             Pending::Emptied { group, generation } => {
-                if let (Some(group), Ok(())) = (self.groups.get_mut(&group), result) {
-                    group.persisted_generation = group.persisted_generation.max(Some(generation));
-                }
+                let generation = result.ok().map(|()| generation);
+                self.with_classic(now, &group, |it, _| {
+                    it.persisted_generation = it.persisted_generation.max(generation);
+                });
             }
-            Pending::DeleteGroup { group, token } => {
-                match result {
-                    Ok(()) => {
-                        self.groups.remove(&group);
+            Pending::Changes { group } => {
+                self.with_modern(now, &group, |it, step| it.on_written(step, result));
+            }
+            Pending::Conversion { group, metadata } => {
+                self.on_converted(now, &group, *metadata, result)
+            }
+            Pending::DeleteGroup { group: id, token } => {
+                match (result, self.groups.get_mut(&id)) {
+                    (Err(_), Some(group)) => {
+                        group.is_dead = false;
+                        step.out.timers.arm(now.monotonic, Timer::Write(id));
                     }
-                    Err(_) => {
-                        if let Some(group) = self.groups.get_mut(&group) {
-                            group.state = State::Empty;
+                    _ => {
+                        if let Some(group) = self.groups.remove(&id) {
+                            group.end(step.out, ErrorCode::CoordinatorNotAvailable);
                         }
                     }
                 }
@@ -267,22 +306,24 @@ impl StateMachine for Coordinator {
 
     fn on_tick(&mut self, now: Now) {
         while let Some((entry, timer)) = self.out.timers.pop_due(now.monotonic) {
-            let id = match &timer {
-                Timer::Session(group, _) | Timer::Join(group) | Timer::Sync(group) => group.clone(),
-            };
-            let Some(group) = self.groups.get_mut(&id) else { continue };
-            let mut step = step(&self.settings, &mut self.out, now);
-            match timer {
-                Timer::Session(_, member) => group.on_session_timer(&mut step, &member, entry),
-                Timer::Join(_) => group.on_join_timer(&mut step, entry),
-                Timer::Sync(_) => group.on_sync_timer(&mut step, entry),
-            }
-            self.drop_if_unused(&id);
+            let id = timer.group();
+            self.with_classic(now, id, |group, step| match &timer {
+                Timer::Session(_, member) => group.on_session_timer(step, member, entry),
+                Timer::Join(_) => group.on_join_timer(step, entry),
+                Timer::Sync(_) => group.on_sync_timer(step, entry),
+                Timer::Revocation(..) | Timer::Write(_) => {}
+            });
+            self.with_modern(now, id, |group, step| group.on_timer(step, &timer, entry));
         }
     }
 
+    fn on_metadata(&mut self, image: &Arc<MetadataImage>) {
+        self.context.image_number += u64::from(!Arc::ptr_eq(image, &self.context.image));
+        self.context.image = Arc::clone(image);
+    }
+
     fn on_cluster_settings(&mut self, settings: &ConfigLayers<'_>) {
-        Arc::make_mut(&mut self.settings).offsets_retention_ms =
+        Arc::make_mut(&mut self.context.settings).offsets_retention_ms =
             settings.broker_integer("offsets.retention.ms");
     }
 
@@ -304,11 +345,16 @@ impl StateMachine for Coordinator {
     }
 
     fn usage(&self) -> Usage {
-        Usage { entries: self.groups.len(), bytes: self.size.bytes() }
+        Usage {
+            entries: self.groups.len(),
+            bytes: self.size.bytes(),
+            members: self.context.members_here,
+        }
     }
 
     fn on_usage_elsewhere(&mut self, usage: Usage) {
         self.size.elsewhere = usage;
+        self.context.members_elsewhere = usage.members;
     }
 
     fn poll_effect(&mut self) -> Option<Effect> {
@@ -316,6 +362,6 @@ impl StateMachine for Coordinator {
     }
 }
 
-fn step<'a>(settings: &'a GroupSettings, out: &'a mut Outbox, now: Now) -> Step<'a> {
-    Step { now, settings, out }
+fn step<'a>(context: &'a Context, out: &'a mut Outbox, now: Now) -> Step<'a> {
+    Step { now, settings: &context.settings, context, out }
 }

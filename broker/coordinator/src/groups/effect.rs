@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::store_windows::StoredWindow;
+use varve_protocol::vocabulary::TopicIdPartition;
 
 use super::ids::{GroupId, MemberId};
 use super::records::CoordinatorRecord;
@@ -20,6 +22,57 @@ pub enum Response {
     Commit(ErrorCode),
     /// To DeleteGroups or OffsetDelete, for the whole of what the core was asked.
     Delete(ErrorCode),
+    /// To ConsumerGroupHeartbeat and ShareGroupHeartbeat.
+    Heartbeat(HeartbeatResponse),
+    /// To a partition's leader. It has the stored window if the leader has opened it.
+    Window(Result<StoredWindow, ErrorCode>),
+}
+
+impl Response {
+    /// The response to the same request if its records were not stored.
+    pub(super) fn failed(self, error: ErrorCode) -> Self {
+        match self {
+            Self::Join(response) => Self::Join(JoinResponse::error(error, &response.member_id)),
+            Self::Sync(_) => Self::Sync(SyncResponse::error(error)),
+            Self::Commit(_) => Self::Commit(error),
+            Self::Delete(_) => Self::Delete(error),
+            Self::Heartbeat(_) => Self::Heartbeat(error.into()),
+            Self::Window(_) => Self::Window(Err(error)),
+        }
+    }
+}
+
+/// The response to the heartbeat of a consumer group or a share group.
+#[derive(Clone, Debug, PartialEq)]
+pub struct HeartbeatResponse {
+    pub error: ErrorCode,
+    pub message: Option<String>,
+    pub member_epoch: i32,
+    /// When the member is to send its next heartbeat.
+    pub interval_ms: i32,
+    /// All its partitions in ascending order, if it may not know them.
+    pub assignment: Option<Vec<TopicIdPartition>>,
+    /// The caller is to match this expression against the topics again.
+    pub stale_regex: Option<String>,
+}
+
+impl HeartbeatResponse {
+    pub fn rejected(error: ErrorCode, message: impl Into<String>) -> Self {
+        Self { message: Some(message.into()), ..error.into() }
+    }
+}
+
+impl From<ErrorCode> for HeartbeatResponse {
+    fn from(error: ErrorCode) -> Self {
+        Self {
+            error,
+            message: None,
+            member_epoch: 0,
+            interval_ms: 0,
+            assignment: None,
+            stale_regex: None,
+        }
+    }
 }
 
 /// The response to JoinGroup.
@@ -96,25 +149,19 @@ pub enum RebalanceCause {
     Left,
     /// The session of a member expired.
     Expired,
-    /// Members did not ask for their assignment in time.
+    /// Members did not ask for their assignment, or did not revoke partitions, in time.
     NotSynced,
     /// A static member came back as another process, with other subscriptions.
     Replaced,
     /// The assignment could not be stored.
     NotStored,
+    /// A subscribed topic was created or deleted, or has more partitions.
+    TopicsChanged,
+    /// The group has changed its protocol.
+    Converted,
 }
 
 impl RebalanceCause {
-    pub const ALL: [Self; 7] = [
-        Self::Joined,
-        Self::JoinedAgain,
-        Self::Left,
-        Self::Expired,
-        Self::NotSynced,
-        Self::Replaced,
-        Self::NotStored,
-    ];
-
     /// A word for it.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -126,6 +173,8 @@ impl RebalanceCause {
             Self::NotSynced => "not_synced",
             Self::Replaced => "replaced",
             Self::NotStored => "not_stored",
+            Self::TopicsChanged => "topics_changed",
+            Self::Converted => "converted",
         }
     }
 }

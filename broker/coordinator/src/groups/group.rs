@@ -1,190 +1,53 @@
-//! One group: its state, its members, the vote for a protocol.
+//! One group: its committed offsets, and its members in one of the protocols.
 //!
-//! This file defines the group and its invariants. `join`, `sync`, `membership` and `commit` handle
-//! the requests. Source: Kafka's classic group protocol (KIP-62, 345, 394), `ClassicGroup`.
+//! The offsets stay when the group changes its protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
+use varve_protocol::consumer_protocol::PROTOCOL_TYPE;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Now, TimestampMs};
+use varve_replication::sabotage::{self, Sabotage};
 
-use super::effect::{JoinResponse, JoinedMember, RebalanceCause, SyncResponse};
-use super::ids::{GroupId, MemberId};
-use super::member::{Member, MemberSession, Protocol};
-use super::offsets::Offsets;
+use super::classic::group::ClassicGroup;
+use super::commit::Commit;
+use super::effect::RebalanceCause;
+use super::ids::GroupId;
+use super::modern::group::ModernGroup;
+use super::names::{GroupType, StateName};
+use super::offsets::{Committed, Offsets, Positions};
 use super::pending_offsets::PendingOffsets;
-use super::records::{CoordinatorRecord, GroupMetadata, MemberMetadata, NO_TIME};
-use super::step::Step;
-use super::subscription;
-use super::timer::Timer;
-use crate::state_machine::{AppendId, Token};
+use super::step::Outbox;
 
-/// How many generations can be assigned above the last stored one.
-///
-/// JoinGroup returns a new generation before it is stored. A coordinator that loads the group
-/// therefore continues a whole stride above the stored generation, so that no generation is
-/// assigned twice.
-pub(super) const GENERATION_STRIDE: i32 = 64;
+/// A member that was removed fails for good if its group is gone too. So an empty group stays this long.
+const EMPTY_MS_MIN: i64 = 600_000;
 
-/// The state of a group.
-///
-/// ```text
-///             first join                        all joined, or the rebalance timeout
-///   Empty ────────────────► PreparingRebalance ──────────────────► CompletingRebalance
-///     ▲ │                     ▲    │    ▲  ▲                          │           │
-///     │ │ all members gone    │    │    │  └──────────────────────────┘           │ leader's assignment
-///     │ └─────────────────────┼────┘    │   join, leave, expiry, failed append     │ is durable
-///     │  delete, expiry       │         │                                          ▼
-///     ▼                       │         └───────────────────────────────────── Stable
-///   Dead                      └ join or leave of a member, expiry, leader's rejoin
-/// ```
-#[derive(Debug)]
-pub(super) enum State {
-    /// It has no members, but may hold offsets.
-    Empty,
-    /// Members are asked to join again.
-    PreparingRebalance(JoinPhase),
-    /// The new generation exists, and the group waits for the leader's assignment.
-    CompletingRebalance {
-        /// The members that have not sent SyncGroup yet.
-        sync: SyncPhase,
-        /// The append that stores the assignment.
-        storing: Option<AppendId>,
-    },
-    /// Every member has an assignment.
-    Stable(SyncPhase),
-    /// The removal of the group is being written to the log.
-    Dead,
-}
-
-#[derive(Debug)]
-pub(super) struct JoinPhase {
-    /// When the phase ends, or when the initial delay is checked again.
-    pub(super) deadline: Option<MonotonicMs>,
-    /// Set in the first rebalance of an empty group, which waits for more members.
-    pub(super) initial: Option<InitialDelay>,
-    /// The phase is over and waits for the generation's reservation.
-    pub(super) reserving: bool,
-}
-
-/// The initial delay of an empty group.
-#[derive(Debug)]
-pub(super) struct InitialDelay {
-    pub(super) delay_ms: i64,
-    pub(super) remaining_ms: i64,
-    pub(super) member_added: bool,
-}
-
-/// The members that must still send SyncGroup in this generation, and their deadline.
-#[derive(Debug, Default)]
-pub(super) struct SyncPhase {
-    pub(super) unsynced: BTreeSet<MemberId>,
-    pub(super) deadline: Option<MonotonicMs>,
-}
-
-/// A state's name, as DescribeGroups and ListGroups spell it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum StateName {
-    Empty,
-    PreparingRebalance,
-    CompletingRebalance,
-    Stable,
-    Dead,
-}
-
-impl StateName {
-    pub const ALL: [Self; 5] = [
-        Self::Empty,
-        Self::PreparingRebalance,
-        Self::CompletingRebalance,
-        Self::Stable,
-        Self::Dead,
-    ];
-
-    /// The name in the protocol.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Empty => "Empty",
-            Self::PreparingRebalance => "PreparingRebalance",
-            Self::CompletingRebalance => "CompletingRebalance",
-            Self::Stable => "Stable",
-            Self::Dead => "Dead",
-        }
-    }
-}
-
-/// A client that has received a member id and has not joined with it yet (KIP-394).
-#[derive(Debug, Default)]
-pub(super) struct PendingMember {
-    pub(super) session: MemberSession,
-}
-
-/// A classic group.
 #[derive(Debug)]
 pub struct Group {
     pub(super) id: GroupId,
-    pub(super) state: State,
-    pub(super) generation: i32,
-    /// The highest stored generation; `None` if the log has no record of the group.
-    pub(super) persisted_generation: Option<i32>,
-    /// The next generation is at least this.
-    pub(super) generation_floor: i32,
-    pub(super) protocol_type: Option<String>,
-    pub(super) protocol_name: Option<String>,
-    /// Invariant: if the group has members, this is one of them.
-    pub(super) leader: Option<MemberId>,
-    pub(super) members: BTreeMap<MemberId, Member>,
-    /// Instance id to member id. Invariant: the members with instance ids, each once.
-    pub(super) static_members: BTreeMap<String, MemberId>,
-    pub(super) pending_members: BTreeMap<MemberId, PendingMember>,
-    /// How many members support a protocol.
-    supported: BTreeMap<String, usize>,
-    /// Topics that the members subscribe to, where that can be known.
-    pub(super) subscribed: Option<BTreeSet<String>>,
-    /// The wall-clock time of the last state change.
-    pub(super) state_since: Option<TimestampMs>,
+    pub(super) kind: GroupKind,
     pub(super) offsets: Offsets,
     pub(super) pending_offsets: PendingOffsets,
-    /// How many rebalances began while this coordinator had the group.
-    pub(super) rebalances: BTreeMap<RebalanceCause, u64>,
-    next_seniority: u64,
+    /// Its removal is being written to the log. Invariant: it has no members then.
+    pub(super) is_dead: bool,
+    /// Whether this coordinator has converted it to a classic group.
+    pub(super) was_modern: bool,
+}
+
+/// The members of a group.
+#[derive(Debug)]
+pub enum GroupKind {
+    Classic(Box<ClassicGroup>),
+    /// A consumer group of KIP-848, or a share group.
+    Modern(Box<ModernGroup>),
 }
 
 impl Group {
+    /// A group without members and offsets.
     pub(super) fn new(id: GroupId, now: Now) -> Self {
-        Self {
-            id,
-            state: State::Empty,
-            generation: 0,
-            persisted_generation: None,
-            generation_floor: 0,
-            protocol_type: None,
-            protocol_name: None,
-            leader: None,
-            members: BTreeMap::new(),
-            static_members: BTreeMap::new(),
-            pending_members: BTreeMap::new(),
-            supported: BTreeMap::new(),
-            subscribed: None,
-            state_since: Some(now.wall),
-            offsets: Offsets::default(),
-            pending_offsets: PendingOffsets::default(),
-            rebalances: BTreeMap::new(),
-            next_seniority: 0,
-        }
-    }
-
-    #[must_use]
-    pub fn state(&self) -> StateName {
-        match self.state {
-            State::Empty => StateName::Empty,
-            State::PreparingRebalance(_) => StateName::PreparingRebalance,
-            State::CompletingRebalance { .. } => StateName::CompletingRebalance,
-            State::Stable(_) => StateName::Stable,
-            State::Dead => StateName::Dead,
-        }
+        let kind = GroupKind::Classic(Box::new(ClassicGroup::new(id.clone(), now)));
+        let (offsets, pending_offsets) = Default::default();
+        Self { id, kind, offsets, pending_offsets, is_dead: false, was_modern: false }
     }
 
     #[must_use]
@@ -193,24 +56,115 @@ impl Group {
     }
 
     #[must_use]
-    pub fn generation(&self) -> i32 {
-        self.generation
+    pub fn kind(&self) -> &GroupKind {
+        &self.kind
     }
 
-    /// The kind of group; `None` when it only holds offsets.
+    #[must_use]
+    pub fn classic(&self) -> Option<&ClassicGroup> {
+        if let GroupKind::Classic(group) = &self.kind { Some(group) } else { None }
+    }
+
+    #[must_use]
+    pub fn modern(&self) -> Option<&ModernGroup> {
+        if let GroupKind::Modern(group) = &self.kind { Some(group) } else { None }
+    }
+
+    pub(super) fn classic_mut(&mut self) -> Option<&mut ClassicGroup> {
+        if let GroupKind::Classic(group) = &mut self.kind { Some(group) } else { None }
+    }
+
+    pub(super) fn modern_mut(&mut self) -> Option<&mut ModernGroup> {
+        if let GroupKind::Modern(group) = &mut self.kind { Some(group) } else { None }
+    }
+
+    #[must_use]
+    pub fn group_type(&self) -> GroupType {
+        self.modern().map_or(GroupType::Classic, ModernGroup::group_type)
+    }
+
+    #[must_use]
+    pub fn state(&self) -> StateName {
+        match &self.kind {
+            _ if self.is_dead => StateName::Dead,
+            GroupKind::Classic(group) => group.state(),
+            GroupKind::Modern(group) => group.state(),
+        }
+    }
+
+    /// Such as `consumer`, `share` or `connect`; `None` if the group only holds offsets.
     #[must_use]
     pub fn protocol_type(&self) -> Option<&str> {
-        self.protocol_type.as_deref()
+        match &self.kind {
+            GroupKind::Classic(group) => group.protocol_type(),
+            GroupKind::Modern(group) => Some(group.group_type().as_str()),
+        }
     }
 
     #[must_use]
-    pub fn protocol_name(&self) -> Option<&str> {
-        self.protocol_name.as_deref()
+    pub fn member_count(&self) -> usize {
+        match &self.kind {
+            GroupKind::Classic(group) => group.members().len(),
+            GroupKind::Modern(group) => group.members().len(),
+        }
     }
 
-    /// The members, ordered by id.
-    pub fn members(&self) -> impl ExactSizeIterator<Item = &Member> {
-        self.members.values()
+    /// The ID of each member, and the time since its last heartbeat.
+    #[must_use]
+    pub fn silences_ms(&self, now: MonotonicMs) -> Vec<(&str, i64)> {
+        match &self.kind {
+            GroupKind::Classic(group) => {
+                group.members().map(|it| (&*it.id, it.silence_ms(now))).collect()
+            }
+            GroupKind::Modern(group) => {
+                group.members().map(|it| (&*it.id, it.silence_ms(now))).collect()
+            }
+        }
+    }
+
+    /// The IDs of the members for which a rebalance waits.
+    #[must_use]
+    pub fn awaited_members(&self) -> Vec<&str> {
+        match &self.kind {
+            GroupKind::Classic(group) => group.awaited_members().map(|it| &*it.id).collect(),
+            GroupKind::Modern(group) => group.awaited_members().map(|it| &*it.id).collect(),
+        }
+    }
+
+    /// The topics that the members subscribe to, where that can be known.
+    #[must_use]
+    pub fn subscribed_topics(&self) -> BTreeSet<&str> {
+        match &self.kind {
+            GroupKind::Classic(group) => {
+                group.subscribed.iter().flatten().map(String::as_str).collect()
+            }
+            GroupKind::Modern(group) => group.subscribed_topics(),
+        }
+    }
+
+    pub(super) fn is_subscribed(&self, topic: &str) -> bool {
+        match &self.kind {
+            GroupKind::Classic(group) => group.is_subscribed(topic),
+            GroupKind::Modern(group) => group.is_subscribed(topic),
+        }
+    }
+
+    /// How many rebalances began while this coordinator had the group, by their cause.
+    #[must_use]
+    pub fn rebalances(&self) -> &BTreeMap<RebalanceCause, u64> {
+        match &self.kind {
+            GroupKind::Classic(group) => &group.rebalances,
+            GroupKind::Modern(group) => group.rebalances(),
+        }
+    }
+
+    /// When the group entered its state or got its target assignment, if that is known.
+    #[must_use]
+    pub fn state_since(&self) -> Option<TimestampMs> {
+        match &self.kind {
+            GroupKind::Classic(group) => group.state_since,
+            GroupKind::Modern(group) => Some(group.assigned_at()),
+        }
     }
 
     #[must_use]
@@ -224,338 +178,77 @@ impl Group {
         &self.pending_offsets
     }
 
-    /// How many rebalances began while this coordinator had the group, by their cause.
-    #[must_use]
-    pub fn rebalances(&self) -> &BTreeMap<RebalanceCause, u64> {
-        &self.rebalances
+    /// Whether the group has no members, no offsets and no records in the log.
+    pub(super) fn is_unused(&self) -> bool {
+        let has_offsets = !self.offsets.is_empty() || !self.pending_offsets.is_empty();
+        !self.is_dead && !has_offsets && self.classic().is_some_and(ClassicGroup::is_unused)
     }
 
-    /// When the group entered its state, if that is known.
-    #[must_use]
-    pub fn state_since(&self) -> Option<TimestampMs> {
-        self.state_since
-    }
-
-    /// The topics that the members subscribe to, where that can be known.
-    pub fn subscribed_topics(&self) -> impl Iterator<Item = &str> {
-        self.subscribed.iter().flatten().map(String::as_str)
-    }
-
-    /// The members for which a rebalance waits.
-    pub fn awaited_members(&self) -> impl Iterator<Item = &Member> {
-        self.members().filter(|member| match self.state {
-            State::PreparingRebalance(_) => member.awaiting_join.is_none(),
-            State::CompletingRebalance { storing: None, .. } => self.is_leader(&member.id),
-            _ => false,
-        })
-    }
-
-    pub(super) fn is_dead(&self) -> bool {
-        matches!(self.state, State::Dead)
-    }
-
-    pub(super) fn is_leader(&self, member: &str) -> bool {
-        self.leader.as_deref() == Some(member)
-    }
-
-    pub(super) fn transition(&mut self, state: State, now: Now) {
-        self.state = state;
-        self.state_since = Some(now.wall);
-    }
-
-    /// The rebalance timeout of the group: the highest one of its members.
-    pub(super) fn rebalance_timeout_ms(&self) -> i64 {
-        self.members
-            .values()
-            .map(|member| i64::from(member.rebalance_timeout_ms))
-            .max()
-            .unwrap_or(0)
-    }
-
-    /// Whether all members have joined, and no member is pending.
-    pub(super) fn all_joined(&self) -> bool {
-        self.pending_members.is_empty()
-            && self.members.values().all(|member| member.awaiting_join.is_some())
-    }
-
-    pub(super) fn awaiting_join_count(&self) -> usize {
-        self.members.values().filter(|member| member.awaiting_join.is_some()).count()
-    }
-
-    /// The member check that every request makes.
-    pub(super) fn validate_member(
-        &self,
-        member_id: &str,
-        instance_id: Option<&str>,
-    ) -> Result<(), ErrorCode> {
-        if let Some(instance_id) = instance_id {
-            match self.static_members.get(instance_id) {
-                None => return Err(ErrorCode::UnknownMemberId),
-                Some(owner) if **owner != *member_id => return Err(ErrorCode::FencedInstanceId),
-                Some(_) => {}
-            }
-        }
-        if self.members.contains_key(member_id) { Ok(()) } else { Err(ErrorCode::UnknownMemberId) }
-    }
-
-    /// Whether a member with these protocols can join this group.
-    pub(super) fn supports(&self, protocol_type: &str, protocols: &[Protocol]) -> bool {
-        if matches!(self.state, State::Empty) {
-            return !protocol_type.is_empty() && !protocols.is_empty();
-        }
-        self.protocol_type.as_deref() == Some(protocol_type)
-            && protocols.iter().any(|protocol| self.is_candidate(&protocol.name))
-    }
-
-    fn is_candidate(&self, protocol: &str) -> bool {
-        self.supported.get(protocol).copied().unwrap_or(0) == self.members.len()
-    }
-
-    /// The protocol with the most votes among those that all members support. Each member votes for
-    /// its first one. The leader's order of preference breaks a tie.
-    pub(super) fn choose_protocol(&self) -> Option<String> {
-        let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
-        for member in self.members.values() {
-            let choice = member.protocols.iter().find(|protocol| self.is_candidate(&protocol.name));
-            if let Some(choice) = choice {
-                *votes.entry(&choice.name).or_default() += 1;
-            }
-        }
-        let most = votes.values().copied().max()?;
-        let leader = self.leader.as_ref().and_then(|leader| self.members.get(leader))?;
-        leader
-            .protocols
-            .iter()
-            .map(|protocol| protocol.name.as_str())
-            .find(|name| votes.get(name) == Some(&most))
-            .map(str::to_owned)
-    }
-
-    pub(super) fn add_member(&mut self, mut member: Member) {
-        if self.members.is_empty() {
-            self.supported.clear();
-        }
-        member.seniority = self.next_seniority;
-        self.next_seniority += 1;
-        for protocol in &member.protocols {
-            *self.supported.entry(protocol.name.clone()).or_default() += 1;
-        }
-        if let Some(instance_id) = &member.instance_id {
-            self.static_members.insert(instance_id.clone(), member.id.clone());
-        }
-        self.pending_members.remove(&member.id);
-        if self.leader.is_none() {
-            self.leader = Some(member.id.clone());
-        }
-        let earlier = self.members.insert(member.id.clone(), member);
-        assert!(earlier.is_none(), "a member joins once");
-    }
-
-    /// Removes a member. Its waiting requests get UNKNOWN_MEMBER_ID, so that a client that is still
-    /// running joins again.
-    pub(super) fn remove_member(&mut self, step: &mut Step<'_>, member_id: &str) -> bool {
-        self.pending_members.remove(member_id);
-        let Some(member) = self.take_member(member_id) else { return false };
-        if let Some(token) = member.awaiting_join {
-            step.join(token, JoinResponse::error(ErrorCode::UnknownMemberId, ""));
-        }
-        if let Some(token) = member.awaiting_sync {
-            step.sync(token, SyncResponse::error(ErrorCode::UnknownMemberId));
-        }
-        if let State::CompletingRebalance { sync, .. } | State::Stable(sync) = &mut self.state {
-            sync.unsynced.remove(&member.id);
-        }
-        true
-    }
-
-    /// Removes and returns a member, without responding to its waiting requests.
-    pub(super) fn take_member(&mut self, member_id: &str) -> Option<Member> {
-        let member = self.members.remove(member_id)?;
-        self.forget_protocols(&member.protocols);
-        if let Some(instance_id) = &member.instance_id
-            && self.static_members.get(instance_id) == Some(&member.id)
-        {
-            self.static_members.remove(instance_id);
-        }
-        if self.is_leader(member_id) {
-            self.leader = self.oldest(|_| true);
-        }
-        Some(member)
-    }
-
-    fn forget_protocols(&mut self, protocols: &[Protocol]) {
-        for protocol in protocols {
-            if let Some(count) = self.supported.get_mut(&protocol.name) {
-                *count -= 1;
-                if *count == 0 {
-                    self.supported.remove(&protocol.name);
+    /// Whether the group may be removed once it has no offsets. Share groups never expire.
+    pub(super) fn is_abandoned(&self, now: Now) -> bool {
+        self.state() == StateName::Empty
+            && match &self.kind {
+                GroupKind::Classic(group) => group.pending_members.is_empty(),
+                GroupKind::Modern(group) => {
+                    group.group_type() == GroupType::Consumer
+                        && now.wall.0 - group.assigned_at().0 >= EMPTY_MS_MIN
                 }
             }
+    }
+
+    /// Fails the requests that wait for the group.
+    pub(super) fn end(self, out: &mut Outbox, error: ErrorCode) {
+        match self.kind {
+            GroupKind::Classic(mut group) => group.fail_waiting(out, error),
+            GroupKind::Modern(mut group) => group.fail_waiting(out, error),
         }
     }
 
-    /// Replaces the protocols and timeouts of a member that joins again.
-    pub(super) fn update_member(
-        &mut self,
-        member_id: &str,
-        protocols: Vec<Protocol>,
-        rebalance_timeout_ms: i32,
-        session_timeout_ms: i32,
-    ) {
-        let member = self.members.get_mut(member_id).expect("the caller has found the member");
-        member.rebalance_timeout_ms = rebalance_timeout_ms;
-        member.session_timeout_ms = session_timeout_ms;
-        let earlier = std::mem::replace(&mut member.protocols, protocols.clone());
-        self.forget_protocols(&earlier);
-        for protocol in protocols {
-            *self.supported.entry(protocol.name).or_default() += 1;
-        }
-    }
-
-    /// Stores the JoinGroup request that the member waits on. An earlier one, from a connection
-    /// that the client has abandoned, gets a retriable error.
-    pub(super) fn await_join(&mut self, step: &mut Step<'_>, member_id: &str, token: Token) {
-        let member = self.members.get_mut(member_id).expect("the caller has found the member");
-        if let Some(earlier) = member.awaiting_join.replace(token) {
-            step.join(earlier, JoinResponse::error(ErrorCode::RebalanceInProgress, member_id));
-        }
-    }
-
-    /// As [`Group::await_join`], for SyncGroup.
-    pub(super) fn await_sync(&mut self, step: &mut Step<'_>, member_id: &str, token: Token) {
-        let member = self.members.get_mut(member_id).expect("the caller has found the member");
-        if let Some(earlier) = member.awaiting_sync.replace(token) {
-            step.sync(earlier, SyncResponse::error(ErrorCode::RebalanceInProgress));
-        }
-    }
-
-    fn oldest(&self, wanted: impl Fn(&Member) -> bool) -> Option<MemberId> {
-        self.members
-            .values()
-            .filter(|member| wanted(member))
-            .min_by_key(|member| member.seniority)
-            .map(|member| member.id.clone())
-    }
-
-    /// Makes sure that the leader is a member that has joined. Returns false if none has.
-    pub(super) fn elect_joined_leader(&mut self) -> bool {
-        let has_joined = |member: &Member| member.awaiting_join.is_some();
-        let present = self.leader.as_ref().and_then(|leader| self.members.get(leader));
-        if present.is_some_and(has_joined) {
-            return true;
-        }
-        match self.oldest(has_joined) {
-            Some(leader) => {
-                self.leader = Some(leader);
-                true
-            }
-            None => false,
-        }
-    }
-
-    /// The member list for the leader.
-    pub(super) fn joined_members(&self) -> Vec<JoinedMember> {
-        let protocol = self.protocol_name.as_deref().unwrap_or_default();
-        self.members.values().map(|member| member.joined(protocol)).collect()
-    }
-
-    /// The response for a member of the current generation. Only the leader gets the member list.
-    pub(super) fn join_response(&self, member_id: &str) -> JoinResponse {
-        JoinResponse {
-            error: ErrorCode::None,
-            generation: self.generation,
-            protocol_type: self.protocol_type.clone(),
-            protocol_name: self.protocol_name.clone(),
-            leader: self.leader.as_deref().unwrap_or_default().to_owned(),
-            skip_assignment: false,
-            member_id: member_id.to_owned(),
-            members: if self.is_leader(member_id) { self.joined_members() } else { Vec::new() },
-        }
-    }
-
-    pub(super) fn sync_response(&self, assignment: Bytes) -> SyncResponse {
-        SyncResponse {
-            error: ErrorCode::None,
-            protocol_type: self.protocol_type.clone(),
-            protocol_name: self.protocol_name.clone(),
-            assignment,
-        }
-    }
-
-    /// Restarts the session timer of a member.
-    pub(super) fn extend_session(&mut self, step: &mut Step<'_>, member_id: &str, ms: i64) {
-        let deadline = step.now.monotonic.after(ms);
-        let Some(member) = self.members.get_mut(member_id) else { return };
-        if let Some(at) = member.session.extend(deadline) {
-            step.out.timers.arm(at, Timer::Session(self.id.clone(), member.id.clone()));
-        }
-    }
-
-    /// Restarts the session timer of a member, with the member's own timeout.
-    pub(super) fn renew_session(&mut self, step: &mut Step<'_>, member_id: &str) {
-        let Some(member) = self.members.get(member_id) else { return };
-        let timeout = i64::from(member.session_timeout_ms);
-        self.extend_session(step, member_id, timeout);
-    }
-
-    /// The union of the members' subscriptions; `None` if this is not a group of consumers, or if
-    /// the metadata of a member cannot be decoded.
-    pub(super) fn compute_subscribed(&self) -> Option<BTreeSet<String>> {
-        if self.protocol_type.as_deref() != Some(subscription::CONSUMER) {
-            return None;
-        }
-        if self.members.is_empty() {
-            return Some(BTreeSet::new());
-        }
-        let protocol = self.protocol_name.as_deref()?;
-        let mut topics = BTreeSet::new();
-        for member in self.members.values() {
-            topics.extend(subscription::subscribed_topics(&member.metadata(protocol))?);
-        }
-        Some(topics)
-    }
-
-    pub(super) fn is_subscribed(&self, topic: &str) -> bool {
-        self.subscribed.as_ref().is_some_and(|topics| topics.contains(topic))
-    }
-
-    /// The group as it is stored, with these assignments; members that are not in them have none.
-    pub(super) fn metadata_record(
+    /// Whether the sender of a commit may commit now.
+    pub(super) fn validate_commit(
         &self,
-        assignments: &BTreeMap<MemberId, Bytes>,
-    ) -> CoordinatorRecord {
-        let protocol = self.protocol_name.as_deref().unwrap_or_default();
-        let members = self.members.values().map(|member| MemberMetadata {
-            member_id: member.id.to_string(),
-            group_instance_id: member.instance_id.clone(),
-            client_id: member.client_id.clone(),
-            client_host: member.client_host.clone(),
-            rebalance_timeout_ms: member.rebalance_timeout_ms,
-            session_timeout_ms: member.session_timeout_ms,
-            subscription: member.metadata(protocol),
-            assignment: assignments.get(&member.id).cloned().unwrap_or_default(),
-        });
-        self.record(members.collect())
-    }
-
-    /// The record of the group without members.
-    pub(super) fn empty_record(&self) -> CoordinatorRecord {
-        self.record(Vec::new())
-    }
-
-    fn record(&self, members: Vec<MemberMetadata>) -> CoordinatorRecord {
-        let is_empty = members.is_empty();
-        CoordinatorRecord::GroupMetadata {
-            group: self.id.to_string(),
-            value: Some(GroupMetadata {
-                protocol_type: self.protocol_type.clone().unwrap_or_default(),
-                generation: self.generation,
-                protocol: if is_empty { None } else { self.protocol_name.clone() },
-                leader: if is_empty { None } else { self.leader.as_deref().map(str::to_owned) },
-                state_since: self.state_since.unwrap_or(NO_TIME),
-                members,
-            }),
+        commit: &Commit,
+        is_transactional: bool,
+    ) -> Result<(), ErrorCode> {
+        match &self.kind {
+            _ if sabotage::is_on(Sabotage::CommitWithoutFencing) && !is_transactional => Ok(()),
+            _ if self.is_dead => Err(ErrorCode::CoordinatorNotAvailable),
+            GroupKind::Classic(group) => group.validate_commit(commit, is_transactional),
+            GroupKind::Modern(group) => group.validate_commit(commit, is_transactional),
         }
+    }
+
+    /// The expired offsets, and whether the group has no others, pending ones included.
+    ///
+    /// In a group without members, the retention time starts when the last member leaves. In a
+    /// stable group of consumers, it starts at the commit, and applies only to topics without a
+    /// subscriber. In a group that only stores offsets, it starts at the commit. An expiry time in
+    /// the request overrides all of these.
+    pub(super) fn expired_offsets(&self, now: Now, retention_ms: i64) -> (Positions, bool) {
+        let knows_topics = self.classic().is_none_or(|group| group.subscribed.is_some());
+        let since_empty = match (self.protocol_type(), self.state()) {
+            (Some(_), StateName::Empty) => self.state_since(),
+            (Some(PROTOCOL_TYPE), StateName::Stable) if knows_topics => None,
+            (Some(_), _) | (None, StateName::Dead) => return (Vec::new(), false),
+            (None, _) => None,
+        };
+        let is_expired = |committed: &Committed| match committed.expires_at {
+            Some(at) => now.wall >= at,
+            None => {
+                let since = since_empty.unwrap_or(committed.committed_at);
+                now.wall.0.saturating_sub(since.0) >= retention_ms
+            }
+        };
+        let expired: Positions = self
+            .offsets
+            .iter()
+            .filter(|(topic, _, committed)| is_expired(committed) && !self.is_subscribed(topic))
+            // A tombstone would delete the pending offset too.
+            .filter(|(topic, partition, _)| !self.pending_offsets.contains(topic, *partition))
+            .map(|(topic, partition, _)| (topic.to_owned(), partition))
+            .collect();
+        let is_all = expired.len() == self.offsets.len() && self.pending_offsets.is_empty();
+        (expired, is_all)
     }
 
     /// Checks the invariants that hold between two inputs.
@@ -563,29 +256,10 @@ impl Group {
     /// # Panics
     /// If an invariant is violated.
     pub fn assert_invariants(&self) {
-        assert_eq!(self.leader.is_some(), !self.members.is_empty(), "a leader is a member");
-        if let Some(leader) = &self.leader {
-            assert!(self.members.contains_key(leader), "the leader is a member");
-        }
-        for (instance_id, member_id) in &self.static_members {
-            let member = self.members.get(member_id);
-            assert_eq!(
-                member.and_then(|member| member.instance_id.as_deref()),
-                Some(instance_id.as_str()),
-                "an instance id belongs to a member"
-            );
-        }
-        if matches!(self.state, State::Empty | State::Dead) {
-            assert!(self.members.is_empty(), "an empty group has no members");
-        } else {
-            assert!(!self.members.is_empty(), "somebody is in a group that is not empty");
-        }
-        for member in self.members.values() {
-            let is_preparing = matches!(self.state, State::PreparingRebalance(_));
-            assert!(!is_preparing || member.awaiting_sync.is_none(), "a rebalance ends waiting");
-            for protocol in &member.protocols {
-                assert!(self.supported.contains_key(&protocol.name), "protocols are counted");
-            }
+        assert!(!self.is_dead || self.member_count() == 0, "a dead group has no members");
+        match &self.kind {
+            GroupKind::Classic(group) => group.assert_invariants(),
+            GroupKind::Modern(group) => group.assert_invariants(),
         }
     }
 }

@@ -6,15 +6,16 @@ use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::ProducerId;
 
+use super::classic::member::Member;
 use super::ids::{GroupId, MemberId};
-use super::member::Member;
 use super::offsets::{Committed, Positions};
+use super::records::GroupMetadata;
 use crate::marker::TransactionMarker;
 use crate::state_machine::Token;
 
 /// The continuation of an append.
 #[derive(Debug)]
-pub(super) enum Pending {
+pub(crate) enum Pending {
     /// Offsets become visible, or pending if they belong to the transaction of a producer. The
     /// request has its response.
     Commit {
@@ -33,6 +34,10 @@ pub(super) enum Pending {
     Replacement(Box<Replacement>),
     /// The record of an empty group is stored.
     Emptied { group: GroupId, generation: i32 },
+    /// The changes of a modern group are stored.
+    Changes { group: GroupId },
+    /// A consumer group becomes this classic group.
+    Conversion { group: GroupId, metadata: Box<GroupMetadata> },
     /// The group is removed.
     DeleteGroup { group: GroupId, token: Option<Token> },
     /// These offsets are removed.
@@ -41,7 +46,7 @@ pub(super) enum Pending {
 
 /// A static member that came back under a new member id.
 #[derive(Debug)]
-pub(super) struct Replacement {
+pub(crate) struct Replacement {
     pub(super) group: GroupId,
     pub(super) generation: i32,
     /// The member as it was, restored when the append fails.

@@ -4,6 +4,7 @@
 //! |---|---|---|---|---|
 //! | 0, 1 | group, topic, partition | OffsetCommitValue | 0 to 4 | 1 with an expiry, 4 with a topic id, else 3 |
 //! | 2 | group | GroupMetadataValue | 0 to 4 | 3 |
+//! | 3 to 16, and from 1000 | those of modern groups, see [`ModernKey`] | | 0 | 0 |
 //!
 //! Offsets of a transaction are ordinary commits in a transactional batch.
 //!
@@ -19,6 +20,7 @@ use thiserror::Error;
 use varve_protocol::codec::{DecodeError, NEVER, message};
 use varve_protocol::vocabulary::{Offset, TimestampMs, TopicId};
 
+pub use super::modern::records::{ModernKey, ModernRecord, ModernValue};
 use super::offsets::Committed;
 use crate::state_machine::LogRecord;
 use crate::versioned;
@@ -34,9 +36,18 @@ pub(super) const NO_TIME: TimestampMs = TimestampMs(-1);
 #[derive(Clone, Debug, PartialEq)]
 pub enum CoordinatorRecord {
     /// A committed offset. Without a value, the record deletes it.
-    OffsetCommit { group: String, topic: String, partition: i32, value: Option<Committed> },
+    OffsetCommit {
+        group: String,
+        topic: String,
+        partition: i32,
+        value: Option<Committed>,
+    },
     /// The generation of a group. Without a value, the record deletes the group.
-    GroupMetadata { group: String, value: Option<GroupMetadata> },
+    GroupMetadata {
+        group: String,
+        value: Option<GroupMetadata>,
+    },
+    Modern(ModernRecord),
 }
 
 message! {
@@ -110,6 +121,7 @@ impl LogRecord for CoordinatorRecord {
             Self::GroupMetadata { group, .. } => {
                 versioned::encode(GROUP_METADATA_KEY, &GroupMetadataKey { group: group.clone() })
             }
+            Self::Modern(record) => record.encode_key(),
         }
     }
 
@@ -119,6 +131,7 @@ impl LogRecord for CoordinatorRecord {
             Self::GroupMetadata { value, .. } => {
                 value.as_ref().map(|group| versioned::encode(GROUP_METADATA_VALUE, group))
             }
+            Self::Modern(record) => record.value.as_ref().map(ModernValue::encode),
         }
     }
 
@@ -134,7 +147,7 @@ impl LogRecord for CoordinatorRecord {
                 let value = value.map(decode_group).transpose()?;
                 Ok(Some(Self::GroupMetadata { group, value }))
             }
-            _ => Ok(None),
+            _ => Ok(ModernRecord::decode(key, value)?.map(Self::Modern)),
         }
     }
 }

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use varve_protocol::vocabulary::ProducerId;
 
+use super::names::GroupType;
 use super::offsets::Offsets;
 use super::pending_offsets::PendingOffsets;
-use super::records::{CoordinatorRecord, GroupMetadata};
+use super::records::{CoordinatorRecord, GroupMetadata, ModernKey, ModernRecord, ModernValue};
 use crate::state_machine::LogReplay;
 
 /// The state that a partition's records leave, the later over the earlier.
@@ -21,6 +22,8 @@ pub struct Replay {
 #[derive(Debug, Default)]
 pub(super) struct ReplayedGroup {
     pub(super) metadata: Option<GroupMetadata>,
+    /// The last value of each key. So the result does not depend on what compaction has removed.
+    pub(super) modern: BTreeMap<(GroupType, ModernKey), ModernValue>,
     pub(super) offsets: Offsets,
     pub(super) pending_offsets: PendingOffsets,
 }
@@ -51,6 +54,14 @@ impl LogReplay for Replay {
                     self.remove_if_empty(&group);
                 }
             }
+            CoordinatorRecord::Modern(ModernRecord { group, group_type, key, value }) => {
+                let known = &mut self.groups.entry(group.clone()).or_default().modern;
+                match value {
+                    Some(value) => known.insert((group_type, key), value),
+                    None => known.remove(&(group_type, key)),
+                };
+                self.remove_if_empty(&group);
+            }
         }
     }
 
@@ -78,7 +89,10 @@ impl LogReplay for Replay {
 impl Replay {
     fn remove_if_empty(&mut self, group: &str) {
         let is_bare = self.groups.get(group).is_some_and(|known| {
-            known.metadata.is_none() && known.offsets.is_empty() && known.pending_offsets.is_empty()
+            known.metadata.is_none()
+                && known.modern.is_empty()
+                && known.offsets.is_empty()
+                && known.pending_offsets.is_empty()
         });
         if is_bare {
             self.groups.remove(group);

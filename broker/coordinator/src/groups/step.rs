@@ -1,7 +1,9 @@
 //! The context of one input, and the queue of its effects.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
+use varve_metadata::MetadataImage;
 use varve_protocol::vocabulary::Now;
 
 use super::effect::{Effect, GroupEvent, JoinResponse, Response, SyncResponse};
@@ -15,7 +17,7 @@ use crate::timers::Timers;
 
 /// The effects, deadlines and pending appends of a coordinator.
 #[derive(Debug, Default)]
-pub(super) struct Outbox {
+pub(crate) struct Outbox {
     pub(super) effects: VecDeque<Effect>,
     pub(super) timers: Timers<Timer>,
     /// Invariant: keys are below `next_append`; they leave in order.
@@ -23,10 +25,29 @@ pub(super) struct Outbox {
     next_append: u64,
 }
 
+impl Outbox {
+    pub(super) fn respond(&mut self, token: Token, response: Response) {
+        self.effects.push_back(Effect::Response { token, response });
+    }
+}
+
+/// What all groups of a coordinator depend on.
+#[derive(Debug, Default)]
+pub(crate) struct Context {
+    pub(super) settings: Arc<GroupSettings>,
+    pub(super) image: Arc<MetadataImage>,
+    /// Changes with the image.
+    pub(super) image_number: u64,
+    /// The members of modern groups in this coordinator, and in the broker's other ones.
+    pub(super) members_here: usize,
+    pub(super) members_elsewhere: usize,
+}
+
 /// The context in which one input is handled.
-pub(super) struct Step<'a> {
+pub(crate) struct Step<'a> {
     pub(super) now: Now,
     pub(super) settings: &'a GroupSettings,
+    pub(super) context: &'a Context,
     pub(super) out: &'a mut Outbox,
 }
 
@@ -40,7 +61,7 @@ impl Step<'_> {
     }
 
     pub(super) fn respond(&mut self, token: Token, response: Response) {
-        self.out.effects.push_back(Effect::Response { token, response });
+        self.out.respond(token, response);
     }
 
     pub(super) fn event(&mut self, event: GroupEvent) {

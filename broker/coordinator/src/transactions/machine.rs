@@ -415,7 +415,7 @@ impl StateMachine for TransactionMachine {
     }
 
     fn usage(&self) -> Usage {
-        Usage { entries: self.entries.len() - self.removing, bytes: self.size.bytes() }
+        Usage { entries: self.entries.len() - self.removing, bytes: self.size.bytes(), members: 0 }
     }
 
     fn on_usage_elsewhere(&mut self, usage: Usage) {

@@ -56,6 +56,15 @@ message! {
         /// The value; none removes it.
         value: Option<String> = None, 0..;
     }
+
+    /// One setting of a group.
+    #[derive(Eq)]
+    pub struct GroupConfigRecord, versions 0..=0, flexible NEVER {
+        group: String = String::new(), 0..;
+        name: String = String::new(), 0..;
+        /// The value; none removes it.
+        value: Option<String> = None, 0..;
+    }
 }
 
 impl RecordKind for ConfigRecord {
@@ -82,6 +91,24 @@ impl RecordKind for ConfigRecord {
                 self.set_in(Arc::make_mut(&mut image.cluster_configs));
                 delta.broker_configs_changed = true;
             }
+        }
+        Ok(())
+    }
+}
+
+impl RecordKind for GroupConfigRecord {
+    const KIND: i16 = 25;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::GROUPS];
+
+    fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
+        let all = Arc::make_mut(&mut image.group_configs);
+        let mut configs = all.remove(self.group.as_str()).unwrap_or_default();
+        match &self.value {
+            Some(value) => Arc::make_mut(&mut configs).insert(self.name.clone(), value.clone()),
+            None => Arc::make_mut(&mut configs).remove(&self.name),
+        };
+        if !configs.is_empty() {
+            all.insert(self.group.as_str().into(), configs);
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ pub use cluster::{
     CauseRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord,
     LostDirectoriesRecord, ProducerIdBlockRecord,
 };
-pub use configs::{ConfigRecord, ConfigTarget};
+pub use configs::{ConfigRecord, ConfigTarget, GroupConfigRecord};
 pub use partitions::{PartitionChangeRecord, PartitionRecord};
 pub use security::{AclRecord, QuotaRecord, RoleMemberRecord, SecretRecord};
 pub use topics::{RemoveTopicRecord, TopicRecord, TopicsCreatedRecord};
@@ -138,6 +138,7 @@ records! {
         RoleMember(RoleMemberRecord),
         Quota(QuotaRecord),
         Secret(SecretRecord),
+        GroupConfig(GroupConfigRecord),
     }
 }
 

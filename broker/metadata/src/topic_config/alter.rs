@@ -9,6 +9,7 @@ use super::ConfigMap;
 use super::broker::broker_config;
 use super::definition::{ConfigDefinition, ConfigKind, ConfigScope};
 use super::describe::ConfigLayers;
+use super::group::group_config;
 use super::topic::topic_config;
 use super::value::{ConfigValue, InvalidValue};
 
@@ -90,10 +91,13 @@ pub enum AlterError {
     /// There is no topic configuration with this name.
     #[error("Unknown topic config name: {0}")]
     UnknownTopicConfig(String),
+    /// There is no group configuration with this name.
+    #[error("Unknown group config name: {0}")]
+    UnknownGroupConfig(String),
     /// There is no broker configuration with this name.
     #[error("Unknown broker config name: {0}")]
     UnknownBrokerConfig(String),
-    /// The value is invalid for this topic configuration.
+    /// The value is invalid for this topic or group configuration.
     #[error(transparent)]
     InvalidTopicValue(InvalidValue),
     /// The value is invalid for this broker configuration.
@@ -134,6 +138,7 @@ impl AlterError {
             | Self::ReadOnly(_) => ErrorCode::InvalidRequest,
             Self::NotAList { .. }
             | Self::UnknownTopicConfig(_)
+            | Self::UnknownGroupConfig(_)
             | Self::InvalidTopicValue(_)
             | Self::TooLong
             | Self::Conflict(_)
@@ -219,6 +224,31 @@ pub fn alter_broker_configs(
         let definition =
             definition.ok_or_else(|| AlterError::UnknownBrokerConfig(edit.name.clone()))?;
         let value = definition.normalise(&value).map_err(AlterError::InvalidBrokerValue)?;
+        next.insert(edit.name.clone(), value);
+    }
+    Ok(differences(current, &next))
+}
+
+/// Applies `edits` to the settings of a group. Returns the differences.
+///
+/// # Errors
+/// [`AlterError`] for the first invalid edit. Then no change is made.
+pub fn alter_group_configs(
+    current: &ConfigMap,
+    edits: &[ConfigEdit],
+) -> Result<Vec<(String, Option<String>)>, AlterError> {
+    reject_duplicates(edits)?;
+    let mut next = current.clone();
+    for edit in edits {
+        let definition = group_config(&edit.name);
+        // No key of a group is a list.
+        let Some(value) = edited_value(edit, definition, |_| None)? else {
+            next.remove(&edit.name);
+            continue;
+        };
+        let definition =
+            definition.ok_or_else(|| AlterError::UnknownGroupConfig(edit.name.clone()))?;
+        let value = definition.normalise(&value).map_err(AlterError::InvalidTopicValue)?;
         next.insert(edit.name.clone(), value);
     }
     Ok(differences(current, &next))

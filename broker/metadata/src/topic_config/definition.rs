@@ -87,6 +87,10 @@ pub enum Validator {
     GzipLevel,
     /// `*`, or a list of `partition:broker` pairs.
     ThrottledReplicas,
+    /// `earliest`, `latest`, or `by_duration:` and a duration.
+    OffsetReset,
+    /// Empty, or the name of a topic that starts with `dlq.` (KIP-1191).
+    DeadLetterTopic,
 }
 
 /// How a key can be changed while the broker runs.
@@ -94,6 +98,8 @@ pub enum Validator {
 pub enum ConfigScope {
     /// For each topic.
     Topic,
+    /// For each group.
+    Group,
     /// For one broker, or for all brokers.
     Dynamic,
     /// For all brokers, not for one.

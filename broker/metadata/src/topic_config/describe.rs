@@ -15,6 +15,8 @@ const REPLICAS_FOR_VOTERS_MAX: usize = 3;
 pub enum ConfigSource {
     /// The topic's own value.
     Topic,
+    /// The group's own value.
+    Group,
     /// The dynamic value of this broker.
     Broker,
     /// The dynamic default of the cluster.
@@ -34,6 +36,7 @@ impl ConfigSource {
             Self::Cluster => 3,
             Self::Static => 4,
             Self::Default => 5,
+            Self::Group => 8,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The configuration of topics and brokers, with Kafka's names.
+//! The configuration of topics, groups and brokers, with Kafka's names.
 //!
 //! Each resource type has one table. It defines the name, type, default, valid values and
 //! documentation of each key, and whether the key has an effect. Parsing, describing, changing and
@@ -14,8 +14,10 @@ mod broker;
 mod cluster_settings;
 mod definition;
 mod describe;
+mod group;
 mod log_config;
 mod min_in_sync;
+mod offset_reset;
 mod static_config;
 mod topic;
 mod topic_values;
@@ -25,7 +27,8 @@ mod value;
 mod tests;
 
 pub use alter::{
-    AlterError, AlterOperation, ConfigEdit, alter_broker_configs, alter_topic_configs,
+    AlterError, AlterOperation, ConfigEdit, alter_broker_configs, alter_group_configs,
+    alter_topic_configs,
 };
 pub use broker::{
     BALANCER_DELAY, BALANCER_ENABLE, BROKER_CONFIGS, CLEANUP_PAUSED, EJECTION_ENABLE,
@@ -36,7 +39,9 @@ pub use broker::{
 pub use cluster_settings::IgnoredSetting;
 pub use definition::{ConfigDefinition, ConfigKind, ConfigScope, Support, Validator};
 pub use describe::{ConfigEntry, ConfigLayers, ConfigSource, ConfigSynonym};
+pub use group::{GROUP_CONFIGS, GroupValues, group_config};
 pub use min_in_sync::{MIN_INSYNC_REPLICAS, MinInSync};
+pub use offset_reset::OffsetReset;
 pub use static_config::StaticConfig;
 pub use topic::{INTERNAL_SEGMENT_BYTES, TOPIC_CONFIGS, topic_config};
 pub use topic_values::TopicValues;

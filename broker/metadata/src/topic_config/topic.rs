@@ -151,6 +151,12 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         "How long tombstones of a compacted topic are kept, in milliseconds. A consumer that \
          starts at the beginning must reach the end within this time to see every deletion.",
     ),
+    boolean(
+        "errors.deadletterqueue.group.enable",
+        "false",
+        None,
+        "Whether share groups may write their dead letters to this topic.",
+    ),
     ignored(
         long(
             "file.delete.delay.ms",

@@ -53,7 +53,10 @@ impl TopicValues<'_> {
         self.value(name) == ConfigValue::Boolean(true)
     }
 
-    pub(super) fn integer(&self, name: &str) -> i64 {
+    /// # Panics
+    /// If the key is not a number.
+    #[must_use]
+    pub fn integer(&self, name: &str) -> i64 {
         match self.value(name) {
             ConfigValue::Integer(value) => value,
             _ => unreachable!("{name} is an integer"),

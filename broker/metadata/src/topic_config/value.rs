@@ -3,6 +3,8 @@
 use std::fmt;
 
 use super::definition::{ConfigDefinition, ConfigKind, Validator};
+use super::offset_reset::OffsetReset;
+use crate::topic_name::check_topic_name;
 
 /// A valid value of a configuration key.
 #[derive(Debug, Clone, PartialEq)]
@@ -137,6 +139,20 @@ impl ConfigDefinition {
                      [partitionId]:[brokerId],[partitionId]:[brokerId],...",
                     self.name
                 ))
+            }
+            (Validator::OffsetReset, ConfigValue::Text(found))
+                if OffsetReset::parse(found).is_none() =>
+            {
+                reject(
+                    "Value must be earliest, latest, or a duration such as by_duration:PT1H"
+                        .to_owned(),
+                )
+            }
+            (Validator::DeadLetterTopic, ConfigValue::Text(name))
+                if !(name.is_empty()
+                    || (name.starts_with("dlq.") && check_topic_name(name).is_ok())) =>
+            {
+                reject("Value must be the name of a topic that starts with dlq.".to_owned())
             }
             _ => Ok(()),
         }

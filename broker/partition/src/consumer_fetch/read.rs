@@ -167,7 +167,7 @@ fn read_one(
 /// If other replicas are in sync, the corrupt records are repaired, and the client should retry.
 /// KAFKA_STORAGE_ERROR makes it look up the next leader. Otherwise the client gets CORRUPT_MESSAGE,
 /// which it reports to its user.
-fn rejection(handle: &PartitionHandle, error: &ReadError) -> ErrorCode {
+pub fn rejection(handle: &PartitionHandle, error: &ReadError) -> ErrorCode {
     match error {
         ReadError::Corrupt(_) if handle.role().isr.len() <= 1 => ErrorCode::CorruptMessage,
         error => read_error(error),
@@ -224,7 +224,7 @@ fn aborted_transactions(
 /// Converts the result of a read for a response. The data is in the page cache, because it was just
 /// read for verification, or just appended. So `sendfile` on a network worker does not wait for the
 /// disk.
-pub(crate) fn record_set<D: Disk>(read: ReadSlices<D>) -> RecordSet {
+pub fn record_set<D: Disk>(read: ReadSlices<D>) -> RecordSet {
     let piece = |slice| RecordPiece::Source(Arc::new(slice));
     RecordSet { pieces: read.slices.into_iter().map(piece).collect() }
 }

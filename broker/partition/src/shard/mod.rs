@@ -57,9 +57,7 @@ pub use replica::{
 pub use stamps::AppendStamps;
 pub use start::ShardError;
 pub use start::{ShardSettings, Shards};
-#[cfg(test)]
-pub(crate) use watch::Watch;
-pub use watch::{Waiter, WatchGuard};
+pub use watch::{Waiter, Watch, WatchGuard};
 
 pub use self::core::{CoreSettings, ShardCore};
 pub use command::{AppendItem, Command, Effect, NewLog, Outcome};

@@ -38,7 +38,7 @@ impl Waiter {
 
 /// The waiters of one partition.
 #[derive(Debug, Default)]
-pub(crate) struct Watch {
+pub struct Watch {
     /// Guards the waiters. Bounded by the number of connections and fetch sessions.
     waiters: Arc<Mutex<Waiters>>,
 }
@@ -53,7 +53,7 @@ struct Waiters {
 
 impl Watch {
     /// Reports `slot` to `waiter` at the next change. Dropping the result cancels this.
-    pub(crate) fn add(&self, waiter: &Arc<Waiter>, slot: u64) -> WatchGuard {
+    pub fn add(&self, waiter: &Arc<Waiter>, slot: u64) -> WatchGuard {
         let mut waiters = self.waiters.lock();
         let key = waiters.free.pop().unwrap_or_else(|| {
             waiters.by_key.push(None);
@@ -69,7 +69,7 @@ impl Watch {
     }
 
     /// Wakes all waiters. Publish the new state before this call.
-    pub(crate) fn wake(&self) {
+    pub fn wake(&self) {
         for (waiter, slot) in self.waiters.lock().by_key.iter_mut().filter_map(Option::take) {
             waiter.wake(slot);
         }

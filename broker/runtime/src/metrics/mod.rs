@@ -214,6 +214,12 @@ pub struct GroupMetrics {
     pub offsets_committed: Counter,
     /// Committed offsets that have expired.
     pub offsets_expired: Counter,
+    /// Records of share groups, in the partitions that this broker leads.
+    pub records_delivered: Counter,
+    pub records_redelivered: Counter,
+    pub records_dropped: Counter,
+    pub dead_letters: Counter,
+    pub dead_letter_failures: Counter,
 }
 
 /// Counters of the transactions that this broker coordinates.
@@ -456,6 +462,31 @@ impl Metrics {
                 "varve_group_members_expired_total",
                 "Group members removed after a timeout.",
                 groups.members_expired.value(),
+            ),
+            (
+                "varve_share_records_delivered_total",
+                "Records that members of share groups have acquired.",
+                groups.records_delivered.value(),
+            ),
+            (
+                "varve_share_records_redelivered_total",
+                "Those of them that had been delivered before.",
+                groups.records_redelivered.value(),
+            ),
+            (
+                "varve_share_records_dropped_total",
+                "Records that were rejected or have reached the delivery limit in groups without a dead-letter topic.",
+                groups.records_dropped.value(),
+            ),
+            (
+                "varve_share_dead_letters_total",
+                "Records of share groups that were written to dead-letter topics.",
+                groups.dead_letters.value(),
+            ),
+            (
+                "varve_share_dead_letter_failures_total",
+                "Failed writes to dead-letter topics. Their records wait.",
+                groups.dead_letter_failures.value(),
             ),
             (
                 "varve_group_offsets_committed_total",

@@ -14,7 +14,9 @@ use tokio::sync::broadcast::error::RecvError;
 use varve_coordinator::{StateMachine, Token, partition_of};
 use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{LeaderEpoch, Now, PartitionIndex, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    BrokerId, LeaderEpoch, Now, PartitionIndex, TopicId, TopicIdPartition,
+};
 use varve_runtime::spawn::Tasks;
 
 use super::kind::CoordinatorKind;
@@ -125,6 +127,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
                 coordinator.on_resigned();
             }
         }
+        coordinators.values().for_each(|coordinator| coordinator.follow_metadata());
     }
 
     fn start_coordinator(&self, partition: TopicIdPartition) -> Arc<CoordinatorShard<K>> {
@@ -241,6 +244,13 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
                 coordinator.step(|machine, _| input(machine, items));
             }
         }
+    }
+
+    /// The broker that coordinates an ID, according to this broker's metadata.
+    pub(crate) fn leader_of(&self, id: &str) -> Option<BrokerId> {
+        let image = self.metadata().committed();
+        let topic = image.topic(K::TOPIC.name()).filter(|topic| topic.partition_count() > 0)?;
+        topic.partition(PartitionIndex(partition_of(id, topic.partition_count())))?.leader
     }
 
     /// Calls the state machine of an ID with a request whose response follows later.

@@ -152,6 +152,11 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         }
     }
 
+    /// Reads the image under the lock, so that the state machine never gets an older one.
+    pub(super) fn follow_metadata(&self) {
+        self.lock().core.machine_mut().on_metadata(&self.context.metadata.committed());
+    }
+
     /// The leader epoch in which this broker coordinates the partition.
     pub(super) fn epoch(&self) -> Option<LeaderEpoch> {
         self.lock().core.epoch()
@@ -217,10 +222,9 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         let receiver = {
             let mut inner = self.lock();
             let (response, receiver) = oneshot::channel();
-            let (all, own) = (*self.context.usage.lock(), inner.counted);
-            let elsewhere =
-                Usage { entries: all.entries - own.entries, bytes: all.bytes - own.bytes };
+            let elsewhere = self.context.usage.lock().replacing(inner.counted, Usage::default());
             inner.core.machine_mut().on_usage_elsewhere(elsewhere);
+            inner.core.machine_mut().on_metadata(&self.context.metadata.committed());
             let before = inner.next_deadline();
             inner.core.ask(response, |machine, token| input(machine, clock::both(), token));
             self.after_step(&mut inner, before);
@@ -253,8 +257,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         let counted = std::mem::replace(&mut inner.counted, usage);
         if usage != counted {
             let mut all = self.context.usage.lock();
-            all.entries = all.entries + usage.entries - counted.entries;
-            all.bytes = all.bytes + usage.bytes - counted.bytes;
+            *all = all.replacing(counted, usage);
         }
     }
 
@@ -369,6 +372,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         };
         let image = self.context.metadata.committed();
         let now = clock::both();
+        inner.core.machine_mut().on_metadata(&image);
         inner.core.on_loaded(now, log.replay, |name, id| is_live(&image, name, id));
         self.drain(&mut inner);
         self.phase_changed.notify_waiters();

@@ -1,13 +1,16 @@
 //! The context of a request: its client, its version, and what is recorded while it is handled.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI16, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use varve_coordinator::groups::ConnectionId;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::quota::QuotaKey;
 use varve_runtime::clock;
 
+use crate::connections::ClientConnection;
 use crate::security::{CONSOLE_LISTENER, Denial, Gate, SHORT_THROTTLE_MAX};
 
 /// The client and the version of a request, and its measurements.
@@ -19,6 +22,8 @@ pub(crate) struct RequestContext {
     pub(crate) client_id: String,
     /// Who the client is, and what it may do.
     pub(crate) gate: Gate,
+    /// `None` for a request without a connection to this broker.
+    pub(crate) connection: Option<Arc<ClientConnection>>,
     /// When the session of the client ends. No request waits beyond that.
     pub(crate) expires_at: Option<Instant>,
     /// Whether this Metadata request repeats one of the same connection at once.
@@ -41,6 +46,7 @@ impl RequestContext {
             api_version,
             client_id: client_id.unwrap_or_default(),
             gate,
+            connection: None,
             expires_at: None,
             is_repeated: false,
             first_error: AtomicI16::new(0),
@@ -49,6 +55,33 @@ impl RequestContext {
             queued_ns: AtomicU64::new(0),
             remote_ns: AtomicU64::new(0),
         }
+    }
+
+    /// Reports the end of the connection to the member's group. Returns the ID of the connection.
+    pub(crate) fn watch_member(&self, group_id: &str, member_id: &str) -> ConnectionId {
+        self.connection.iter().for_each(|it| it.note_member(group_id, member_id));
+        self.connection.as_ref().map(|it| it.id).unwrap_or_default()
+    }
+
+    /// The client's address, in Kafka's spelling.
+    pub(crate) fn client_host(&self) -> String {
+        format!("/{}", self.gate.caller.host)
+    }
+
+    /// How long a fetch waits, if it asks for this long.
+    pub(crate) fn fetch_wait(&self, wanted_ms: i32) -> Duration {
+        const WAIT_MAX: Duration = Duration::from_secs(60);
+        let wait = Duration::from_millis(u64::try_from(wanted_ms).unwrap_or(0)).min(WAIT_MAX);
+        self.expires_at.map_or(wait, |at| wait.min(at.saturating_duration_since(clock::now())))
+    }
+
+    /// The size of a fetch's records, if it asks for this many bytes. The first batch is returned
+    /// whatever its size, so every quota allows progress (KAFKA-9677).
+    pub(crate) fn fetch_bytes_max(&self, wanted: i32) -> usize {
+        let limit = self.gate.caller.security.config.limits.fetch_bytes_max.as_usize();
+        let limit =
+            self.quota(QuotaKey::ConsumerByteRate).map_or(limit, |rate| limit.min(rate as usize));
+        usize::try_from(wanted).unwrap_or(0).min(limit)
     }
 
     /// The listener whose addresses the client gets.

@@ -96,7 +96,8 @@ impl Service for ClientService {
             Arc::clone(&self.name),
             peer.remote.ip(),
         );
-        Session::new(Login::new(&self.listener, anonymous, certificate))
+        let connection = Some(Arc::new(self.dispatcher.broker.connections.open()));
+        Session { connection, ..Session::new(Login::new(&self.listener, anonymous, certificate)) }
     }
 
     fn owner(&self, peer: &Peer, session: &Session) -> Option<Owner> {
@@ -221,6 +222,7 @@ impl Dispatcher {
                 Ok(self.forward(forwarder, request, route, incoming))
             }
             (_, None) => {
+                incoming.context.connection.clone_from(&session.connection);
                 incoming.context.is_repeated =
                     api == ApiKey::Metadata && session.metadata_requests.on_request(incoming.began);
                 (route.serve)(self, incoming)
@@ -375,7 +377,7 @@ fn is_supported(api: ApiKey, version: i16) -> bool {
 
 /// Whether the client decides how long the request waits.
 fn may_wait_long(api: ApiKey) -> bool {
-    matches!(api, ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup)
+    matches!(api, ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::JoinGroup | ApiKey::SyncGroup)
 }
 
 /// Whether a small request does little work. Others can list the whole cluster.
@@ -385,6 +387,9 @@ fn is_cheap(api: ApiKey) -> bool {
         || matches!(
             api,
             Heartbeat
+                | ConsumerGroupHeartbeat
+                | ShareGroupHeartbeat
+                | ShareAcknowledge
                 | OffsetCommit
                 | AddPartitionsToTxn
                 | AddOffsetsToTxn

@@ -15,6 +15,7 @@ use varve_runtime::clock;
 use varve_runtime::metrics::NamedConnection;
 
 use super::leader_wait::Repetitions;
+use crate::connections::ClientConnection;
 use crate::forward::framed;
 use crate::security::{Login, SaslReply};
 
@@ -31,6 +32,8 @@ pub(crate) struct Session {
     /// Of the last request before the login.
     pub(super) client_id: String,
     pub(super) muted_until: Option<Instant>,
+    /// `None` for a request of the console.
+    pub(super) connection: Option<Arc<ClientConnection>>,
 }
 
 impl Session {
@@ -42,6 +45,7 @@ impl Session {
             metadata_requests,
             client_id: String::new(),
             muted_until: None,
+            connection: None,
         }
     }
 

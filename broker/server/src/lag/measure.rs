@@ -7,7 +7,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use varve_coordinator::groups::Group;
+use varve_coordinator::groups::{Group, GroupType};
 use varve_metadata::MetadataImage;
 use varve_net::peers::{Peers, PrivateLink};
 use varve_partition::shard::Partitions;
@@ -17,6 +17,7 @@ use varve_protocol::messages::count_unread::{ReadPosition, Unread};
 use varve_protocol::messages::describe_lag::{
     GroupLag, PartitionLag, RebalanceCount, SilentMember, TopicLag,
 };
+use varve_protocol::messages::store_windows::StoredWindow;
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
 use varve_runtime::{clock, spawn};
 
@@ -173,6 +174,8 @@ impl LagMeter {
             let results: BTreeMap<ReadPosition, Unread> = results.into_iter().flatten().collect();
             for_each_position(groups, image, &previous, |partition, position| {
                 partition.unread = results.get(&position).copied().unwrap_or_default();
+                let records = &mut partition.unread.records;
+                *records -= partition.finished.min(*records - 1).max(0);
             });
             for group in groups {
                 let before = previous.group(&group.group).map(|(group, _)| group);
@@ -208,15 +211,15 @@ fn work(is_long: bool, body: impl FnOnce()) {
 /// The state of a group, with its committed offsets and its other subscribed partitions.
 fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
     let mut topics: BTreeMap<&str, TopicLag> = BTreeMap::new();
-    let mut add = |topic, partition, committed: i64| {
+    let mut add = |topic, partition: PartitionLag| {
         let lag = topics.entry(topic).or_default();
-        lag.has_offsets |= committed >= 0;
+        lag.has_offsets |= partition.committed >= 0;
         let Some(left) = room.checked_sub(1) else {
             lag.unknown_partitions += 1;
             return false;
         };
         *room = left;
-        lag.partitions.push(PartitionLag { partition, committed, ..PartitionLag::default() });
+        lag.partitions.push(partition);
         true
     };
     let live = || {
@@ -226,14 +229,26 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
             .filter(|(topic, _, it)| crate::coordinator::is_live(image, topic, it.topic_id))
     };
     for (topic, partition, committed) in live() {
-        add(topic, partition, committed.offset.0);
+        add(
+            topic,
+            PartitionLag { partition, committed: committed.offset.0, ..PartitionLag::default() },
+        );
+    }
+    let windows: BTreeMap<_, _> = group.modern().into_iter().flat_map(|it| it.windows()).collect();
+    let shared: BTreeSet<_> = windows.keys().map(|it| it.topic_id).collect();
+    // Partitions that were added later start at their first record.
+    let added = StoredWindow { end_offset: 0, unfinished: Vec::new() };
+    for topic in shared.into_iter().filter_map(|id| image.topic_by_id(id)) {
+        topic.topic_id_partitions().all(|at| {
+            add(&topic.name, of_window(at.partition.0, windows.get(&at).unwrap_or(&&added)))
+        });
     }
     let mut missing_topics = Vec::new();
     // Members that have left had whole topics. Consumers that were never members choose their partitions.
-    let names: BTreeSet<&str> = match group.members().len() {
+    let names: BTreeSet<&str> = match group.member_count() {
         0 if group.protocol_type().is_none_or(str::is_empty) => BTreeSet::new(),
         0 => live().map(|(topic, ..)| topic).collect(),
-        _ => group.subscribed_topics().collect(),
+        _ => group.subscribed_topics(),
     };
     for name in names {
         let Some(topic) = image.topic(name) else {
@@ -241,7 +256,13 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
             continue;
         };
         let numbers = 0..topic.partition_count();
-        numbers.filter(|it| group.offsets().get(name, *it).is_none()).all(|it| add(name, it, -1));
+        // In a share group, they all have windows.
+        let lacks_offset = |it: &i32| {
+            group.group_type() != GroupType::Share && group.offsets().get(name, *it).is_none()
+        };
+        numbers
+            .filter(lacks_offset)
+            .all(|it| add(name, PartitionLag { partition: it, ..PartitionLag::default() }));
     }
     let named = |(name, mut lag): (&str, TopicLag)| {
         lag.partitions.sort_unstable_by_key(|it| it.partition);
@@ -252,17 +273,24 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
         count: count.cast_signed(),
     });
     let now = clock::both();
-    let silent = group.members().filter_map(|member| {
-        let silence_ms =
-            Some(member.silence_ms(now.monotonic)).filter(|ms| *ms >= SILENCE_MS_MIN)?;
-        Some(SilentMember { member_id: member.id.to_string(), since_ms: now.wall.0 - silence_ms })
+    let silent =
+        group.silences_ms(now.monotonic).into_iter().filter(|(_, ms)| *ms >= SILENCE_MS_MIN);
+    let silent = silent.map(|(id, silence_ms)| SilentMember {
+        member_id: id.to_owned(),
+        since_ms: now.wall.0 - silence_ms,
     });
     GroupLag {
         group: group.id().to_owned(),
+        group_type: group.group_type().as_str().to_owned(),
         state: group.state().as_str().to_owned(),
         state_since_ms: group.state_since().map_or(0, |time| time.0),
-        members: i32::try_from(group.members().len()).unwrap_or(i32::MAX),
-        waiting_for: group.awaited_members().take(NAMES_MAX).map(|it| it.id.to_string()).collect(),
+        members: i32::try_from(group.member_count()).unwrap_or(i32::MAX),
+        waiting_for: group
+            .awaited_members()
+            .into_iter()
+            .take(NAMES_MAX)
+            .map(str::to_owned)
+            .collect(),
         silent_members: silent.take(NAMES_MAX).collect(),
         pending_producers: group
             .pending_offsets()
@@ -274,6 +302,22 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
         missing_topics,
         topics: topics.into_iter().map(named).collect(),
         history: Vec::new(),
+    }
+}
+
+fn of_window(partition: i32, window: &StoredWindow) -> PartitionLag {
+    let (committed, ranges) = (window.start_offset(), window.unfinished.iter());
+    PartitionLag {
+        partition,
+        committed,
+        finished: window.end_offset - committed - window.unfinished_count(),
+        retried: ranges
+            .clone()
+            .filter(|it| it.failure == 0 && it.delivery_count > 0)
+            .map(|it| it.count)
+            .sum(),
+        failed: ranges.filter(|it| it.failure != 0).map(|it| it.count).sum(),
+        ..PartitionLag::default()
     }
 }
 
@@ -312,7 +356,7 @@ fn sum_up(topic: &mut TopicLag, before: Option<&GroupLag>, now_ms: i64) {
         let before = before.and_then(|group| group.partition(&topic.topic, lag.partition));
         let before = before.copied().unwrap_or_default();
         let was_stalled = before.stalled_since_ms > 0;
-        let has_moved = before.committed != lag.committed;
+        let has_moved = (before.committed, before.finished) != (lag.committed, lag.finished);
         lag.previous_stall_ms = match was_stalled && has_moved {
             true => now_ms - before.stalled_since_ms,
             false => before.previous_stall_ms,
@@ -325,7 +369,7 @@ fn sum_up(topic: &mut TopicLag, before: Option<&GroupLag>, now_ms: i64) {
         (lag.goal_offset, lag.goal_since_ms, lag.previous_goal_ms) = match before.goal_since_ms {
             _ if lag.unread.records <= 0 => (0, 0, 0),
             0 => (lag.unread.high_watermark, now_ms, 0),
-            since_ms if lag.committed >= before.goal_offset => {
+            since_ms if lag.committed + lag.finished >= before.goal_offset => {
                 (lag.unread.high_watermark, now_ms, now_ms - since_ms)
             }
             since_ms => (before.goal_offset, since_ms, before.previous_goal_ms),

@@ -40,6 +40,7 @@ pub(super) async fn record_activity(broker: Arc<Broker>) {
             true => broker.lag.forget(),
             false => broker.lag.measure_all().await,
         }
+        broker.shares.resume_dead_letters(&broker.lag.latest().groups).await;
         let broker = Arc::clone(&broker);
         totals = spawn::blocking(move || {
             record_conditions(&broker);

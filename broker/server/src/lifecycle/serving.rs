@@ -69,6 +69,7 @@ impl Serving {
         let config = &self.broker.config;
         let shutdown_max = Duration::from_millis(config.limits.shutdown_ms.0);
         let (groups, transactions) = (self.broker.groups.clone(), self.broker.transactions.clone());
+        let broker = Arc::clone(&self.broker);
         let membership = self.membership.as_ref();
         let health = Arc::clone(&self.health);
         let (close, closed) = watch::channel(false);
@@ -83,6 +84,7 @@ impl Serving {
             }
             // Respond to members that wait for a rebalance, so that their pending requests do not
             // delay the shutdown.
+            broker.shares.close();
             groups.close();
             transactions.close();
             close.send_replace(true);

@@ -39,6 +39,7 @@ use super::observer::BrokerMonitor;
 use super::page_cache;
 use super::serving::Serving;
 use crate::broker::Broker;
+use crate::connections::Connections;
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::marker_writer::MarkerWriter;
 use crate::coordinator::transactions::{MarkerSender, TransactionCoordinator};
@@ -56,6 +57,7 @@ use crate::ports::{ClientPort, InternalPort};
 use crate::response_cache::ResponseCache;
 use crate::secrets::Secrets;
 use crate::security::Security;
+use crate::share::{ShareContext, ShareLeader};
 use crate::start_error::StartError;
 
 /// By default, half of the processors run log shards, but at most this many.
@@ -339,6 +341,13 @@ impl Joined {
         let peers = forwarder.as_ref().map(|forwarder| forwarder.peers().clone());
         let lag =
             LagMeter::new(metadata.clone(), groups.clone(), partitions.clone(), peers.clone());
+        let shares = ShareContext::new(
+            metadata.clone(),
+            partitions.clone(),
+            groups.clone(),
+            peers.clone(),
+            Arc::clone(&metrics),
+        );
         let transactions = TransactionCoordinator::start(
             config,
             metadata.clone(),
@@ -358,7 +367,10 @@ impl Joined {
             processors,
         );
         let turns = || Turns::new(processors / 2);
+        let (connections, mut closed) = Connections::new();
         let broker = Arc::new(Broker {
+            shares: ShareLeader::new(shares, config.groups.share_sessions_max as usize),
+            connections,
             fetch_sessions: SessionCache::new(sessions_max, memory.fetch_sessions.clone()),
             metadata_responses: ResponseCache::default(),
             config: Arc::clone(config),
@@ -390,6 +402,14 @@ impl Joined {
             admission: Admission::new(descriptors.logins_max, descriptors.connections_max, turns()),
             costly_requests: turns(),
             long_validations: Semaphore::new(processors.max(2)),
+        });
+        let weak = Arc::downgrade(&broker);
+        spawn::critical("closed connections", async move {
+            while let Some((closed, broker)) =
+                closed.recv().await.and_then(|it| Some((it, weak.upgrade()?)))
+            {
+                broker.on_connection_closed(closed);
+            }
         });
         // This is the only place that sets it, so it cannot fail.
         let _ = bound.monitor.broker.set(Arc::clone(&broker));

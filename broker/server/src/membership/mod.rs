@@ -28,6 +28,7 @@ mod member;
 mod registration;
 mod sampling;
 pub(crate) mod service;
+mod share_requests;
 #[cfg(test)]
 mod tests;
 mod transaction_requests;

@@ -164,10 +164,23 @@ impl InternalService {
             ApiKey::BrokerRegistration => self.on_registration(peer, incoming),
             ApiKey::BrokerHeartbeat => self.on_heartbeat(peer, incoming),
             ApiKey::AlterPartition => self.on_alter_partition(peer, incoming),
-            ApiKey::AddPartitionsToTxn | ApiKey::WriteTxnMarkers
+            ApiKey::AddPartitionsToTxn
+            | ApiKey::WriteTxnMarkers
+            | ApiKey::StoreWindows
+            | ApiKey::AppendDeadLetters
+            | ApiKey::ResumeDeadLetters
                 if self.host.image().broker(peer.broker).is_none() =>
             {
                 Err(format!("broker {} is not registered", peer.broker))
+            }
+            ApiKey::StoreWindows => {
+                super::share_requests::on_store_windows(self.parts.broker.clone(), incoming)
+            }
+            ApiKey::AppendDeadLetters => {
+                super::share_requests::on_dead_letters(self.parts.broker.clone(), incoming)
+            }
+            ApiKey::ResumeDeadLetters => {
+                super::share_requests::on_resume_dead_letters(self.parts.broker.clone(), incoming)
             }
             ApiKey::AddPartitionsToTxn => {
                 transaction_requests::on_add_partitions(self.parts.broker.clone(), incoming)

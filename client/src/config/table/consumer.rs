@@ -5,7 +5,7 @@ use super::{Properties, Row};
 use crate::config::consumer::COMMIT_INTERVAL;
 use crate::config::property::{parse_duration, parse_flag};
 use crate::config::{
-    AssignmentStrategy, CommitPolicy, ConsumerConfig, IsolationLevel, OffsetReset,
+    AssignmentStrategy, CommitPolicy, ConsumerConfig, GroupProtocol, IsolationLevel, OffsetReset,
 };
 
 impl Properties for ConsumerConfig {
@@ -154,10 +154,27 @@ impl Properties for ConsumerConfig {
             &["enable.partition.eof"],
             Only("false", "compare `Consumer::position` with `Consumer::high_watermark`"),
         ),
-        Row(&["group.protocol"], Only("classic", "the protocol of KIP-848 is not supported")),
+        Row(
+            &["group.protocol"],
+            Parsed("auto, classic or consumer", |config, value| {
+                config.group_protocol = match value.to_ascii_lowercase().as_str() {
+                    "auto" => GroupProtocol::Auto,
+                    "classic" => GroupProtocol::Classic,
+                    "consumer" => GroupProtocol::Consumer,
+                    _ => return None,
+                };
+                Some(())
+            }),
+        ),
         Row(&["group.protocol.type"], Only("consumer", "other types of groups are not supported")),
-        Row(&["group.remote.assignor"], Rejected("set `partition.assignment.strategy`")),
-        Row(&["share.*"], Rejected("share groups are not supported; use a consumer group")),
+        Row(
+            &["group.remote.assignor"],
+            Parsed("uniform or range", |config, value| {
+                config.remote_assignor = text(value);
+                Some(())
+            }),
+        ),
+        Row(&["share.*"], Rejected("use `Client::share_consumer`, and the settings of the group")),
     ];
 }
 

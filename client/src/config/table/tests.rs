@@ -183,6 +183,7 @@ fn other_spellings_are_accepted() {
         config.auto_offset_reset = OffsetReset::Error;
     });
     check::<ConsumerConfig>("isolation.level=read_committed\ngroup.protocol=CLASSIC", |config| {
+        config.group_protocol = crate::GroupProtocol::Classic;
         config.isolation_level = IsolationLevel::ReadCommitted;
     });
     check::<ConsumerConfig>("fetch.message.max.bytes=64KiB", |config| {
@@ -212,8 +213,8 @@ fn errors_say_what_to_do() {
         "invalid value `0` of property `session.timeout.ms`: expected milliseconds, 1 or more",
     );
     check_error::<ConsumerConfig>(
-        "group.protocol=consumer",
-        "property `group.protocol` = `consumer` is not supported: the protocol of KIP-848 is not \
+        "group.protocol.type=connect",
+        "property `group.protocol.type` = `connect` is not supported: other types of groups are not \
          supported",
     );
     let error = ClientConfig::default().property("linger.ms", "5").unwrap_err();

@@ -3,6 +3,7 @@
 use crate::record::TopicPartition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use varve_protocol::assignor;
 
 /// A member of the group.
 #[derive(Debug, Clone, Default)]
@@ -41,6 +42,37 @@ impl Group {
             (member.instance_id.is_none(), member.instance_id.clone(), (*id).clone())
         });
         members
+    }
+
+    /// Runs an assignor that brokers have too. `owned` names every member.
+    pub(super) fn assign_with(
+        &self,
+        assign: fn(&assignor::Group) -> assignor::Shares,
+        owned: &Shares,
+    ) -> Shares {
+        let names: Vec<&Arc<str>> = self.partition_counts.keys().collect();
+        let index_of = |topic: &Arc<str>| names.binary_search(&topic).ok();
+        let indexed = |at: &TopicPartition| {
+            Some(assignor::Partition {
+                topic: index_of(&at.topic)?,
+                index: at.partition.try_into().ok()?,
+            })
+        };
+        let order = self.members_in_order();
+        let members = order.iter().map(|(id, member)| assignor::Member {
+            topics: member.topics.iter().filter_map(index_of).collect(),
+            rack: 0,
+            owned: owned[*id].iter().filter_map(indexed).collect(),
+        });
+        let topics = self.partition_counts.values().map(|count| (0..*count).map(|_| 0).collect());
+        let shares =
+            assign(&assignor::Group { topics: topics.collect(), members: members.collect() });
+        let named = |it: assignor::Partition| TopicPartition {
+            topic: Arc::clone(names[it.topic]),
+            partition: it.index.try_into().expect("the count of partitions has 32 bits"),
+        };
+        let shares = shares.into_iter().map(|share| share.into_iter().map(named).collect());
+        order.iter().map(|(id, _)| (*id).clone()).zip(shares).collect()
     }
 
     /// All subscribed partitions, in order.

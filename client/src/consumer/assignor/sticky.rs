@@ -1,32 +1,12 @@
 //! Sticky (KIP-54) and cooperative sticky (KIP-429): balanced, with as few moves as balance allows.
-//!
-//! Balanced means that no partition could move to a subscriber with at least two fewer. From what members had, only
-//! what breaks that is moved; each move brings the sum of squares down, so it ends.
 
 use super::{Group, Shares};
 use crate::record::TopicPartition;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use varve_protocol::assignor;
 
 pub(super) fn assign(group: &Group) -> Shares {
-    let mut shares = kept(group);
-    let taken: BTreeSet<TopicPartition> = shares.values().flatten().cloned().collect();
-    let candidates = candidates(group);
-    let mut open: Vec<TopicPartition> =
-        group.partitions().into_iter().filter(|at| !taken.contains(at)).collect();
-    // Assigns the partitions with the fewest candidates first, because they have the least choice.
-    open.sort_by_key(|at| (candidates[&at.topic].len(), at.clone()));
-    for at in open {
-        let least = candidates[&at.topic].iter().min_by_key(|id| shares[**id].len());
-        if let Some(least) = least {
-            shares.get_mut(*least).expect("every member has a share").push(at);
-        }
-    }
-    balance(&mut shares, &candidates);
-    for share in shares.values_mut() {
-        share.sort();
-    }
-    shares
+    group.assign_with(assignor::Group::uniform, &kept(group))
 }
 
 /// Like [`assign`], but without partitions that another member still owns. They are assigned in the
@@ -45,17 +25,6 @@ pub(super) fn assign_cooperatively(group: &Group) -> Shares {
         });
     }
     shares
-}
-
-/// The subscribers of each topic, in order.
-fn candidates(group: &Group) -> BTreeMap<Arc<str>, Vec<&String>> {
-    let mut candidates: BTreeMap<Arc<str>, Vec<&String>> = BTreeMap::new();
-    for (id, member) in group.members_in_order() {
-        for topic in &member.topics {
-            candidates.entry(Arc::clone(topic)).or_default().push(id);
-        }
-    }
-    candidates
 }
 
 /// The partitions that members keep. If two members claim a partition, the one of the later
@@ -88,31 +57,6 @@ fn kept(group: &Group) -> Shares {
         }
     }
     shares
-}
-
-/// Moves partitions from members with more to subscribers with at least two fewer, until there are none.
-fn balance(shares: &mut Shares, candidates: &BTreeMap<Arc<str>, Vec<&String>>) {
-    loop {
-        let mut givers: Vec<(usize, String)> =
-            shares.iter().map(|(id, share)| (share.len(), id.clone())).collect();
-        givers.sort_by(|a, b| b.cmp(a));
-        let found = givers.into_iter().find_map(|(size, giver)| {
-            // The partition whose best taker has the least; of those the last, which was likely added last.
-            let best = shares[&giver]
-                .iter()
-                .enumerate()
-                .filter_map(|(index, at)| {
-                    let taker =
-                        candidates.get(&at.topic)?.iter().min_by_key(|id| shares[**id].len())?;
-                    Some((shares[*taker].len(), index, (*taker).clone()))
-                })
-                .min_by_key(|(taker_size, index, _)| (*taker_size, std::cmp::Reverse(*index)))?;
-            (best.0 + 1 < size).then_some((giver, best.1, best.2))
-        });
-        let Some((giver, index, taker)) = found else { return };
-        let at = shares.get_mut(&giver).expect("every member has a share").remove(index);
-        shares.get_mut(&taker).expect("every member has a share").push(at);
-    }
 }
 
 #[cfg(test)]

@@ -8,13 +8,13 @@ use super::{Coordinator, GroupMember, JOIN_GRACE, Step};
 use crate::admin::is_target_unavailable;
 use crate::clock;
 use crate::config::AssignmentStrategy;
-use crate::consumer_protocol::{Assignment, Subscription};
 use crate::error::{ConsumeError, ErrorContext};
 use crate::record::TopicPartition;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use varve_protocol::consumer_protocol::{Assignment, Subscription, VERSION};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::join_group::JoinGroupRequestProtocol;
 use varve_protocol::messages::sync_group::SyncGroupRequestAssignment;
@@ -48,7 +48,7 @@ impl GroupMember<'_> {
 
     /// Fetches the partitions of the subscribed topics. Topics that do not exist have none: the group assigns them
     /// once they exist.
-    async fn ensure_topic_metadata(&self) -> Result<(), Step> {
+    pub(super) async fn ensure_topic_metadata(&self) -> Result<(), Step> {
         let topics = self.shared.subscription();
         let names: BTreeSet<&str> = topics.iter().map(|name| &**name).collect();
         let allow = self.shared.config.allow_auto_create_topics;
@@ -270,7 +270,7 @@ impl GroupMember<'_> {
             .into_iter()
             .map(|(member_id, partitions)| SyncGroupRequestAssignment {
                 member_id,
-                assignment: Assignment { partitions, user_data: None }.encode(),
+                assignment: Assignment { partitions, user_data: None }.encode(VERSION),
                 ..Default::default()
             })
             .collect())
@@ -305,6 +305,6 @@ impl GroupMember<'_> {
     }
 }
 
-fn millis(duration: Duration) -> i32 {
+pub(super) fn millis(duration: Duration) -> i32 {
     i32::try_from(duration.as_millis()).unwrap_or(i32::MAX)
 }

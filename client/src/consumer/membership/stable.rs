@@ -26,15 +26,9 @@ impl GroupMember<'_> {
                 return Step::Rejoin;
             }
             let now = clock::now();
-            let (due_at, polls) = self.poll_due_at();
-            let overdue_at = match due_at {
-                Some(at) if at <= now => {
-                    let since = now - (at - config.max_poll_interval);
-                    return Step::PollTimeout { since, polls };
-                }
-                Some(at) => at,
-                // `recv` is waiting. After it returns, the next call is not due before this.
-                None => now + config.max_poll_interval,
+            let overdue_at = match self.next_poll_check(now) {
+                Ok(at) => at,
+                Err(step) => return step,
             };
             if next_heartbeat_at > now {
                 let wake_at = overdue_at.min(next_heartbeat_at);
@@ -70,8 +64,12 @@ impl GroupMember<'_> {
     /// coordinator has removed the member.
     pub(super) async fn keep_session(&self) {
         loop {
-            tokio::time::sleep(self.shared.config.heartbeat_interval).await;
-            match self.send_heartbeat().await {
+            tokio::time::sleep(self.heartbeat_interval).await;
+            let sent = match self.own_id {
+                Some(_) => self.send_short_heartbeat().await,
+                None => self.send_heartbeat().await,
+            };
+            match sent {
                 Err(Step::Fenced(_) | Step::Fatal(_)) => return,
                 Err(Step::Lost(_)) => self.shared.cluster.forget_coordinator(self.group),
                 // During a rebalance, the coordinator responds that this member has to join again.
@@ -80,10 +78,17 @@ impl GroupMember<'_> {
         }
     }
 
-    /// When `recv` has to be called by (`None` while it is waiting), and how often it was called.
-    fn poll_due_at(&self) -> (Option<Instant>, u64) {
-        let state = self.shared.state.lock();
-        (state.poll_due_at(self.shared.config.max_poll_interval), state.polls)
+    /// When `recv` can next be overdue. The error says that it is overdue now.
+    pub(super) fn next_poll_check(&self, now: Instant) -> Result<Instant, Step> {
+        let (state, limit) = (self.shared.state.lock(), self.shared.config.max_poll_interval);
+        match state.poll_due_at(limit) {
+            Some(at) if at <= now => {
+                Err(Step::PollTimeout { since: now - (at - limit), polls: state.polls })
+            }
+            Some(at) => Ok(at),
+            // `recv` is waiting. After it returns, the next call is not due before this.
+            None => Ok(now + limit),
+        }
     }
 
     /// Whether the number of partitions of a topic has changed since this member assigned them.

@@ -3,9 +3,11 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod commits;
+mod consumer_groups;
 mod faults;
 mod lag;
 mod lost_rack;
+mod queues;
 mod sick_brokers;
 mod silent_broker;
 mod transactions;
@@ -14,7 +16,10 @@ mod why;
 
 use std::ops::Range;
 
-use varve_client::{Client, CommitPolicy, Consumer, OffsetReset, Producer, ProducerRecord};
+use varve_client::{
+    Client, CommitPolicy, ConfigChange, ConfigResource, Consumer, OffsetReset, Producer,
+    ProducerRecord,
+};
 use varve_test::TestCluster;
 
 /// A few seeds, or as many as `VARVE_TEST_SEEDS` says.
@@ -28,6 +33,18 @@ fn for_each_seed(test: impl AsyncFn(TestCluster)) {
         println!("seed {seed}");
         varve_test::run(async { test(TestCluster::start(seed).await).await });
     }
+}
+
+async fn configure_group(client: &Client, group: &str, settings: &[(&str, &str)]) {
+    let changes: Vec<_> =
+        settings.iter().map(|(key, value)| ConfigChange::set(*key, *value)).collect();
+    client
+        .admin()
+        .alter_config(&ConfigResource::Group(group.to_owned()), &changes, false)
+        .await
+        .unwrap();
+    // All brokers apply them.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
 }
 
 async fn reader(client: &Client, group: &str, commit: CommitPolicy) -> Consumer {

@@ -520,3 +520,41 @@ fn the_doctor_finds_slow_syncs() {
         assert!(scene.ask(Question::Doctor).await.iter().any(|it| it.kind == "slow-syncs"));
     });
 }
+
+/// A member of a share group releases the first record of partition 0, and accepts all others.
+fn check_queue(settings: &[(&str, &str)], kind: &str, text: &str) {
+    check(async |scene| {
+        crate::configure_group(&scene.client, "billing", settings).await;
+        let queue =
+            scene.client.share_consumer("billing").subscribe(["orders"]).build().await.unwrap();
+        sleep(3 * SECOND).await;
+        let working =
+            queue.run(
+                4,
+                async |it| if (it.partition, it.offset) == (0, 0) { Err("poison") } else { Ok(()) },
+            );
+        let asking = async {
+            scene.produce(MINUTE, None).await;
+            sleep(SECOND).await;
+            scene.expect(&[Question::Group], kind, text).await;
+        };
+        tokio::select! {
+            () = asking => {}
+            ended = working => panic!("{ended:?}"),
+        }
+    });
+}
+
+#[test]
+fn a_record_that_a_queue_retries() {
+    check_queue(&[("share.retry.backoff.ms", "60000")], "records-retried", "orders/0");
+}
+
+#[test]
+fn a_missing_dead_letter_topic() {
+    check_queue(
+        &[("errors.deadletterqueue.topic.name", "dlq.missing")],
+        "dead-letters-blocked",
+        "dead-letter topic",
+    );
+}

@@ -22,8 +22,11 @@ const VARVE_SETTINGS: [(&str, &str); 4] = [
     ("transactions.state_partitions", "5"),
     ("transactions.timeout_max_ms", "\"15m\""),
 ];
-const KAFKA_SETTINGS: [&str; 2] = [
+const KAFKA_SETTINGS: [&str; 5] = [
     "auto.create.topics.enable=false",
+    "group.consumer.assignment.interval.ms=0",
+    "group.share.assignment.interval.ms=0",
+    "share.coordinator.state.topic.num.partitions=1",
     "transaction.abort.timed.out.transaction.cleanup.interval.ms=200",
 ];
 /// How long the coordinators may take to load their first partitions.

@@ -16,13 +16,15 @@ impl Difference {
     /// responses that the other broker did not send.
     pub(super) fn explains(&self, kafka: &[String], varve: &[String]) -> bool {
         let replace = |part: &String| {
-            let values = self.values.iter();
+            let values = self.values.iter().filter(|(theirs, _)| !theirs.is_empty());
             values.fold(part.clone(), |part, (theirs, ours)| part.replace(*theirs, ours))
         };
         let mut expected: Vec<String> = kafka.iter().map(replace).collect();
         expected.retain(|part| !part.is_empty());
         expected.sort();
         let mut found = varve.to_vec();
+        // An empty text of Kafka stands for a struct that only varve has sent.
+        found.retain(|part| !self.values.contains(&("", part)));
         found.sort();
         expected == found
     }
@@ -65,7 +67,7 @@ pub(super) static ALL: &[Difference] = &[
         "announced-versions",
         "OffsetFetch",
         &[("1 to 10", "1 to 9")],
-        "version 10 is for the groups of KIP-848",
+        "version 10 names topics by their IDs; clients then use version 9",
     ),
     differs(
         "add-partitions-to-txn",
@@ -118,15 +120,21 @@ pub(super) static ALL: &[Difference] = &[
     ),
     differs(
         "permissions",
-        "ConsumerGroupHeartbeat",
-        &[("ConsumerGroupHeartbeatResponse { error_code: TopicAuthorizationFailed }", "")],
-        "varve does not have this protocol, and rejects the request after it has checked the group",
-    ),
-    differs(
-        "permissions",
         "CreateDelegationToken",
         &[("AuthorizationFailed", "AuthDisabled")],
         "Kafka first checks whether the user may create tokens for the owner",
+    ),
+    differs(
+        "permissions",
+        "DescribeGroups",
+        &[("group_id: \"open\" }", "group_id: \"open\", authorized_operations: 3400 }")],
+        "varve also describes the groups of the newer protocols",
+    ),
+    differs(
+        "permissions",
+        "ShareGroupHeartbeat",
+        &[("", "ShareGroupHeartbeatResponse { error_code: TopicAuthorizationFailed }")],
+        "Kafka rejects the empty member ID before it checks the topics",
     ),
     differs(
         "permissions",
@@ -158,6 +166,18 @@ pub(super) static ALL: &[Difference] = &[
             ("error_code: None", "error_code: GroupIdNotFound, topics: []"),
         ],
         "varve removes a group without members and offsets at once, Kafka at its next check",
+    ),
+    differs(
+        "consumer-group",
+        "repeated join",
+        &[
+            (
+                "error_code: UnreleasedInstanceId, member_id: None, member_epoch: 0, assignment: None",
+                "error_code: None, member_id: \"a\", member_epoch: 2",
+            ),
+            ("", "ConsumerTopicPartitions { topic_id: topic-0, partitions: [0, 1] }"),
+        ],
+        "a static member may repeat a join whose response was lost",
     ),
     differs("delete-records", "last stable offset", &[(" offset: 1,", " offset: 3,")], LAST_STABLE),
     differs(

@@ -11,6 +11,8 @@ use super::value::Value;
 const NOT_COMPARED: &[&str] = &[
     "batch_index_error_message",
     "error_message",
+    // varve chooses it by its load.
+    "heartbeat_interval_ms",
     "host",
     // Kafka returns it for repeated batches, although their records have the time of the producer.
     "log_append_time_ms",

@@ -1,4 +1,4 @@
-//! Compares the responses of varve and Apache Kafka to the requests of transactions, and to denied requests.
+//! Compares the responses of varve and Apache Kafka to the requests of transactions and groups, and to denied requests.
 //!
 //! Each script sends the same requests to both brokers, in every version that both announce. Ids
 //! that the brokers choose are replaced before the responses are compared. After each rejected request,

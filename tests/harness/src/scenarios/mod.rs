@@ -6,6 +6,7 @@ pub mod exactly_once;
 pub mod failover;
 pub mod hostile;
 mod leader_fault;
+pub mod queue;
 
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use varve_client::{Client, Concurrency, NewTopic, OffsetReset, ProducerRecord};
+use varve_client::{Client, Concurrency, NewTopic, OffsetReset, ProducerRecord, TopicPartition};
 use varve_test::TestCluster;
 
 pub(super) const SOURCE: &str = include_str!("guide.rs");
@@ -31,6 +31,16 @@ async fn the_client_guide_runs() -> Result<(), Box<dyn Error>> {
     let copied = tokio::time::timeout(CONSUMED_AFTER, copy(&client)).await;
     assert!(copied.is_err(), "{copied:?}");
     assert_eq!(committed(&client, "copier").await?, 1);
+    let producer = client.producer().build().await?;
+    client.admin().create_topic(NewTopic::new("emails").partitions(1)).await?;
+    client.admin().alter_share_offsets("mailers", &[(TopicPartition::new("emails", 0), 0)]).await?;
+    for is_manual in [false, true] {
+        producer.send(ProducerRecord::new("emails", "hello")).await?;
+        let working = async { if is_manual { decide(&client).await } else { work(&client).await } };
+        let worked = tokio::time::timeout(CONSUMED_AFTER, working).await;
+        assert!(worked.is_err(), "{worked:?}");
+        assert_eq!(client.admin().list_share_offsets("mailers").await?.remove(0).1?.lag, Some(0));
+    }
     Ok(())
 }
 
@@ -120,5 +130,29 @@ async fn manage_topics(client: &Client) -> Result<(), Box<dyn Error>> {
 async fn configure(client: &Client) -> Result<(), Box<dyn Error>> {
     let producer = client.producer().property("linger.ms", "20").build().await?;
     producer.close().await?;
+    Ok(())
+}
+
+async fn work(client: &Client) -> Result<(), Box<dyn Error>> {
+    let queue = client.share_consumer("mailers").subscribe(["emails"]).build().await?;
+    queue
+        .run(64, async |record| {
+            println!("{:?}", record.value_str());
+            Ok::<(), std::io::Error>(())
+        })
+        .await?;
+    Ok(())
+}
+
+async fn decide(client: &Client) -> Result<(), Box<dyn Error>> {
+    let queue = client.share_consumer("mailers").subscribe(["emails"]).prefetch(10).build().await?;
+    while let Some(record) = queue.recv().await? {
+        match record.value_str() {
+            Some("later") => record.release().await?, // as when it is dropped
+            Some(_) => record.accept().await?,        // now it is never delivered again
+            None => record.reject().await?,           // to the dead-letter topic
+        }
+    }
+    queue.close().await;
     Ok(())
 }

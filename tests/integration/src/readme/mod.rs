@@ -101,6 +101,11 @@ fn the_client_guide_has_the_lines_of_its_programs() {
 }
 
 #[test]
+fn the_chapter_on_groups_runs() {
+    Reader::run(include_str!("../../../../docs/groups.md"), 1);
+}
+
+#[test]
 fn the_configuration_in_the_operations_chapter_is_accepted() {
     Reader::run(OPERATIONS, 1);
 }

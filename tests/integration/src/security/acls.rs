@@ -10,8 +10,8 @@ use varve_harness::secured::{self, ADMIN};
 use varve_protocol::acl::{Acl, Operation, Permission, Resource};
 use varve_protocol::messages::incremental_alter_configs::{AlterConfigsResource, AlterableConfig};
 use varve_protocol::messages::{
-    FetchRequest, FindCoordinatorRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
-    MetadataRequest,
+    ConsumerGroupHeartbeatRequest, DescribeGroupsRequest, FetchRequest, FindCoordinatorRequest,
+    IncrementalAlterConfigsRequest, InitProducerIdRequest, MetadataRequest,
 };
 use varve_protocol::wire::ApiKey;
 
@@ -228,4 +228,34 @@ fn a_configuration_without_a_login_opens_nothing() {
         varve_protocol::error_code::ErrorCode::TopicAuthorizationFailed.code()
     );
     assert_eq!(varve_harness::http::get(tenant.broker.http(), "/metrics").0, 401);
+}
+
+#[test]
+fn a_group_reveals_and_writes_no_topic_without_the_right() {
+    let mut tenant = Tenant::start(&[]);
+    let join = ConsumerGroupHeartbeatRequest {
+        group_id: "open".to_owned(),
+        member_id: "member".to_owned(),
+        rebalance_timeout_ms: 60_000,
+        subscribed_topic_names: Some(vec![NAMES[1].to_owned()]),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    };
+    wait_for("the join", PATIENCE, || {
+        (tenant.admin.call(1, &join).ok()?.error_code == 0).then_some(())
+    });
+    let mut owner = tenant.ann();
+    let described = owner
+        .call(5, &DescribeGroupsRequest { groups: vec!["open".to_owned()], ..Default::default() })
+        .unwrap();
+    assert_eq!(described.groups[0].members.len(), 1);
+    assert!(!format!("{described:?}").contains(NAMES[1]), "{described:?}");
+    let (name, value) =
+        ("errors.deadletterqueue.topic.name".to_owned(), Some("dlq.other".to_owned()));
+    let configs = vec![AlterableConfig { name, value, ..Default::default() }];
+    let resources =
+        vec![AlterConfigsResource { resource_type: 32, resource_name: "open".to_owned(), configs }];
+    let altered =
+        owner.call(1, &IncrementalAlterConfigsRequest { resources, validate_only: false }).unwrap();
+    assert_eq!(altered.responses[0].error_code, 29);
 }

@@ -6,7 +6,10 @@ use bytes::Bytes;
 use varve_harness::clock::now;
 use varve_harness::connection::{Connection, commit_request};
 use varve_protocol::messages::join_group::JoinGroupRequestProtocol;
-use varve_protocol::messages::{FindCoordinatorRequest, JoinGroupRequest};
+use varve_protocol::messages::{
+    ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, FindCoordinatorRequest,
+    JoinGroupRequest, ShareFetchRequest,
+};
 
 use super::topics::describe_topic;
 use super::trial::{PATIENCE, QUIET, Trial, limit_for, topic, within, word};
@@ -87,4 +90,34 @@ pub(super) fn long_metadata(trial: &Trial<'_>) -> String {
     request.topics[0].partitions[0].committed_metadata = Some("m".repeat(2_000));
     let response = coordinator(trial).call(7, &request).unwrap();
     response.topics[0].partitions[0].error_code.to_string()
+}
+
+pub(super) fn disconnected_member(trial: &Trial<'_>) -> String {
+    let join = ConsumerGroupHeartbeatRequest {
+        group_id: trial.name.clone(),
+        member_id: "member".to_owned(),
+        rebalance_timeout_ms: 60_000,
+        subscribed_topic_names: Some(Vec::new()),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    };
+    assert!(within(PATIENCE, || coordinator(trial).call(1, &join).unwrap().error_code == 0));
+    let describe =
+        ConsumerGroupDescribeRequest { group_ids: vec![trial.name.clone()], ..Default::default() };
+    let is_empty =
+        || trial.broker.connect().call(1, &describe).unwrap().groups[0].members.is_empty();
+    word(within(limit_for(trial, "removed", Duration::from_secs(4)), is_empty), "removed", "kept")
+}
+
+pub(super) fn second_share_session(trial: &Trial<'_>) -> String {
+    let mut connection = trial.broker.connect();
+    let [first, second] = ["first", "second"].map(|member| {
+        let (group_id, member_id) = (Some(trial.name.clone()), Some(member.to_owned()));
+        connection
+            .call(1, &ShareFetchRequest { group_id, member_id, ..Default::default() })
+            .unwrap()
+            .error_code
+    });
+    assert_eq!(first, 0);
+    second.to_string()
 }

@@ -233,6 +233,12 @@ static EFFECTS: &[Effect] = &[
     effect(&[("groups.session_timeout_max_ms", "\"10s\"")], long_session, ("0", "26")),
     effect(&[("groups.members_max", "1")], second_member, ("waits", "81")),
     effect(&[("groups.groups_max", "1")], second_group, ("0", "44")),
+    effect(
+        &[("groups.remove_disconnected_members", "false")],
+        disconnected_member,
+        ("removed", "kept"),
+    ),
+    effect(&[("groups.share_sessions_max", "1")], second_share_session, ("0", "133")),
     effect(&[("groups.offsets_partitions", "3")], offsets_partitions, ("2", "3")),
     effect(&[("groups.offset_metadata_bytes_max", "\"1KiB\"")], long_metadata, ("0", "12")),
     effect(&[("transactions.timeout_max_ms", "\"1m\"")], long_transaction, ("0", "50")),

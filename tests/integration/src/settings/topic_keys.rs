@@ -90,6 +90,11 @@ static EFFECTS: &[TopicEffect] = &[
 /// them.
 static UNSEEN: &[(&str, &str, &str)] = &[
     (
+        "errors.deadletterqueue.group.enable",
+        "a share group must fail records; the tests of queues do that in a simulated cluster",
+        "broker/server/src/share/partition.rs",
+    ),
+    (
         "follower.replication.throttled.replicas",
         "it slows a replica that returns; a cluster's tests move replicas with throttles",
         "broker/partition/src/replica_fetch/throttle.rs",

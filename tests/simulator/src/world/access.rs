@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 use varve_client::{Admin, AdminError, Client, NewTopic, ProducerRecord, Stream, TopicId};
 use varve_config::{BrokerConfig, DurationMs};
@@ -19,12 +18,9 @@ use varve_protocol::codec::Secret;
 use varve_protocol::messages::*;
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
-use varve_protocol::wire::{
-    Message, Reader, Request, RequestHeader, ResponseHeader, encode_request,
-};
 use varve_server::lifecycle::Setup;
 use varve_test::TestCluster;
-use varve_test::simulation::{Random, WALL_MS};
+use varve_test::simulation::{Random, WALL_MS, call};
 
 use crate::invariants::{CheckResult, Violation, violated};
 use crate::spawn;
@@ -300,25 +296,4 @@ impl Intruder {
             }
         })
     }
-}
-
-async fn call<R: Request>(
-    stream: &mut Box<dyn Stream>,
-    version: i16,
-    request: &R,
-) -> Option<R::Response> {
-    let header = RequestHeader {
-        api_key: R::API.code(),
-        api_version: version,
-        correlation_id: 1,
-        client_id: None,
-    };
-    let frame =
-        encode_request(&header, request).expect("it is valid").to_bytes().expect("it is in memory");
-    stream.write_all(&frame).await.ok()?;
-    let mut frame = vec![0; stream.read_u32().await.ok()? as usize];
-    stream.read_exact(&mut frame).await.ok()?;
-    let mut reader = Reader::new(frame.into());
-    ResponseHeader::decode(&mut reader, R::API, version).expect("the response is valid");
-    Some(Message::decode(&mut reader, version).expect("the response is valid"))
 }

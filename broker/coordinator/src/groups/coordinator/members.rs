@@ -6,48 +6,36 @@ use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::Now;
 
-use super::super::effect::{Effect, JoinResponse, Response, SyncResponse};
+use super::super::classic::join::Join;
+use super::super::classic::member::Protocol;
+use super::super::classic::membership::{Heartbeat, LeavingMember};
+use super::super::classic::sync::Sync;
+use super::super::effect::{JoinResponse, Response, SyncResponse};
 use super::super::group::Group;
-use super::super::ids::GroupId;
-use super::super::join::Join;
-use super::super::member::Protocol;
-use super::super::membership::{Heartbeat, LeavingMember};
+use super::super::ids::{ConnectionId, GroupId};
 use super::super::settings::TEXT_BYTES_MAX;
-use super::super::sync::Sync;
-use super::{Coordinator, step};
+use super::Coordinator;
 use crate::state_machine::{Phase, Token};
 
 impl Coordinator {
     pub fn on_join(&mut self, now: Now, mut join: Join, token: Token) {
-        let rejection = self.require_active().and_then(|()| self.validate_join(&join));
-        if let Err(error) = rejection.and_then(|()| self.reserve_for_join(now, &join)) {
-            let response = JoinResponse::error(error, &join.member_id);
-            self.out
-                .effects
-                .push_back(Effect::Response { token, response: Response::Join(response) });
-            return;
+        let accepted = self.require_usable(&join.group_id).and_then(|()| self.validate_join(&join));
+        if let Err(error) = accepted.and_then(|()| self.reserve_for_join(now, &join)) {
+            return self
+                .out
+                .respond(token, Response::Join(JoinResponse::error(error, &join.member_id)));
         }
         own_protocols(&mut join.protocols);
-        if !self.groups.contains_key(join.group_id.as_str()) {
-            let rejection = if !join.member_id.is_empty() {
-                Some(ErrorCode::UnknownMemberId)
-            } else if self.is_full() {
-                Some(ErrorCode::PolicyViolation)
-            } else {
-                None
-            };
-            if let Some(error) = rejection {
-                let response = JoinResponse::error(error, &join.member_id);
-                self.out
-                    .effects
-                    .push_back(Effect::Response { token, response: Response::Join(response) });
-                return;
-            }
-        }
         let id: GroupId = join.group_id.as_str().into();
         let group = self.groups.entry(id.clone()).or_insert_with(|| Group::new(id.clone(), now));
-        group.on_join(&mut step(&self.settings, &mut self.out, now), join, token);
-        self.drop_if_unused(&id);
+        match group.modern() {
+            Some(_) => self.with_modern(now, &id, |group, step| group.on_join(step, join, token)),
+            None => self.with_classic(now, &id, |group, step| group.on_join(step, join, token)),
+        };
+    }
+
+    fn is_modern(&self, id: &str) -> bool {
+        self.groups.get(id).and_then(Group::modern).is_some()
     }
 
     fn validate_join(&self, join: &Join) -> Result<(), ErrorCode> {
@@ -60,32 +48,43 @@ impl Coordinator {
         if texts.iter().any(|text| text.len() > TEXT_BYTES_MAX) {
             return Err(ErrorCode::InvalidRequest);
         }
-        let (min, max) =
-            (self.settings.session_timeout_ms_min, self.settings.session_timeout_ms_max);
+        let (min, max) = (
+            self.context.settings.session_timeout_ms_min,
+            self.context.settings.session_timeout_ms_max,
+        );
         if !(min..=max).contains(&join.session_timeout_ms) {
             return Err(ErrorCode::InvalidSessionTimeout);
         }
         let bytes: usize = join.protocols.iter().map(|known| known.metadata.len()).sum();
-        if bytes > self.settings.member_metadata_bytes_max {
+        if bytes > self.context.settings.member_metadata_bytes_max {
             return Err(ErrorCode::InvalidRequest);
         }
-        Ok(())
+        match self.groups.contains_key(join.group_id.as_str()) {
+            false if !join.member_id.is_empty() => Err(ErrorCode::UnknownMemberId),
+            false if self.is_full() => Err(ErrorCode::PolicyViolation),
+            _ => Ok(()),
+        }
     }
 
     pub fn on_sync(&mut self, now: Now, sync: Sync, token: Token) {
         let rejection = if sync.group_id.is_empty() {
             Some(ErrorCode::InvalidGroupId)
         } else {
-            self.phase.require_active().and_then(|()| self.reserve_for_sync(now, &sync)).err()
+            self.require_usable(&sync.group_id)
+                .and_then(|()| self.reserve_for_sync(now, &sync))
+                .err()
         };
-        let mut step = step(&self.settings, &mut self.out, now);
-        if let Some(error) = rejection {
-            step.sync(token, SyncResponse::error(error));
-            return;
-        }
-        match self.groups.get_mut(sync.group_id.as_str()) {
-            Some(group) => group.on_sync(&mut step, sync, token),
-            None => step.sync(token, SyncResponse::error(ErrorCode::UnknownMemberId)),
+        let id = sync.group_id.clone();
+        let handled = match rejection {
+            Some(_) => None,
+            None if self.is_modern(&id) => {
+                self.with_modern(now, &id, |it, step| it.on_sync(step, &sync, token))
+            }
+            None => self.with_classic(now, &id, |it, step| it.on_sync(step, sync, token)),
+        };
+        if handled.is_none() {
+            let error = rejection.unwrap_or(ErrorCode::UnknownMemberId);
+            self.out.respond(token, Response::Sync(SyncResponse::error(error)));
         }
     }
 
@@ -95,15 +94,33 @@ impl Coordinator {
         if beat.group_id.is_empty() {
             return ErrorCode::InvalidGroupId;
         }
-        match self.phase {
-            Phase::Loading => return ErrorCode::None,
-            Phase::Resigned => return ErrorCode::NotCoordinator,
-            Phase::Active => {}
+        if self.phase == Phase::Loading {
+            return ErrorCode::None;
         }
-        match self.groups.get_mut(beat.group_id) {
-            Some(group) => group.on_heartbeat(&mut step(&self.settings, &mut self.out, now), beat),
-            None => ErrorCode::UnknownMemberId,
+        if let Err(error) = self.require_usable(beat.group_id) {
+            return error;
         }
+        self.with_classic(now, beat.group_id, |group, step| group.on_heartbeat(step, beat))
+            .or_else(|| {
+                self.with_modern(now, beat.group_id, |group, step| {
+                    group.on_classic_heartbeat(step, beat)
+                })
+            })
+            .unwrap_or(ErrorCode::UnknownMemberId)
+    }
+
+    /// A connection that has carried heartbeats of this member has closed.
+    pub fn on_disconnected(
+        &mut self,
+        now: Now,
+        group_id: &str,
+        member_id: &str,
+        connection: ConnectionId,
+    ) {
+        self.with_classic(now, group_id, |it, step| {
+            it.on_disconnected(step, member_id, connection)
+        });
+        self.with_modern(now, group_id, |it, step| it.on_disconnected(step, member_id, connection));
     }
 
     /// LeaveGroup: one result for each member.
@@ -119,18 +136,12 @@ impl Coordinator {
         if group_id.is_empty() {
             return Err(ErrorCode::InvalidGroupId);
         }
-        self.require_active()?;
-        match self.groups.get_mut(group_id) {
-            Some(group) if group.is_dead() => Err(ErrorCode::CoordinatorNotAvailable),
-            Some(group) => {
-                let results =
-                    group.on_leave(&mut step(&self.settings, &mut self.out, now), leaving);
-                let id = group.id.clone();
-                self.drop_if_unused(&id);
-                Ok(results)
-            }
-            None => Ok(vec![ErrorCode::UnknownMemberId; leaving.len()]),
-        }
+        self.require_usable(group_id)?;
+        self.with_classic(now, group_id, |group, step| Ok(group.on_leave(step, leaving)))
+            .or_else(|| {
+                self.with_modern(now, group_id, |group, step| group.on_leave(step, leaving))
+            })
+            .unwrap_or_else(|| Ok(vec![ErrorCode::UnknownMemberId; leaving.len()]))
     }
 }
 

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use varve_protocol::consumer_protocol::PROTOCOL_TYPE;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Now, ProducerId, TopicId};
 
 use super::super::commit::Commit;
 use super::super::effect::{Effect, GroupEvent, Response};
-use super::super::group::{Group, State, StateName};
+use super::super::group::Group;
 use super::super::ids::GroupId;
+use super::super::names::{GroupType, StateName};
 use super::super::offsets::{Committed, Positions};
 use super::super::pending::Pending;
 use super::super::records::CoordinatorRecord;
@@ -19,17 +21,24 @@ use crate::state_machine::Token;
 
 impl Coordinator {
     /// OffsetCommit: one error code for all positions.
-    pub fn on_commit(&mut self, now: Now, commit: Commit, token: Token) {
+    pub fn on_commit(&mut self, now: Now, mut commit: Commit, token: Token) {
         assert!(!commit.offsets.is_empty(), "a commit has positions");
+        self.drop_deleted(&mut commit);
         let accepted = self.accept_commit(now, &commit);
-        if let Err(error) = accepted.and_then(|()| self.reserve_for_commit(now, &commit, false)) {
-            self.out
-                .effects
-                .push_back(Effect::Response { token, response: Response::Commit(error) });
-            return;
+        let accepted = accepted.and_then(|()| self.reserve_for_commit(now, &commit, false));
+        if accepted.is_err() || commit.offsets.is_empty() {
+            return self
+                .out
+                .respond(token, Response::Commit(accepted.err().unwrap_or(ErrorCode::None)));
         }
         let (pending, records) = commit_append(commit, None, now, token);
-        step(&self.settings, &mut self.out, now).append(pending, records);
+        step(&self.context, &mut self.out, now).append(pending, records);
+    }
+
+    pub(super) fn drop_deleted(&self, commit: &mut Commit) {
+        if let Some(group) = self.groups.get(commit.group_id.as_str()).and_then(Group::modern) {
+            group.drop_deleted(commit, &self.context.image);
+        }
     }
 
     /// Offsets outside of a transaction are durable.
@@ -56,9 +65,13 @@ impl Coordinator {
         commit.validate_size()?;
         match self.groups.get_mut(commit.group_id.as_str()) {
             Some(group) => {
-                group.validate_commit(commit)?;
-                let mut step = step(&self.settings, &mut self.out, now);
-                group.on_commit_accepted(&mut step, &commit.member_id);
+                group.validate_commit(commit, false)?;
+                if let Some(group) = group.classic_mut() {
+                    group.on_commit_accepted(
+                        &mut step(&self.context, &mut self.out, now),
+                        &commit.member_id,
+                    );
+                }
                 Ok(())
             }
             None if commit.generation < 0 => {
@@ -67,7 +80,7 @@ impl Coordinator {
                 }
                 Ok(())
             }
-            None if commit.knows_group_id_not_found => Err(ErrorCode::GroupIdNotFound),
+            None if commit.knows_member_epochs => Err(ErrorCode::GroupIdNotFound),
             None => Err(ErrorCode::IllegalGeneration),
         }
     }
@@ -92,10 +105,11 @@ impl Coordinator {
     pub fn validate_delete_offsets(&self, group_id: &str) -> Result<(), ErrorCode> {
         self.require_active()?;
         let group = self.groups.get(group_id).ok_or(ErrorCode::GroupIdNotFound)?;
-        match group.state {
-            State::Dead => Err(ErrorCode::GroupIdNotFound),
-            State::Empty => Ok(()),
-            _ if group.protocol_type() == Some(super::super::subscription::CONSUMER) => Ok(()),
+        match group.state() {
+            StateName::Dead => Err(ErrorCode::GroupIdNotFound),
+            _ if group.group_type() == GroupType::Share => Err(ErrorCode::GroupIdNotFound),
+            StateName::Empty => Ok(()),
+            _ if group.protocol_type() == Some(PROTOCOL_TYPE) => Ok(()),
             _ => Err(ErrorCode::NonEmptyGroup),
         }
     }
@@ -111,6 +125,7 @@ impl Coordinator {
         now: Now,
         is_live: impl Fn(&str, TopicId) -> bool,
     ) {
+        self.forget_deleted_windows(now);
         let is_gone = |topic: &str, committed: &Committed| !is_live(topic, committed.topic_id);
         let doomed: Vec<(GroupId, Positions)> = self
             .groups
@@ -158,7 +173,7 @@ impl Coordinator {
         });
         let records: Vec<CoordinatorRecord> =
             offsets.iter().map(|(topic, partition)| tombstone(group, topic, *partition)).collect();
-        let mut step = step(&self.settings, &mut self.out, now);
+        let mut step = step(&self.context, &mut self.out, now);
         if !records.is_empty() {
             let pending = Pending::RemoveOffsets { group: group.clone(), offsets, token };
             step.append(pending, records);
@@ -169,14 +184,13 @@ impl Coordinator {
 
     /// Removes expired offsets, and groups that then have neither members nor offsets.
     pub(super) fn expire_offsets(&mut self, now: Now) {
-        let retention_ms = self.settings.offsets_retention_ms;
+        let retention_ms = self.context.settings.offsets_retention_ms;
         let expired: Vec<(GroupId, Positions, bool)> = self
             .groups
             .values()
             .filter_map(|group| {
                 let (offsets, is_all) = group.expired_offsets(now, retention_ms);
-                let is_over =
-                    is_all && group.state() == StateName::Empty && group.pending_members.is_empty();
+                let is_over = is_all && group.is_abandoned(now);
                 (is_over || !offsets.is_empty()).then(|| (group.id.clone(), offsets, is_over))
             })
             .collect();

@@ -6,8 +6,10 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::Now;
 
 use super::super::effect::{Effect, Response};
-use super::super::group::{Group, State, StateName};
+use super::super::group::Group;
 use super::super::ids::GroupId;
+use super::super::modern::group::ModernGroup;
+use super::super::names::StateName;
 use super::super::pending::Pending;
 use super::super::records::CoordinatorRecord;
 use super::{Coordinator, step};
@@ -49,11 +51,11 @@ impl Coordinator {
             stored.chain(under_way).chain(in_transactions).collect();
         let mut records: Vec<CoordinatorRecord> =
             doomed.into_iter().map(|(topic, partition)| tombstone(id, topic, partition)).collect();
+        records.extend(group.modern().into_iter().flat_map(ModernGroup::tombstones));
         records.push(CoordinatorRecord::GroupMetadata { group: id.to_string(), value: None });
-        // The moment since when it is empty stays, in case that the append fails.
-        group.state = State::Dead;
+        group.is_dead = true;
         let pending = Pending::DeleteGroup { group: id.clone(), token };
-        step(&self.settings, &mut self.out, now).append(pending, records);
+        step(&self.context, &mut self.out, now).append(pending, records);
     }
 }
 

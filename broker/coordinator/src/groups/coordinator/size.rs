@@ -3,12 +3,15 @@
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::Now;
 
+use super::super::classic::group::ClassicGroup;
+use super::super::classic::join::Join;
+use super::super::classic::member::{Member, Protocol};
+use super::super::classic::sync::Sync;
 use super::super::commit::Commit;
-use super::super::group::Group;
-use super::super::join::Join;
-use super::super::member::{Member, Protocol};
+use super::super::group::{Group, GroupKind};
+use super::super::modern::member::ModernMember;
+use super::super::modern::request::MemberHeartbeat;
 use super::super::pending::Pending;
-use super::super::sync::Sync;
 use super::Coordinator;
 
 /// The memory of a group, a member, a protocol and an offset, without their texts.
@@ -16,25 +19,81 @@ const GROUP_BYTES: usize = 1_024;
 const MEMBER_BYTES: usize = 1_024;
 const PROTOCOL_BYTES: usize = 128;
 const OFFSET_BYTES: usize = 128;
+/// The memory of a subscribed name without its text, of an assigned partition, of the window of a
+/// partition, and of a range in it.
+const NAME_BYTES: usize = 48;
+const PARTITION_BYTES: usize = 192;
+const WINDOW_BYTES: usize = 128;
+const RANGE_BYTES: usize = 16;
 /// Limits the records of whole groups that wait for the log, beyond one for each group.
 const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
 
 impl Coordinator {
     pub(super) fn reserve_for_join(&mut self, now: Now, join: &Join) -> Result<(), ErrorCode> {
         let group = self.groups.get(join.group_id.as_str());
+        let modern = group.and_then(Group::modern).and_then(|it| it.member(&join.member_id));
+        let group = group.and_then(Group::classic);
         group.map_or(Ok(()), |group| self.check_unwritten(group))?;
         let known = group.and_then(|group| {
             let replaced = join.instance_id.as_ref().and_then(|id| group.static_members.get(id));
             group.members.get(replaced.map_or(join.member_id.as_str(), |id| id))
         });
         let names = join.client_id.len() + join.instance_id.as_ref().map_or(0, String::len);
-        let growth =
-            member_bytes(names, &join.protocols).saturating_sub(known.map_or(0, size_of_member));
+        let known = known.map(size_of_member).or(modern.map(size_of_modern)).unwrap_or(0);
+        let growth = member_bytes(names, &join.protocols).saturating_sub(known);
         self.reserve(now, &join.group_id, growth)
     }
 
+    /// Covers the member's subscription, and the partitions that it adds to the group.
+    pub(super) fn reserve_for_heartbeat(
+        &mut self,
+        now: Now,
+        beat: &MemberHeartbeat,
+    ) -> Result<(), ErrorCode> {
+        if beat.epoch < 0 || (beat.epoch > 0 && beat.text_bytes() == 0 && beat.topics.is_none()) {
+            return Ok(());
+        }
+        let group = self.groups.get(beat.group_id.as_str()).and_then(Group::modern);
+        let known = group.and_then(|it| it.find(&beat.member_id, beat.instance_id.as_deref()));
+        let topics = beat.topic_names().filter_map(|name| self.context.image.topic(name));
+        let partitions: usize = topics.map(|topic| topic.partitions.len()).sum();
+        let added = partitions.saturating_sub(group.map_or(0, |it| it.partition_count()));
+        let names = beat.member_id.len() + beat.client_id.len();
+        let bytes = MEMBER_BYTES
+            + names
+            + beat.text_bytes()
+            + NAME_BYTES * beat.topics.as_ref().map_or(0, Vec::len);
+        let is_matched = |text| group.is_some_and(|it| it.matched_topics(text).is_some());
+        let regex = beat.regex.as_ref().filter(|it| !is_matched(&it.text));
+        let growth = bytes.saturating_sub(known.map_or(0, size_of_modern))
+            + regex.map_or(0, |it| names_bytes(&it.topics))
+            + added * PARTITION_BYTES;
+        self.reserve(now, &beat.group_id, growth)
+    }
+
+    /// Covers topics that an expression did not match before.
+    pub(super) fn reserve_for_matches(
+        &mut self,
+        now: Now,
+        group_id: &str,
+        added: &[String],
+    ) -> Result<(), ErrorCode> {
+        let topics = added.iter().filter_map(|name| self.context.image.topic(name));
+        let partitions: usize = topics.map(|topic| topic.partitions.len()).sum();
+        self.reserve(now, group_id, names_bytes(added) + partitions * PARTITION_BYTES)
+    }
+
+    pub(super) fn reserve_for_windows(
+        &mut self,
+        now: Now,
+        group_id: &str,
+        count: usize,
+    ) -> Result<(), ErrorCode> {
+        self.reserve(now, group_id, count * WINDOW_BYTES)
+    }
+
     /// A small join can cause a record with all members. Clients repeat a rejected one.
-    fn check_unwritten(&self, group: &Group) -> Result<(), ErrorCode> {
+    fn check_unwritten(&self, group: &ClassicGroup) -> Result<(), ErrorCode> {
         let unwritten = self.out.appends.values().filter_map(|pending| match pending {
             Pending::Assignment { group, .. } => Some(group),
             Pending::Replacement(replacement) => Some(&replacement.group),
@@ -47,8 +106,11 @@ impl Coordinator {
 
     /// An assignment may be as large as the members that it is for, whatever the limit.
     pub(super) fn reserve_for_sync(&mut self, now: Now, sync: &Sync) -> Result<(), ErrorCode> {
-        let group =
-            self.groups.get(sync.group_id.as_str()).filter(|_| !sync.assignments.is_empty());
+        let group = self
+            .groups
+            .get(sync.group_id.as_str())
+            .and_then(Group::classic)
+            .filter(|_| !sync.assignments.is_empty());
         let Some(group) = group else { return Ok(()) };
         let assigned: usize = sync.assignments.iter().map(|(_, bytes)| bytes.len()).sum();
         let members: usize = group.members.values().map(size_of_member).sum();
@@ -81,7 +143,7 @@ impl Coordinator {
             growth += GROUP_BYTES + group_id.len();
         }
         let count = || self.groups.values().map(Group::bytes).sum();
-        let fits = self.size.try_add(growth, self.settings.bytes_max, now.monotonic, count);
+        let fits = self.size.try_add(growth, self.context.settings.bytes_max, now.monotonic, count);
         if fits { Ok(()) } else { Err(ErrorCode::PolicyViolation) }
     }
 
@@ -90,21 +152,57 @@ impl Coordinator {
     }
 }
 
-impl Group {
+impl ClassicGroup {
     fn members_bytes(&self) -> usize {
         let members: usize = self.members.values().map(size_of_member).sum();
         let assigned: usize = self.members.values().map(|member| member.assignment.len()).sum();
         members.max(assigned)
     }
+}
 
+impl Group {
     fn bytes(&self) -> usize {
-        let pending: usize = self.pending_members.keys().map(|id| MEMBER_BYTES + id.len()).sum();
+        let members = match &self.kind {
+            GroupKind::Classic(group) => {
+                let pending: usize =
+                    group.pending_members.keys().map(|id| MEMBER_BYTES + id.len()).sum();
+                group.members_bytes() + pending
+            }
+            GroupKind::Modern(group) => {
+                let members: usize = group.members().map(size_of_modern).sum();
+                let matched: usize = group.all_matched_topics().map(names_bytes).sum();
+                let windows =
+                    group.windows().map(|(_, it)| WINDOW_BYTES + RANGE_BYTES * it.unfinished.len());
+                members
+                    + matched
+                    + group.partition_count() * PARTITION_BYTES
+                    + windows.sum::<usize>()
+            }
+        };
         let offsets = self.offsets.iter().chain(self.pending_offsets.iter());
         let offsets: usize =
             offsets.map(|(topic, _, it)| offset_bytes(&self.id, topic, &it.metadata)).sum();
-        let texts = self.id.len() + self.protocol_type.as_ref().map_or(0, String::len);
-        GROUP_BYTES + texts + self.members_bytes() + pending + offsets
+        GROUP_BYTES + self.id.len() + self.protocol_type().map_or(0, str::len) + members + offsets
     }
+}
+
+fn names_bytes(names: &[String]) -> usize {
+    names.iter().map(|name| NAME_BYTES + name.len()).sum()
+}
+
+fn size_of_modern(member: &ModernMember) -> usize {
+    let it = &member.metadata;
+    let texts =
+        [&it.instance_id, &it.rack, &it.regex, &it.assignor].into_iter().flatten().map(String::len);
+    let protocols = it.classic.iter().flat_map(|classic| &classic.protocols);
+    let protocols: usize =
+        protocols.map(|it| PROTOCOL_BYTES + it.name.len() + it.metadata.len()).sum();
+    MEMBER_BYTES
+        + member.id.len()
+        + it.client_id.len()
+        + texts.sum::<usize>()
+        + names_bytes(&it.topics)
+        + 2 * protocols
 }
 
 fn size_of_member(member: &Member) -> usize {

@@ -34,10 +34,11 @@ impl Coordinator {
         check: TransactionCheck,
         token: Token,
     ) {
-        let TransactionalCommit { commit, producer_id, producer_epoch } = request;
+        let TransactionalCommit { mut commit, producer_id, producer_epoch } = request;
+        self.drop_deleted(&mut commit);
         let accepted = self.accept_transactional_commit(&commit, producer_id);
         let accepted = accepted.and_then(|()| self.reserve_for_commit(now, &commit, true));
-        let mut step = step(&self.settings, &mut self.out, now);
+        let mut step = step(&self.context, &mut self.out, now);
         if accepted.is_err() || commit.offsets.is_empty() {
             return step
                 .respond(token, Response::Commit(accepted.err().unwrap_or(ErrorCode::None)));
@@ -58,12 +59,12 @@ impl Coordinator {
         }
         commit.validate_size()?;
         match self.groups.get(commit.group_id.as_str()) {
-            Some(group) => group.validate_transactional_commit(commit)?,
+            Some(group) => group.validate_commit(commit, true)?,
             None if commit.generation >= 0 => return Err(ErrorCode::IllegalGeneration),
             None if self.is_full() => return Err(ErrorCode::PolicyViolation),
             None => {}
         }
-        if self.transactions.len() < self.settings.transactions_max {
+        if self.transactions.len() < self.context.settings.transactions_max {
             return Ok(());
         }
         let transaction = (producer_id, GroupId::from(commit.group_id.as_str()));
@@ -94,7 +95,7 @@ impl Coordinator {
     /// that this broker still leads the partition.
     pub fn on_marker(&mut self, now: Now, marker: TransactionMarker, token: Token) {
         let active = self.require_active();
-        let mut step = step(&self.settings, &mut self.out, now);
+        let mut step = step(&self.context, &mut self.out, now);
         match active {
             Ok(()) if sabotage::is_on(Sabotage::KeepMarkersInMemory) => {
                 step.respond(token, Response::Commit(ErrorCode::None));

@@ -115,7 +115,7 @@ fn older_and_newer_versions_are_read() {
 
 #[test]
 fn unknown_records_are_skipped_and_corrupt_ones_reported() {
-    assert_eq!(CoordinatorRecord::decode(b"\0\x03\0\x01g", Some(b"\0\0")), Ok(None));
+    assert_eq!(CoordinatorRecord::decode(b"\0\x11\0\x01g", Some(b"\0\0")), Ok(None));
     let decode = |value: &[u8]| CoordinatorRecord::decode(COMMIT_KEY, Some(value));
     let unsupported = DecodeError::UnsupportedVersion { message: "OffsetCommitValue", version: 99 };
     assert_eq!(decode(b"\0\x63"), Err(unsupported.into()));

@@ -16,8 +16,8 @@ use varve_protocol::vocabulary::{MonotonicMs, Now, Offset, TimestampMs, TopicId}
 
 use super::log::{append_id, replay};
 use crate::groups::{
-    AppendId, Commit, CommitOffset, Coordinator, Effect, GroupSettings, Heartbeat, Join,
-    JoinResponse, LeavingMember, Protocol, Response, StateName, Sync, Token,
+    AppendId, Commit, CommitOffset, ConnectionId, Coordinator, Effect, GroupSettings, Heartbeat,
+    Join, JoinResponse, LeavingMember, Protocol, Response, StateName, Sync, Token,
 };
 use crate::state_machine::StateMachine;
 
@@ -262,6 +262,7 @@ impl GroupModel {
             protocol_type: None,
             protocol_name: None,
             assignments: if state.is_leader { assignments.collect() } else { Vec::new() },
+            connection: ConnectionId::default(),
         };
         self.core.on_sync(self.now(), sync, token);
     }
@@ -275,6 +276,7 @@ impl GroupModel {
             member_id: &state.member_id,
             instance_id: instance.as_deref(),
             generation: state.generation,
+            connection: ConnectionId::default(),
         };
         match self.core.on_heartbeat(now, &beat) {
             ErrorCode::None | ErrorCode::CoordinatorNotAvailable => {}
@@ -473,7 +475,7 @@ impl GroupModel {
         for (index, client) in self.clients.iter().enumerate() {
             let group = self.core.group(GROUPS[Self::group_of(index)]).unwrap().unwrap();
             assert!(client.is_synced && !client.wants_join, "client {index}: {client:?}");
-            assert_eq!(client.generation, group.generation());
+            assert_eq!(client.generation, group.classic().unwrap().generation());
         }
         self.core.on_resigned();
         self.waiting.clear();
@@ -503,7 +505,7 @@ fn commit_request(
             metadata: String::new(),
         }],
         retention_ms: None,
-        knows_group_id_not_found: true,
+        knows_member_epochs: true,
     }
 }
 

@@ -15,8 +15,8 @@ use crate::TransactionMarker;
 use crate::groups::records::CoordinatorRecord;
 use crate::groups::tests::VERIFIED;
 use crate::groups::{
-    AppendId, Commit, CommitOffset, Coordinator, Effect, GroupEvent, GroupSettings, Heartbeat,
-    Join, LeavingMember, Protocol, Response, Sync, Token, TransactionalCommit,
+    AppendId, Commit, CommitOffset, ConnectionId, Coordinator, Effect, GroupEvent, GroupSettings,
+    Heartbeat, Join, LeavingMember, Protocol, Response, Sync, Token, TransactionalCommit,
 };
 use crate::state_machine::StateMachine;
 
@@ -266,6 +266,7 @@ impl Script {
                 .filter_map(|text| text.split_once(':'))
                 .map(|(id, bytes)| (id.to_owned(), Bytes::copy_from_slice(bytes.as_bytes())))
                 .collect(),
+            connection: ConnectionId::default(),
         };
         self.core.on_sync(self.now(), sync, token);
     }
@@ -275,7 +276,13 @@ impl Script {
         let generation = words.next().parse().expect("a generation");
         let instance = words.option("instance");
         let instance_id = instance.as_deref();
-        let beat = Heartbeat { group_id, member_id, instance_id, generation };
+        let beat = Heartbeat {
+            group_id,
+            member_id,
+            instance_id,
+            generation,
+            connection: ConnectionId::default(),
+        };
         let error = self.core.on_heartbeat(self.now(), &beat);
         writeln!(self.out, "beat {error:?}").unwrap();
     }
@@ -341,8 +348,10 @@ impl Script {
                 return;
             }
         };
-        let (kind, name) = (group.protocol_type(), group.protocol_name());
-        let (state, generation) = (group.state(), group.generation());
+        let (state, group) =
+            (group.state(), group.classic().expect("scripts use the classic protocol"));
+        let (kind, name, generation) =
+            (group.protocol_type(), group.protocol_name(), group.generation());
         writeln!(self.out, "{state:?} gen={generation} type={kind:?} protocol={name:?}").unwrap();
         for member in group.members() {
             let assignment = show(&member.assignment);
@@ -456,7 +465,7 @@ fn commit_request(mut words: Words<'_>) -> Commit {
         generation,
         offsets: offsets.collect(),
         retention_ms: words.named.get("retention").map(|ms| ms.parse().unwrap()),
-        knows_group_id_not_found: words.number("v", 9) >= 9,
+        knows_member_epochs: words.number("v", 9) >= 9,
     }
 }
 
@@ -495,6 +504,7 @@ fn show_response(response: &Response) -> String {
         Response::Sync(sync) => format!("sync {:?}", sync.error),
         Response::Commit(error) => format!("commit {error:?}"),
         Response::Delete(error) => format!("delete {error:?}"),
+        Response::Heartbeat(_) | Response::Window(_) => format!("{response:?}"),
     }
 }
 
@@ -512,6 +522,7 @@ fn show_record(record: &CoordinatorRecord) -> String {
             }
             None => format!("{group} gone"),
         },
+        CoordinatorRecord::Modern(record) => format!("{record:?}"),
     }
 }
 

@@ -5,12 +5,15 @@ use std::sync::Arc;
 use varve_config::BrokerConfig;
 use varve_coordinator::TransactionMarker;
 use varve_coordinator::groups::{
-    Commit, Coordinator, GroupSettings, Join, JoinResponse, Response, Sync, SyncResponse,
-    TEXT_BYTES_MAX, TransactionalCommit,
+    Commit, ConnectionId, Coordinator, GroupSettings, HeartbeatResponse, Join, JoinResponse,
+    MemberHeartbeat, Response, Sync, SyncResponse, TEXT_BYTES_MAX, TransactionalCommit,
 };
 use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{LeaderEpoch, Now, PartitionIndex, TopicId, TopicIdPartition};
+use varve_protocol::messages::store_windows::{StoredWindow, WindowUpdate};
+use varve_protocol::vocabulary::{
+    BrokerId, LeaderEpoch, Now, PartitionIndex, TopicId, TopicIdPartition,
+};
 use varve_runtime::metrics::Metrics;
 use varve_storage::TransactionCheck;
 
@@ -116,6 +119,111 @@ impl GroupCoordinator {
             Response::Sync(response) => Ok(response),
             other => unreachable!("{other:?} belongs to another request"),
         }
+    }
+
+    /// ConsumerGroupHeartbeat and ShareGroupHeartbeat: returns when the member's state is durable.
+    pub(crate) async fn heartbeat(&self, beat: MemberHeartbeat) -> HeartbeatResponse {
+        let group_id = beat.group_id.clone();
+        match self
+            .runtime
+            .ask(&group_id, |core, now, token| core.on_member_heartbeat(now, beat, token))
+            .await
+        {
+            Ok(Response::Heartbeat(response)) => response,
+            Ok(other) => unreachable!("{other:?} belongs to another request"),
+            Err(error) => error.into(),
+        }
+    }
+
+    /// A connection has closed that has carried the heartbeats of these groups and members.
+    pub(crate) fn on_disconnected(&self, members: Vec<(String, String)>, connection: ConnectionId) {
+        self.runtime.step_by_partition(
+            members,
+            |(group_id, _)| group_id,
+            |core, members| {
+                for (group_id, member_id) in members {
+                    core.on_disconnected(
+                        varve_runtime::clock::both(),
+                        &group_id,
+                        &member_id,
+                        connection,
+                    );
+                }
+            },
+        );
+    }
+
+    /// Reads a group, and returns once no failover can take back what was read.
+    ///
+    /// # Errors
+    /// Those of `read`, and when this broker does not coordinate the group or stops doing so.
+    pub(crate) async fn read_durable<T>(
+        &self,
+        group_id: &str,
+        read: impl FnOnce(&Coordinator) -> Result<T, ErrorCode>,
+    ) -> Result<T, ErrorCode> {
+        let mut found = Err(ErrorCode::NotCoordinator);
+        let asked = self.runtime.ask(group_id, |core, now, token| {
+            found = read(core);
+            core.on_wait_until_stored(now, group_id, token);
+        });
+        let stored = into_result(error_of(asked.await?));
+        found.and_then(|found| stored.map(|()| found))
+    }
+
+    /// The broker that coordinates a group, if that is known.
+    pub(crate) fn coordinator_of(&self, group_id: &str) -> Option<BrokerId> {
+        self.runtime.leader_of(group_id)
+    }
+
+    /// Opens or writes the window of a share group. The result is durable on return.
+    ///
+    /// # Errors
+    /// FENCED_LEADER_EPOCH and FENCED_STATE_EPOCH if the window has another owner, GROUP_ID_NOT_FOUND and
+    /// UNKNOWN_TOPIC_OR_PARTITION if it does not exist, and those of a coordinator.
+    pub(crate) async fn update_window(
+        &self,
+        update: WindowUpdate,
+    ) -> Result<StoredWindow, ErrorCode> {
+        let group_id = update.group_id.clone();
+        match self
+            .runtime
+            .ask(&group_id, |core, now, token| core.on_window_update(now, update, token))
+            .await?
+        {
+            Response::Window(result) => result,
+            other => unreachable!("{other:?} belongs to another request"),
+        }
+    }
+
+    /// AlterShareGroupOffsets.
+    ///
+    /// # Errors
+    /// Those of the request.
+    pub(crate) async fn reset_windows(
+        &self,
+        group_id: &str,
+        starts: &[(TopicIdPartition, i64)],
+    ) -> Result<(), ErrorCode> {
+        let asked = self
+            .runtime
+            .ask(group_id, |core, now, token| core.on_reset_windows(now, group_id, starts, token));
+        into_result(error_of(asked.await?))
+    }
+
+    /// DeleteShareGroupOffsets.
+    ///
+    /// # Errors
+    /// Those of the request.
+    pub(crate) async fn delete_windows(
+        &self,
+        group_id: &str,
+        topics: &[TopicId],
+    ) -> Result<(), ErrorCode> {
+        let asked = self
+            .runtime
+            .ask(group_id, |core, now, token| core.on_delete_windows(now, group_id, topics, token));
+        into_result(error_of(asked.await?))
     }
 
     /// OffsetCommit: stores offsets. They are durable on return. All offsets share the result.

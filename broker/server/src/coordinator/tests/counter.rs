@@ -121,7 +121,7 @@ impl StateMachine for Counter {
     }
 
     fn usage(&self) -> Usage {
-        Usage { entries: 1, bytes: 0 }
+        Usage { entries: 1, bytes: 0, members: 0 }
     }
 
     fn on_usage_elsewhere(&mut self, _: Usage) {}

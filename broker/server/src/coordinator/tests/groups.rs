@@ -217,6 +217,7 @@ impl GroupsOnDisk {
                 protocol_type: None,
                 protocol_name: None,
                 assignments: vec![(member_id, generation.to_string().into())],
+                connection: Default::default(),
             };
             self.core.on_sync(self.now(), sync, token);
             return;
@@ -413,7 +414,8 @@ impl GroupsOnDisk {
             assert!(is_pending || committed == Some(*offset), "{group}: {offset} is lost");
         }
         for (group, generation) in &self.synced {
-            let found = self.core.group(&name(*group)).unwrap().expect("it has members");
+            let found =
+                self.core.group(&name(*group)).unwrap().expect("it has members").classic().unwrap();
             assert!(found.generation() >= *generation, "{group}: {generation}");
             if found.generation() == *generation {
                 assert_eq!(found.state(), StateName::Stable);
@@ -443,7 +445,7 @@ fn commit_request(group: u64, offset: i64) -> Commit {
             metadata: "x".repeat(usize::try_from(offset % 300).unwrap()),
         }],
         retention_ms: None,
-        knows_group_id_not_found: true,
+        knows_member_epochs: true,
     }
 }
 

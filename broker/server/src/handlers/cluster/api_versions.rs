@@ -4,7 +4,7 @@
 //! list. The client can then retry with a supported version (KIP-511).
 //!
 //! The response also contains features: settings of the whole cluster that clients depend on
-//! (KIP-584). Only the cluster version changes, so it is also their epoch.
+//! (KIP-584). They change only with the cluster version, so it is also their epoch.
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::api_versions::{
@@ -57,7 +57,9 @@ pub(crate) fn handle(
     let version = image.cluster_version();
     let newest = image.broker(metadata.broker_id()).map_or(version, |own| own.newest_version);
     let cluster = (ClusterVersion::FEATURE, ClusterVersion::FIRST.0, newest.0, version.0);
-    let features = || std::iter::once(cluster).chain(FIXED_FEATURES);
+    let level = i16::from(version >= ClusterVersion::GROUPS);
+    let groups = ["group.version", "share.version"].map(|name| (name, 0, 1, level));
+    let features = || std::iter::once(cluster).chain(groups).chain(FIXED_FEATURES);
     let supported = |(name, min_version, max_version, _): Feature| {
         let is_readable = min_version > 0 || context.api_version >= LEVEL_ZERO_VERSION_MIN;
         is_readable.then(|| SupportedFeatureKey { name: name.to_owned(), min_version, max_version })
@@ -71,7 +73,7 @@ pub(crate) fn handle(
         api_keys: api_keys(),
         supported_features: features().filter_map(supported).collect(),
         finalized_features_epoch: version.0.into(),
-        finalized_features: features().map(finalized).collect(),
+        finalized_features: features().filter(|(.., level)| *level > 0).map(finalized).collect(),
         ..ApiVersionsResponse::default()
     }
 }

@@ -67,7 +67,7 @@ impl ResourceError {
     }
 }
 
-/// Whether the resource has a type for which varve has no configuration keys. Tools that list group
+/// Whether the resource has a type for which varve has no configuration keys. Tools that list its
 /// configurations then get an empty list instead of an error.
 ///
 /// # Errors
@@ -75,7 +75,7 @@ impl ResourceError {
 pub(crate) fn is_without_keys(kind: i8, name: &str) -> Result<bool, ResourceError> {
     match kind {
         CLIENT_METRICS | GROUP if name.is_empty() => Err(ResourceError::MissingName(kind)),
-        CLIENT_METRICS | GROUP => Ok(true),
+        CLIENT_METRICS => Ok(true),
         _ => Ok(false),
     }
 }
@@ -114,7 +114,7 @@ pub(crate) fn parse_resource(kind: i8, name: &str) -> Result<ConfigResource, Res
         }
         BROKER_LOGGER => Err(ResourceError::Unsupported("loggers")),
         CLIENT_METRICS => Err(ResourceError::Unsupported("client metrics")),
-        GROUP => Err(ResourceError::Unsupported("groups")),
+        GROUP => Ok(ConfigResource::Group(name.to_owned())),
         _ => Err(ResourceError::UnknownType(kind)),
     }
 }

@@ -1,4 +1,4 @@
-//! DescribeConfigs (API 32): returns the configuration of topics and of this broker, with the
+//! DescribeConfigs (API 32): returns the configuration of topics, groups and this broker, with the
 //! source of each value.
 
 use std::collections::HashSet;
@@ -118,6 +118,7 @@ fn describe_resource(
             };
             Ok(layers.describe_topic(configs, topic.replication_factor()))
         }
+        ConfigResource::Group(name) => Ok(image.group_values(&name).describe()),
         ConfigResource::Broker(_) => Ok(layers.describe_broker(voter_count)),
         ConfigResource::Cluster => Ok(layers.describe_cluster_defaults(voter_count)),
     }

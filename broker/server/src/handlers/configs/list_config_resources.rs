@@ -31,7 +31,7 @@ pub(crate) fn respond(
     version: i16,
     request: &ListConfigResourcesRequest,
 ) -> ListConfigResourcesResponse {
-    // Client metrics, groups and broker loggers are valid types, but their lists are always empty.
+    // Client metrics and broker loggers are valid types, but their lists are always empty.
     const KNOWN: &[i8] = &[TOPIC, BROKER_RESOURCE, BROKER_LOGGER, CLIENT_METRICS, GROUP];
     if request.resource_types.iter().any(|kind| !KNOWN.contains(kind)) {
         return ListConfigResourcesResponse {
@@ -50,6 +50,10 @@ pub(crate) fn respond(
     if is_wanted(TOPIC) {
         let topics = image.topics_by_name().into_iter();
         config_resources.extend(topics.map(|topic| resource(TOPIC, topic.name.to_string())));
+    }
+    if is_wanted(GROUP) {
+        config_resources
+            .extend(image.configured_groups().map(|group| resource(GROUP, group.to_owned())));
     }
     if is_wanted(BROKER_RESOURCE) {
         let brokers = image.brokers();

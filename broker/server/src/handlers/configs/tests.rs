@@ -41,8 +41,8 @@ fn configurations_are_described() {
         assert_eq!((entry.config_source, entry.config_type), (5, 5));
         assert_eq!(entry.synonyms[0].name, "log.retention.ms");
         assert!(entry.documentation.as_ref().is_some_and(|text| !text.is_empty()));
-        assert_eq!(describe(&handle, 2, "odd-a", None).configs.len(), 36);
-        assert_eq!(describe(&handle, 2, "odd-a", Some(&[])).configs.len(), 36);
+        assert_eq!(describe(&handle, 2, "odd-a", None).configs.len(), 37);
+        assert_eq!(describe(&handle, 2, "odd-a", Some(&[])).configs.len(), 37);
         let broker = describe(&handle, 4, "1", None);
         assert!(
             broker.configs.iter().any(|config| config.name == "num.partitions" && config.read_only)
@@ -66,7 +66,7 @@ fn a_resource_is_described_once() {
         let response = describe_configs::respond(&handle, request);
         let reported =
             response.results.iter().map(|reported| (reported.error_code, reported.configs.len()));
-        assert_eq!(reported.collect::<Vec<_>>(), [(0, 36), (42, 0)]);
+        assert_eq!(reported.collect::<Vec<_>>(), [(0, 37), (42, 0)]);
     });
 }
 
@@ -105,12 +105,8 @@ fn resources_that_cannot_be_described() {
         for kind in [0, 99, 8] {
             assert_eq!(reported(kind, "x").0, 42);
         }
-        // These are resource types of groups and client metrics. varve has no configuration keys
-        // for them.
-        for kind in [16, 32] {
-            assert_eq!(reported(kind, "x").0, 0);
-            assert_eq!(reported(kind, "").0, 42);
-        }
+        // varve has no keys for client metrics (16). Groups (32) need a name too.
+        assert_eq!([reported(16, "x").0, reported(16, "").0, reported(32, "").0], [0, 42, 42]);
         let other = "Unexpected broker id, expected 1 or empty string, but received 2";
         assert_eq!(reported(4, "2"), (42, other.to_owned()));
         let text = "Broker id must be an integer, but it is: abc";

@@ -1,9 +1,13 @@
 //! DescribeGroups (API 15): returns the state and the members of groups.
+//!
+//! Unlike Kafka, varve also describes modern groups here, so that older tools do not call them dead.
 
 use std::sync::Arc;
 
-use varve_coordinator::groups::{Group, StateName};
-use varve_protocol::acl::Resource;
+use varve_coordinator::groups::{ClassicGroup, GroupKind, ModernGroup, ModernMember, StateName};
+use varve_metadata::MetadataImage;
+use varve_protocol::acl::{Operation, Resource};
+use varve_protocol::consumer_protocol::{Assignment, Subscription, TopicPartition, VERSION};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::describe_groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
@@ -27,17 +31,21 @@ impl Handler for DescribeGroupsRequest {
                 true => context.gate.operations(Resource::group(&group_id)),
                 false => i32::MIN,
             };
-            let found = broker.groups.step(&group_id, |core, _| {
-                let group = core.group(&group_id)?;
-                Ok(group.filter(|group| group.state() != StateName::Dead).map(describe_group))
+            let found = broker.groups.read_durable(&group_id, |core| {
+                let group = core.group(&group_id)?.filter(|group| group.state() != StateName::Dead);
+                match group.ok_or(ErrorCode::GroupIdNotFound)?.kind() {
+                    GroupKind::Classic(group) => Ok(describe_classic(group)),
+                    GroupKind::Modern(group) => {
+                        Ok(describe_modern(group, &broker.metadata.committed(), context))
+                    }
+                }
             });
-            let found = found.await.and_then(|found| found);
+            let found = found.await.map_err(|error| super::or_not_found(broker, error));
             groups.push(match found {
-                Ok(Some(group)) => {
+                Ok(group) => {
                     DescribedGroup { group_id, authorized_operations: operations, ..group }
                 }
-                Ok(None) => not_found(context.api_version, group_id, operations),
-                Err(error) if super::no_group_exists(broker, error) => {
+                Err(ErrorCode::GroupIdNotFound) => {
                     not_found(context.api_version, group_id, operations)
                 }
                 Err(error) => {
@@ -50,7 +58,54 @@ impl Handler for DescribeGroupsRequest {
     }
 }
 
-fn describe_group(group: &Group) -> DescribedGroup {
+fn describe_modern(
+    group: &ModernGroup,
+    image: &MetadataImage,
+    context: &RequestContext,
+) -> DescribedGroup {
+    let is_shown = |topic: &str| context.gate.shows(Operation::Describe, Resource::topic(topic));
+    let describe = |member: &ModernMember| {
+        let mut it = member.metadata.clone();
+        it.topics.retain(|topic| is_shown(topic));
+        let partitions = member.held().into_iter().filter_map(|it| {
+            Some(TopicPartition {
+                topic: Arc::clone(&image.topic_by_id(it.topic_id)?.name),
+                partition: it.partition.0,
+            })
+        });
+        let subscription = Subscription {
+            topics: it.topics,
+            generation: member.epoch(),
+            ..Subscription::default()
+        };
+        DescribedGroupMember {
+            member_id: member.id.to_string(),
+            group_instance_id: it.instance_id,
+            client_id: it.client_id,
+            client_host: it.client_host,
+            member_metadata: subscription.encode(),
+            member_assignment: Assignment {
+                partitions: partitions.filter(|it| is_shown(&it.topic)).collect(),
+                user_data: None,
+            }
+            .encode(VERSION),
+        }
+    };
+    let state = match group.state() {
+        StateName::Assigning => StateName::PreparingRebalance,
+        StateName::Reconciling => StateName::CompletingRebalance,
+        state => state,
+    };
+    DescribedGroup {
+        group_state: state.as_str().to_owned(),
+        protocol_type: group.group_type().as_str().to_owned(),
+        protocol_data: group.members().next().map_or("", |_| group.assignor()).to_owned(),
+        members: group.members().map(describe).collect(),
+        ..Default::default()
+    }
+}
+
+fn describe_classic(group: &ClassicGroup) -> DescribedGroup {
     // The metadata and assignments of members are valid only in a stable generation.
     let protocol = match group.state() {
         StateName::Stable => group.protocol_name(),

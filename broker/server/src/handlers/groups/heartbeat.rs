@@ -18,6 +18,7 @@ impl Handler for HeartbeatRequest {
             member_id: &self.member_id,
             instance_id: self.group_instance_id.as_deref(),
             generation: self.generation_id,
+            connection: context.watch_member(&self.group_id, &self.member_id),
         };
         let error = if beat.group_id.is_empty() {
             ErrorCode::InvalidGroupId

@@ -8,7 +8,6 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::join_group::{
     JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember,
 };
-use varve_runtime::random;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
@@ -45,8 +44,7 @@ fn join(context: &RequestContext, request: JoinGroupRequest) -> Join {
     let version = context.api_version;
     let client_id = context.client_id.clone();
     let prefix = request.group_instance_id.as_deref().unwrap_or(&client_id);
-    let uuid = uuid::Builder::from_random_bytes(random::id().to_be_bytes()).into_uuid();
-    let new_member_id = format!("{prefix}-{uuid}");
+    let new_member_id = format!("{prefix}-{}", super::random_uuid());
     let protocols = request.protocols.into_iter();
     Join {
         group_id: request.group_id,
@@ -70,7 +68,7 @@ fn join(context: &RequestContext, request: JoinGroupRequest) -> Join {
             request.rebalance_timeout_ms
         },
         client_id,
-        client_host: format!("/{}", context.gate.caller.host),
+        client_host: context.client_host(),
         requires_known_member_id: version >= KNOWN_MEMBER_VERSION_MIN,
         supports_skipping_assignment: version >= SKIP_ASSIGNMENT_VERSION_MIN,
         reason: request.reason,

@@ -10,34 +10,31 @@ use varve_protocol::messages::list_groups::{ListGroupsRequest, ListGroupsRespons
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 
-/// The only supported group type.
-const CLASSIC: &str = "classic";
-
 impl Handler for ListGroupsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, _context: &RequestContext) -> Self::Response {
-        let types = &self.types_filter;
-        let wants_classic =
-            types.is_empty() || types.iter().any(|kind| kind.eq_ignore_ascii_case(CLASSIC));
-        if !wants_classic {
-            return ListGroupsResponse::default();
-        }
-        let states: HashSet<_> =
-            self.states_filter.iter().map(|state| state.to_ascii_lowercase()).collect();
-        let is_wanted = |state: StateName| {
+        let [types, states] = [&self.types_filter, &self.states_filter].map(|filter| {
+            filter.iter().map(|name| name.to_ascii_lowercase()).collect::<HashSet<_>>()
+        });
+        let passes = |filter: &HashSet<String>, name: &str| {
+            filter.is_empty() || filter.contains(&name.to_ascii_lowercase())
+        };
+        let is_wanted = |group: &&Group| {
+            let state = group.state();
             state != StateName::Dead
-                && (states.is_empty() || states.contains(&state.as_str().to_ascii_lowercase()))
+                && passes(&states, state.as_str())
+                && passes(&types, group.group_type().as_str())
         };
         let list = |group: &Group| ListedGroup {
             group_id: group.id().to_owned(),
             protocol_type: group.protocol_type().unwrap_or_default().to_owned(),
             group_state: group.state().as_str().to_owned(),
-            group_type: CLASSIC.to_owned(),
+            group_type: group.group_type().as_str().to_owned(),
         };
         let mut groups = Vec::new();
         for listed in broker.groups.each(|core| {
-            let wanted = core.groups().filter(|group| is_wanted(group.state()));
+            let wanted = core.groups().filter(is_wanted);
             wanted.map(list).collect::<Vec<_>>()
         }) {
             match listed {

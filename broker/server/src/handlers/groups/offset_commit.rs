@@ -112,7 +112,7 @@ async fn commit(
         generation: request.generation_id_or_member_epoch,
         offsets,
         retention_ms: (request.retention_time_ms >= 0).then_some(request.retention_time_ms),
-        knows_group_id_not_found: version >= NOT_FOUND_VERSION_MIN,
+        knows_member_epochs: version >= NOT_FOUND_VERSION_MIN,
     };
     broker.groups.commit(commit).await.err().unwrap_or(ErrorCode::None)
 }

@@ -95,7 +95,12 @@ async fn respond(
         let wanted: RequestedPartitions = group.topics.map(|topics| {
             topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
         });
-        let fetched = fetch(broker, &group.group_id, wanted, request.require_stable).await;
+        let member_id = group.member_id.as_deref().unwrap_or_default();
+        let fetched =
+            match check_member(broker, &group.group_id, member_id, group.member_epoch).await {
+                Ok(()) => fetch(broker, &group.group_id, wanted, request.require_stable).await,
+                Err(error) => Err(error),
+            };
         let (found, error) = match fetched {
             Ok(found) => (found, ErrorCode::None),
             Err(error) => (Vec::new(), error),
@@ -112,6 +117,25 @@ async fn respond(
         });
     }
     OffsetFetchResponse { groups, ..Default::default() }
+}
+
+/// A member of a consumer group needs its exact epoch (KIP-848).
+async fn check_member(
+    broker: &Broker,
+    group_id: &str,
+    member_id: &str,
+    epoch: i32,
+) -> Result<(), ErrorCode> {
+    if member_id.is_empty() && epoch < 0 {
+        return Ok(());
+    }
+    let checked = broker.groups.step(group_id, |core, _| {
+        core.group(group_id)?
+            .and_then(|it| it.modern())
+            .map_or(Ok(()), |it| it.validate_fetch(member_id, epoch))
+    });
+    // The fetch itself reports a missing coordinator.
+    checked.await.unwrap_or(Ok(()))
 }
 
 fn batch_partition((partition_index, position): (i32, Position)) -> OffsetFetchResponsePartitions {

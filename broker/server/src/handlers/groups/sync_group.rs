@@ -37,6 +37,7 @@ async fn sync(
     }
     let assignments = request.assignments.into_iter();
     let sync = Sync {
+        connection: context.watch_member(&group_id, &request.member_id),
         group_id,
         member_id: request.member_id,
         instance_id: request.group_instance_id,

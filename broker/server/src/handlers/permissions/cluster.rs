@@ -57,9 +57,20 @@ fn on_config(
     }
 }
 
+/// The broker writes dead letters for the user that has chosen their topic.
+fn on_value(context: &RequestContext, key: &str, value: Option<&str>) -> Result<(), Denial> {
+    match value
+        .map(str::trim)
+        .filter(|it| key == "errors.deadletterqueue.topic.name" && !it.is_empty())
+    {
+        Some(topic) => context.gate.check(Operation::Write, Resource::topic(topic)),
+        None => Ok(()),
+    }
+}
+
 /// For requests with a result for each resource of a configuration.
 macro_rules! config_requests {
-    ($($request:ty: $needs:literal, $operation:ident, $list:ident: $module:ident::$result:ident;)*) => {$(
+    ($($request:ty: $needs:literal, $operation:ident, $list:ident: $module:ident::$result:ident $(, $values:ident)?;)*) => {$(
         impl Permissions for $request {
             const NEEDS: &'static str = $needs;
 
@@ -67,7 +78,11 @@ macro_rules! config_requests {
             fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
                 let denied = take_denied(
                     &mut self.resources,
-                    |it| on_config(context, $operation, it.resource_type, &it.resource_name),
+                    |it| {
+                        on_config(context, $operation, it.resource_type, &it.resource_name)?;
+                        $(it.$values.iter().try_for_each(|it| on_value(context, &it.name, it.value.as_deref()))?;)?
+                        Ok(())
+                    },
                     |it, error_code, error_message| {
                         let (resource_type, resource_name) = (it.resource_type, it.resource_name.clone());
                         $module::$result { error_code, error_message, resource_type, resource_name, ..Default::default() }
@@ -82,10 +97,10 @@ macro_rules! config_requests {
 config_requests! {
     DescribeConfigsRequest: "DescribeConfigs Topic, DescribeConfigs Group or DescribeConfigs Cluster, by the resource",
         DescribeConfigs, results: describe_configs::DescribeConfigsResult;
-    AlterConfigsRequest: "AlterConfigs Topic, AlterConfigs Group or AlterConfigs Cluster, by the resource",
-        AlterConfigs, responses: alter_configs::AlterConfigsResourceResponse;
-    IncrementalAlterConfigsRequest: "AlterConfigs Topic, AlterConfigs Group or AlterConfigs Cluster, by the resource",
-        AlterConfigs, responses: incremental_alter_configs::AlterConfigsResourceResponse;
+    AlterConfigsRequest: "AlterConfigs Topic, AlterConfigs Group or AlterConfigs Cluster, by the resource. Write Topic for a dead-letter topic",
+        AlterConfigs, responses: alter_configs::AlterConfigsResourceResponse, configs;
+    IncrementalAlterConfigsRequest: "AlterConfigs Topic, AlterConfigs Group or AlterConfigs Cluster, by the resource. Write Topic for a dead-letter topic",
+        AlterConfigs, responses: incremental_alter_configs::AlterConfigsResourceResponse, configs;
 }
 
 impl Permissions for DescribeActivityRequest {

@@ -13,14 +13,90 @@ use varve_protocol::messages::*;
 
 use super::verdict::{Permissions, Verdict, take_denied, whole_requests};
 use crate::handlers::context::RequestContext;
-use crate::security::Gate;
+use crate::security::{Denial, Gate};
 
 whole_requests! {
     SyncGroupRequest: "Read Group", Read, |it| Resource::group(&it.group_id);
     HeartbeatRequest: "Read Group", Read, |it| Resource::group(&it.group_id);
     LeaveGroupRequest: "Read Group", Read, |it| Resource::group(&it.group_id);
-    ConsumerGroupHeartbeatRequest: "Read Group", Read, |it| Resource::group(&it.group_id), error_message;
-    ShareGroupHeartbeatRequest: "Read Group", Read, |it| Resource::group(&it.group_id), error_message;
+    ShareFetchRequest: "Read Group, Read Topic", Read, |it| Resource::group(it.group_id.as_deref().unwrap_or_default()), error_message;
+    ShareAcknowledgeRequest: "Read Group, Read Topic", Read, |it| Resource::group(it.group_id.as_deref().unwrap_or_default()), error_message;
+    AlterShareGroupOffsetsRequest: "Read Group, Read Topic", Read, |it| Resource::group(&it.group_id), error_message;
+    DeleteShareGroupOffsetsRequest: "Delete Group, Read Topic", Delete, |it| Resource::group(&it.group_id), error_message;
+}
+
+fn check_heartbeat(
+    gate: &Gate,
+    group_id: &str,
+    topics: Option<&Vec<String>>,
+) -> Result<(), Denial> {
+    gate.check(Read, Resource::group(group_id))?;
+    topics.into_iter().flatten().try_for_each(|topic| gate.check(Describe, Resource::topic(topic)))
+}
+
+impl Permissions for ConsumerGroupHeartbeatRequest {
+    const NEEDS: &'static str =
+        "Read Group, Describe Topic. An expression matches only those topics";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        let checked =
+            check_heartbeat(&context.gate, &self.group_id, self.subscribed_topic_names.as_ref());
+        Verdict::of(checked, |error_code, error_message| ConsumerGroupHeartbeatResponse {
+            error_code,
+            error_message,
+            ..Default::default()
+        })
+    }
+}
+
+impl Permissions for ShareGroupHeartbeatRequest {
+    const NEEDS: &'static str = "Read Group, Describe Topic";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        let checked =
+            check_heartbeat(&context.gate, &self.group_id, self.subscribed_topic_names.as_ref());
+        Verdict::of(checked, |error_code, error_message| ShareGroupHeartbeatResponse {
+            error_code,
+            error_message,
+            ..Default::default()
+        })
+    }
+}
+
+impl Permissions for ShareGroupDescribeRequest {
+    const NEEDS: &'static str = "Describe Group, Describe Topic";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        let check = |id: &String| context.gate.check(Describe, Resource::group(id));
+        let denied = take_denied(&mut self.group_ids, check, |id, error_code, error_message| {
+            share_group_describe::DescribedShareGroup {
+                group_id: id.clone(),
+                error_code,
+                error_message,
+                ..Default::default()
+            }
+        });
+        Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.groups)
+    }
+}
+
+impl Permissions for DescribeShareGroupOffsetsRequest {
+    const NEEDS: &'static str = "Describe Group, Describe Topic";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        use describe_share_group_offsets::{RequestedShareGroup, ShareGroupOffsets};
+        let check =
+            |it: &RequestedShareGroup| context.gate.check(Describe, Resource::group(&it.group_id));
+        let denied = take_denied(&mut self.groups, check, |it, error_code, error_message| {
+            ShareGroupOffsets {
+                group_id: it.group_id.clone(),
+                topics: Vec::new(),
+                error_code,
+                error_message,
+            }
+        });
+        Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.groups)
+    }
 }
 
 impl Permissions for JoinGroupRequest {
@@ -77,7 +153,8 @@ impl Permissions for FindCoordinatorRequest {
 }
 
 impl Permissions for DescribeGroupsRequest {
-    const NEEDS: &'static str = "Describe Group";
+    const NEEDS: &'static str =
+        "Describe Group. Lists the topics of newer groups with Describe Topic";
 
     fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
         let check = |id: &String| context.gate.check(Describe, Resource::group(id));
@@ -94,7 +171,7 @@ impl Permissions for DescribeGroupsRequest {
 }
 
 impl Permissions for ConsumerGroupDescribeRequest {
-    const NEEDS: &'static str = "Describe Group";
+    const NEEDS: &'static str = "Describe Group, Describe Topic";
 
     fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
         use consumer_group_describe::DescribedConsumerGroup;

@@ -35,8 +35,6 @@ use crate::security::Gate;
 
 /// Memory per partition until the response is written, without its records.
 const PARTITION_BYTES: u64 = 1_024;
-/// A fetch returns after this time, whatever it asks for.
-const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How often a waiting fetch with many partitions checks whether others wait for its memory.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The first version with fetch sessions.
@@ -52,20 +50,13 @@ impl Handler for FetchRequest {
     async fn handle(mut self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let is_replica = self.replica_id >= 0 || self.replica_state.replica_id >= 0;
         let version = context.api_version;
-        let wait = Duration::from_millis(u64::try_from(self.max_wait_ms).unwrap_or(0));
-        let remaining = context.expires_at.map(|at| at.saturating_duration_since(clock::now()));
-        let wait = wait.min(remaining.unwrap_or(WAIT_MAX)).min(WAIT_MAX);
+        let wait = context.fetch_wait(self.max_wait_ms);
         let bytes_min = usize::try_from(self.min_bytes).unwrap_or(0);
         let Some(isolation) = IsolationLevel::from_wire(self.isolation_level) else {
             return reject(context, version, self);
         };
-        let limit = usize::try_from(broker.config.limits.fetch_bytes_max.0).unwrap_or(usize::MAX);
-        // The first batch is returned whatever its size, so every quota allows progress (KAFKA-9677).
-        let limit = context
-            .quota(QuotaKey::ConsumerByteRate)
-            .map_or(limit, |rate| limit.min(rate as usize));
         let bounds = Bounds {
-            bytes_max: usize::try_from(self.max_bytes).unwrap_or(0).min(limit),
+            bytes_max: context.fetch_bytes_max(self.max_bytes),
             is_read_committed: isolation == IsolationLevel::ReadCommitted
                 && !sabotage::is_on(Sabotage::IgnoreIsolationLevel),
             allows_follower: !self.rack_id.is_empty(),

@@ -117,7 +117,7 @@ async fn commit(
         generation: request.generation_id,
         offsets,
         retention_ms: None,
-        knows_group_id_not_found: false,
+        knows_member_epochs: false,
     };
     let commit = TransactionalCommit { commit, producer_id, producer_epoch };
     let mut retries = CheckRetries::start();

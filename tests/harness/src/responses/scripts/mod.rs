@@ -2,6 +2,7 @@
 
 mod add_offsets_to_txn;
 mod add_partitions_to_txn;
+mod consumer_group;
 mod delete_records;
 mod deleted_topic;
 mod describe_producers;
@@ -15,6 +16,7 @@ mod list_transactions;
 mod offset_delete;
 mod offset_fetch;
 mod produce;
+mod share_group;
 mod timeout;
 mod txn_offset_commit;
 mod write_txn_markers;
@@ -53,6 +55,10 @@ pub(super) static ALL: &[Script] = &[
     script("write-txn-markers", ApiKey::WriteTxnMarkers, write_txn_markers::run),
     script("delete-records", ApiKey::DeleteRecords, delete_records::run),
     script("offset-delete", ApiKey::OffsetDelete, offset_delete::run),
+    script("consumer-group", ApiKey::ConsumerGroupHeartbeat, consumer_group::run),
+    script("share-group", ApiKey::ShareFetch, share_group::run),
+    script("share-offsets", ApiKey::DescribeShareGroupOffsets, share_group::run),
+    script("share-acknowledge", ApiKey::ShareAcknowledge, share_group::run),
     script("deleted-topic", ApiKey::EndTxn, deleted_topic::run),
     script("timeout", ApiKey::EndTxn, timeout::run),
 ];

@@ -10,7 +10,8 @@ mod values;
 use std::any::Any;
 
 use varve_protocol::messages::{
-    EndTxnResponse, FetchResponse, InitProducerIdResponse, JoinGroupResponse,
+    ConsumerGroupHeartbeatResponse, EndTxnResponse, FetchResponse, InitProducerIdResponse,
+    JoinGroupResponse,
 };
 
 /// The only broker that is put in maintenance.
@@ -40,6 +41,8 @@ impl ClientState {
         if let Some(joined) = response.downcast_ref::<JoinGroupResponse>() {
             self.member_id.clone_from(&joined.member_id);
             self.generation = joined.generation_id;
+        } else if let Some(beat) = response.downcast_ref::<ConsumerGroupHeartbeatResponse>() {
+            self.generation = beat.member_epoch;
         } else if let Some(fetched) = response.downcast_ref::<FetchResponse>() {
             self.session_epoch += i32::from(fetched.session_id == self.session_id);
             if fetched.session_id != self.session_id && fetched.session_id != 0 {

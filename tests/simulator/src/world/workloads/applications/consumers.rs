@@ -5,7 +5,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use varve_client::{
-    AssignmentStrategy, CommitPolicy, ConsumeError, ErrorContext, Event, OffsetReset,
+    AssignmentStrategy, CommitPolicy, ConsumeError, ErrorContext, Event, GroupProtocol, OffsetReset,
 };
 use varve_protocol::messages::offset_commit::OffsetCommitRequest;
 use varve_protocol::vocabulary::BrokerId;
@@ -18,6 +18,7 @@ use crate::world::workloads::administrator::TOPIC;
 use crate::world::{World, index_of};
 
 const GROUP: &str = "application";
+const GROUP_RESOURCE: i8 = 32;
 /// The maximum number of records that an application takes at once.
 const RECORDS_MAX: u64 = 400;
 
@@ -33,8 +34,13 @@ impl World {
             true => AssignmentStrategy::Range,
             false => AssignmentStrategy::CooperativeSticky,
         };
+        let protocol = match self.profile.mixes_protocols && !self.random.one_in(3) {
+            true => GroupProtocol::Consumer,
+            false => GroupProtocol::Classic,
+        };
         self.build_client(move |client| async move {
-            let consumer = client.consumer(GROUP).subscribe([TOPIC]).commit(commit);
+            let consumer =
+                client.consumer(GROUP).subscribe([TOPIC]).commit(commit).group_protocol(protocol);
             let consumer = consumer.auto_offset_reset(OffsetReset::Earliest);
             let consumer = consumer.session_timeout(session).heartbeat_interval(session / 8);
             let consumer = consumer.max_poll_interval(4 * session).rebalance_grace(session / 8);
@@ -50,6 +56,12 @@ impl World {
             delay_us.min(self.profile.act_every_us_max),
             ApplicationEvent::Consume(index),
         );
+        // As short as that of the classic members, if the limits of the setting allow it.
+        let is_set = !self.invariants.newest.image.group_values(GROUP).0.is_empty();
+        if self.profile.mixes_protocols && !is_set && self.random.one_in(10) {
+            let session_ms = (3 * self.profile.session_ms).max(6_000).to_string();
+            self.set_config(GROUP_RESOURCE, GROUP, "consumer.session.timeout.ms", &session_ms);
+        }
         let member = &mut self.applications.members[index];
         if member.consumer.is_none() {
             let has_topic = !self.clients.administrator.group_partitions.is_empty();

@@ -101,6 +101,9 @@ impl<'a> Values<'a> {
 
     /// Requests that only read may name the topics and groups of other workloads.
     fn reads_others(&mut self) -> bool {
+        if self.api == ApiKey::ShareFetch {
+            return false;
+        }
         let reads = ["Describe", "List", "Fetch", "Metadata", "OffsetForLeaderEpoch"];
         reads.iter().any(|word| self.api.name().contains(word)) && self.random.one_in(2)
     }
@@ -116,7 +119,12 @@ impl<'a> Values<'a> {
     }
 
     fn group(&mut self) -> String {
-        let own = format!("{SCRATCH_PREFIX}-{}", self.client / 2);
+        let kind = if self.api.name().contains("Share") && !self.random.one_in(ODD_ONE_IN) {
+            "queue-"
+        } else {
+            ""
+        };
+        let own = format!("{SCRATCH_PREFIX}-{kind}{}", self.client / 2);
         let id = if self.reads_others() { "group-0" } else { self.mostly(&[&*own], &["", "?"]) };
         // The coordinator of the group handles TxnOffsetCommit.
         if self.api != ApiKey::AddOffsetsToTxn {
@@ -183,6 +191,10 @@ impl FieldValues for Values<'_> {
             "producer_id" | "producer_epoch" if starts_producer => (&[-1], &[0]),
             "producer_id" | "producer_id_filters" => (&[producer_id], &[-1, i64::MAX]),
             "producer_epoch" => (&[producer_epoch], &[-1, producer_epoch - 1, producer_epoch + 1]),
+            "member_epoch" => (&[0, generation, generation], &[-1, -2, -3, generation + 1]),
+            "share_session_epoch" => (&[0, 1, 2], &[-1, -2]),
+            "acknowledge_types" => (&[0, 1, 2, 3], &[4, 5]),
+            "max_records" => (&[1, 100], &[-1, 0]),
             "generation_id" => (&[generation], &[-1, generation - 1]),
             "generation_id_or_member_epoch" => (&[generation, -1], &[generation + 1]),
             "session_id" => (&[0, state.session_id.into(), state.session_id.into()], &[1]),
@@ -223,10 +235,20 @@ impl FieldValues for Values<'_> {
             }
             "value" => (self.setting_values, &["", "invalid"]),
             "resource_name" if self.is_broker_resource => (&["", MAINTAINED_BROKER], &["99", "x"]),
+            "member_id"
+                if self.api.name().contains("Share")
+                    || self.api == ApiKey::ConsumerGroupHeartbeat =>
+            {
+                (&[&instance], &[""])
+            }
+            "server_assignor" => (&["uniform", "range"], &["unknown"]),
+            "subscribed_topic_regex" => (&["", "scratch.*"], &["("]),
             "member_id" => (&[&state.member_id, &state.member_id, ""], &["unknown"]),
             // Half of the clients are static members, and two of them have the same ID.
-            "group_instance_id" if self.client.is_multiple_of(3) => (&[&instance], &[""]),
-            "group_instance_id" | "cluster_id" => {
+            "group_instance_id" | "instance_id" if self.client.is_multiple_of(3) => {
+                (&[&instance], &[""])
+            }
+            "group_instance_id" | "instance_id" | "cluster_id" => {
                 return self.mostly(&[None], &[Some("unknown")]).map(str::to_owned);
             }
             "protocol_type" => (&["consumer"], &["", "connect"]),
@@ -253,6 +275,9 @@ impl FieldValues for Values<'_> {
 
     fn length(&mut self, (_, field): FieldName) -> Option<usize> {
         match field {
+            "topic_partitions" if self.api == ApiKey::ConsumerGroupHeartbeat => {
+                self.mostly(&[Some(0)], &[None, Some(1)])
+            }
             // An unclean election of all partitions would lose the records of other workloads.
             "topic_partitions" => Some(self.mostly(&[1], &[0, 2])),
             "broker_ids" | "replicas" => {

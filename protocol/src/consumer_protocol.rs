@@ -4,31 +4,66 @@
 //! Versions: 0 topics; 1 owned partitions; 2 generation (KIP-792); 3 rack (KIP-881). Written in the highest, read in
 //! any; whatever a later version appends is ignored.
 
-use crate::record::TopicPartition;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
 
-const SUBSCRIPTION_VERSION: i16 = 3;
-const ASSIGNMENT_VERSION: i16 = 3;
+/// The protocol type of groups whose members exchange these bytes.
+pub const PROTOCOL_TYPE: &str = "consumer";
+/// The highest version of subscriptions and assignments.
+pub const VERSION: i16 = 3;
+
+/// A partition of a topic, by name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TopicPartition {
+    /// The name of the topic.
+    pub topic: Arc<str>,
+    /// The index of the partition, from 0.
+    pub partition: i32,
+}
+
+impl TopicPartition {
+    /// A partition of a topic.
+    pub fn new(topic: impl AsRef<str>, partition: i32) -> Self {
+        TopicPartition { topic: topic.as_ref().into(), partition }
+    }
+}
+
+impl<T: AsRef<str>> From<(T, i32)> for TopicPartition {
+    fn from((topic, partition): (T, i32)) -> Self {
+        TopicPartition::new(topic, partition)
+    }
+}
+
+impl fmt::Display for TopicPartition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.topic, self.partition)
+    }
+}
 
 /// The metadata with which a member joins.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Subscription {
+pub struct Subscription {
     /// In ascending order.
-    pub(crate) topics: Vec<String>,
-    pub(crate) user_data: Option<Bytes>,
+    pub topics: Vec<String>,
+    /// For the assignor of the client.
+    pub user_data: Option<Bytes>,
     /// Its partitions, if its strategy keeps them during a rebalance.
-    pub(crate) owned: Vec<TopicPartition>,
+    pub owned: Vec<TopicPartition>,
     /// In which generation it got them; -1 if unknown.
-    pub(crate) generation: i32,
-    pub(crate) rack: Option<String>,
+    pub generation: i32,
+    /// The rack of the client.
+    pub rack: Option<String>,
 }
 
 /// What the leader hands to a member.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Assignment {
-    pub(crate) partitions: Vec<TopicPartition>,
-    pub(crate) user_data: Option<Bytes>,
+pub struct Assignment {
+    /// All partitions of the member.
+    pub partitions: Vec<TopicPartition>,
+    /// For the assignor of the client.
+    pub user_data: Option<Bytes>,
 }
 
 /// Bytes that are not what they should be.
@@ -37,14 +72,15 @@ pub(crate) struct Assignment {
     "invalid consumer protocol data: a field ends early or has a wrong length, {remaining} bytes \
      before the end"
 )]
-pub(crate) struct ProtocolError {
+pub struct ProtocolError {
     remaining: usize,
 }
 
 impl Subscription {
-    pub(crate) fn encode(&self) -> Bytes {
+    /// Writes the highest version.
+    pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        out.put_i16(SUBSCRIPTION_VERSION);
+        out.put_i16(VERSION);
         out.put_i32(count(self.topics.len()));
         for topic in &self.topics {
             put_string(&mut out, topic);
@@ -56,7 +92,8 @@ impl Subscription {
         out.freeze()
     }
 
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, ProtocolError> {
+    /// Reads any version.
+    pub fn decode(bytes: Bytes) -> Result<Self, ProtocolError> {
         let mut input = Input(bytes);
         let version = input.i16()?;
         let topic_count = input.count(2)?;
@@ -73,16 +110,17 @@ impl Subscription {
 }
 
 impl Assignment {
-    pub(crate) fn encode(&self) -> Bytes {
+    /// Writes the assignment. All versions have the same fields.
+    pub fn encode(&self, version: i16) -> Bytes {
         let mut out = BytesMut::new();
-        out.put_i16(ASSIGNMENT_VERSION);
+        out.put_i16(version);
         put_partitions(&mut out, &self.partitions);
         put_nullable_bytes(&mut out, self.user_data.as_ref());
         out.freeze()
     }
 
     /// Reads an assignment; no bytes at all are an empty one.
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, ProtocolError> {
+    pub fn decode(bytes: Bytes) -> Result<Self, ProtocolError> {
         if bytes.is_empty() {
             return Ok(Assignment::default());
         }
@@ -95,7 +133,7 @@ impl Assignment {
 }
 
 /// Partitions by topic, both in order.
-pub(crate) fn by_topic(partitions: &[TopicPartition]) -> BTreeMap<&str, Vec<i32>> {
+pub fn by_topic(partitions: &[TopicPartition]) -> BTreeMap<&str, Vec<i32>> {
     let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     for at in partitions {
         topics.entry(&at.topic).or_default().push(at.partition);
@@ -193,7 +231,7 @@ impl Input {
     fn partitions(&mut self) -> Result<Vec<TopicPartition>, ProtocolError> {
         let mut partitions = Vec::new();
         for _ in 0..self.count(6)? {
-            let topic: std::sync::Arc<str> = self.string()?.ok_or(self.error())?.into();
+            let topic: Arc<str> = self.string()?.ok_or(self.error())?.into();
             for _ in 0..self.count(4)? {
                 partitions.push(TopicPartition { topic: topic.clone(), partition: self.i32()? });
             }
@@ -225,7 +263,7 @@ mod tests {
         let subscription = subscription();
         assert_eq!(Subscription::decode(subscription.encode()).unwrap(), subscription);
         let assignment = Assignment { partitions: subscription.owned, user_data: None };
-        assert_eq!(Assignment::decode(assignment.encode()).unwrap(), assignment);
+        assert_eq!(Assignment::decode(assignment.encode(VERSION)).unwrap(), assignment);
         assert_eq!(Assignment::decode(Bytes::new()).unwrap(), Assignment::default());
     }
 
@@ -239,7 +277,7 @@ mod tests {
         let assignment =
             Assignment { partitions: vec![TopicPartition::new("t", 5)], user_data: None };
         let expected = [0, 3, 0, 0, 0, 1, 0, 1, b't', 0, 0, 0, 1, 0, 0, 0, 5, 255, 255, 255, 255];
-        assert_eq!(&assignment.encode()[..], expected);
+        assert_eq!(&assignment.encode(VERSION)[..], expected);
     }
 
     #[test]

@@ -5,9 +5,6 @@
 
 use std::collections::BTreeSet;
 
-/// The protocol type of groups made by Kafka consumers.
-pub(super) const CONSUMER: &str = "consumer";
-
 /// The topics that a member subscribes to, or `None` when the bytes are no subscription.
 pub(super) fn subscribed_topics(metadata: &[u8]) -> Option<BTreeSet<String>> {
     let mut rest = metadata;

@@ -1,21 +1,23 @@
-//! Groups as the log knows them.
+//! Restores a classic group from its record.
 
 use varve_replication::sabotage::{self, Sabotage};
 
-use super::super::group::{GENERATION_STRIDE, Group, State, SyncPhase};
-use super::super::ids::{GroupId, MemberId};
-use super::super::member::{Member, MemberSession, Protocol};
-use super::super::records::GroupMetadata;
-use super::super::replay::ReplayedGroup;
-use super::super::step::Step;
+use super::group::{ClassicGroup, GENERATION_STRIDE, State, SyncPhase};
+use super::member::{Member, Protocol};
+use crate::groups::ids::{GroupId, MemberId};
+use crate::groups::records::GroupMetadata;
+use crate::groups::session::MemberSession;
+use crate::groups::step::Step;
 
-impl Group {
+impl ClassicGroup {
     /// A group as the log knows it: stable if it has members, whose sessions begin now.
-    pub(super) fn restored(id: GroupId, replayed: ReplayedGroup, step: &mut Step<'_>) -> Self {
+    pub(crate) fn restored(
+        id: GroupId,
+        metadata: Option<GroupMetadata>,
+        step: &mut Step<'_>,
+    ) -> Self {
         let mut group = Self::new(id, step.now);
-        group.offsets = replayed.offsets;
-        group.pending_offsets = replayed.pending_offsets;
-        let Some(metadata) = replayed.metadata else {
+        let Some(metadata) = metadata else {
             group.state_since = None;
             return group;
         };

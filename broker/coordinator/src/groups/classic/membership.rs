@@ -3,12 +3,12 @@
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::MonotonicMs;
 
-use super::effect::{GroupEvent, RebalanceCause};
-use super::group::{Group, State};
-use super::ids::MemberId;
-use super::member::SessionTimer;
-use super::step::Step;
-use super::timer::Timer;
+use super::group::{ClassicGroup, State};
+use crate::groups::effect::{GroupEvent, RebalanceCause};
+use crate::groups::ids::{ConnectionId, MemberId};
+use crate::groups::session::SessionTimer;
+use crate::groups::step::Step;
+use crate::groups::timer::Timer;
 
 #[derive(Clone, Debug)]
 pub struct Heartbeat<'a> {
@@ -16,6 +16,7 @@ pub struct Heartbeat<'a> {
     pub member_id: &'a str,
     pub instance_id: Option<&'a str>,
     pub generation: i32,
+    pub connection: ConnectionId,
 }
 
 /// A member that leaves, or that an administrator removes by its instance id.
@@ -28,11 +29,8 @@ pub struct LeavingMember {
     pub reason: Option<String>,
 }
 
-impl Group {
-    pub(super) fn on_heartbeat(&mut self, step: &mut Step<'_>, beat: &Heartbeat<'_>) -> ErrorCode {
-        if self.is_dead() {
-            return ErrorCode::CoordinatorNotAvailable;
-        }
+impl ClassicGroup {
+    pub(crate) fn on_heartbeat(&mut self, step: &mut Step<'_>, beat: &Heartbeat<'_>) -> ErrorCode {
         if let Err(error) = self.validate_member(beat.member_id, beat.instance_id) {
             return error;
         }
@@ -40,6 +38,8 @@ impl Group {
             return ErrorCode::IllegalGeneration;
         }
         self.renew_session(step, beat.member_id);
+        let member = self.members.get_mut(beat.member_id).expect("it was validated");
+        member.session.on_heartbeat(step.now.monotonic, beat.connection, None);
         match self.state {
             State::PreparingRebalance(_) => ErrorCode::RebalanceInProgress,
             _ => ErrorCode::None,
@@ -47,7 +47,7 @@ impl Group {
     }
 
     /// Handles LeaveGroup. Returns one result for each member.
-    pub(super) fn on_leave(
+    pub(crate) fn on_leave(
         &mut self,
         step: &mut Step<'_>,
         leaving: &[LeavingMember],
@@ -106,7 +106,7 @@ impl Group {
             // No member is left to wait for. Pending members will join an empty group.
             State::PreparingRebalance(_) if self.members.is_empty() => self.complete_join(step),
             State::PreparingRebalance(_) => self.maybe_complete_join(step),
-            State::Empty | State::Dead => {}
+            State::Empty => {}
         }
     }
 
@@ -118,8 +118,21 @@ impl Group {
         }
     }
 
+    pub(crate) fn on_disconnected(
+        &mut self,
+        step: &mut Step<'_>,
+        id: &str,
+        connection: ConnectionId,
+    ) {
+        if let Some(member) = self.members.get_mut(id).filter(|it| it.instance_id.is_none())
+            && let Some(at) = member.session.on_disconnected(step.now.monotonic, connection)
+        {
+            step.out.timers.arm(at, Timer::Session(self.id.clone(), member.id.clone()));
+        }
+    }
+
     /// Handles a session timer.
-    pub(super) fn on_session_timer(
+    pub(crate) fn on_session_timer(
         &mut self,
         step: &mut Step<'_>,
         id: &MemberId,

@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use varve_protocol::consumer_protocol::PROTOCOL_TYPE;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::MonotonicMs;
 
-use super::effect::{GroupEvent, JoinResponse, RebalanceCause};
-use super::group::{GENERATION_STRIDE, Group, InitialDelay, JoinPhase, State, SyncPhase};
-use super::ids::MemberId;
-use super::member::{Member, MemberSession, Protocol};
-use super::pending::{Pending, Replacement, metadata_error};
-use super::step::Step;
+use super::group::{ClassicGroup, GENERATION_STRIDE, InitialDelay, JoinPhase, State, SyncPhase};
+use super::member::{Member, Protocol};
 use super::subscription;
-use super::timer::Timer;
+use crate::groups::effect::{GroupEvent, JoinResponse, RebalanceCause};
+use crate::groups::ids::MemberId;
+use crate::groups::pending::{Pending, Replacement, metadata_error};
+use crate::groups::session::MemberSession;
+use crate::groups::step::Step;
+use crate::groups::timer::Timer;
 use crate::state_machine::Token;
 
 #[derive(Clone, Debug)]
@@ -46,15 +48,12 @@ pub struct Join {
     pub reason: Option<String>,
 }
 
-impl Group {
-    pub(super) fn on_join(&mut self, step: &mut Step<'_>, join: Join, token: Token) {
+impl ClassicGroup {
+    pub(crate) fn on_join(&mut self, step: &mut Step<'_>, join: Join, token: Token) {
         if !self.accepts(&join.member_id, step.settings.members_max) {
             self.remove_member(step, &join.member_id);
             step.join(token, JoinResponse::error(ErrorCode::GroupMaxSizeReached, ""));
             self.maybe_complete_join(step);
-        } else if self.is_dead() {
-            let error = ErrorCode::CoordinatorNotAvailable;
-            step.join(token, JoinResponse::error(error, &join.member_id));
         } else if !self.supports(&join.protocol_type, &join.protocols) {
             let error = ErrorCode::InconsistentGroupProtocol;
             step.join(token, JoinResponse::error(error, &join.member_id));
@@ -73,7 +72,7 @@ impl Group {
     fn accepts(&self, member_id: &str, members_max: usize) -> bool {
         let member = self.members.get(member_id);
         match self.state {
-            State::Empty | State::Dead => true,
+            State::Empty => true,
             State::PreparingRebalance(_) => {
                 member.is_some_and(|member| member.awaiting_join.is_some())
                     || self.members.len() < members_max
@@ -95,10 +94,11 @@ impl Group {
         } else if self.pending_members.len() >= step.settings.members_max {
             step.join(token, JoinResponse::error(ErrorCode::GroupMaxSizeReached, ""));
         } else {
-            let deadline = step.now.monotonic.after(i64::from(join.session_timeout_ms));
             let id: MemberId = new_id.as_str().into();
             let pending = self.pending_members.entry(id.clone()).or_default();
-            if let Some(at) = pending.session.extend(deadline) {
+            if let Some(at) =
+                pending.session.extend(step.now.monotonic, join.session_timeout_ms.into())
+            {
                 step.out.timers.arm(at, Timer::Session(self.id.clone(), id));
             }
             step.join(token, JoinResponse::error(ErrorCode::MemberIdRequired, &new_id));
@@ -127,7 +127,7 @@ impl Group {
             State::CompletingRebalance { .. } | State::Stable(_) => {
                 self.update_and_rebalance(step, join, token);
             }
-            State::Empty | State::Dead => {
+            State::Empty => {
                 step.join(token, JoinResponse::error(ErrorCode::UnknownMemberId, member_id));
             }
         }
@@ -172,17 +172,16 @@ impl Group {
     }
 
     /// Starts a rebalance, or continues the current one.
-    pub(super) fn rebalance(&mut self, step: &mut Step<'_>, cause: RebalanceCause, reason: &str) {
+    pub(crate) fn rebalance(&mut self, step: &mut Step<'_>, cause: RebalanceCause, reason: &str) {
         match self.state {
             State::PreparingRebalance(_) => self.maybe_complete_join(step),
-            State::Dead => {}
             State::Empty | State::CompletingRebalance { .. } | State::Stable(_) => {
                 self.prepare_rebalance(step, cause, reason);
             }
         }
     }
 
-    pub(super) fn prepare_rebalance(
+    pub(crate) fn prepare_rebalance(
         &mut self,
         step: &mut Step<'_>,
         cause: RebalanceCause,
@@ -223,7 +222,7 @@ impl Group {
     }
 
     /// Ends the join phase if all members have joined. Does not shorten the initial delay.
-    pub(super) fn maybe_complete_join(&mut self, step: &mut Step<'_>) {
+    pub(crate) fn maybe_complete_join(&mut self, step: &mut Step<'_>) {
         if let State::PreparingRebalance(JoinPhase { initial: None, .. }) = self.state
             && self.all_joined()
         {
@@ -232,7 +231,7 @@ impl Group {
     }
 
     /// Handles the timer of the join phase.
-    pub(super) fn on_join_timer(&mut self, step: &mut Step<'_>, entry: MonotonicMs) {
+    pub(crate) fn on_join_timer(&mut self, step: &mut Step<'_>, entry: MonotonicMs) {
         let State::PreparingRebalance(phase) = &mut self.state else { return };
         if phase.deadline != Some(entry) {
             return;
@@ -253,7 +252,7 @@ impl Group {
     }
 
     /// Starts the new generation with the members that have joined.
-    pub(super) fn complete_join(&mut self, step: &mut Step<'_>) {
+    pub(crate) fn complete_join(&mut self, step: &mut Step<'_>) {
         assert!(matches!(self.state, State::PreparingRebalance(_)), "only a join phase completes");
         self.drop_absent_members(step);
         if self.members.is_empty() {
@@ -342,8 +341,9 @@ impl Group {
         }
         let generation = next - 1;
         let mut record = self.empty_record();
-        if let super::records::CoordinatorRecord::GroupMetadata { value: Some(value), .. } =
-            &mut record
+        if let crate::groups::records::CoordinatorRecord::GroupMetadata {
+            value: Some(value), ..
+        } = &mut record
         {
             value.generation = generation;
         }
@@ -351,7 +351,7 @@ impl Group {
     }
 
     /// The reservation is durable, or has failed.
-    pub(super) fn on_reserved(
+    pub(crate) fn on_reserved(
         &mut self,
         step: &mut Step<'_>,
         generation: i32,
@@ -449,14 +449,14 @@ impl Group {
                 self.prepare_rebalance(step, RebalanceCause::Replaced, &reason);
             }
             State::PreparingRebalance(_) => self.maybe_complete_join(step),
-            State::Empty | State::Dead => unreachable!("an empty or dead group has no members"),
+            State::Empty => unreachable!("an empty group has no members"),
         }
     }
 
     /// Whether a returning static member subscribes to other topics than before. Kafka looks only
     /// at the protocol's name and leaves such a member with its old partitions.
     fn topics_change(&self, old: &Member, protocols: &[Protocol]) -> bool {
-        if self.protocol_type.as_deref() != Some(subscription::CONSUMER) {
+        if self.protocol_type.as_deref() != Some(PROTOCOL_TYPE) {
             return false;
         }
         let Some(name) = self.protocol_name.as_deref() else { return false };
@@ -477,7 +477,10 @@ impl Group {
             step.join(token, JoinResponse::error(ErrorCode::FencedInstanceId, old_id));
         }
         if let Some(token) = old.awaiting_sync.take() {
-            step.sync(token, super::effect::SyncResponse::error(ErrorCode::FencedInstanceId));
+            step.sync(
+                token,
+                crate::groups::effect::SyncResponse::error(ErrorCode::FencedInstanceId),
+            );
         }
         let mut renamed = old.clone();
         renamed.id = new_id.clone();
@@ -495,7 +498,7 @@ impl Group {
     }
 
     /// The replacement of a static member is durable, or has failed.
-    pub(super) fn on_replaced(
+    pub(crate) fn on_replaced(
         &mut self,
         step: &mut Step<'_>,
         replacement: Replacement,

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::MonotonicMs;
 
-use super::effect::{GroupEvent, RebalanceCause, SyncResponse};
-use super::group::{Group, State};
-use super::ids::MemberId;
-use super::pending::{Pending, metadata_error};
-use super::step::Step;
+use super::group::{ClassicGroup, State};
+use crate::groups::effect::{GroupEvent, RebalanceCause, SyncResponse};
+use crate::groups::ids::{ConnectionId, MemberId};
+use crate::groups::pending::{Pending, metadata_error};
+use crate::groups::step::Step;
 use crate::state_machine::Token;
 
 #[derive(Clone, Debug)]
@@ -26,18 +26,20 @@ pub struct Sync {
     pub protocol_name: Option<String>,
     /// The leader's assignment; empty from others.
     pub assignments: Vec<(String, Bytes)>,
+    pub connection: ConnectionId,
 }
 
-impl Group {
+impl ClassicGroup {
     /// Handles SyncGroup. The leader's request contains the assignments of all members.
-    pub(super) fn on_sync(&mut self, step: &mut Step<'_>, sync: Sync, token: Token) {
+    pub(crate) fn on_sync(&mut self, step: &mut Step<'_>, sync: Sync, token: Token) {
         if let Err(error) = self.validate_sync(&sync) {
             step.sync(token, SyncResponse::error(error));
             return;
         }
         let id = sync.member_id.as_str();
+        self.members.get_mut(id).expect("it was validated").session.on_synced(sync.connection);
         match &mut self.state {
-            State::Empty | State::Dead => {
+            State::Empty => {
                 step.sync(token, SyncResponse::error(ErrorCode::UnknownMemberId));
             }
             State::PreparingRebalance(_) => {
@@ -59,9 +61,6 @@ impl Group {
     }
 
     fn validate_sync(&self, sync: &Sync) -> Result<(), ErrorCode> {
-        if self.is_dead() {
-            return Err(ErrorCode::CoordinatorNotAvailable);
-        }
         self.validate_member(&sync.member_id, sync.instance_id.as_deref())?;
         if sync.generation != self.generation {
             return Err(ErrorCode::IllegalGeneration);
@@ -98,7 +97,7 @@ impl Group {
     }
 
     /// The assignment is durable, or has failed.
-    pub(super) fn on_assigned(
+    pub(crate) fn on_assigned(
         &mut self,
         step: &mut Step<'_>,
         generation: i32,
@@ -133,7 +132,7 @@ impl Group {
     }
 
     /// Removes all assignments, and returns the error to members that wait for one.
-    pub(super) fn reset_assignments(&mut self, step: &mut Step<'_>, error: ErrorCode) {
+    pub(crate) fn reset_assignments(&mut self, step: &mut Step<'_>, error: ErrorCode) {
         for member in self.members.values_mut() {
             member.assignment = Bytes::new();
         }
@@ -159,7 +158,7 @@ impl Group {
     }
 
     /// Handles the timer of the sync phase: removes members that have not sent SyncGroup.
-    pub(super) fn on_sync_timer(&mut self, step: &mut Step<'_>, entry: MonotonicMs) {
+    pub(crate) fn on_sync_timer(&mut self, step: &mut Step<'_>, entry: MonotonicMs) {
         let (State::CompletingRebalance { sync, .. } | State::Stable(sync)) = &mut self.state
         else {
             return;

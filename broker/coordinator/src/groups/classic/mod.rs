@@ -1,0 +1,11 @@
+//! The classic group protocol: members join a generation together, and one of them assigns.
+//!
+//! Only clients interpret assignments. Source: KIP-62, 345, 394, 814.
+
+pub(crate) mod group;
+pub(crate) mod join;
+pub(crate) mod member;
+pub(crate) mod membership;
+mod restored;
+mod subscription;
+pub(crate) mod sync;

@@ -1,0 +1,119 @@
+//! The delivery state of a share group, which the leaders of its partitions store here.
+//!
+//! A leader opens a window before it delivers records. That ends the writes of all earlier leaders,
+//! and so does a reset.
+
+use varve_metadata::{MetadataImage, TopicImage};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::store_windows::{StoredWindow, WindowUpdate, WindowVersion};
+use varve_protocol::vocabulary::{PartitionIndex, TopicId, TopicIdPartition};
+use varve_replication::sabotage::{self, Sabotage};
+
+use super::group::ModernGroup;
+use super::records::{ModernKey, WindowValue};
+use crate::groups::effect::Response;
+use crate::groups::step::Step;
+use crate::state_machine::Token;
+
+impl ModernGroup {
+    /// The last window that each leader has written, in the order of the partitions.
+    pub fn windows(&self) -> impl Iterator<Item = (TopicIdPartition, &StoredWindow)> {
+        self.windows.iter().map(|(partition, it)| (*partition, &it.window))
+    }
+
+    pub(crate) fn has_windows_in(&self, topic_id: TopicId) -> bool {
+        self.windows.contains_key(&TopicIdPartition { topic_id, partition: PartitionIndex(0) })
+    }
+
+    pub(super) fn note_subscriptions(&mut self) {
+        self.awaited_topics = self.subscribed_topics().into_iter().map(str::to_owned).collect();
+    }
+
+    /// After a new subscription, the leaders choose the start. Partitions and topics that are created
+    /// later start at their first record (KAFKA-20742).
+    pub(super) fn add_windows(&mut self, topic: &TopicImage) {
+        let is_later = self.has_windows_in(topic.id) || self.awaited_topics.contains(&*topic.name);
+        let end_offset = if is_later { 0 } else { -1 };
+        for partition in topic.topic_id_partitions() {
+            if !self.windows.contains_key(&partition) {
+                self.restart_window(partition, end_offset);
+            }
+        }
+    }
+
+    fn restart_window(&mut self, partition: TopicIdPartition, end_offset: i64) {
+        let value = self.windows.entry(partition).or_default();
+        let version =
+            WindowVersion { leader_epoch: value.version.leader_epoch, ..WindowVersion::default() };
+        *value =
+            WindowValue { version, window: StoredWindow { end_offset, unfinished: Vec::new() } };
+        self.unwritten.add(ModernKey::Window(partition));
+    }
+
+    pub(crate) fn reset_windows(
+        &mut self,
+        image: &MetadataImage,
+        starts: &[(TopicIdPartition, i64)],
+    ) {
+        for of_topic in starts.chunk_by(|(left, _), (right, _)| left.topic_id == right.topic_id) {
+            image
+                .topic_by_id(of_topic[0].0.topic_id)
+                .into_iter()
+                .for_each(|topic| self.add_windows(topic));
+            of_topic.iter().for_each(|(partition, start)| self.restart_window(*partition, *start));
+        }
+    }
+
+    pub(crate) fn remove_windows(&mut self, is_removed: impl Fn(TopicId) -> bool) {
+        for (partition, _) in self.windows.extract_if(.., |it, _| is_removed(it.topic_id)) {
+            self.unwritten.add(ModernKey::Window(partition));
+        }
+    }
+
+    pub(crate) fn on_window_update(
+        &mut self,
+        step: &mut Step<'_>,
+        update: WindowUpdate,
+        token: Token,
+    ) {
+        let partition = TopicIdPartition {
+            topic_id: update.topic_id,
+            partition: PartitionIndex(update.partition),
+        };
+        let result = match self.windows.get_mut(&partition) {
+            Some(stored) => apply(stored, update),
+            None => Err(ErrorCode::UnknownTopicOrPartition),
+        };
+        if result.is_err() {
+            return step.respond(token, Response::Window(result));
+        }
+        let key = ModernKey::Window(partition);
+        self.unwritten.add(key.clone());
+        self.unwritten.respond_after(Some(&key), step.out, token, Response::Window(result));
+    }
+}
+
+/// Returns the window if it is opened. A repeated or late write of the owner changes nothing.
+fn apply(
+    stored: &mut WindowValue,
+    WindowUpdate { version, window, .. }: WindowUpdate,
+) -> Result<StoredWindow, ErrorCode> {
+    let is_owner =
+        version.owner == stored.version.owner || sabotage::is_on(Sabotage::WriteOldWindows);
+    if version.leader_epoch < stored.version.leader_epoch && !is_owner {
+        return Err(ErrorCode::FencedLeaderEpoch);
+    }
+    if version.sequence == 0 {
+        if version.owner != stored.version.owner {
+            stored.version = version;
+        }
+        return Ok(stored.window.clone());
+    }
+    if !is_owner {
+        return Err(ErrorCode::FencedStateEpoch);
+    }
+    if version.sequence > stored.version.sequence {
+        *stored = WindowValue { version, window };
+    }
+    Ok(StoredWindow::default())
+}

@@ -1,0 +1,176 @@
+//! The settings of a consumer group or a share group. They may be set before the group exists.
+
+use super::ConfigMap;
+use super::definition::{ConfigDefinition, ConfigKind, ConfigScope, Support, Validator};
+use super::describe::{ConfigEntry, ConfigSource, ConfigSynonym};
+use super::value::ConfigValue;
+
+const fn key(
+    name: &'static str,
+    kind: ConfigKind,
+    default: &'static str,
+    validator: Validator,
+    documentation: &'static str,
+) -> ConfigDefinition {
+    let (scope, support) = (ConfigScope::Group, Support::Applied);
+    let (default, synonym, is_sensitive) = (Some(default), None, false);
+    ConfigDefinition {
+        name,
+        kind,
+        default,
+        validator,
+        synonym,
+        scope,
+        support,
+        is_sensitive,
+        documentation,
+    }
+}
+
+const fn int(
+    name: &'static str,
+    default: &'static str,
+    valid: std::ops::RangeInclusive<i64>,
+    documentation: &'static str,
+) -> ConfigDefinition {
+    let validator = Validator::Between(*valid.start(), *valid.end());
+    key(name, ConfigKind::Int, default, validator, documentation)
+}
+
+const HOUR_MS: i64 = 3_600_000;
+const ASSIGNMENT_INTERVAL: &str = "The least time between two assignments, in milliseconds. Large groups wait a little in any case.";
+const HEARTBEAT_INTERVAL: &str = "The longest time between two heartbeats of a member, in milliseconds. \
+     The coordinator chooses a shorter one while the broker has few members, and at most a third of the \
+     session timeout.";
+const SESSION_TIMEOUT: &str =
+    "A member that sends no heartbeat for this many milliseconds is removed.";
+
+/// All keys, sorted by name.
+pub static GROUP_CONFIGS: &[ConfigDefinition] = &[
+    int("consumer.assignment.interval.ms", "0", 0..=15_000, ASSIGNMENT_INTERVAL),
+    int("consumer.heartbeat.interval.ms", "10000", 100..=15_000, HEARTBEAT_INTERVAL),
+    int("consumer.session.timeout.ms", "45000", 6_000..=HOUR_MS / 2, SESSION_TIMEOUT),
+    key(
+        "errors.deadletterqueue.copy.record.enable",
+        ConfigKind::Boolean,
+        "false",
+        Validator::Any,
+        "Whether a dead letter has the key, the value and the headers of its record.",
+    ),
+    key(
+        "errors.deadletterqueue.topic.name",
+        ConfigKind::String,
+        "",
+        Validator::DeadLetterTopic,
+        "The topic for records that were rejected or have reached the delivery limit. Without one, \
+         they are dropped.",
+    ),
+    int("share.assignment.interval.ms", "0", 0..=15_000, ASSIGNMENT_INTERVAL),
+    key(
+        "share.auto.offset.reset",
+        ConfigKind::String,
+        "latest",
+        Validator::OffsetReset,
+        "Where the group starts in a topic that is new to it: latest, earliest, or an age such as \
+         by_duration:PT1H.",
+    ),
+    int("share.delivery.count.limit", "5", 1..=1_000, "How often a record is delivered at most."),
+    int("share.heartbeat.interval.ms", "10000", 100..=15_000, HEARTBEAT_INTERVAL),
+    key(
+        "share.isolation.level",
+        ConfigKind::String,
+        "read_uncommitted",
+        Validator::OneOf(&["read_committed", "read_uncommitted"]),
+        "With read_committed, the group skips aborted records, and waits for open transactions.",
+    ),
+    int(
+        "share.partition.max.record.locks",
+        "2000",
+        1..=10_000,
+        "A partition delivers no new records while it has this many unfinished ones.",
+    ),
+    int(
+        "share.record.lock.duration.ms",
+        "30000",
+        1_000..=HOUR_MS,
+        "A record is delivered again if its member neither acknowledges it nor renews its lock \
+         within this many milliseconds.",
+    ),
+    key(
+        "share.renew.acknowledge.enable",
+        ConfigKind::Boolean,
+        "true",
+        Validator::Any,
+        "Whether members may renew their locks.",
+    ),
+    int(
+        "share.retry.backoff.max.ms",
+        "300000",
+        0..=24 * HOUR_MS,
+        "The longest wait between two deliveries of a record, in milliseconds.",
+    ),
+    int(
+        "share.retry.backoff.ms",
+        "0",
+        0..=HOUR_MS,
+        "The wait before the second delivery of a record, in milliseconds. It doubles with each \
+         delivery, and varies by a fifth.",
+    ),
+    int("share.session.timeout.ms", "45000", 6_000..=HOUR_MS / 2, SESSION_TIMEOUT),
+];
+
+/// Returns the definition of a group's setting.
+#[must_use]
+pub fn group_config(name: &str) -> Option<&'static ConfigDefinition> {
+    GROUP_CONFIGS.binary_search_by(|it| it.name.cmp(name)).ok().map(|index| &GROUP_CONFIGS[index])
+}
+
+/// The effective settings of one group. The methods panic for a key that is not in
+/// [`GROUP_CONFIGS`] with their type.
+#[derive(Clone, Copy, Debug)]
+pub struct GroupValues<'a>(pub &'a ConfigMap);
+
+impl<'a> GroupValues<'a> {
+    #[must_use]
+    pub fn text(self, name: &str) -> &'a str {
+        let default = || group_config(name)?.default;
+        self.0.get(name).map(String::as_str).or_else(default).expect("the table has the key")
+    }
+
+    #[must_use]
+    pub fn integer(self, name: &str) -> i64 {
+        self.text(name).parse().expect("the value was validated")
+    }
+
+    #[must_use]
+    pub fn boolean(self, name: &str) -> bool {
+        let parsed = group_config(name).and_then(|it| it.parse(self.text(name)).ok());
+        parsed == Some(ConfigValue::Boolean(true))
+    }
+
+    /// Describes all keys, sorted by name.
+    #[must_use]
+    pub fn describe(self) -> Vec<ConfigEntry> {
+        let entry = |definition: &'static ConfigDefinition| {
+            let (name, is_set) = (definition.name, self.0.contains_key(definition.name));
+            let source = if is_set { ConfigSource::Group } else { ConfigSource::Default };
+            let value = Some(self.text(name).to_owned());
+            let synonyms = vec![ConfigSynonym { name, value: value.clone(), source }];
+            ConfigEntry { definition, value, source, is_read_only: false, synonyms }
+        };
+        GROUP_CONFIGS.iter().map(entry).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_is_sorted_and_its_defaults_are_valid() {
+        assert!(GROUP_CONFIGS.is_sorted_by_key(|it| it.name));
+        for definition in GROUP_CONFIGS {
+            definition.parse(definition.default.unwrap()).unwrap();
+        }
+    }
+}

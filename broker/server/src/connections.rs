@@ -1,0 +1,80 @@
+//! Reports closed connections of clients to the groups and the share sessions that have used them.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use varve_coordinator::groups::ConnectionId;
+
+/// The IDs that one connection remembers. Beyond this, its oldest members wait for their session timeouts.
+const MEMBER_BYTES_MAX: usize = 16 << 10;
+
+#[derive(Debug)]
+pub(crate) struct Connections {
+    next_id: AtomicU64,
+    /// Has at most one entry for each connection.
+    closed: mpsc::UnboundedSender<ClosedConnection>,
+}
+
+/// Lives as long as its connection or one of its requests.
+#[derive(Debug)]
+pub(crate) struct ClientConnection {
+    pub(crate) id: ConnectionId,
+    /// Groups and members, oldest first. Locked for a search.
+    members: Mutex<Vec<(String, String)>>,
+    has_share_session: AtomicBool,
+    closed: mpsc::UnboundedSender<ClosedConnection>,
+}
+
+#[derive(Debug)]
+pub(crate) struct ClosedConnection {
+    pub(crate) id: ConnectionId,
+    /// The IDs of groups and members.
+    pub(crate) members: Vec<(String, String)>,
+    pub(crate) has_share_session: bool,
+}
+
+impl Connections {
+    pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<ClosedConnection>) {
+        let (closed, receiver) = mpsc::unbounded_channel();
+        (Self { next_id: AtomicU64::new(1), closed }, receiver)
+    }
+
+    pub(crate) fn open(&self) -> ClientConnection {
+        let id = ConnectionId(self.next_id.fetch_add(1, Ordering::Relaxed));
+        let (members, has_share_session) = Default::default();
+        ClientConnection { id, members, has_share_session, closed: self.closed.clone() }
+    }
+}
+
+impl ClientConnection {
+    /// A member has sent a heartbeat on this connection.
+    pub(crate) fn note_member(&self, group_id: &str, member_id: &str) {
+        let mut members = self.members.lock();
+        if members.iter().any(|(group, member)| member == member_id && group == group_id) {
+            return;
+        }
+        members.push((group_id.to_owned(), member_id.to_owned()));
+        let size = |(group, member): &(String, String)| {
+            size_of::<(String, String)>() + group.len() + member.len()
+        };
+        while members.iter().map(size).sum::<usize>() > MEMBER_BYTES_MAX {
+            members.remove(0);
+        }
+    }
+
+    pub(crate) fn note_share_session(&self) {
+        self.has_share_session.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Drop for ClientConnection {
+    fn drop(&mut self) {
+        let (members, has_share_session) =
+            (std::mem::take(self.members.get_mut()), *self.has_share_session.get_mut());
+        if has_share_session || !members.is_empty() {
+            // The receiver ends with the broker.
+            let _ = self.closed.send(ClosedConnection { id: self.id, members, has_share_session });
+        }
+    }
+}

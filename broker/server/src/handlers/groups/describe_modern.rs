@@ -1,0 +1,166 @@
+//! ConsumerGroupDescribe and ShareGroupDescribe (APIs 69 and 77): the epochs, the members and the
+//! assignments of groups.
+
+use std::sync::Arc;
+
+use varve_coordinator::groups::{
+    Coordinator, GroupType, ModernGroup, ModernMember, Partitions, StateName,
+};
+use varve_metadata::MetadataImage;
+use varve_protocol::acl::{Operation, Resource};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::consumer_group_describe::{
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedAssignment,
+    DescribedConsumerGroup, DescribedConsumerMember, DescribedTopicPartitions,
+};
+use varve_protocol::messages::share_group_describe::{
+    DescribedShareGroup, DescribedShareMember, ShareGroupDescribeRequest,
+    ShareGroupDescribeResponse,
+};
+
+use crate::broker::Broker;
+use crate::handlers::repeats::retain_first;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+
+impl Handler for ConsumerGroupDescribeRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let groups = describe_all(broker, context, GroupType::Consumer, self).await;
+        ConsumerGroupDescribeResponse { groups, ..Default::default() }
+    }
+}
+
+impl Handler for ShareGroupDescribeRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let Self { group_ids, include_authorized_operations } = self;
+        let request = ConsumerGroupDescribeRequest { group_ids, include_authorized_operations };
+        let member = |it: DescribedConsumerMember| DescribedShareMember {
+            member_id: it.member_id,
+            rack_id: it.rack_id,
+            member_epoch: it.member_epoch,
+            client_id: it.client_id,
+            client_host: it.client_host,
+            subscribed_topic_names: it.subscribed_topic_names,
+            assignment: it.assignment,
+        };
+        let group = |it: DescribedConsumerGroup| DescribedShareGroup {
+            error_code: it.error_code,
+            error_message: it.error_message,
+            group_id: it.group_id,
+            group_state: it.group_state,
+            group_epoch: it.group_epoch,
+            assignment_epoch: it.assignment_epoch,
+            assignor_name: it.assignor_name,
+            members: it.members.into_iter().map(member).collect(),
+            authorized_operations: it.authorized_operations,
+        };
+        let groups = describe_all(broker, context, GroupType::Share, request).await;
+        ShareGroupDescribeResponse {
+            groups: groups.into_iter().map(group).collect(),
+            ..Default::default()
+        }
+    }
+}
+
+async fn describe_all(
+    broker: &Broker,
+    context: &RequestContext,
+    group_type: GroupType,
+    mut request: ConsumerGroupDescribeRequest,
+) -> Vec<DescribedConsumerGroup> {
+    retain_first(&mut request.group_ids, Clone::clone);
+    let (image, mut groups) = (broker.metadata.committed(), Vec::new());
+    for group_id in request.group_ids {
+        let read = |core: &Coordinator| {
+            let group = core
+                .group(&group_id)?
+                .filter(|it| it.group_type() == group_type && it.state() != StateName::Dead);
+            group
+                .and_then(|it| it.modern())
+                .map(|it| describe(it, &image))
+                .ok_or(ErrorCode::GroupIdNotFound)
+        };
+        let found = match group_id.is_empty() {
+            true => Err(ErrorCode::InvalidGroupId),
+            false => broker
+                .groups
+                .read_durable(&group_id, read)
+                .await
+                .and_then(|group| check_topics(context, group)),
+        };
+        groups.push(match found.map_err(|error| super::or_not_found(broker, error)) {
+            Ok(group) if request.include_authorized_operations => {
+                let authorized_operations = context.gate.operations(Resource::group(&group_id));
+                DescribedConsumerGroup { group_id, authorized_operations, ..group }
+            }
+            Ok(group) => DescribedConsumerGroup { group_id, ..group },
+            Err(error) => {
+                let error_message = (error == ErrorCode::GroupIdNotFound).then(|| {
+                    format!("Group {group_id} not found, or not a {} group.", group_type.as_str())
+                });
+                DescribedConsumerGroup {
+                    error_code: error.code(),
+                    error_message,
+                    group_id,
+                    ..Default::default()
+                }
+            }
+        });
+    }
+    context.note_codes(groups.iter().map(|group| group.error_code));
+    groups
+}
+
+/// As in Kafka, a group is hidden from clients that may not describe all its assigned topics.
+fn check_topics(
+    context: &RequestContext,
+    group: DescribedConsumerGroup,
+) -> Result<DescribedConsumerGroup, ErrorCode> {
+    let assignments = group.members.iter().flat_map(|it| [&it.assignment, &it.target_assignment]);
+    let mut topics = assignments.flat_map(|it| &it.topic_partitions);
+    let shows_all =
+        topics.all(|it| context.gate.shows(Operation::Describe, Resource::topic(&it.topic_name)));
+    drop(topics);
+    if shows_all { Ok(group) } else { Err(ErrorCode::TopicAuthorizationFailed) }
+}
+
+fn describe(group: &ModernGroup, image: &MetadataImage) -> DescribedConsumerGroup {
+    let assignment = |partitions: &Partitions| {
+        let topics = super::grouped(partitions.iter().map(|it| (it.topic_id, it.partition.0)));
+        let topics = topics.filter_map(|(topic_id, partitions)| {
+            Some(DescribedTopicPartitions {
+                topic_id,
+                topic_name: image.topic_by_id(topic_id)?.name.to_string(),
+                partitions,
+            })
+        });
+        DescribedAssignment { topic_partitions: topics.collect() }
+    };
+    let member = |member: &ModernMember| {
+        let it = member.metadata.clone();
+        DescribedConsumerMember {
+            member_id: member.id.to_string(),
+            instance_id: it.instance_id,
+            rack_id: it.rack,
+            member_epoch: member.epoch(),
+            client_id: it.client_id,
+            client_host: it.client_host,
+            subscribed_topic_names: it.topics,
+            subscribed_topic_regex: Some(it.regex.unwrap_or_default()),
+            assignment: assignment(&member.held()),
+            target_assignment: assignment(member.target()),
+            member_type: (!member.is_classic()).into(),
+        }
+    };
+    DescribedConsumerGroup {
+        group_state: group.state().as_str().to_owned(),
+        group_epoch: group.epoch(),
+        assignment_epoch: group.target_epoch(),
+        assignor_name: group.assignor().to_owned(),
+        members: group.members().map(member).collect(),
+        ..Default::default()
+    }
+}

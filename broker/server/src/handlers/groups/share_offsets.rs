@@ -1,0 +1,206 @@
+//! DescribeShareGroupOffsets, AlterShareGroupOffsets and DeleteShareGroupOffsets (APIs 90 to 92): the
+//! start offsets and the lag of share groups (KIP-932, KIP-1226).
+
+use std::sync::Arc;
+
+use varve_protocol::acl::{Operation, Resource};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::alter_share_group_offsets::{
+    AlteredSharePartition, AlteredShareTopic, NewShareOffset,
+};
+use varve_protocol::messages::delete_share_group_offsets::DeletedShareTopic;
+use varve_protocol::messages::describe_lag::GroupLag;
+use varve_protocol::messages::describe_share_group_offsets::{
+    RequestedShareTopic, ShareGroupOffsets, SharePartitionOffset, ShareTopicOffsets,
+};
+use varve_protocol::messages::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, DeleteShareGroupOffsetsRequest,
+    DeleteShareGroupOffsetsResponse, DescribeShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsResponse,
+};
+use varve_protocol::vocabulary::{PartitionIndex, TopicId, TopicIdPartition};
+
+use crate::broker::Broker;
+use crate::handlers::repeats::retain_first;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+
+impl Handler for DescribeShareGroupOffsetsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    async fn handle(mut self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        retain_first(&mut self.groups, |group| group.group_id.clone());
+        let mut groups = Vec::new();
+        for group in self.groups {
+            let (lag, error) = match context.remotely(measure(broker, &group.group_id)).await {
+                Ok(lag) => (Some(lag), ErrorCode::None),
+                // As for a consumer group, one that does not exist has no offsets.
+                Err(ErrorCode::GroupIdNotFound) => (Some(GroupLag::default()), ErrorCode::None),
+                Err(error) => (None, error),
+            };
+            let topics =
+                lag.map(|lag| describe(broker, context, &lag, group.topics)).unwrap_or_default();
+            groups.push(ShareGroupOffsets {
+                group_id: group.group_id,
+                topics,
+                error_code: error.code(),
+                error_message: None,
+            });
+        }
+        context.note_codes(groups.iter().map(|group| group.error_code));
+        DescribeShareGroupOffsetsResponse { groups, ..Default::default() }
+    }
+}
+
+async fn measure(broker: &Broker, group_id: &str) -> Result<GroupLag, ErrorCode> {
+    let is_shared =
+        broker.groups.read_durable(group_id, |core| core.share_group(group_id).map(drop));
+    is_shared.await.map_err(|error| super::or_not_found(broker, error))?;
+    broker.with_lease(broker.lag.measure(group_id)).await
+}
+
+fn describe(
+    broker: &Broker,
+    context: &RequestContext,
+    lag: &GroupLag,
+    wanted: Option<Vec<RequestedShareTopic>>,
+) -> Vec<ShareTopicOffsets> {
+    let image = broker.metadata.committed();
+    let all = || {
+        let shown = lag
+            .topics
+            .iter()
+            .filter(|it| context.gate.shows(Operation::Describe, Resource::topic(&it.topic)));
+        let topics = shown.map(|it| RequestedShareTopic {
+            topic_name: it.topic.clone(),
+            partitions: it.partitions.iter().map(|it| it.partition).collect(),
+        });
+        topics.collect()
+    };
+    let describe = |RequestedShareTopic { topic_name, partitions }| {
+        let denial = context
+            .gate
+            .check(Operation::Describe, Resource::topic(&topic_name))
+            .err()
+            .map(|it| it.code);
+        let topic = image.topic(&topic_name).filter(|_| denial.is_none());
+        let partition = |partition_index| {
+            let found = topic
+                .and(lag.partition(&topic_name, partition_index))
+                .filter(|it| it.committed >= 0);
+            let known = found.filter(|it| it.unread.high_watermark >= 0);
+            SharePartitionOffset {
+                partition_index,
+                start_offset: found.map_or(-1, |it| it.committed),
+                leader_epoch: topic
+                    .and_then(|it| it.partition(PartitionIndex(partition_index)))
+                    .map_or(0, |it| it.leader_epoch.0),
+                lag: known.map_or(-1, |it| {
+                    // The leader finishes deleted records only when a member fetches.
+                    let stored =
+                        it.unread.high_watermark - it.unread.log_start + i64::from(it.failed);
+                    (it.unread.high_watermark - it.committed - it.finished).min(stored).max(0)
+                }),
+                error_code: denial.map_or(0, ErrorCode::code),
+                error_message: None,
+            }
+        };
+        let partitions = partitions.into_iter().map(partition).collect();
+        ShareTopicOffsets {
+            topic_id: topic.map_or(TopicId::ZERO, |it| it.id),
+            topic_name,
+            partitions,
+        }
+    };
+    wanted.unwrap_or_else(all).into_iter().map(describe).collect()
+}
+
+impl Handler for AlterShareGroupOffsetsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let (image, mut starts, mut responses) =
+            (broker.metadata.committed(), Vec::new(), Vec::new());
+        for requested in self.topics {
+            let topic = context
+                .gate
+                .topic(&image, Operation::Read, &requested.topic_name)
+                .map_err(|it| it.code);
+            let partitions = requested.partitions.into_iter().map(
+                |NewShareOffset { partition_index, start_offset }| {
+                    let partition = PartitionIndex(partition_index);
+                    let error = match topic {
+                        Err(error) => error,
+                        Ok(topic) if topic.partition(partition).is_none() => {
+                            ErrorCode::UnknownTopicOrPartition
+                        }
+                        Ok(_) if start_offset < 0 => ErrorCode::InvalidRequest,
+                        Ok(topic) => {
+                            starts.push((
+                                TopicIdPartition { topic_id: topic.id, partition },
+                                start_offset,
+                            ));
+                            ErrorCode::None
+                        }
+                    };
+                    AlteredSharePartition {
+                        partition_index,
+                        error_code: error.code(),
+                        error_message: None,
+                    }
+                },
+            );
+            let (partitions, topic_id) =
+                (partitions.collect(), topic.map_or(TopicId::ZERO, |it| it.id));
+            responses.push(AlteredShareTopic {
+                topic_name: requested.topic_name,
+                topic_id,
+                partitions,
+            });
+        }
+        starts.sort_by_key(|(partition, _)| *partition);
+        let resetting = async {
+            broker.groups.ensure().await?;
+            broker.groups.reset_windows(&self.group_id, &starts).await
+        };
+        match context.remotely(resetting).await {
+            Ok(()) => AlterShareGroupOffsetsResponse { responses, ..Default::default() },
+            Err(error) => {
+                context.note_error(error);
+                AlterShareGroupOffsetsResponse { error_code: error.code(), ..Default::default() }
+            }
+        }
+    }
+}
+
+impl Handler for DeleteShareGroupOffsetsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let image = broker.metadata.committed();
+        let responses = self.topics.into_iter().map(|it| {
+            let (topic_id, error) =
+                match context.gate.topic(&image, Operation::Read, &it.topic_name) {
+                    Ok(topic) => (topic.id, ErrorCode::None),
+                    Err(denial) => (TopicId::ZERO, denial.code),
+                };
+            DeletedShareTopic {
+                topic_name: it.topic_name,
+                topic_id,
+                error_code: error.code(),
+                error_message: None,
+            }
+        });
+        let responses: Vec<_> = responses.collect();
+        let mut topics: Vec<_> =
+            responses.iter().filter(|it| it.error_code == 0).map(|it| it.topic_id).collect();
+        topics.sort_unstable();
+        match context.remotely(broker.groups.delete_windows(&self.group_id, &topics)).await {
+            Ok(()) => DeleteShareGroupOffsetsResponse { responses, ..Default::default() },
+            Err(error) => {
+                let error = super::or_not_found(broker, error);
+                context.note_error(error);
+                DeleteShareGroupOffsetsResponse { error_code: error.code(), ..Default::default() }
+            }
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Builds the dead letters of records that a share group has given up on (KIP-1191).
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use varve_coordinator::window::{FailedRecords, Failure};
+use varve_protocol::records::{
+    BatchBuilder, Batches, Compression, DecompressLimits, Header, NewRecord, Record,
+};
+use varve_protocol::vocabulary::{Offset, TimestampMs};
+use varve_storage::{AnyDisk, LogReader, ReadError};
+
+/// Only a single letter makes a larger batch.
+const BATCH_BYTES: usize = 256 << 10;
+const HEADER_PREFIX: &str = "__dlq.errors.";
+/// A record with more headers loses the later ones.
+const HEADERS_MAX: usize = 10_000;
+
+/// Where failed records come from.
+#[derive(Debug)]
+pub(super) struct Source {
+    pub(super) group: String,
+    pub(super) topic: String,
+    pub(super) reader: LogReader<AnyDisk>,
+    pub(super) copies_records: bool,
+    /// Of the dead-letter topic.
+    pub(super) batch_bytes_max: usize,
+}
+
+/// A batch for the first of these records, and the offsets that it covers. Waits for the disk.
+///
+/// A record that retention or compaction has removed gets a letter without a copy.
+pub(super) fn build(
+    source: &Source,
+    failed: &[FailedRecords],
+    now: TimestampMs,
+) -> Result<(Bytes, Vec<Range<i64>>), ReadError> {
+    let (mut originals, read_end) = match source.copies_records {
+        true => read_originals(&source.reader, failed)?,
+        false => (BTreeMap::new(), i64::MAX),
+    };
+    let (mut builder, mut bytes, mut covered) =
+        (BatchBuilder::new(Compression::None), 0, Vec::new());
+    let bytes_max = BATCH_BYTES.min(source.batch_bytes_max / 2);
+    let all = failed
+        .iter()
+        .flat_map(|records| records.offsets.clone().map(move |offset| (offset, records)));
+    for (offset, records) in all {
+        if !covered.is_empty() && offset >= read_end {
+            break;
+        }
+        let Record { key, value, mut headers, .. } = originals.remove(&offset).unwrap_or_default();
+        // A letter of a letter does not grow.
+        headers.retain(|it| !it.key.starts_with(HEADER_PREFIX.as_bytes()));
+        let message = match records.failure {
+            Failure::Rejected => "Offset rejected by client.",
+            Failure::DeliveryLimit => "Offset delivery count exceeded the threshold.",
+        };
+        let added = [
+            ("topic", source.topic.clone()),
+            ("partition", source.reader.partition().partition.to_string()),
+            ("offset", offset.to_string()),
+            ("group", source.group.clone()),
+            ("delivery.count", records.delivery_count.to_string()),
+            ("message", message.to_owned()),
+        ];
+        headers.extend(
+            added.map(|(name, value)| Header::new(format!("{HEADER_PREFIX}{name}"), value)),
+        );
+        let (key, value) = (key.as_deref(), value.as_deref());
+        bytes += varve_protocol::records::record_size_max(key, value, &headers);
+        if bytes > bytes_max && !covered.is_empty() {
+            break;
+        } else if bytes > bytes_max {
+            // Its record may have fitted into its topic only because it was compressed.
+            builder = BatchBuilder::new(Compression::Lz4);
+        }
+        builder
+            .push(NewRecord { timestamp: now, key, value, headers: &headers })
+            .expect("the record fitted into a batch");
+        covered.push(offset..offset + 1);
+    }
+    Ok((builder.build().expect("it has a record, and LZ4 is built in"), covered))
+}
+
+/// The failed records in the next batches, and the offset after those.
+fn read_originals(
+    reader: &LogReader<AnyDisk>,
+    failed: &[FailedRecords],
+) -> Result<(BTreeMap<i64, Record>, i64), ReadError> {
+    let from = Offset(failed[0].offsets.start).max(reader.log_start());
+    let read = reader.read(from, 1, reader.log_end(), true)?;
+    let (mut originals, undecodable) =
+        (BTreeMap::new(), |source| ReadError::Batch { offset: from, source });
+    for slice in &read.slices {
+        let bytes = slice
+            .bytes()
+            .map_err(|source| ReadError::Io { partition: reader.partition(), source })?;
+        for batch in Batches::new(bytes) {
+            let batch = batch.map_err(undecodable)?;
+            for record in batch
+                .records(&DecompressLimits::STORED)
+                .map_err(undecodable)?
+                .headers_max(HEADERS_MAX)
+            {
+                let record = record.map_err(undecodable)?;
+                let offset = batch.offset_of(&record).0;
+                let run = failed.get(failed.partition_point(|it| it.offsets.end <= offset));
+                originals.extend(
+                    run.is_some_and(|it| it.offsets.contains(&offset)).then_some((offset, record)),
+                );
+            }
+        }
+    }
+    Ok((originals, read.next_offset.0))
+}

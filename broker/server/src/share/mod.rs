@@ -1,0 +1,18 @@
+//! Share groups on the leaders of their partitions (KIP-932).
+//!
+//! ```text
+//! ShareFetch ──► ShareLeader ──► SharePartition ──► Window
+//!                sessions        locks, one task    (decides)
+//!                                   │          └──► dead-letter topic
+//!                                   └──► the group's coordinator, which stores the window
+//! ```
+
+mod context;
+mod dead_letters;
+mod partition;
+mod read;
+mod sessions;
+
+pub(crate) use context::ShareContext;
+pub(crate) use partition::{Demand, SharePartition, StoredVersion};
+pub(crate) use sessions::{CLOSE, OPEN, SessionId, SessionRequest, ShareLeader};

@@ -1,0 +1,565 @@
+//! One partition of one share group, in one leader epoch: its [`Window`], and the task that stores
+//! it, ends its locks and writes its dead letters.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use varve_coordinator::window::{
+    FailedRecords, Failure, Holder, Moment, Read, Window, WindowRules,
+};
+use varve_metadata::MetadataImage;
+use varve_metadata::topic_config::OffsetReset;
+use varve_partition::consumer_fetch::read::rejection;
+use varve_partition::shard::{PartitionHandle, Waiter, Watch, WatchGuard};
+use varve_protocol::backoff::{Backoff, Jitter};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::AppendDeadLettersRequest;
+use varve_protocol::messages::share_fetch::{AcknowledgeType, AcquiredRecords};
+use varve_protocol::messages::store_windows::{StoredWindow, WindowUpdate, WindowVersion};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
+use varve_protocol::wire::RecordSet;
+use varve_replication::sabotage::{self, Sabotage};
+use varve_runtime::metrics::Counter;
+use varve_runtime::{clock, random, spawn};
+use varve_storage::ReadError;
+
+use super::context::ShareContext;
+use super::dead_letters::{self, Source};
+use super::read::{self, Wanted};
+
+const STORE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
+const DEAD_LETTER_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
+/// Failed writes of dead letters are logged from this many on. Fewer are usual during a failover.
+const QUIET_FAILURES: u32 = 5;
+/// About a minute of failures.
+const ABANDON_FAILURES: u32 = 18;
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The runs of failed records that one batch of dead letters is built from.
+const FAILED_RUNS_MAX: usize = 1_000;
+
+#[derive(Debug)]
+pub(crate) struct SharePartition {
+    context: Arc<ShareContext>,
+    group: Arc<str>,
+    log: PartitionHandle,
+    leader_epoch: LeaderEpoch,
+    /// Held for one input of the window.
+    state: Mutex<State>,
+    /// For the task and for acknowledgements: `state` has changed.
+    changed: Notify,
+    /// For fetches: records may have become available.
+    available: Watch,
+    /// Held during a read, so that two members do not read the same records.
+    reading: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// `None` until the coordinator has returned it.
+    window: Option<Window>,
+    /// The number of the newest state. Invariant: at least `stored`.
+    version: i64,
+    stored: i64,
+    /// Nothing is delivered until this is stored. That fixes the start of a new window, and shows
+    /// that nobody has reset an old one.
+    required: i64,
+    sessions: usize,
+    /// Why it has ended. The next fetch opens it again.
+    end: Option<ErrorCode>,
+}
+
+/// What a fetch still takes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Demand {
+    pub(crate) records: i64,
+    pub(crate) bytes: usize,
+    /// Whether `records` also cuts a batch (KIP-1206).
+    pub(crate) is_exact: bool,
+    /// Whether it has no records yet.
+    pub(crate) is_first: bool,
+}
+
+/// A state of a window that an acknowledgement waits for.
+#[derive(Debug)]
+pub(crate) struct StoredVersion(Arc<SharePartition>, i64);
+
+impl StoredVersion {
+    /// # Errors
+    /// If the partition has another leader, or the window was reset.
+    pub(crate) async fn until_stored(self) -> Result<(), ErrorCode> {
+        let Self(partition, version) = self;
+        let is_stored = |it: &State| {
+            it.stored >= version || sabotage::is_on(Sabotage::AcknowledgeBeforeStoring)
+        };
+        partition
+            .until(|state| if is_stored(state) { Some(Ok(())) } else { state.end.map(Err) })
+            .await
+    }
+}
+
+impl SharePartition {
+    /// It has one session.
+    pub(super) fn new(context: Arc<ShareContext>, group: Arc<str>, log: PartitionHandle) -> Self {
+        let (leader_epoch, state) =
+            (log.leader_epoch(), Mutex::new(State { sessions: 1, ..State::default() }));
+        let (changed, available, reading) = Default::default();
+        Self { context, group, log, leader_epoch, state, changed, available, reading }
+    }
+
+    pub(crate) fn log(&self) -> &PartitionHandle {
+        &self.log
+    }
+
+    /// Reports the next change of the log or the window.
+    pub(crate) fn watch(&self, waiter: &Arc<Waiter>, slot: u64) -> [WatchGuard; 2] {
+        [self.log.watch(waiter, slot), self.available.add(waiter, slot)]
+    }
+
+    /// # Errors
+    /// Why it has ended.
+    pub(super) fn check(&self) -> Result<(), ErrorCode> {
+        if !self.log.is_leader() || self.log.leader_epoch() != self.leader_epoch {
+            self.end(ErrorCode::NotLeaderOrFollower);
+        }
+        self.state.lock().end.map_or(Ok(()), Err)
+    }
+
+    pub(super) fn end(&self, reason: ErrorCode) {
+        self.state.lock().end.get_or_insert(reason);
+        self.changed.notify_waiters();
+        self.available.wake();
+    }
+
+    /// Adds a session. Returns false if it has ended.
+    pub(super) fn add_session(&self) -> bool {
+        let mut state = self.state.lock();
+        if state.end.is_none() {
+            state.sessions += 1;
+            state.version += i64::from(state.window.is_some());
+            state.required = state.version;
+        }
+        self.changed.notify_waiters();
+        state.end.is_none()
+    }
+
+    pub(super) fn remove_session(&self) {
+        self.state.lock().sessions -= 1;
+        self.changed.notify_waiters();
+    }
+
+    pub(super) fn release_all(&self, holder: &str) {
+        self.update(|window, at| window.release_all(at, holder));
+    }
+
+    pub(super) fn acknowledge(
+        self: &Arc<Self>,
+        holder: &str,
+        acknowledgements: &[(Range<i64>, AcknowledgeType)],
+    ) -> Result<StoredVersion, ErrorCode> {
+        self.check()?;
+        let renews = acknowledgements.iter().any(|(_, kind)| *kind == AcknowledgeType::Renew);
+        if renews
+            && !self
+                .context
+                .metadata
+                .load()
+                .group_values(&self.group)
+                .boolean("share.renew.acknowledge.enable")
+        {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        self.update(|window, at| window.acknowledge(at, holder, acknowledgements))
+            .ok_or(ErrorCode::InvalidRecordState)??;
+        Ok(StoredVersion(Arc::clone(self), self.state.lock().version))
+    }
+
+    /// Reads and locks the next records, if there are any and `is_leader` confirms it after the read.
+    pub(crate) async fn acquire(
+        &self,
+        holder: &Holder,
+        demand: &mut Demand,
+        is_leader: impl Fn() -> bool,
+    ) -> Result<Option<(RecordSet, Vec<AcquiredRecords>)>, ErrorCode> {
+        let _reading = self.reading.lock().await;
+        while demand.records > 0 && (demand.is_first || demand.bytes > 0) {
+            self.check()?;
+            let (readable_end, skips_aborted) = self.readable_end();
+            let is_ready = {
+                let state = self.state.lock();
+                state.stored >= state.required
+            };
+            let found = self
+                .update(|window, at| window.candidates(at, readable_end.0, demand.records))
+                .flatten();
+            let Some(candidates) =
+                found.filter(|it| is_ready && (demand.is_first || !it.is_suspect))
+            else {
+                break;
+            };
+            let wanted = Wanted {
+                offsets: candidates.offsets.clone(),
+                readable_end,
+                bytes_max: demand.bytes,
+                skips_aborted,
+            };
+            let reader = self.log.reader().clone();
+            let batches = match reader.is_hot(Offset(wanted.offsets.start)) {
+                true => read::read(&reader, &wanted),
+                false => spawn::blocking(move || read::read(&reader, &wanted)).await,
+            };
+            let batches = match batches {
+                Ok(batches) => batches,
+                // The next update finishes the deleted records.
+                Err(ReadError::OutOfRange { offset, log_start, .. })
+                    if offset < log_start && offset < self.log.log_start() =>
+                {
+                    continue;
+                }
+                Err(error) => {
+                    self.log.report(&error);
+                    return Err(rejection(&self.log, &error));
+                }
+            };
+            let is_too_large = !demand.is_first && batches.records.len() > demand.bytes;
+            if batches.records.is_empty() || is_too_large || !is_leader() {
+                break;
+            }
+            self.check()?;
+            let count_max = if demand.is_exact { demand.records } else { i64::MAX };
+            let read = Read { batches: batches.deliverable, end: batches.end, count_max };
+            let acquired = self
+                .update(|window, at| window.acquire(at, holder, &candidates, &read))
+                .unwrap_or_default();
+            self.changed.notify_waiters();
+            if acquired.is_empty() {
+                // A log can have many markers and aborted records in a row.
+                tokio::task::yield_now().await;
+                continue;
+            }
+            let count = self.count(&acquired);
+            demand.records = if candidates.is_suspect { 0 } else { demand.records - count };
+            (demand.bytes, demand.is_first) =
+                (demand.bytes.saturating_sub(batches.records.len()), false);
+            return Ok(Some((batches.records, acquired)));
+        }
+        Ok(None)
+    }
+
+    /// Adds delivered records to the metrics, and returns their number.
+    fn count(&self, acquired: &[AcquiredRecords]) -> i64 {
+        let counts = acquired.iter().map(|it| {
+            let (metrics, count) =
+                (&self.context.metrics.groups, it.last_offset + 1 - it.first_offset);
+            metrics.records_delivered.add(count.unsigned_abs());
+            metrics.records_redelivered.add(if it.delivery_count > 1 {
+                count.unsigned_abs()
+            } else {
+                0
+            });
+            count
+        });
+        counts.sum()
+    }
+
+    /// The end of the records that members may receive, and whether aborted ones are skipped.
+    fn readable_end(&self) -> (Offset, bool) {
+        match self.context.metadata.load().group_values(&self.group).text("share.isolation.level") {
+            "read_committed" => (self.log.last_stable_offset(), true),
+            _ => (self.log.high_watermark(), false),
+        }
+    }
+
+    /// Passes the time and then an input to the window. `None` if it is not open.
+    fn update<T>(&self, input: impl FnOnce(&mut Window, Moment) -> T) -> Option<T> {
+        let rules = WindowRules::of(self.context.metadata.load().group_values(&self.group));
+        let mut state = self.state.lock();
+        let at = Moment {
+            now: clock::monotonic(),
+            rules,
+            jitter: Jitter(random::number() as f64 / u64::MAX as f64),
+        };
+        let window = state.window.as_mut()?;
+        let version = window.version();
+        window.on_tick(at, self.log.log_start().0);
+        let result = input(window, at);
+        if window.version() != version {
+            state.version += 1;
+            drop(state);
+            self.changed.notify_waiters();
+            self.available.wake();
+        }
+        Some(result)
+    }
+
+    async fn until<T>(&self, mut reached: impl FnMut(&mut State) -> Option<T>) -> T {
+        loop {
+            let changed = self.changed.notified();
+            if let Some(result) = reached(&mut self.state.lock()) {
+                return result;
+            }
+            changed.await;
+        }
+    }
+
+    // ---- the task ----
+
+    /// Runs until the partition has ended, or nobody needs it.
+    pub(super) async fn run(&self) {
+        let ended = self.until(|state| {
+            let is_busy = |it: &Window| {
+                it.next_deadline(clock::monotonic()).is_some() || it.failed().next().is_some()
+            };
+            if state.sessions == 0
+                && state.stored == state.version
+                && !state.window.as_ref().is_none_or(is_busy)
+            {
+                state.end.get_or_insert(ErrorCode::NotLeaderOrFollower);
+            }
+            state.end
+        });
+        let reason = tokio::select! {
+            biased;
+            reason = ended => reason,
+            Err(reason) = self.store() => reason,
+            reason = self.expire() => reason,
+            reason = self.write_dead_letters() => reason,
+        };
+        self.end(reason);
+    }
+
+    /// Opens the window, and then writes each new state.
+    async fn store(&self) -> Result<std::convert::Infallible, ErrorCode> {
+        let owner = random::number().cast_signed() | 1;
+        let mut stored = self.send(owner, 0, StoredWindow::default()).await?;
+        let is_new = !(0..=self.log.log_end().0).contains(&stored.end_offset);
+        if stored.end_offset < 0 {
+            stored.end_offset = self.choose_start().await?.0;
+        }
+        {
+            let mut state = self.state.lock();
+            state.window =
+                Some(Window::restored(&stored, self.log.log_end().0, clock::monotonic()));
+            (state.version, state.required) = (is_new.into(), is_new.into());
+        }
+        loop {
+            self.changed.notify_waiters();
+            self.available.wake();
+            let next = |state: &mut State| {
+                state
+                    .window
+                    .as_ref()
+                    .filter(|_| state.version > state.stored)
+                    .map(|it| (state.version, it.stored()))
+            };
+            let (version, window) = self.until(next).await;
+            self.send(owner, version, window).await?;
+            self.state.lock().stored = version;
+        }
+    }
+
+    /// Repeats an update until the coordinator has stored or refused it.
+    async fn send(
+        &self,
+        owner: i64,
+        sequence: i64,
+        window: StoredWindow,
+    ) -> Result<StoredWindow, ErrorCode> {
+        let name = self.log.partition();
+        let version = WindowVersion { leader_epoch: self.leader_epoch.0, owner, sequence };
+        let update = WindowUpdate {
+            group_id: self.group.to_string(),
+            topic_id: name.topic_id,
+            partition: name.partition.0,
+            version,
+            window,
+        };
+        let mut backoff = STORE_BACKOFF;
+        loop {
+            match self.context.update_window(update.clone()).await {
+                Ok(window) => return Ok(window),
+                // Clients retry after these two codes.
+                Err(ErrorCode::FencedLeaderEpoch | ErrorCode::FencedStateEpoch) => {
+                    return Err(ErrorCode::NotLeaderOrFollower);
+                }
+                Err(ErrorCode::GroupIdNotFound | ErrorCode::UnknownTopicOrPartition) => {
+                    return Err(ErrorCode::UnknownTopicOrPartition);
+                }
+                Err(_) => tokio::time::sleep(backoff.next(Jitter::NONE)).await,
+            }
+            self.check()?;
+        }
+    }
+
+    async fn choose_start(&self) -> Result<Offset, ErrorCode> {
+        while !self.log.is_high_watermark_current() {
+            tokio::time::sleep(STORE_BACKOFF.initial()).await;
+            self.check()?;
+        }
+        let reset = OffsetReset::parse(
+            self.context
+                .metadata
+                .committed()
+                .group_values(&self.group)
+                .text("share.auto.offset.reset"),
+        );
+        let ((end, _), reader) = (self.readable_end(), self.log.reader().clone());
+        match reset.expect("the value was validated") {
+            OffsetReset::Earliest => Ok(reader.log_start()),
+            OffsetReset::Latest => Ok(end),
+            OffsetReset::ByDuration { ms } => {
+                let time = TimestampMs((clock::wall().0 - ms).max(0));
+                let found = spawn::blocking(move || reader.offset_for_timestamp(time, end)).await;
+                Ok(found.map_err(|error| rejection(&self.log, &error))?.map_or(end, |it| it.offset))
+            }
+        }
+    }
+
+    /// Ends locks and backoffs when they are due.
+    async fn expire(&self) -> ErrorCode {
+        let mut checked_at = clock::monotonic();
+        loop {
+            let next = |state: &mut State| state.window.as_ref()?.next_deadline(checked_at);
+            let due = self.until(next).await;
+            let wait = Duration::from_millis(u64::try_from(due - clock::monotonic()).unwrap_or(0));
+            let is_earlier =
+                self.until(|state| next(state).is_none_or(|it| it < due).then_some(()));
+            if tokio::time::timeout(wait, is_earlier).await.is_ok() {
+                continue;
+            }
+            if let Err(reason) = self.check() {
+                return reason;
+            }
+            checked_at = self.update(|_, at| at.now).unwrap_or(checked_at);
+            self.changed.notify_waiters();
+            self.available.wake();
+        }
+    }
+
+    async fn write_dead_letters(&self) -> ErrorCode {
+        let (mut backoff, mut from, mut warned_at) = (DEAD_LETTER_BACKOFF, 0, None);
+        let mut may_warn = || {
+            warned_at
+                .is_none_or(|at| clock::since(at) >= WARNING_INTERVAL)
+                .then(|| warned_at = Some(clock::now()))
+                .is_some()
+        };
+        let (group, partition) = (&self.group, self.log.partition());
+        loop {
+            self.until(|state| state.window.as_ref()?.failed().next()).await;
+            let (failed, image) = (self.next_failed(from), self.context.metadata.image());
+            let topic = image.group_values(group).text("errors.deadletterqueue.topic.name");
+            if topic.is_empty() || sabotage::is_on(Sabotage::SkipDeadLetters) {
+                if let Some(it) = failed
+                    .iter()
+                    .find(|it| it.failure == Failure::DeliveryLimit)
+                    .filter(|_| may_warn())
+                {
+                    tracing::warn!(%group, %partition, offset = it.offsets.start, "dropped records at the delivery limit, because the group has no dead-letter topic");
+                }
+                self.finish(
+                    failed.into_iter().map(|it| it.offsets),
+                    &self.context.metrics.groups.records_dropped,
+                );
+                continue;
+            }
+            let Err(error) = self.write_letters(&image, topic, failed, &mut from).await else {
+                backoff.reset();
+                continue;
+            };
+            self.context.metrics.groups.dead_letter_failures.increment();
+            if backoff.failures() >= QUIET_FAILURES && may_warn() {
+                tracing::warn!(%group, %partition, topic, error, "failed to write dead letters, keeping their records");
+            }
+            tokio::time::sleep(backoff.next(Jitter::NONE)).await;
+            // The group may be gone. If it is not, its coordinator has the window opened again.
+            let is_abandoned = |it: &State| it.sessions == 0 && it.stored == it.version;
+            if self.check().is_err()
+                || (backoff.failures() >= ABANDON_FAILURES && is_abandoned(&self.state.lock()))
+            {
+                return ErrorCode::NotLeaderOrFollower;
+            }
+        }
+    }
+
+    /// The failed records from an offset on, or else the first ones.
+    fn next_failed(&self, from: i64) -> Vec<FailedRecords> {
+        let list = |window: &Window, from: i64| -> Vec<_> {
+            let later = window.failed().filter(|it| it.offsets.end > from).take(FAILED_RUNS_MAX);
+            later
+                .map(|it| FailedRecords {
+                    offsets: it.offsets.start.max(from)..it.offsets.end,
+                    ..it
+                })
+                .collect()
+        };
+        let found = self.update(|window, _| {
+            Some(list(window, from)).filter(|it| !it.is_empty()).unwrap_or_else(|| list(window, 0))
+        });
+        found.unwrap_or_default()
+    }
+
+    fn finish(&self, ranges: impl Iterator<Item = Range<i64>>, counter: &Counter) {
+        self.update(|window, _| {
+            for offsets in ranges {
+                counter.add((offsets.end - offsets.start).unsigned_abs());
+                window.on_dead_lettered(offsets);
+            }
+        });
+    }
+
+    /// Writes one batch, and moves `from` past its first letter. So a letter that is too large does not block later ones.
+    async fn write_letters(
+        &self,
+        image: &MetadataImage,
+        topic: &str,
+        failed: Vec<FailedRecords>,
+        from: &mut i64,
+    ) -> Result<(), String> {
+        let (name, target) =
+            (self.log.partition(), image.topic(topic).ok_or("the topic does not exist")?);
+        let (is_enabled, batch_bytes_max) = {
+            let layers = self.context.metadata.layers(image);
+            let values = layers.topic_values(&target.configs);
+            (
+                values.boolean("errors.deadletterqueue.group.enable"),
+                values.integer("max.message.bytes"),
+            )
+        };
+        if !is_enabled {
+            return Err("the topic lacks errors.deadletterqueue.group.enable=true".to_owned());
+        }
+        let source = Source {
+            group: self.group.to_string(),
+            topic: image
+                .topic_by_id(name.topic_id)
+                .ok_or("the source was deleted")?
+                .name
+                .to_string(),
+            reader: self.log.reader().clone(),
+            copies_records: image
+                .group_values(&self.group)
+                .boolean("errors.deadletterqueue.copy.record.enable"),
+            batch_bytes_max: batch_bytes_max.try_into().unwrap_or(0),
+        };
+        let now = clock::wall();
+        *from = failed[0].offsets.start + 1;
+        let built = spawn::blocking(move || dead_letters::build(&source, &failed, now)).await;
+        let (batch, covered) =
+            built.inspect_err(|error| self.log.report(error)).map_err(|error| error.to_string())?;
+        let request = AppendDeadLettersRequest {
+            topic_id: target.id,
+            partition: name.partition.0 % target.partition_count(),
+            batch,
+        };
+        self.context
+            .append_dead_letters(request)
+            .await
+            .map_err(|error| error.message().to_owned())?;
+        self.finish(covered.into_iter(), &self.context.metrics.groups.dead_letters);
+        Ok(())
+    }
+}

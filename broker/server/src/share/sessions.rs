@@ -1,0 +1,295 @@
+//! The share sessions of a broker, and the partitions that they use.
+//!
+//! A session belongs to one member on one connection. Its end releases the member's records.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use varve_coordinator::groups::ConnectionId;
+use varve_coordinator::window::Holder;
+use varve_partition::shard::PartitionHandle;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::describe_lag::GroupLag;
+use varve_protocol::messages::resume_dead_letters::WindowName;
+use varve_protocol::messages::share_fetch::AcknowledgeType;
+use varve_protocol::vocabulary::TopicIdPartition;
+use varve_runtime::spawn::Tasks;
+
+use super::context::ShareContext;
+use super::partition::{SharePartition, StoredVersion};
+
+/// The epochs that open and close a session.
+pub(crate) const OPEN: i32 = 0;
+pub(crate) const CLOSE: i32 = -1;
+/// The partitions of all sessions.
+const PARTITIONS_MAX: usize = 500_000;
+/// One connection cannot take the sessions of all others.
+const CONNECTION_SESSIONS_MAX: usize = 64;
+
+/// A session may have this many more partitions than the cluster. Its client may know newer topics.
+const UNKNOWN_PARTITIONS_MAX: usize = 1_000;
+/// The windows whose dead letters one call resumes.
+const RESUMED_MAX: usize = 1_000;
+
+/// A group and a partition.
+type Key = (Arc<str>, TopicIdPartition);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SessionId {
+    pub(crate) group: Arc<str>,
+    pub(crate) holder: Holder,
+}
+
+impl SessionId {
+    /// A user cannot act for the member of another one.
+    pub(crate) fn new(group: &str, principal: &str, member: &str) -> Self {
+        Self {
+            group: group.into(),
+            holder: format!("{}:{principal}{member}", principal.len()).into(),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct SessionRequest {
+    pub(crate) connection: ConnectionId,
+    pub(crate) epoch: i32,
+    pub(crate) added: Vec<TopicIdPartition>,
+    pub(crate) forgotten: Vec<TopicIdPartition>,
+}
+
+#[derive(Debug)]
+pub(crate) struct ShareLeader {
+    context: Arc<ShareContext>,
+    sessions_max: usize,
+    /// Held for the changes of one request. Taken before the lock of a partition.
+    table: Arc<Mutex<Table>>,
+}
+
+#[derive(Debug)]
+struct Table {
+    sessions: BTreeMap<SessionId, Session>,
+    /// Invariant: the sessions of each connection that has any.
+    by_connection: BTreeMap<ConnectionId, BTreeSet<SessionId>>,
+    /// Invariant: the sum of the partitions of `sessions`.
+    partition_count: usize,
+    /// Those whose tasks run. A partition outlives its sessions while it has locks or unstored changes.
+    partitions: BTreeMap<Key, Arc<SharePartition>>,
+    /// `None` after the shutdown.
+    tasks: Option<Tasks>,
+}
+
+#[derive(Debug)]
+struct Session {
+    connection: ConnectionId,
+    next_epoch: i32,
+    /// `None` until a fetch has found that this broker leads the partition.
+    partitions: BTreeMap<TopicIdPartition, Option<Arc<SharePartition>>>,
+}
+
+impl ShareLeader {
+    pub(crate) fn new(context: ShareContext, sessions_max: usize) -> Self {
+        let (sessions, by_connection, partitions) = Default::default();
+        let table = Table {
+            sessions,
+            by_connection,
+            partition_count: 0,
+            partitions,
+            tasks: Some(Tasks::new()),
+        };
+        Self { context: Arc::new(context), sessions_max, table: Arc::new(Mutex::new(table)) }
+    }
+
+    pub(crate) fn context(&self) -> &ShareContext {
+        &self.context
+    }
+
+    /// Opens or continues a session. Returns its partitions, each time with another one first.
+    ///
+    /// # Errors
+    /// SHARE_SESSION_NOT_FOUND, INVALID_SHARE_SESSION_EPOCH and SHARE_SESSION_LIMIT_REACHED.
+    pub(crate) fn on_request(
+        &self,
+        id: &SessionId,
+        request: SessionRequest,
+    ) -> Result<Vec<TopicIdPartition>, ErrorCode> {
+        let table = &mut *self.table.lock();
+        let known =
+            table.sessions.get(id).filter(|_| request.epoch != OPEN).map(|it| &it.partitions);
+        let added = request
+            .added
+            .iter()
+            .filter(|name| known.is_none_or(|it| !it.contains_key(name)))
+            .count();
+        let own_max = self.context.metadata.load().partition_count() + UNKNOWN_PARTITIONS_MAX;
+        if added > 0
+            && (table.partition_count + added > PARTITIONS_MAX
+                || known.map_or(0, BTreeMap::len) + added > own_max)
+        {
+            return Err(ErrorCode::ShareSessionLimitReached);
+        }
+        if request.epoch == OPEN {
+            // The member keeps its locks, also if its old connection closes later (KAFKA-19950).
+            table.remove(id);
+            let own = table.by_connection.get(&request.connection).map_or(0, BTreeSet::len);
+            if table.sessions.len() >= self.sessions_max || own >= CONNECTION_SESSIONS_MAX {
+                return Err(ErrorCode::ShareSessionLimitReached);
+            }
+            table.by_connection.entry(request.connection).or_default().insert(id.clone());
+            let session = Session {
+                connection: request.connection,
+                next_epoch: OPEN,
+                partitions: BTreeMap::new(),
+            };
+            table.sessions.insert(id.clone(), session);
+        }
+        let session = table.sessions.get_mut(id).filter(|it| it.connection == request.connection);
+        let session = session.ok_or(ErrorCode::ShareSessionNotFound)?;
+        if request.epoch != session.next_epoch && request.epoch != CLOSE {
+            return Err(ErrorCode::InvalidShareSessionEpoch);
+        }
+        session.next_epoch = session.next_epoch.checked_add(1).unwrap_or(1);
+        table.partition_count -= session.partitions.len();
+        for name in request.added {
+            session.partitions.entry(name).or_default();
+        }
+        // A closing session releases the records of all its partitions.
+        for name in request.forgotten.iter().filter(|_| request.epoch != CLOSE) {
+            session.partitions.remove(name).flatten().inspect(|it| it.remove_session());
+        }
+        table.partition_count += session.partitions.len();
+        let mut names: Vec<_> = session.partitions.keys().copied().collect();
+        let first = (session.next_epoch.unsigned_abs() as usize).checked_rem(names.len());
+        names.rotate_left(first.unwrap_or(0));
+        Ok(names)
+    }
+
+    /// The running partition of a session. `log` is the error if the session cannot use it here.
+    pub(crate) fn attach(
+        &self,
+        id: &SessionId,
+        name: TopicIdPartition,
+        log: Result<PartitionHandle, ErrorCode>,
+    ) -> Result<Arc<SharePartition>, ErrorCode> {
+        let Table { sessions, partitions, tasks, .. } = &mut *self.table.lock();
+        let slot = sessions.get_mut(id).and_then(|it| it.partitions.get_mut(&name));
+        let (slot, tasks) = slot.zip(tasks.as_mut()).ok_or(ErrorCode::NotLeaderOrFollower)?;
+        slot.take_if(|it| log.is_err() || it.check().is_err()).inspect(|it| it.remove_session());
+        let (log, key) = (log?, (Arc::clone(&id.group), name));
+        let running = slot.clone().or_else(|| {
+            partitions.get(&key).filter(|it| it.check().is_ok() && it.add_session()).cloned()
+        });
+        let partition = running.unwrap_or_else(|| self.start(key, log, partitions, tasks));
+        Ok(Arc::clone(slot.insert(partition)))
+    }
+
+    /// Starts a partition with one session.
+    fn start(
+        &self,
+        key: Key,
+        log: PartitionHandle,
+        running: &mut BTreeMap<Key, Arc<SharePartition>>,
+        tasks: &mut Tasks,
+    ) -> Arc<SharePartition> {
+        let partition =
+            Arc::new(SharePartition::new(Arc::clone(&self.context), Arc::clone(&key.0), log));
+        running.insert(key.clone(), Arc::clone(&partition));
+        tasks.spawn_critical(
+            "share partition",
+            run(Arc::downgrade(&self.table), key, Arc::clone(&partition)),
+        );
+        partition
+    }
+
+    /// Makes the leaders write the dead letters of these groups, also if they have no members.
+    pub(crate) async fn resume_dead_letters(&self, groups: &[GroupLag]) {
+        let (image, mut windows) = (self.context.metadata.image(), Vec::new());
+        for group in groups.iter().filter(|it| it.is_share()) {
+            for (topic, it) in
+                group.partitions().filter(|(_, it)| it.failed > 0).take(RESUMED_MAX - windows.len())
+            {
+                windows.extend(image.topic_id(topic).map(|topic_id| WindowName {
+                    group_id: group.group.clone(),
+                    topic_id,
+                    partition: it.partition,
+                }));
+            }
+        }
+        self.open_windows(self.context.resume_dead_letters(windows).await);
+    }
+
+    /// They close again when they have nothing to do.
+    pub(crate) fn open_windows(&self, windows: Vec<WindowName>) {
+        let Table { partitions, tasks: Some(tasks), .. } = &mut *self.table.lock() else { return };
+        for (window, log) in windows.iter().filter_map(|it| Some((it, self.context.log_of(it)?))) {
+            let key = (window.group_id.as_str().into(), log.partition());
+            if partitions.get(&key).is_none_or(|it| it.check().is_err()) {
+                self.start(key, log, partitions, tasks).remove_session();
+            }
+        }
+    }
+
+    /// The partition need not be in the session any more.
+    pub(crate) fn acknowledge(
+        &self,
+        id: &SessionId,
+        name: TopicIdPartition,
+        acknowledgements: &[(Range<i64>, AcknowledgeType)],
+    ) -> Result<StoredVersion, ErrorCode> {
+        let partition = self.table.lock().partitions.get(&(Arc::clone(&id.group), name)).cloned();
+        partition.ok_or(ErrorCode::InvalidRecordState)?.acknowledge(&id.holder, acknowledgements)
+    }
+
+    pub(crate) fn close_session(&self, id: &SessionId) {
+        self.table.lock().close(id);
+    }
+
+    pub(crate) fn on_disconnected(&self, connection: ConnectionId) {
+        let mut table = self.table.lock();
+        for id in table.by_connection.remove(&connection).unwrap_or_default() {
+            table.close(&id);
+        }
+    }
+
+    /// Ends all partitions. Their members continue at the next leaders.
+    pub(crate) fn close(&self) {
+        let mut table = self.table.lock();
+        table.partitions.values().for_each(|it| it.end(ErrorCode::NotLeaderOrFollower));
+        let tasks = table.tasks.take();
+        drop(table);
+        drop(tasks);
+    }
+}
+
+impl Table {
+    fn close(&mut self, id: &SessionId) {
+        let partitions =
+            self.sessions.get(id).into_iter().flat_map(|it| it.partitions.values().flatten());
+        partitions.for_each(|it| it.release_all(&id.holder));
+        self.remove(id);
+    }
+
+    fn remove(&mut self, id: &SessionId) {
+        let Some(session) = self.sessions.remove(id) else { return };
+        self.partition_count -= session.partitions.len();
+        session.partitions.into_values().flatten().for_each(|it| it.remove_session());
+        if self
+            .by_connection
+            .get_mut(&session.connection)
+            .is_some_and(|it| it.remove(id) && it.is_empty())
+        {
+            self.by_connection.remove(&session.connection);
+        }
+    }
+}
+
+async fn run(table: Weak<Mutex<Table>>, key: Key, partition: Arc<SharePartition>) {
+    partition.run().await;
+    let Some(table) = table.upgrade() else { return };
+    let partitions = &mut table.lock().partitions;
+    if partitions.get(&key).is_some_and(|it| Arc::ptr_eq(it, &partition)) {
+        partitions.remove(&key);
+    }
+}
