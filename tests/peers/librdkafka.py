@@ -3,7 +3,8 @@ consumer of a group, which print each acknowledgement and each record in the for
 VerifiableProducer and VerifiableConsumer. SIGTERM shuts them down.
 
     produce BOOTSTRAP TOPIC PREFIX RATE
-    consume BOOTSTRAP TOPIC GROUP
+    consume BOOTSTRAP TOPIC GROUP [PROTOCOL]    with a protocol, it also prints when it subscribes
+    share BOOTSTRAP TOPIC GROUP [count]         with `count`, it prints only the number of records in each poll
 
 LIBRDKAFKA_DEBUG names contexts of its log (broker,metadata,msg,eos); it goes to standard error.
 """
@@ -14,7 +15,7 @@ import signal
 import sys
 import time
 
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, Producer, ShareConsumer
 
 is_over = False
 
@@ -57,18 +58,37 @@ def produce(bootstrap, topic, prefix, rate):
     sys.exit(1 if producer.flush(60) else 0)
 
 
-def consume(bootstrap, topic, group):
-    settings = {"group.id": group, "auto.offset.reset": "earliest"}
+def consume(bootstrap, topic, group, protocol=None):
+    settings = {"group.id": group, "auto.offset.reset": "earliest", "group.protocol": protocol or "classic"}
     consumer = Consumer(configuration(bootstrap, **settings))
+    if protocol:
+        emit(name="subscribed")
     consumer.subscribe([topic])
     while not is_over:
-        for message in consumer.consume(500, 0.1):
-            if message.error():
-                print(message.error(), file=sys.stderr)
-            else:
-                emit(name="record_data", value=message.value().decode(), offset=message.offset())
+        emit_records(consumer.consume(500, 0.02 if protocol else 0.1))
     consumer.close()
 
 
+def share(bootstrap, topic, group, output="records"):
+    consumer = ShareConsumer(configuration(bootstrap, **{"group.id": group}))
+    consumer.subscribe([topic])
+    while not is_over:
+        messages = consumer.poll(0.1)
+        if output != "count":
+            emit_records(messages)
+        elif len(messages):
+            emit(name="records_consumed", count=len(messages))
+    consumer.close()
+
+
+def emit_records(messages):
+    for message in messages:
+        if message.error():
+            print(message.error(), file=sys.stderr)
+        else:
+            emit(name="record_data", value=message.value().decode(), partition=message.partition(),
+                 offset=message.offset())
+
+
 signal.signal(signal.SIGTERM, on_signal)
-{"produce": produce, "consume": consume}[sys.argv[1]](*sys.argv[2:])
+{"produce": produce, "consume": consume, "share": share}[sys.argv[1]](*sys.argv[2:])

@@ -3,7 +3,8 @@
 // VerifiableConsumer. SIGTERM shuts them down.
 //
 //	produce BOOTSTRAP TOPIC PREFIX RATE
-//	consume BOOTSTRAP TOPIC GROUP
+//	consume BOOTSTRAP TOPIC GROUP [classic|consumer]
+//	share BOOTSTRAP TOPIC GROUP
 //	log-in BOOTSTRAP TOPIC MECHANISM CA PASSWORD    produces the lines of the input as the user app, or with $TOKEN
 package main
 
@@ -69,7 +70,14 @@ func main() {
 		}
 		produce(ctx, seeds, topic, os.Args[4], rate)
 	case "consume":
-		consume(ctx, seeds, topic, os.Args[4])
+		options := []kgo.Opt{seeds, kgo.ConsumeTopics(topic), kgo.ConsumerGroup(os.Args[4])}
+		if len(os.Args) > 5 {
+			protocols := map[string]kgo.Opt{"classic": kgo.Balancers(kgo.RangeBalancer()), "consumer": kgo.ServerSideBalancer()}
+			options = append(options, protocols[os.Args[5]])
+		}
+		consume(ctx, options...)
+	case "share":
+		consume(ctx, seeds, kgo.ConsumeTopics(topic), kgo.ShareGroup(os.Args[4]))
 	case "log-in":
 		logIn(ctx, seeds, topic, os.Args[4], os.Args[5], os.Args[6])
 	default:
@@ -101,8 +109,8 @@ func produce(ctx context.Context, seeds kgo.Opt, topic, prefix string, rate int)
 	client.Close()
 }
 
-func consume(ctx context.Context, seeds kgo.Opt, topic, group string) {
-	client, err := kgo.NewClient(seeds, kgo.ConsumeTopics(topic), kgo.ConsumerGroup(group))
+func consume(ctx context.Context, options ...kgo.Opt) {
+	client, err := kgo.NewClient(options...)
 	if err != nil {
 		panic(err)
 	}
@@ -115,6 +123,8 @@ func consume(ctx context.Context, seeds kgo.Opt, topic, group string) {
 		})
 		fetches.EachRecord(func(record *kgo.Record) {
 			emit(event{Name: "record_data", Value: string(record.Value), Offset: record.Offset})
+			// This does nothing outside a share group.
+			record.Ack(kgo.AckAccept)
 		})
 	}
 	client.Close()
