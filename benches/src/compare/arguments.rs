@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 /// The tests, in the order in which they run.
-pub(crate) const TESTS: [&str; 18] = [
+pub(crate) const TESTS: [&str; 22] = [
     "idle",
     "throughput",
     "cached",
@@ -19,6 +19,10 @@ pub(crate) const TESTS: [&str; 18] = [
     "failover",
     "slow-disk",
     "sustained",
+    "rebalance",
+    "queue",
+    "idle-members",
+    "large-group",
     LIMITED,
     TRANSACTIONS,
     SECURE,

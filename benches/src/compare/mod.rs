@@ -13,8 +13,10 @@
 mod arguments;
 mod catch_up;
 mod failover;
+mod groups;
 mod load;
 mod machine;
+mod members;
 mod page;
 mod report;
 mod restart;

@@ -8,7 +8,7 @@ use super::arguments::{Arguments, LIMITED, SECURE, TRANSACTIONS};
 use super::load::{self, Outcome, Produce};
 use super::report::{Figure, Results};
 use super::slow_disk::SlowDisk;
-use super::{catch_up, failover, restart, secure};
+use super::{catch_up, failover, groups, members, restart, secure};
 use crate::Failure;
 
 /// The pause before the idle measurement, so that brokers can complete syncs and replication.
@@ -27,7 +27,18 @@ const SUSTAINED_RECORDS_PER_SECOND: u64 = 20_000;
 const SHORT_LIVED: &Config = &[("retention.bytes", "134217728"), ("segment.bytes", "67108864")];
 
 /// The tests that do not need a warm-up, or have one of their own.
-const NOT_WARMED_UP: [&str; 6] = ["idle", "paced", "restart", "failover", TRANSACTIONS, SECURE];
+const NOT_WARMED_UP: [&str; 10] = [
+    "rebalance",
+    "queue",
+    "idle-members",
+    "large-group",
+    "idle",
+    "paced",
+    "restart",
+    "failover",
+    TRANSACTIONS,
+    SECURE,
+];
 
 /// Runs the chosen tests and adds their results, also when one of them fails.
 pub(crate) fn run<'a>(
@@ -37,7 +48,7 @@ pub(crate) fn run<'a>(
 ) -> Result<(), Failure> {
     let mut suite = Suite { arguments, broker, results, topics: Vec::new() };
     let mut is_warm = false;
-    let tests: [(&str, Test<'a>); 18] = [
+    let tests: [(&str, Test<'a>); 22] = [
         ("idle", Suite::idle),
         ("throughput", Suite::throughput),
         ("cached", Suite::cached),
@@ -53,6 +64,10 @@ pub(crate) fn run<'a>(
         ("failover", Suite::failover),
         ("slow-disk", Suite::slow_disk),
         ("sustained", Suite::sustained),
+        ("rebalance", Suite::rebalance),
+        ("queue", Suite::queue),
+        ("idle-members", Suite::idle_members),
+        ("large-group", Suite::large_group),
         (LIMITED, Suite::limited),
         (TRANSACTIONS, Suite::transactions),
         (SECURE, Suite::secure),
@@ -384,6 +399,51 @@ impl Suite<'_> {
             Figure::lower("20,000/s with retention: p99.9", "ms", tail),
             Figure::lower("20,000/s with retention: broker CPU", "s/GB", cost),
         ]);
+        Ok(())
+    }
+
+    fn rebalance(&mut self) -> Result<(), Failure> {
+        self.create("rebalance", 4, &[])?;
+        self.results.figures.extend(groups::rebalance(self.broker.bootstrap(), "rebalance")?);
+        Ok(())
+    }
+
+    /// The first group warms up the JVM.
+    fn queue(&mut self) -> Result<(), Failure> {
+        let bootstrap = self.broker.bootstrap().to_owned();
+        self.create("queue", 6, &[])?;
+        let produced = load::produce(&Produce {
+            records_max: CACHED_RECORDS,
+            ..self.work(&bootstrap, "queue")
+        })?;
+        groups::drain_queue(&bootstrap, "queue", "warm", &produced)?;
+        let (outcome, cost) =
+            self.measured(|| groups::drain_queue(&bootstrap, "queue", "measured", &produced))?;
+        self.results.figures.extend([
+            Figure::higher("share group, 1 KiB", "MB/s", outcome.megabytes_per_second()),
+            Figure::lower("share group, 1 KiB: broker CPU", "s/GB", cost),
+        ]);
+        Ok(())
+    }
+
+    fn idle_members(&mut self) -> Result<(), Failure> {
+        self.create("idle-members", 10, &[])?;
+        self.results.figures.push(members::idle(
+            self.broker,
+            "idle-members",
+            self.arguments.nodes,
+        )?);
+        Ok(())
+    }
+
+    fn large_group(&mut self) -> Result<(), Failure> {
+        let names: Vec<_> = (0..10).map(|index| format!("large-group-{index}")).collect();
+        names.iter().try_for_each(|name| self.create(name, 1_000, &[]))?;
+        self.results.figures.extend(members::join_large_group(
+            self.broker.bootstrap(),
+            &names,
+            10_000,
+        )?);
         Ok(())
     }
 
