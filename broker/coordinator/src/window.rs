@@ -212,6 +212,18 @@ impl Window {
         self.release_if(at, |it, _| it == holder);
     }
 
+    /// Makes the records of a member available as if it had never acquired them.
+    pub fn undo_deliveries(&mut self, at: Moment, holder: &str) {
+        self.change(0..self.end, |run| match &run.state {
+            State::Acquired { holder: owner, .. } if **owner == *holder => Some(Run {
+                end: run.end,
+                delivery_count: run.delivery_count - 1,
+                state: State::Available { from: at.now },
+            }),
+            _ => Some(run),
+        });
+    }
+
     fn release_if(&mut self, at: Moment, is_released: impl Fn(&str, MonotonicMs) -> bool) {
         let is_released = |_: &i64, run: &mut Run| matches!(&run.state, State::Acquired { holder, until } if is_released(holder, *until));
         let runs: Vec<_> = self.unfinished.extract_if(.., is_released).collect();

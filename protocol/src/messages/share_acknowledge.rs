@@ -6,12 +6,17 @@ use crate::vocabulary::TopicId;
 
 message! {
     /// Acknowledges records within a share session.
+    ///
+    /// Kafka does not have `is_rest_unused`. In the last request of a session, it means that the
+    /// application has not seen the member's other records, so their delivery does not count.
     pub struct ShareAcknowledgeRequest, versions 1..=2, flexible 0 {
         group_id: Option<String> = None, 1..;
         member_id: Option<String> = None, 1..;
         share_session_epoch: i32 = 0, 1..;
         is_renew_ack: bool = false, 2..;
         topics: Vec<ShareTopic> = Vec::new(), 1..;
+    } tagged {
+        10000 => is_rest_unused: bool = false, 1..;
     }
 
     /// The response to [`ShareAcknowledgeRequest`].

@@ -155,6 +155,10 @@ impl SharePartition {
         self.update(|window, at| window.release_all(at, holder));
     }
 
+    pub(super) fn undo_deliveries(&self, holder: &str) {
+        self.update(|window, at| window.undo_deliveries(at, holder));
+    }
+
     pub(super) fn acknowledge(
         self: &Arc<Self>,
         holder: &str,

@@ -242,8 +242,12 @@ impl ShareLeader {
         partition.ok_or(ErrorCode::InvalidRecordState)?.acknowledge(&id.holder, acknowledgements)
     }
 
-    pub(crate) fn close_session(&self, id: &SessionId) {
-        self.table.lock().close(id);
+    pub(crate) fn close_session(&self, id: &SessionId, is_rest_unused: bool) {
+        let mut table = self.table.lock();
+        if is_rest_unused {
+            table.partitions_of(id).for_each(|it| it.undo_deliveries(&id.holder));
+        }
+        table.close(id);
     }
 
     pub(crate) fn on_disconnected(&self, connection: ConnectionId) {
@@ -264,10 +268,12 @@ impl ShareLeader {
 }
 
 impl Table {
+    fn partitions_of(&self, id: &SessionId) -> impl Iterator<Item = &Arc<SharePartition>> {
+        self.sessions.get(id).into_iter().flat_map(|it| it.partitions.values().flatten())
+    }
+
     fn close(&mut self, id: &SessionId) {
-        let partitions =
-            self.sessions.get(id).into_iter().flat_map(|it| it.partitions.values().flatten());
-        partitions.for_each(|it| it.release_all(&id.holder));
+        self.partitions_of(id).for_each(|it| it.release_all(&id.holder));
         self.remove(id);
     }
 

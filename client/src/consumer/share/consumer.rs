@@ -96,7 +96,8 @@ impl ShareConsumer {
     }
 
     /// Sends the remaining decisions, releases all other records, and leaves the group. Takes at most
-    /// five seconds.
+    /// five seconds. On varve, prefetched records that [`Self::recv`] has not returned do not count as
+    /// delivered.
     pub async fn close(mut self) {
         self.shared.close();
         // The task ends early only with its runtime.

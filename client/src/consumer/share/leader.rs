@@ -174,6 +174,9 @@ impl<'a> Session<'a> {
         let now = clock::now();
         let (mut outgoing, holds_records) = {
             let ledger = &mut self.shared.state.lock().ledger;
+            if work.is_last {
+                ledger.release_used(self.broker);
+            }
             (
                 ledger.take_outgoing(self.broker, now, work.renews.then(|| self.lease(now))),
                 ledger.next_renewal(self.broker).is_some(),
@@ -276,6 +279,7 @@ impl<'a> Session<'a> {
             group_id: Some(self.shared.group.clone()),
             member_id: Some(self.shared.member_id.clone()),
             share_session_epoch: if work.is_last { -1 } else { self.epoch },
+            is_rest_unused: work.is_last,
             is_renew_ack: outgoing.values().any(Outgoing::renews),
             topics: topics(outgoing.keys().copied().collect(), outgoing),
         };

@@ -36,6 +36,8 @@ struct Lock {
     /// It is renewed from the first time on, and gone at the second.
     renew_at: Instant,
     expires_at: Instant,
+    /// The application has received the record.
+    is_used: bool,
     decision: Option<(AcknowledgeType, Option<Confirmation>)>,
 }
 
@@ -93,7 +95,7 @@ impl Ledger {
             .map(|record| self.ready.push_back((record, ticket)))
             .err()
             .map(|kind| (kind, None));
-        let lock = Lock { number: ticket.number, renew_at, expires_at, decision };
+        let lock = Lock { number: ticket.number, renew_at, expires_at, is_used: false, decision };
         self.locks
             .entry((ticket.broker, ticket.partition))
             .or_default()
@@ -104,7 +106,8 @@ impl Ledger {
     pub(super) fn next(&mut self, now: Instant) -> Option<(ConsumerRecord, Ticket)> {
         loop {
             let (record, ticket) = self.ready.pop_front()?;
-            if self.lock_of(ticket).is_some_and(|lock| now < lock.expires_at) {
+            if let Some(lock) = self.lock_of(ticket).filter(|lock| now < lock.expires_at) {
+                lock.is_used = true;
                 return Some((record, ticket));
             }
         }
@@ -123,6 +126,14 @@ impl Ledger {
     ) {
         if let Some(lock) = self.lock_of(ticket) {
             lock.decision = Some((kind, confirmation));
+        }
+    }
+
+    /// Releases the records that the application has received and not decided.
+    pub(super) fn release_used(&mut self, broker: i32) {
+        let locks = self.locks.iter_mut().filter(|((it, _), _)| *it == broker);
+        for lock in locks.flat_map(|(_, locks)| locks.values_mut()).filter(|it| it.is_used) {
+            lock.decision.get_or_insert((AcknowledgeType::Release, None));
         }
     }
 

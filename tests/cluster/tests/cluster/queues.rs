@@ -328,3 +328,14 @@ fn the_lag_of_an_empty_group_includes_added_partitions() {
         assert_eq!(it.lag().await, 1);
     });
 }
+
+#[test]
+fn a_closing_member_uses_up_only_the_deliveries_that_its_application_has_seen() {
+    check(&[EARLIEST, ("share.delivery.count.limit", "1")], async |it| {
+        let queue = it.member().await;
+        let undecided = next(&queue).await.unwrap();
+        queue.close().await;
+        drop(undecided);
+        assert_eq!(drain(&it.member().await).await, ["1", "2"]);
+    });
+}

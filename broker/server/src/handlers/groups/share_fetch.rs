@@ -52,7 +52,7 @@ impl Handler for ShareFetchRequest {
         let exchanged = if is_invalid {
             Err(ErrorCode::InvalidRequest)
         } else {
-            exchange(broker, context, self, true).await
+            exchange(broker, context, self, Api::Fetch).await
         };
         exchanged.unwrap_or_else(|error| rejected(context, error))
     }
@@ -62,7 +62,8 @@ impl Handler for ShareAcknowledgeRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let Self { group_id, member_id, share_session_epoch, is_renew_ack, topics } = self;
+        let Self { group_id, member_id, share_session_epoch, is_renew_ack, topics, is_rest_unused } =
+            self;
         let request = ShareFetchRequest {
             group_id,
             member_id,
@@ -73,7 +74,7 @@ impl Handler for ShareAcknowledgeRequest {
         };
         let exchanged = match share_session_epoch {
             OPEN => Err(ErrorCode::InvalidShareSessionEpoch),
-            _ => exchange(broker, context, request, false).await,
+            _ => exchange(broker, context, request, Api::Acknowledge { is_rest_unused }).await,
         };
         let response = exchanged.unwrap_or_else(|error| rejected(context, error));
         let partition = |it: ShareFetchedPartition| AcknowledgedPartition {
@@ -101,6 +102,12 @@ fn rejected(context: &RequestContext, error: ErrorCode) -> ShareFetchResponse {
     ShareFetchResponse { error_code: error.code(), ..Default::default() }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Api {
+    Fetch,
+    Acknowledge { is_rest_unused: bool },
+}
+
 /// One request of a session.
 struct Exchange<'a> {
     broker: &'a Broker,
@@ -113,8 +120,9 @@ async fn exchange(
     broker: &Broker,
     context: &RequestContext,
     request: ShareFetchRequest,
-    is_fetch: bool,
+    api: Api,
 ) -> Result<ShareFetchResponse, ErrorCode> {
+    let is_fetch = api == Api::Fetch;
     let ids = request.group_id.as_deref().zip(request.member_id.as_deref());
     let (group, member) = ids
         .filter(|(group, member)| fits_share_session(group, member))
@@ -153,7 +161,7 @@ async fn exchange(
     let pending = exchange.acknowledge(&request);
     let is_closing = request.share_session_epoch == CLOSE;
     if is_closing {
-        broker.shares.close_session(&exchange.id);
+        broker.shares.close_session(&exchange.id, api == Api::Acknowledge { is_rest_unused: true });
     } else if is_fetch && !request.is_renew_ack {
         let demand = Demand {
             records: request.max_records.into(),

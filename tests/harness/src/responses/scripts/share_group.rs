@@ -98,8 +98,8 @@ fn acknowledge(session: &mut ScriptRun, topic: &Topic) {
             group_id: group_id.clone(),
             member_id: member_id.clone(),
             share_session_epoch,
-            is_renew_ack: false,
             topics: topics(batches),
+            ..Default::default()
         };
     session.call("fetch without a session", &fetch(1, &[]));
     session.call("first fetch with acknowledgements", &fetch(0, &[(0, 0, &[1])]));
