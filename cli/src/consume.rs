@@ -61,7 +61,7 @@ pub(crate) struct ConsumeArgs {
     /// Only these partitions
     #[arg(short, long, value_delimiter = ',', value_name = "LIST")]
     partitions: Vec<i32>,
-    /// Treat topics as regular expressions
+    /// Treat topics as regular expressions, and read those that match at the start
     #[arg(short = 'r', long)]
     regex: bool,
     /// Output format: json, or a format such as '%t/%p@%o %k %v\n' (see docs/command-line.md)
@@ -166,7 +166,7 @@ async fn note_start(admin: &Admin, group: &str, topics: &[String]) {
         topics.iter().find(|topic| skips && offsets.iter().all(|(at, _)| *at.topic != ***topic))
     {
         print_note(&format!(
-            "The group starts at the end of {topic}. For earlier records, stop it and run varve group seek {group} --to start."
+            "The group starts at the end of {topic}. For earlier records, stop it and run varve group seek {group} --topics {topic} --to start."
         ));
     }
 }
