@@ -106,6 +106,8 @@ pub struct Window {
     unfinished: BTreeMap<i64, Run>,
     /// Rises with each change of [`Self::stored`].
     version: i64,
+    /// The last fetch got suspect records.
+    is_after_suspects: bool,
 }
 
 /// Consecutive records in one state.
@@ -139,7 +141,7 @@ impl Window {
             let end = end.min(it.first_offset + i64::from(it.count));
             (it.first_offset, Run { end, delivery_count: it.delivery_count, state })
         });
-        Self { end, unfinished: runs.collect(), version: 0 }
+        Self { end, unfinished: runs.collect(), version: 0, is_after_suspects: false }
     }
 
     #[must_use]
@@ -231,13 +233,26 @@ impl Window {
         self.unfinished.extend(runs.into_iter().map(|(first, run)| (first, released(run, at))));
     }
 
-    /// The first records that are due again, or else new ones below `readable_end`.
+    /// The first records that are due again, or else new ones below `readable_end`. Suspect records are
+    /// delivered few at a time, so they take turns with the others.
     #[must_use]
     pub fn candidates(&self, at: Moment, readable_end: i64, count_max: i64) -> Option<Candidates> {
+        let find = |with_suspects| self.find(at, readable_end, count_max, with_suspects);
+        self.is_after_suspects.then(|| find(false)).flatten().or_else(|| find(true))
+    }
+
+    fn find(
+        &self,
+        at: Moment,
+        readable_end: i64,
+        count_max: i64,
+        with_suspects: bool,
+    ) -> Option<Candidates> {
         let mut due = self
             .unfinished
             .iter()
-            .filter(|(first, run)| is_due(run, at.now) && **first < readable_end);
+            .filter(|(first, run)| is_due(run, at.now) && **first < readable_end)
+            .filter(|(_, run)| with_suspects || suspicion(run, at.rules) == 0);
         let Some((first, run)) = due.next() else {
             let room = (at.rules.unfinished_max - self.unfinished_count()).min(count_max);
             let offsets = self.end..readable_end.min(self.end + room);
@@ -263,6 +278,7 @@ impl Window {
         candidates: &Candidates,
         read: &Read,
     ) -> Vec<AcquiredRecords> {
+        self.is_after_suspects = candidates.is_suspect;
         let end =
             if candidates.is_suspect { read.end.min(candidates.offsets.end) } else { read.end };
         let mut new_left = match self.unfinished_count() {

@@ -123,6 +123,17 @@ fn a_poisoned_record_fails_alone() {
     assert_eq!(queue.window.stored().start_offset(), 10);
 }
 
+#[test]
+fn suspect_records_take_turns_with_new_ones() {
+    let mut queue = Queue::new(0, 0);
+    let unfinished =
+        vec![UnfinishedRecords { first_offset: 0, count: 10, delivery_count: 4, failure: 0 }];
+    queue.window = Window::restored(&StoredWindow { end_offset: 10, unfinished }, 14, queue.at.now);
+    queue.log_end = 14;
+    let fetched: Vec<_> = (0..6).map(|_| queue.offsets("a", 2)).collect();
+    assert_eq!(fetched, [&[0][..], &[10, 11], &[1], &[12, 13], &[2], &[3]]);
+}
+
 /// KAFKA-19953.
 #[test]
 fn a_member_releases_only_its_part_of_a_batch() {
