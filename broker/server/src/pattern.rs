@@ -22,7 +22,7 @@ pub(crate) struct Pattern(dense::DFA<Vec<u32>>);
 impl Pattern {
     /// `None` if the text is invalid, or exceeds a limit.
     pub(crate) fn new(text: &str) -> Option<Self> {
-        let text = Some(text).filter(|text| text.len() <= TEXT_BYTES_MAX)?;
+        let text = &escape_quotes(Some(text).filter(|text| text.len() <= TEXT_BYTES_MAX)?);
         let parsed = ast::parse::Parser::new().parse(text).ok()?;
         ast::visit(&parsed, RejectUnicodeFlag).ok()?;
         let mut translator = TranslatorBuilder::new().unicode(false).utf8(false).build();
@@ -45,6 +45,24 @@ impl Pattern {
         let found = self.0.try_search_fwd(&Input::new(name).anchored(Anchored::Yes));
         found.expect("only Unicode word boundaries make a search fail").is_some()
     }
+}
+
+/// In RE2, text between `\Q` and `\E` is literal. Java's `Pattern.quote` returns this form.
+fn escape_quotes(mut rest: &str) -> String {
+    let mut text = String::new();
+    while let Some((before, after)) = rest.split_once('\\') {
+        text.push_str(before);
+        if let Some(quoted) = after.strip_prefix('Q') {
+            let (literal, later) = quoted.split_once(r"\E").unwrap_or((quoted, ""));
+            regex_syntax::escape_into(literal, &mut text);
+            rest = later;
+        } else {
+            let (escaped, later) = after.split_at(after.chars().next().map_or(0, char::len_utf8));
+            text.extend(["\\", escaped]);
+            rest = later;
+        }
+    }
+    text + rest
 }
 
 /// Kafka's RE2/J does not have the flag `u` either.
@@ -84,6 +102,13 @@ mod tests {
         assert!(is_match(r"^\w+\b-\d+$", "billing-1"));
         assert!(!is_match("billing", "billing-1") && !is_match("1", "billing-1"));
         assert!(Pattern::new("(").is_none() && Pattern::new("a)|(b").is_none());
+    }
+
+    #[test]
+    fn quoted_text_is_literal() {
+        assert!(is_match(r"\Qa.b\E-\d", "a.b-1") && !is_match(r"\Qa.b\E-\d", "axb-1"));
+        assert!(is_match(r"a\Q(", "a(") && is_match(r"\\Q.", r"\Qx"));
+        assert!(Pattern::new("a\\").is_none());
     }
 
     #[test]
