@@ -68,6 +68,7 @@ pub async fn why_group(
             && group.members.iter().any(|member| member.client_id == it.subject)
     }));
     findings.extend(case.missing_topics());
+    findings.extend(case.unmatched_expression());
     let has_failed = lag.partitions().any(|(_, it)| it.failed > 0);
     let unusable = if has_failed { check_dead_letter_topic(&admin, name).await } else { None };
     findings.extend(unusable.or_else(|| case.failed_records()));
@@ -491,6 +492,19 @@ impl Case<'_> {
         Some(
             finding
                 .next("correct the name in the consumers, or create the topic", "varve topic list"),
+        )
+    }
+
+    fn unmatched_expression(&self) -> Option<Finding> {
+        let text = self.lag.unmatched_expressions.first()?;
+        let cause =
+            format!("the group subscribes to the expression {text}, which matches no topic");
+        let rule =
+            "an expression must match the whole name of a topic that the members may describe";
+        let finding = Finding::new("missing-topic", cause).evidence(rule.to_owned());
+        Some(
+            finding
+                .next("correct the expression, or the rights of the members", "varve topic list"),
         )
     }
 

@@ -45,6 +45,9 @@ message! {
         topics: Vec<TopicLag> = Vec::new(), 0..;
         /// Oldest first.
         history: Vec<LagSample> = Vec::new(), 0..;
+    } tagged {
+        // The first regular expressions of members that match no topic.
+        0 => unmatched_expressions: Vec<String> = Vec::<String>::new(), 0..;
     }
 
     /// Part of [`GroupLag`].

@@ -235,10 +235,10 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
         );
     }
     let windows: BTreeMap<_, _> = group.modern().into_iter().flat_map(|it| it.windows()).collect();
-    let shared: BTreeSet<_> = windows.keys().map(|it| it.topic_id).collect();
+    let shared = group.modern().into_iter().flat_map(|it| it.read_topics());
     // Partitions that were added later start at their first record.
     let added = StoredWindow { end_offset: 0, unfinished: Vec::new() };
-    for topic in shared.into_iter().filter_map(|id| image.topic_by_id(id)) {
+    for topic in shared.filter_map(|name| image.topic(name)) {
         topic.topic_id_partitions().all(|at| {
             add(&topic.name, of_window(at.partition.0, windows.get(&at).unwrap_or(&&added)))
         });
@@ -264,6 +264,7 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
             .filter(lacks_offset)
             .all(|it| add(name, PartitionLag { partition: it, ..PartitionLag::default() }));
     }
+    let unmatched = group.modern().into_iter().flat_map(|it| it.unmatched_expressions());
     let named = |(name, mut lag): (&str, TopicLag)| {
         lag.partitions.sort_unstable_by_key(|it| it.partition);
         TopicLag { topic: name.to_owned(), ..lag }
@@ -300,6 +301,7 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
             .collect(),
         rebalances: rebalances.collect(),
         missing_topics,
+        unmatched_expressions: unmatched.take(NAMES_MAX).map(str::to_owned).collect(),
         topics: topics.into_iter().map(named).collect(),
         history: Vec::new(),
     }

@@ -229,6 +229,21 @@ fn a_member_that_does_not_revoke_is_removed_also_after_a_failover() {
     });
 }
 
+#[test]
+fn an_expression_that_matches_only_a_part_of_a_name_is_reported() {
+    check(async |it| {
+        let regex = Some("^ord".to_owned());
+        let beat =
+            Beat { subscribed_topic_regex: regex, subscribed_topic_names: None, ..join("a") };
+        it.send(beat).await.unwrap();
+        let facts = varve_inspect::Facts::gather(&it.client.admin(), it.cluster.wall_ms(), SECOND)
+            .await
+            .unwrap();
+        let findings = varve_inspect::why_group(&it.client, &facts, GROUP).await.unwrap();
+        assert!(findings[0].cause.contains("^ord, which matches no topic"), "{findings:?}");
+    });
+}
+
 /// 19891.
 #[test]
 fn an_expression_follows_topics_until_it_is_cleared() {

@@ -315,6 +315,27 @@ fn dead_letters_need_no_member_and_do_not_block_each_other() {
     });
 }
 
+/// Regression: a group without members forgot the topic's name, and skipped the new records.
+#[test]
+fn a_topic_that_is_created_again_while_no_member_runs_starts_at_its_first_record() {
+    check(&[], async |it| {
+        let (queue, admin) = (it.member().await, it.client.admin());
+        assert_eq!(drain(&queue).await, [""; 0]);
+        queue.close().await;
+        admin.delete_topic("orders").await.unwrap();
+        sleep(SECOND).await;
+        it.cluster.crash(it.cluster.coordinator_of(GROUP).unwrap());
+        sleep(10 * SECOND).await;
+        admin
+            .create_topic(NewTopic::new("orders").partitions(1).replication_factor(2))
+            .await
+            .unwrap();
+        it.send(0, "again").await;
+        assert_eq!(it.lag().await, 1);
+        assert_eq!(drain(&it.member().await).await, ["again"]);
+    });
+}
+
 #[test]
 fn the_lag_of_an_empty_group_includes_added_partitions() {
     check(&[], async |it| {

@@ -224,7 +224,7 @@ impl Coordinator {
             return self.out.respond(token, Response::Delete(error));
         }
         self.with_modern(now, group_id, |group, step| {
-            group.remove_windows(|topic| topics.binary_search(&topic).is_ok());
+            group.forget_topics(&step.context.image, topics);
             group.respond_when_stored(step, token, Response::Delete(ErrorCode::None));
         });
     }

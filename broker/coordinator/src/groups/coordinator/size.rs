@@ -175,6 +175,7 @@ impl Group {
                     group.windows().map(|(_, it)| WINDOW_BYTES + RANGE_BYTES * it.unfinished.len());
                 members
                     + matched
+                    + group.read_topics().map(|name| NAME_BYTES + name.len()).sum::<usize>()
                     + group.partition_count() * PARTITION_BYTES
                     + windows.sum::<usize>()
             }

@@ -8,7 +8,7 @@ use varve_protocol::vocabulary::{MonotonicMs, Now, PartitionIndex, TimestampMs, 
 use varve_replication::sabotage::{self, Sabotage};
 
 use super::member::{Goal, MemberState, ModernMember, Partitions};
-use super::records::{MemberValue, ModernKey, RegexValue, WindowValue};
+use super::records::{MemberValue, ModernKey, ReadTopicValue, RegexValue, WindowValue};
 use super::request::ASSIGNORS;
 use super::unwritten::Unwritten;
 use crate::groups::classic::join::Join;
@@ -45,6 +45,8 @@ pub struct ModernGroup {
     pub(super) regexes: BTreeMap<String, RegexValue>,
     /// Of a share group. Invariant: each partition of a target has one.
     pub(super) windows: BTreeMap<TopicIdPartition, WindowValue>,
+    /// Of a share group: the names of the topics that have windows, or had them until they were deleted.
+    pub(super) read_topics: BTreeMap<String, ReadTopicValue>,
     /// Of a share group with members: the subscribed names when it got its target.
     pub(super) awaited_topics: BTreeSet<String>,
     pub(super) rebalances: BTreeMap<RebalanceCause, u64>,
@@ -76,6 +78,7 @@ impl ModernGroup {
             held: HashSet::new(),
             regexes: BTreeMap::new(),
             windows: BTreeMap::new(),
+            read_topics: BTreeMap::new(),
             awaited_topics: BTreeSet::new(),
             rebalances: BTreeMap::new(),
             unwritten,
@@ -166,6 +169,11 @@ impl ModernGroup {
 
     pub(crate) fn matched_topics(&self, regex: &str) -> Option<&[String]> {
         self.regexes.get(regex).map(|it| &*it.topics)
+    }
+
+    /// The regular expressions of the members that match no topic.
+    pub fn unmatched_expressions(&self) -> impl Iterator<Item = &str> {
+        self.regexes.iter().filter(|(_, it)| it.topics.is_empty()).map(|(text, _)| &**text)
     }
 
     pub(crate) fn all_matched_topics(&self) -> impl Iterator<Item = &[String]> {

@@ -38,6 +38,8 @@ pub enum ModernKey {
     Assignment(MemberId),
     /// 1000
     Window(TopicIdPartition),
+    /// 1001
+    ReadTopic(String),
 }
 
 /// The value for the key of the same name.
@@ -50,6 +52,7 @@ pub enum ModernValue {
     Target(TargetValue),
     Assignment(AssignmentValue),
     Window(WindowValue),
+    ReadTopic(ReadTopicValue),
 }
 
 message! {
@@ -57,7 +60,7 @@ message! {
         group: String = String::new(), 0..;
     }
 
-    /// For a member or a regular expression.
+    /// For a member, a regular expression or a topic.
     pub struct NamedKey, versions 0..=i16::MAX, flexible NEVER {
         group: String = String::new(), 0..;
         name: String = String::new(), 0..;
@@ -141,6 +144,11 @@ message! {
         version: WindowVersion = WindowVersion::default(), 0..;
         window: StoredWindow = StoredWindow::default(), 0..;
     }
+
+    pub struct ReadTopicValue, versions 0..=0, flexible 0 {
+        /// The last topic that had the name.
+        topic_id: TopicId = TopicId::ZERO, 0..;
+    }
 }
 
 impl ModernRecord {
@@ -157,6 +165,7 @@ impl ModernRecord {
             ModernKey::Target(id) => named(7, id),
             ModernKey::Assignment(id) => named(8, id),
             ModernKey::Regex(text) => named(16, text),
+            ModernKey::ReadTopic(name) => named(1, name),
             ModernKey::Window(TopicIdPartition { topic_id, partition }) => {
                 let key = WindowKey { group: group(), topic_id: *topic_id, partition: partition.0 };
                 versioned::encode(SHARE_KEYS, &key)
@@ -185,6 +194,7 @@ impl ModernRecord {
                     }),
                 )
             }
+            1 if group_type == GroupType::Share => named(ModernKey::ReadTopic)?,
             3 => whole(ModernKey::Group)?,
             5 => named(|id| ModernKey::Member(id.into()))?,
             6 => whole(ModernKey::TargetEpoch)?,
@@ -208,6 +218,7 @@ impl ModernValue {
             Self::Target(value) => versioned::encode(0, value),
             Self::Assignment(value) => versioned::encode(0, value),
             Self::Window(value) => versioned::encode(0, value),
+            Self::ReadTopic(value) => versioned::encode(0, value),
         }
     }
 
@@ -220,6 +231,7 @@ impl ModernValue {
             ModernKey::Target(_) => versioned::decode(bytes).map(Self::Target),
             ModernKey::Assignment(_) => versioned::decode(bytes).map(Self::Assignment),
             ModernKey::Window(_) => versioned::decode(bytes).map(Self::Window),
+            ModernKey::ReadTopic(_) => versioned::decode(bytes).map(Self::ReadTopic),
         }
     }
 }

@@ -91,6 +91,7 @@ impl ModernGroup {
         }
         keys.extend(self.regexes.keys().cloned().map(ModernKey::Regex));
         keys.extend(self.windows.keys().copied().map(ModernKey::Window));
+        keys.extend(self.read_topics.keys().cloned().map(ModernKey::ReadTopic));
         keys.extend(self.unwritten.keys().cloned());
         keys.into_iter().rev().map(|key| self.record(None, key)).collect()
     }
@@ -136,6 +137,9 @@ impl ModernGroup {
                 })
             }
             ModernKey::Regex(text) => ModernValue::Regex(self.regexes.get(text)?.clone()),
+            ModernKey::ReadTopic(name) => {
+                ModernValue::ReadTopic(self.read_topics.get(name)?.clone())
+            }
             ModernKey::Window(partition) => {
                 ModernValue::Window(self.windows.get(partition)?.clone())
             }
@@ -179,6 +183,9 @@ impl ModernGroup {
                 }
                 (ModernKey::Window(partition), ModernValue::Window(it)) => {
                     drop(group.windows.insert(partition, it))
+                }
+                (ModernKey::ReadTopic(name), ModernValue::ReadTopic(it)) => {
+                    drop(group.read_topics.insert(name, it))
                 }
                 (key, _) => unreachable!("the value of {key:?} was decoded by its key"),
             }

@@ -10,7 +10,7 @@ use varve_protocol::vocabulary::{PartitionIndex, TopicId, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 
 use super::group::ModernGroup;
-use super::records::{ModernKey, WindowValue};
+use super::records::{ModernKey, ReadTopicValue, WindowValue};
 use crate::groups::effect::Response;
 use crate::groups::step::Step;
 use crate::state_machine::Token;
@@ -19,6 +19,11 @@ impl ModernGroup {
     /// The last window that each leader has written, in the order of the partitions.
     pub fn windows(&self) -> impl Iterator<Item = (TopicIdPartition, &StoredWindow)> {
         self.windows.iter().map(|(partition, it)| (*partition, &it.window))
+    }
+
+    /// The topics that the group has read. Their partitions without a window start at the first record.
+    pub fn read_topics(&self) -> impl Iterator<Item = &str> {
+        self.read_topics.keys().map(String::as_str)
     }
 
     pub(crate) fn has_windows_in(&self, topic_id: TopicId) -> bool {
@@ -32,7 +37,12 @@ impl ModernGroup {
     /// After a new subscription, the leaders choose the start. Partitions and topics that are created
     /// later start at their first record (KAFKA-20742).
     pub(super) fn add_windows(&mut self, topic: &TopicImage) {
-        let is_later = self.has_windows_in(topic.id) || self.awaited_topics.contains(&*topic.name);
+        let read = ReadTopicValue { topic_id: topic.id };
+        let earlier = self.read_topics.insert(topic.name.to_string(), read.clone());
+        let is_later = earlier.is_some() || self.awaited_topics.contains(&*topic.name);
+        if earlier != Some(read) {
+            self.unwritten.add(ModernKey::ReadTopic(topic.name.to_string()));
+        }
         let end_offset = if is_later { 0 } else { -1 };
         for partition in topic.topic_id_partitions() {
             if !self.windows.contains_key(&partition) {
@@ -61,6 +71,16 @@ impl ModernGroup {
                 .into_iter()
                 .for_each(|topic| self.add_windows(topic));
             of_topic.iter().for_each(|(partition, start)| self.restart_window(*partition, *start));
+        }
+    }
+
+    /// Makes the next subscription to these topics a new one. They are sorted.
+    pub(crate) fn forget_topics(&mut self, image: &MetadataImage, topics: &[TopicId]) {
+        self.remove_windows(|topic| topics.binary_search(&topic).is_ok());
+        for topic in topics.iter().filter_map(|id| image.topic_by_id(*id)) {
+            if let Some((name, _)) = self.read_topics.remove_entry(&*topic.name) {
+                self.unwritten.add(ModernKey::ReadTopic(name));
+            }
         }
     }
 
