@@ -89,6 +89,8 @@ pub struct Broker {
     pub(crate) admission: Admission,
     /// For requests that may list the whole cluster, or have many items.
     pub(crate) costly_requests: Turns,
+    /// For regular expressions, so that complex ones delay only each other.
+    pub(crate) expressions: Turns,
     /// Limits the threads that decompress large requests in addition to the network workers, because
     /// each of them needs memory.
     pub(crate) long_validations: Semaphore,

@@ -204,7 +204,8 @@ pub struct ConsumerConfig {
     pub check_crcs: bool,
     /// Rack of this consumer, for reading from a near replica (KIP-392). `client.rack`.
     pub client_rack: Option<String>,
-    /// Whether a subscription may create topics. `allow.auto.create.topics`.
+    /// Whether a subscription may create topics. `allow.auto.create.topics`; off by default, as in
+    /// librdkafka, because a running consumer would bring back a deleted topic.
     pub allow_auto_create_topics: bool,
     /// After this time without progress although records are available, the consumer emits
     /// [`Event::Stalled`](crate::Event::Stalled).
@@ -237,7 +238,7 @@ impl Default for ConsumerConfig {
             isolation_level: IsolationLevel::ReadUncommitted,
             check_crcs: true,
             client_rack: None,
-            allow_auto_create_topics: true,
+            allow_auto_create_topics: false,
             stall_timeout: Duration::from_secs(30),
         }
     }

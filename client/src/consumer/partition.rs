@@ -53,6 +53,8 @@ pub(super) struct Partition {
     pub(super) position_token: u64,
     /// The topic that the offsets belong to; zero until the metadata has its ID.
     pub(super) topic_id: TopicId,
+    /// Whether the coordinator has assigned it with that ID. Another topic then needs another assignment.
+    pub(super) is_assigned_by_id: bool,
     /// The previous topic ID, and the offset at which to continue if it returns.
     pub(super) former_topic: Option<(TopicId, i64)>,
     pub(super) phase: Phase,
@@ -100,6 +102,7 @@ impl Partition {
             assignment_token: token,
             position_token: token,
             topic_id: TopicId::ZERO,
+            is_assigned_by_id: false,
             former_topic: None,
             phase,
             is_paused: false,

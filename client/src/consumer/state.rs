@@ -81,6 +81,8 @@ pub(super) struct State {
     /// The metadata that the topic IDs of the partitions were compared with; `None` after another
     /// assignment.
     checked_metadata: Option<Arc<MetadataCache>>,
+    /// The first ID with which the coordinator has assigned each topic.
+    first_topic_ids: std::collections::BTreeMap<Arc<str>, varve_protocol::vocabulary::TopicId>,
     /// A partition is being revoked.
     is_revoking: bool,
     /// Revoked partitions whose returned records were not committed, with the offset after the last one.
@@ -141,6 +143,7 @@ impl State {
             topics: BTreeSet::new(),
             has_topic_ids: None,
             checked_metadata: None,
+            first_topic_ids: Default::default(),
             is_revoking: false,
             lost: BTreeMap::new(),
             has_group,

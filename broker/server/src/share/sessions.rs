@@ -118,14 +118,15 @@ impl ShareLeader {
         let table = &mut *self.table.lock();
         let known =
             table.sessions.get(id).filter(|_| request.epoch != OPEN).map(|it| &it.partitions);
-        let added = request
-            .added
-            .iter()
-            .filter(|name| known.is_none_or(|it| !it.contains_key(name)))
-            .count();
-        let own_max = self.context.metadata.load().partition_count() + UNKNOWN_PARTITIONS_MAX;
+        let added =
+            request.added.iter().filter(|name| known.is_none_or(|it| !it.contains_key(name)));
+        let image = self.context.metadata.load();
+        // Partitions that do not exist cannot take the room of those that do.
+        let has_unknown = added.clone().any(|name| image.partition(name).is_none());
+        let all_max = if has_unknown { PARTITIONS_MAX / 2 } else { PARTITIONS_MAX };
+        let (added, own_max) = (added.count(), image.partition_count() + UNKNOWN_PARTITIONS_MAX);
         if added > 0
-            && (table.partition_count + added > PARTITIONS_MAX
+            && (table.partition_count + added > all_max
                 || known.map_or(0, BTreeMap::len) + added > own_max)
         {
             return Err(ErrorCode::ShareSessionLimitReached);

@@ -144,7 +144,14 @@ impl GroupMember<'_> {
         self.release_partitions(leaving).await;
         *owned = wanted;
         if is_first || !coming.is_empty() {
-            self.shared.state.lock().add(&coming, clock::now());
+            let mut state = self.shared.state.lock();
+            state.add(&coming, clock::now());
+            let recreated: Vec<_> =
+                coming.iter().filter(|at| state.bind(at, owned[*at])).cloned().collect();
+            drop(state);
+            if !recreated.is_empty() {
+                self.shared.events.emit(Event::TopicRecreated(recreated));
+            }
             self.shared.events.emit(Event::Assigned(coming));
             self.shared.bump();
         }

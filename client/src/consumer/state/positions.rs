@@ -62,13 +62,36 @@ impl State {
 
     /// There is no committed offset.
     pub(in crate::consumer) fn on_uncommitted(&mut self, at: &TopicPartition, token: u64) {
-        let phase = self.reset_phase();
+        let is_recreated = self.is_recreated(at);
+        let phase = match self.reset_phase() {
+            // All records of the new topic are newer than the subscription.
+            Phase::Reset(_) if is_recreated => Phase::Reset(OffsetSpec::Earliest),
+            phase => phase,
+        };
         let Some(partition) = self.current(at, token) else { return };
         partition.phase = phase;
         if phase == Phase::Failed {
             let context = Box::new(ErrorContext::partition(&at.topic, at.partition));
-            self.report_error(ConsumeError::NoPosition { context });
+            self.report_error(match is_recreated {
+                true => ConsumeError::TopicRecreated { context },
+                false => ConsumeError::NoPosition { context },
+            });
         }
+    }
+
+    /// Binds an added partition to the topic that the coordinator has assigned. Returns whether an
+    /// earlier assignment had another topic with this name.
+    pub(in crate::consumer) fn bind(&mut self, at: &TopicPartition, id: TopicId) -> bool {
+        self.first_topic_ids.entry(Arc::clone(&at.topic)).or_insert(id);
+        if let Some(partition) = self.partitions.get_mut(at) {
+            (partition.topic_id, partition.is_assigned_by_id) = (id, true);
+        }
+        self.is_recreated(at)
+    }
+
+    fn is_recreated(&self, at: &TopicPartition) -> bool {
+        let ids = self.first_topic_ids.get(&at.topic).zip(self.partitions.get(at));
+        ids.is_some_and(|(first, it)| it.is_assigned_by_id && *first != it.topic_id)
     }
 
     /// Drops the fetched records of a partition, also those that `recv` is decoding. Returns the partition if it still
@@ -95,7 +118,8 @@ impl State {
         self.checked_metadata = Some(Arc::clone(metadata));
         let changed = self.partitions.iter().filter_map(|(at, partition)| {
             let id = metadata.topic(&at.topic)?.id;
-            (id != TopicId::ZERO && id != partition.topic_id).then(|| (at.clone(), id))
+            let is_other = id != TopicId::ZERO && id != partition.topic_id;
+            (is_other && !partition.is_assigned_by_id).then(|| (at.clone(), id))
         });
         let changed: Vec<(TopicPartition, TopicId)> = changed.collect();
         let mut recreated = Vec::new();

@@ -290,6 +290,27 @@ fn a_consumer_notices_that_its_topic_was_created_again() {
     }
 }
 
+/// Regression: a member read the new topic under its old assignment, and again under the next one.
+/// It also created the deleted topic by itself.
+#[test]
+fn a_member_reads_a_topic_that_is_created_again_once() {
+    varve_test::run(async {
+        let client = TestCluster::start(1).await.client().await;
+        client.admin().create_topic(NewTopic::new("orders")).await.unwrap();
+        let consumer = client.consumer("billing").subscribe(["orders"]);
+        let mut consumer = consumer.auto_offset_reset(OffsetReset::Latest).build().await.unwrap();
+        for round in 0..12 {
+            let more = tokio::time::timeout(Duration::from_secs(3), consumer.recv()).await;
+            assert!(more.is_err(), "{more:?}");
+            client.admin().delete_topic("orders").await.unwrap();
+            tokio::time::sleep(Duration::from_millis(round * round * 5)).await;
+            client.admin().create_topic(NewTopic::new("orders")).await.unwrap();
+            send(&client.producer().build().await.unwrap(), 0..2).await;
+            assert_eq!(receive(&mut consumer, 2).await, ["0", "1"]);
+        }
+    });
+}
+
 /// Regression: an idle producer ignored that a connection closed, and sent records without a key to
 /// the partition of a broker that had died seconds ago.
 #[test]

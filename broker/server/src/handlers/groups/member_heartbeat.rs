@@ -155,7 +155,7 @@ async fn match_topics(
             names.filter(|name| context.gate.shows(Operation::Describe, Resource::topic(name)));
         Some(shown.map(str::to_owned).collect::<Vec<_>>())
     };
-    let Some(mut topics) = broker.costly_requests.run(async { spawn::long_work(matching) }).await
+    let Some(mut topics) = broker.expressions.run(async { spawn::long_work(matching) }).await
     else {
         let message =
             "SubscribedTopicRegex is not a valid regular expression of RE2, or is too complex.";
