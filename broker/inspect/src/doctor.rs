@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use varve_client::Admin;
 use varve_client::activity::BrokerActivity;
+use varve_client::{Admin, ConfigResource};
 use varve_server::overview::PartitionOverview;
 
 use crate::facts::{Facts, ask_each};
-use crate::finding::{Finding, some_of};
-use crate::group::time_to_loss;
+use crate::finding::{Finding, quote, some_of};
+use crate::group::{check_dead_letter_topic, time_to_loss};
 use crate::units::{count, latency, size, span};
 
 const HOUR_MS: i64 = 3_600_000;
@@ -20,6 +20,8 @@ const SYNC_SAMPLES: usize = 12;
 const OPEN_FILES_MIN: u64 = 16_384;
 const LIMIT_PERCENT_MAX: u64 = 80;
 const LOSS_WARNING_MS: i64 = 24 * HOUR_MS;
+/// The share groups whose settings are checked.
+const QUEUES_MAX: usize = 100;
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The present faults of brokers, and then the risks. The rates in `facts` should cover an hour.
@@ -44,6 +46,12 @@ pub async fn doctor(admin: &Admin, facts: &Facts) -> Vec<Finding> {
             .filter(|it| (0..LOSS_WARNING_MS.min(it.age_ms)).contains(&it.time_to_loss_ms));
         findings.extend(near.map(|topic| time_to_loss(group, topic)));
     }
+    let queues = lags.values().flatten().filter(|it| it.is_share()).take(QUEUES_MAX);
+    for queue in queues {
+        let risk = tokio::time::timeout(SETTINGS_TIMEOUT, dead_letter_risk(admin, &queue.group));
+        let Ok(risk) = risk.await else { break };
+        findings.extend(risk);
+    }
     // Findings above cover these two.
     let warnings = facts.overview.health().warnings.into_iter();
     let warnings = warnings
@@ -52,6 +60,26 @@ pub async fn doctor(admin: &Admin, facts: &Facts) -> Vec<Finding> {
         Finding::new("warning", it).next("this shows all warnings", "varve cluster health")
     }));
     findings
+}
+
+async fn dead_letter_risk(admin: &Admin, group: &str) -> Option<Finding> {
+    const TOPIC: &str = "errors.deadletterqueue.topic.name";
+    let settings = admin.describe_config(&ConfigResource::Group(group.to_owned())).await.ok()?;
+    if settings
+        .iter()
+        .any(|it| it.name == TOPIC && it.value.as_ref().is_some_and(|it| !it.is_empty()))
+    {
+        return check_dead_letter_topic(admin, group).await;
+    }
+    let cause =
+        format!("share group {group} has no dead-letter topic, so it drops records that fail");
+    let evidence = "varve_share_records_dropped_total counts them".to_owned();
+    let command = format!("varve group config {} {TOPIC}=dlq.NAME", quote(group));
+    Some(
+        Finding::new("no-dead-letters", cause)
+            .evidence(evidence)
+            .next("name a topic for them", command),
+    )
 }
 
 /// How much a partition keeps. `None` is unlimited.

@@ -65,7 +65,7 @@ pub(super) async fn seek(
             "group {} has no committed offsets to change",
             arguments.group
         ))
-        .help("to commit offsets of new topics, use --topics LIST --allow-new-topics, or --share for a share group"));
+        .help("to commit offsets of new topics, use --topics LIST with --share for a share group, or with --allow-new-topics for any other group"));
     }
     check_ends(&admin, &wanted).await?;
     let offsets = wanted.iter().map(|(at, offset)| (at.clone(), *offset));
@@ -146,7 +146,7 @@ async fn wanted_offsets(
             names.join(", ")
         ))
         .help(
-            "to commit offsets of new topics, use --allow-new-topics, or --share for a share group",
+            "to commit offsets of new topics, use --share for a share group, or --allow-new-topics for any other group",
         ));
     }
     Ok(wanted)

@@ -551,6 +551,16 @@ fn a_record_that_a_queue_retries() {
 }
 
 #[test]
+fn a_queue_that_drops_failed_records_is_a_risk() {
+    check(async |scene| {
+        let queue = scene.client.share_consumer("billing").subscribe(["orders"]);
+        let _queue = queue.build().await.unwrap();
+        sleep(10 * SECOND).await;
+        scene.expect(&[Question::Doctor], "no-dead-letters", "share group billing").await;
+    });
+}
+
+#[test]
 fn a_missing_dead_letter_topic() {
     check_queue(
         &[("errors.deadletterqueue.topic.name", "dlq.missing")],

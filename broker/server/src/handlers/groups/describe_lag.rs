@@ -37,6 +37,7 @@ fn without_partitions(group: &GroupLag) -> GroupLag {
     let sum = |it: &TopicLag| TopicLag { topic: it.topic.clone(), partitions: Vec::new(), ..*it };
     GroupLag {
         group: group.group.clone(),
+        group_type: group.group_type.clone(),
         state: group.state.clone(),
         state_since_ms: group.state_since_ms,
         members: group.members,
