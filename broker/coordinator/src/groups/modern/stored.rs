@@ -185,7 +185,7 @@ impl ModernGroup {
                     drop(group.windows.insert(partition, it))
                 }
                 (ModernKey::ReadTopic(name), ModernValue::ReadTopic(it)) => {
-                    drop(group.read_topics.insert(name, it))
+                    group.read_topics.insert(name, it);
                 }
                 (key, _) => unreachable!("the value of {key:?} was decoded by its key"),
             }
