@@ -334,6 +334,11 @@ impl State {
             Ok(offset) => partition.set_position(offset, -1, now),
             Err(spec) => partition.phase = Phase::Reset(spec),
         }
+        // The lookup of the committed offset may have been faster than the caller.
+        self.errors.retain(|error| {
+            !matches!(error, ConsumeError::NoPosition { context }
+                if context.topic.as_deref() == Some(&*at.topic) && context.partition == Some(at.partition))
+        });
         true
     }
 
