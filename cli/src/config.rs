@@ -353,6 +353,7 @@ fn takes(definition: &ConfigDefinition) -> String {
         Validator::Any => kind,
         Validator::OffsetReset => "latest, earliest or by_duration:PT1H".to_owned(),
         Validator::DeadLetterTopic => "the name of a topic that begins with dlq.".to_owned(),
+        Validator::BucketUrl => "a URL such as s3://BUCKET/PREFIX or file:///DIRECTORY".to_owned(),
         Validator::AtLeast(least) => format!("{kind}, at least {least}"),
         Validator::Between(least, most) => format!("{kind}, {least} to {most}"),
         Validator::Ratio => format!("{kind}, 0 to 1"),

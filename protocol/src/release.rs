@@ -18,8 +18,10 @@ impl ClusterVersion {
     pub const SECURITY: Self = Self(5);
     /// Adds consumer groups of KIP-848, share groups, and the settings of groups.
     pub const GROUPS: Self = Self(6);
+    /// Adds tiered topics.
+    pub const TIERING: Self = Self(7);
     /// The highest version that this build supports.
-    pub const NEWEST: Self = Self(6);
+    pub const NEWEST: Self = Self(7);
     /// Its name among Kafka's features.
     pub const FEATURE: &str = "cluster.version";
 

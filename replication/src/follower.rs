@@ -269,6 +269,12 @@ impl FollowerReplica {
         self.is_reconciled = true;
     }
 
+    /// Like [`Self::on_reset`], if the leader's next response has something that the log needs.
+    pub fn on_reset_unconfirmed(&mut self, log_start: Offset) {
+        self.on_reset(log_start);
+        self.is_reconciled = false;
+    }
+
     /// The log was deleted and starts at this offset now.
     pub fn on_reset(&mut self, log_start: Offset) {
         self.positions = Positions::recovered(log_start, log_start, log_start);

@@ -74,6 +74,24 @@ pub enum Sabotage {
     AcquireLockedRecords,
     /// A failed record is finished without its dead letter.
     SkipDeadLetters,
+    /// A replica deletes local records of a tiered partition before they are uploaded.
+    DeleteBeforeUpload,
+    /// A leader uploads records beyond the last stable offset.
+    UploadOpenTransactions,
+    /// A leader keeps its log although it lacks uploaded records.
+    IgnoreRemoteEnd,
+    /// The controller accepts a manifest with any version, from any leader epoch.
+    CommitAnyManifest,
+    /// Garbage is chosen by the newest backup instead of the oldest.
+    CollectByNewestBackup,
+    /// No garbage is deleted.
+    KeepGarbage,
+    /// A new replica of a tiered partition gets no state of the producers.
+    StartWithoutProducers,
+    /// Blocks from the bucket are not verified.
+    TrustBlocks,
+    /// A search by time ignores the bucket.
+    SearchOnlyLocally,
     /// DeleteRecords gets its response as soon as the leader has deleted the records. Followers that
     /// still have them can join the ISR.
     DeleteAlone,

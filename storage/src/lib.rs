@@ -72,12 +72,14 @@ pub use entry_log::{
 };
 pub use format::doubt::{Doubt, mark_restored};
 pub use format::epochs::EpochStart;
+pub use format::fields::{EnvelopeError, FieldError, open_envelope, seal_envelope};
 pub use format::layout::{FORMAT_FILE, RESTORED_FILE, SET_ASIDE_DIR};
 pub use label::{read_label, write_label};
 pub use log::{AppendBatchesError, AppendError, Appended, AppendedBatches, Log, TruncateError};
 pub use producers::{AbortedTransaction, BATCHES_RETAINED, ProducerSummary, TransactionCheck};
 pub use reader::{
     Backlog, FileSlice, LogReader, OffsetsChecksum, ReadError, ReadSlices, TimestampOffset,
+    first_record_at,
 };
 pub use recovery::{CorruptLog, OpenError, RecoveryReport};
 pub use reshard::reshard;

@@ -853,6 +853,36 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
+    /// Gives an empty log without producers the result of [`LogReader::producers_at`] on another replica.
+    /// Does nothing for other logs, or for the state at another offset. Durable on return.
+    ///
+    /// # Errors
+    /// [`TruncateError::DiskFull`], [`TruncateError::DirectoryFailed`].
+    pub fn install_producers(
+        &mut self,
+        state: &[u8],
+        now: TimestampMs,
+    ) -> Result<(), TruncateError> {
+        let (tp, offset) = (self.partition(), self.log_end());
+        if self.log_start() < offset || self.producers.len() > 0 {
+            return Ok(());
+        }
+        let decoded = ProducerStates::decode_snapshot(state, Some(tp), offset.0).ok();
+        let Some((producers, _)) = decoded.filter(|(it, _)| it.len() > 0) else { return Ok(()) };
+        // Leaves one segment, and no snapshot that a start could prefer.
+        self.reset_to(offset, now)?;
+        let (context, segments) = (self.files.context(), self.segments());
+        let header = context.first_header(tp, offset.0, context.take_generation(), now.0);
+        let snapshot = producers.snapshot(&tp, offset.0, header.generation);
+        let file = self.files.truncate(&header, snapshot.as_deref(), &segments)?;
+        self.shared.set_segments(&[]);
+        self.forget(&segments);
+        self.files.discard(&segments, offset.0);
+        self.producers = producers;
+        self.begin_generation(file, now);
+        Ok(())
+    }
+
     /// Ends a truncation: its durable file becomes the active segment.
     fn begin_generation(&mut self, file: D::File, now: TimestampMs) {
         let latest = self.latest_epoch().map_or(LeaderEpoch(-1), |latest| latest.epoch);

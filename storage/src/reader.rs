@@ -14,6 +14,7 @@ mod headers;
 mod offsets_checksum;
 mod shared;
 mod slice;
+mod tiering;
 mod timestamps;
 
 use std::io;
@@ -32,6 +33,7 @@ use checked::{CheckedRange, RangeLimits, check_range, find_corruption};
 pub use offsets_checksum::OffsetsChecksum;
 pub(crate) use shared::LogShared;
 pub use slice::FileSlice;
+pub use timestamps::first_record_at;
 
 /// Maximum number of segments in one read. Each can keep a file open until the records are sent.
 const SLICES_MAX: usize = 64;

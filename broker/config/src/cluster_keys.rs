@@ -3,7 +3,7 @@
 use varve_metadata::topic_config::{ConfigLayers, IgnoredSetting};
 
 /// Each key of the file, and the name of the cluster's setting.
-pub(super) const CLUSTER_KEYS: [(&str, &str); 16] = [
+pub(super) const CLUSTER_KEYS: [(&str, &str); 17] = [
     ("auto_create_topics", "auto.create.topics.enable"),
     ("default_replication_factor", "default.replication.factor"),
     ("delete_topics", "delete.topic.enable"),
@@ -11,6 +11,7 @@ pub(super) const CLUSTER_KEYS: [(&str, &str); 16] = [
     ("groups.offsets_retention_ms", "offsets.retention.ms"),
     ("limits.producer_id_expiration_ms", "producer.id.expiration.ms"),
     ("num_partitions", "num.partitions"),
+    ("remote_storage_url", "remote.storage.url"),
     ("topic_defaults.max_message_bytes", "message.max.bytes"),
     ("topic_defaults.min_insync_replicas", "min.insync.replicas"),
     ("topic_defaults.retention_bytes", "log.retention.bytes"),

@@ -117,6 +117,8 @@ settings! {
         auto_create_topics: bool = true;
         /// Allows clients to delete topics.
         delete_topics: bool = true;
+        /// The bucket for tiered topics and backups, such as "s3://BUCKET/PREFIX" or "file:///DIRECTORY".
+        remote_storage_url: Option<String> = None;
         /// Number of partitions of topics that are created without one.
         num_partitions: i32 = 1;
         /// Number of replicas of topics that are created without one. "auto": the number of voters,

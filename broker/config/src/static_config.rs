@@ -72,6 +72,9 @@ impl BrokerConfig {
         if let Some(count) = self.default_replication_factor {
             fixed.set("default.replication.factor", count.0.to_string());
         }
+        if let Some(url) = &self.remote_storage_url {
+            fixed.set("remote.storage.url", url.clone());
+        }
         if let Some(rack) = &self.rack {
             fixed.set("broker.rack", rack.clone());
         }

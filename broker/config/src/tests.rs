@@ -344,6 +344,7 @@ fn cluster_keys_supply_the_first_values_of_their_settings() {
         let value = match key.default.as_str() {
             "true" => "false",
             "false" => "true",
+            _ if key.name == "remote_storage_url" => "'s3://bucket'",
             _ => "777",
         };
         let text = format!("{} = {value}", key.name);

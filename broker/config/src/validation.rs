@@ -264,6 +264,13 @@ impl BrokerConfig {
         found.add_if("shards", self.shards > 256, "must be at most 256");
         found.add_if("workers", self.workers > 1024, "must be at most 1024");
         found.add_if(
+            "remote_storage_url",
+            self.remote_storage_url
+                .as_deref()
+                .is_some_and(|url| !varve_metadata::topic_config::is_bucket_url(url)),
+            "must start with s3://, gs://, az:// or file:///, and must not contain credentials",
+        );
+        found.add_if(
             "num_partitions",
             !(1..=100_000).contains(&self.num_partitions),
             "must be from 1 to 100000",

@@ -32,10 +32,11 @@ mod voters;
 pub use change::{Change, ChangeError, FailedLogs, check_item_count};
 pub use changes::{
     AllocateProducerIds, AlterConfigs, AlterCredentials, AlterPartitions, AlterQuotas, AlterRole,
-    CreateAcls, CreatePartitions, CreateTopics, CreatedTopic, CredentialChange, DeleteAcls,
-    DeleteTopics, ElectLeaders, EnsureClusterId, Fencing, FinalizeUpgrade, LivenessChange,
-    NAME_BYTES_MAX, QuotaChanges, Reassign, RegisterBroker, RegisterMember, ReleasePartitions,
-    RemoveBroker, SecurityError, SetStopPermit, StartMoves, check_security_version, is_user_name,
+    BeginBackup, CommitRemoteLogs, CreateAcls, CreatePartitions, CreateTopics, CreatedTopic,
+    CredentialChange, DeleteAcls, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing,
+    FinalizeUpgrade, LivenessChange, NAME_BYTES_MAX, QuotaChanges, Reassign, RegisterBroker,
+    RegisterMember, ReleasePartitions, RemoveBroker, SecurityError, SetBucketOwner, SetLostOffsets,
+    SetStopPermit, StartMoves, check_security_version, is_user_name,
 };
 pub use diagnosis::disk_fault;
 pub use ejections::{Ejections, LEASE_WITHHELD_MS, QUIET_MS_MAX};

@@ -37,6 +37,7 @@ pub fn diff(old: &MetadataImage, new: &MetadataImage) -> Delta {
         topics_created: _,
         security: _,
         group_configs: _,
+        bucket: _,
     } = new;
     diff_brokers(&old.brokers, brokers, &mut delta);
     diff_topics(&old.topics, topics, &mut delta);

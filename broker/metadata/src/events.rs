@@ -190,6 +190,8 @@ impl EntryEvents {
             }
             MetadataRecord::Partition(_)
             | MetadataRecord::Secret(_)
+            | MetadataRecord::RemoteLog(_)
+            | MetadataRecord::Bucket(_)
             | MetadataRecord::Cause(_)
             | MetadataRecord::ClusterId(_)
             | MetadataRecord::ClusterSettings(_)

@@ -15,6 +15,7 @@ use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, TopicId, To
 
 use super::broker_image::BrokerImage;
 use super::topic_image::{PartitionImage, TopicImage};
+use crate::bucket::BucketRecord;
 use crate::security_image::SecurityImage;
 use crate::shared_list::SharedList;
 use crate::shared_map::SharedMap;
@@ -45,6 +46,7 @@ pub struct MetadataImage {
     /// Invariant: at least the number of `topics`.
     pub(crate) topics_created: u64,
     pub(crate) security: SecurityImage,
+    pub(crate) bucket: BucketRecord,
 }
 
 /// The last block of producer ids that a broker was given.
@@ -109,6 +111,17 @@ impl MetadataImage {
     #[must_use]
     pub fn security(&self) -> &SecurityImage {
         &self.security
+    }
+
+    #[must_use]
+    pub fn bucket(&self) -> &BucketRecord {
+        &self.bucket
+    }
+
+    /// Whether some records may exist only in the bucket.
+    #[must_use]
+    pub fn has_remote_records(&self) -> bool {
+        self.topics().flat_map(|it| &it.partitions).any(|it| it.remote.has_records())
     }
 
     /// A topic by name. Does not allocate.

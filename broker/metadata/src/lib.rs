@@ -15,6 +15,7 @@ mod acls;
 mod broker_fault;
 mod broker_image;
 mod broker_intent;
+mod bucket;
 mod codec;
 mod delta;
 mod diff;

@@ -9,8 +9,8 @@ use super::image::{MetadataImage, ProducerIdsImage};
 use super::record::{
     AclRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord, ConfigRecord,
     ConfigTarget, GroupConfigRecord, LostDirectoriesRecord, MetadataRecord, PartitionRecord,
-    ProducerIdBlockRecord, QuotaRecord, RoleMemberRecord, SecretRecord, TopicRecord,
-    TopicsCreatedRecord,
+    ProducerIdBlockRecord, QuotaRecord, RemoteLogRecord, RoleMemberRecord, SecretRecord,
+    TopicRecord, TopicsCreatedRecord,
 };
 use super::topic_image::{PartitionImage, TopicImage};
 use crate::security_image::{SecurityImage, User};
@@ -35,6 +35,7 @@ impl MetadataImage {
             producer_ids,
             topics_created,
             security,
+            bucket,
             // They follow from the topics.
             ids_by_name: _,
             ids_by_folded_name: _,
@@ -74,6 +75,7 @@ impl MetadataImage {
             records.push(TopicsCreatedRecord { count: *topics_created }.into());
         }
         push_security_records(security, &mut records);
+        records.extend((*bucket != Default::default()).then(|| bucket.clone().into()));
         for (group, configs) in group_configs.iter() {
             records.extend(configs.iter().map(|(name, value)| {
                 let (group, name, value) = (group.to_string(), name.clone(), Some(value.clone()));
@@ -144,6 +146,7 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
             removing,
             recovery,
             is_pinned,
+            remote,
         } = partition.clone();
         let record = PartitionRecord {
             topic_id: name.topic_id,
@@ -160,6 +163,9 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
             is_pinned,
         };
         records.push(record.into());
+        let pointer =
+            RemoteLogRecord { topic_id: name.topic_id, partition: name.partition, log: remote };
+        records.extend((remote != Default::default()).then(|| pointer.into()));
     }
     records.extend(config_records(ConfigTarget::Topic(*id), configs));
 }

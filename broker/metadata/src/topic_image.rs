@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{
     BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition,
 };
@@ -39,6 +40,12 @@ impl TopicImage {
         let topic_id = self.id;
         (0..self.partition_count())
             .map(move |index| TopicIdPartition { topic_id, partition: PartitionIndex(index) })
+    }
+
+    /// Whether its older records go to the bucket.
+    #[must_use]
+    pub fn is_tiered(&self) -> bool {
+        self.configs.get(crate::topic_config::REMOTE_ENABLE).is_some_and(|it| it == "true")
     }
 
     /// The replication factor of the first partition.
@@ -79,6 +86,8 @@ pub struct PartitionImage {
     pub recovery: Option<Recovery>,
     /// Whether a user has chosen the replicas. The balancer leaves such a partition alone.
     pub is_pinned: bool,
+    /// What the bucket has of it.
+    pub remote: RemoteLog,
 }
 
 impl PartitionImage {

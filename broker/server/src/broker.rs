@@ -31,6 +31,7 @@ use crate::incidents::Occurrence;
 use crate::lag::LagMeter;
 use crate::lease::Lease;
 use crate::metadata_log::MetadataHandle;
+use crate::remote::RemoteStorage;
 use crate::response_cache::ResponseCache;
 use crate::security::Security;
 use crate::share::ShareLeader;
@@ -61,6 +62,7 @@ pub struct Broker {
     pub(crate) disk: AnyDisk,
     pub(crate) fetch_sessions: SessionCache,
     pub(crate) shares: ShareLeader,
+    pub(crate) remote: Arc<RemoteStorage>,
     pub(crate) connections: Connections,
     pub(crate) metadata_responses: ResponseCache,
     pub(crate) marker_writer: MarkerWriter,

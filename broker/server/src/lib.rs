@@ -8,6 +8,7 @@
 //! membership      registers the broker, sends heartbeats, and serves other brokers
 //! http            probes, metrics, and the users of the console
 //! handlers        the requests of clients
+//! tiering         uploads records, writes backups, and deletes garbage
 //! broker          the state that the handlers share
 //! lag             measures how far groups are behind
 //! coordinator     runs the state machines of groups and transactions
@@ -36,11 +37,14 @@ pub mod overview;
 mod pattern;
 mod ports;
 pub mod recovery;
+mod remote;
 mod response_cache;
+mod search;
 mod secrets;
 mod security;
 mod share;
 pub mod start_error;
+mod tiering;
 
 pub use handlers::permissions_table;
 pub use secrets::check_files;

@@ -46,6 +46,9 @@ pub(crate) struct DevArgs {
     /// Use TLS, passwords and ACLs; other commands log in as the administrator
     #[arg(long)]
     secure: bool,
+    /// Give the cluster a directory as its bucket, for topics with remote.storage.enable=true
+    #[arg(long)]
+    tiered: bool,
     /// Transport between the brokers
     #[arg(long, value_enum, default_value_t, value_name = "TRANSPORT")]
     internal_transport: InternalTransport,
@@ -83,13 +86,19 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
     let _lock = folder.lock()?;
     let nodes = node_count(arguments.nodes, &folder)?;
     check_sets(&arguments.sets, nodes)?;
+    let mut sets = arguments.sets.clone();
+    if arguments.tiered {
+        let bucket = std::path::absolute(folder.path().join("bucket"))?;
+        std::fs::create_dir_all(&bucket)?;
+        sets.insert(0, format!("remote_storage_url=file://{}", bucket.display()));
+    }
     let port = if arguments.any_port { 0 } else { arguments.port };
     let (mut cluster, started) = DevCluster::prepare(
         folder.path(),
         nodes,
         port,
         Protection { transport: arguments.internal_transport, is_secure: arguments.secure },
-        &arguments.sets,
+        &sets,
     )?;
     // Installs the signal handlers before the brokers start, so that an early signal stops them
     // cleanly.

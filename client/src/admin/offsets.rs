@@ -31,7 +31,7 @@ pub enum OffsetSpec {
     MaxTimestamp,
     /// Of the first record on the broker's own disks.
     EarliestLocal,
-    /// Behind the last record that is in tiered storage.
+    /// Of the last record that is in tiered storage.
     LatestTiered,
 }
 

@@ -114,6 +114,7 @@ macro_rules! with_apis {
         StoreWindows = 30007, 0..=0, store_windows::{StoreWindowsRequest, StoreWindowsResponse};
         AppendDeadLetters = 30008, 0..=0, append_dead_letters::{AppendDeadLettersRequest, AppendDeadLettersResponse};
         ResumeDeadLetters = 30009, 0..=0, resume_dead_letters::{ResumeDeadLettersRequest, ResumeDeadLettersResponse};
+        CommitRemoteLogs = 30010, 0..=0, commit_remote_logs::{CommitRemoteLogsRequest, CommitRemoteLogsResponse};
     }
     }};
 }

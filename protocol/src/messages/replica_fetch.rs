@@ -4,6 +4,8 @@
 //! responds once for that partition, with records or with an error, and then waits for the next
 //! position. It can send a new high watermark at any time.
 
+use bytes::Bytes;
+
 use crate::codec::{RecordSet, message};
 use crate::vocabulary::{BrokerEpoch, TopicId};
 
@@ -64,6 +66,8 @@ message! {
         // A checksum of the base offsets and leader epochs in `records`, as an unsigned number of
         // 32 bits; -1 for none.
         3 => offsets_checksum: i64 = -1, 0..;
+        // For the empty log of a tiered partition: the state of the producers at the fetch offset.
+        4 => producers: Bytes = Bytes::new(), 0..;
     }
 
     /// The largest epoch that both logs may share, and its end offset in the leader's log. An epoch

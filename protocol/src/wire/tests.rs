@@ -224,6 +224,7 @@ fn messages_between_brokers_return() {
         forgotten: vec![replica_fetch::ForgottenPartition { topic_id, partition: 8 }],
     });
     let fetched = replica_fetch::ReplicaFetchedPartition {
+        producers: bytes::Bytes::new(),
         cleaned_end: 40,
         epoch_start: 0,
         offsets_checksum: u32::MAX.into(),

@@ -88,7 +88,7 @@ pub(crate) const COUNTER_MAX: u64 = u64::MAX / 2;
 /// The data ends too early, or a field has an invalid value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid data at byte {position}")]
-pub(crate) struct FieldError {
+pub struct FieldError {
     pub(crate) position: usize,
 }
 
@@ -209,7 +209,7 @@ pub(crate) fn topic_from(bytes: [u8; 16]) -> TopicId {
 
 /// Why a small file is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum EnvelopeError {
+pub enum EnvelopeError {
     #[error("the file is truncated")]
     Short,
     #[error("wrong file type")]
@@ -225,7 +225,8 @@ pub(crate) enum EnvelopeError {
 const ENVELOPE_BYTES: usize = 8 + 4 + 4 + 4;
 
 /// Wraps a body: `magic, version, length, body, CRC-32C` (of everything before the CRC).
-pub(crate) fn seal_envelope(magic: [u8; 8], version: u32, body: &[u8]) -> Vec<u8> {
+#[must_use]
+pub fn seal_envelope(magic: [u8; 8], version: u32, body: &[u8]) -> Vec<u8> {
     let mut writer = FieldWriter::with_capacity(ENVELOPE_BYTES + body.len());
     writer.raw(&magic).u32(version).count(body.len()).raw(body);
     let crc = crc32c::crc32c(&writer.bytes);
@@ -234,11 +235,10 @@ pub(crate) fn seal_envelope(magic: [u8; 8], version: u32, body: &[u8]) -> Vec<u8
 }
 
 /// Checks the envelope of a file that [`seal_envelope`] has created, and returns its body.
-pub(crate) fn open_envelope(
-    magic: [u8; 8],
-    version: u32,
-    file: &[u8],
-) -> Result<&[u8], EnvelopeError> {
+///
+/// # Errors
+/// [`EnvelopeError`].
+pub fn open_envelope(magic: [u8; 8], version: u32, file: &[u8]) -> Result<&[u8], EnvelopeError> {
     let mut reader = FieldReader::new(file);
     let short = |_| EnvelopeError::Short;
     if reader.raw(8).map_err(short)? != magic {

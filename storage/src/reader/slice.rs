@@ -106,6 +106,14 @@ impl<D: Disk> FileSlice<D> {
         self.file()?.uncache(self.position.saturating_sub(LARGE_PAGE_BYTES), end)
     }
 
+    /// Copies the range into a buffer of its size.
+    ///
+    /// # Errors
+    /// As [`Self::bytes`].
+    pub fn read_into(&self, buffer: &mut [u8]) -> io::Result<()> {
+        self.file()?.read_at(self.position, buffer)
+    }
+
     /// The bytes of the range. Recent data is mapped. Other data is read from the file, because a
     /// disk error then returns an error instead of raising a signal.
     ///

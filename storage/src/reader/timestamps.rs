@@ -144,7 +144,11 @@ impl<D: Disk> LogReader<D> {
     }
 }
 
-fn first_record_at(
+/// The first record of a batch within `log_start..upper` whose timestamp is `timestamp` or later.
+///
+/// # Errors
+/// If the batch is corrupt.
+pub fn first_record_at(
     bytes: Bytes,
     timestamp: TimestampMs,
     log_start: Offset,

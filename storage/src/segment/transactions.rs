@@ -65,6 +65,16 @@ impl<D: Disk> Segment<D> {
         }
     }
 
+    /// See [`producers_at`]. `segments` are those of this segment's log.
+    pub(crate) fn producers_at(
+        &self,
+        segments: &[Arc<Self>],
+        offsets: std::ops::Range<i64>,
+        now_ms: i64,
+    ) -> io::Result<crate::producers::ProducerStates> {
+        producers_at(&self.files.disk, parent(&self.path), segments, offsets, now_ms)
+    }
+
     /// Loads the transactions from the producer snapshot at the end of the segment. If it is
     /// missing, an earlier one and the batches replace it.
     fn load_transactions(&self, segments: &[Arc<Self>], log_start: i64) -> io::Result<()> {

@@ -19,6 +19,7 @@ use varve_server::lifecycle::Setup;
 use varve_server::metadata_log::InternalTopic;
 use varve_storage::{ShardOptions, SimDisk};
 
+use crate::bucket::SimBucket;
 use crate::network::Node;
 use crate::random::Random;
 use crate::simulation::{Exit, KAFKA_PORT, Simulation, Timing, WALL_MS, host};
@@ -46,6 +47,7 @@ type Configure = fn(&mut BrokerConfig, &mut Setup);
 
 struct Inner {
     simulation: Simulation,
+    bucket: SimBucket,
     /// The failure domain of each broker.
     racks: Vec<String>,
     configure: Configure,
@@ -97,7 +99,14 @@ impl TestCluster {
     /// Configures a cluster with other settings.
     pub fn builder() -> TestClusterBuilder {
         let timing = Timing { latency_us: 200, sync_us: 100, task_delays_us: Vec::new() };
-        TestClusterBuilder { seed: 1, racks: Vec::new(), timing, configure: |_, _| () }.brokers(3)
+        TestClusterBuilder {
+            seed: 1,
+            racks: Vec::new(),
+            timing,
+            configure: |_, _| (),
+            bucket: None,
+        }
+        .brokers(3)
     }
 
     /// A client with the settings that [`client_builder`](Self::client_builder) has.
@@ -231,6 +240,12 @@ impl TestCluster {
         self.inner.state.lock().disks[self.index(broker)].clone()
     }
 
+    /// The bucket that tiered topics use, once `remote.storage.url` is set.
+    #[must_use]
+    pub fn bucket(&self) -> &SimBucket {
+        &self.inner.bucket
+    }
+
     /// Gives a broker that does not run an empty disk.
     pub fn erase_disk(&self, broker: BrokerId) {
         self.inner.replace_disk(self.index(broker), |_, seed| SimDisk::new(seed));
@@ -358,7 +373,10 @@ impl TestCluster {
         self.newest_image()?.topic(topic)?.partition(PartitionIndex(partition)).cloned()
     }
 
-    fn newest_image(&self) -> Option<Arc<MetadataImage>> {
+    /// The newest metadata of any running broker.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn newest_image(&self) -> Option<Arc<MetadataImage>> {
         Some(self.serving().max_by_key(|broker| broker.metadata.applied_index())?.metadata.image())
     }
 
@@ -428,7 +446,8 @@ impl Inner {
             fast_append_bytes: 64 << 10,
             ..ShardOptions::default()
         };
-        let mut setup = Setup { storage, reserve_bytes: 0, ..Setup::default() };
+        let bucket = Some(Arc::new(self.bucket.for_broker(id_of(index))) as _);
+        let mut setup = Setup { storage, reserve_bytes: 0, bucket, ..Setup::default() };
         (self.configure)(&mut config, &mut setup);
         let disk = self.state.lock().disks[index].clone();
         self.simulation.start(index, disk, config, setup);
@@ -508,6 +527,7 @@ pub struct TestClusterBuilder {
     racks: Vec<String>,
     timing: Timing,
     configure: Configure,
+    bucket: Option<SimBucket>,
 }
 
 impl TestClusterBuilder {
@@ -548,6 +568,12 @@ impl TestClusterBuilder {
         self
     }
 
+    /// Uses the bucket of another cluster. By default, the cluster has an empty one.
+    pub fn bucket(mut self, bucket: SimBucket) -> Self {
+        self.bucket = Some(bucket);
+        self
+    }
+
     /// Changes the settings of each broker before it starts.
     #[doc(hidden)]
     pub fn configure(mut self, configure: Configure) -> Self {
@@ -560,7 +586,7 @@ impl TestClusterBuilder {
     /// # Panics
     /// Outside of a tokio runtime, and if the brokers do not come up.
     pub async fn start(self) -> TestCluster {
-        let Self { seed, racks, timing, configure } = self;
+        let Self { seed, racks, timing, configure, bucket } = self;
         let mut random = Random::new(seed);
         let simulation = Simulation::new(racks.len(), timing, random.draw());
         let disks = racks.iter().map(|_| SimDisk::new(random.draw())).collect();
@@ -569,8 +595,14 @@ impl TestClusterBuilder {
         let (expected_exits, failure) = (Vec::new(), None);
         let state =
             Mutex::new(State { disks, random, step_count: 0, voters, expected_exits, failure });
-        let inner =
-            Arc::new(Inner { simulation, racks, configure, state, lost_end_txn: Arc::default() });
+        let inner = Arc::new(Inner {
+            simulation,
+            racks,
+            configure,
+            state,
+            bucket: bucket.unwrap_or_else(|| SimBucket::new(seed)),
+            lost_end_txn: Arc::default(),
+        });
         spawn(tokio::task::unconstrained(Inner::drive(Arc::downgrade(&inner))));
         let cluster = TestCluster { inner };
         cluster.machines().for_each(|index| cluster.inner.start(index));

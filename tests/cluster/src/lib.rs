@@ -50,6 +50,7 @@
 //! [`simulation`] gives finer control. varve's own simulator uses it.
 #![forbid(unsafe_code)]
 
+mod bucket;
 mod clock;
 mod cluster;
 mod event_queue;
@@ -62,6 +63,7 @@ mod spawn;
 mod tap;
 mod trace;
 
+pub use bucket::{BucketFaults, SimBucket};
 pub use cluster::{LostMessage, TestCluster, TestClusterBuilder, WaitTimeout};
 pub use run::run;
 pub use varve_protocol::vocabulary::BrokerId;

@@ -9,7 +9,7 @@ fn seeds_pass() {
         seeds: 0..4,
         length: Length::Short,
         brokers: None,
-        only_groups: false,
+        only: None,
         threads: 2,
         failures_max: 1,
     };

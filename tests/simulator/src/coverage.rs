@@ -60,6 +60,7 @@ branches! {
     Balanced => "placement: balanced and still",
     RightsRevoked => "access: rights revoked during faults",
     QueueFinished => "groups: queue finished, consumer group stable",
+    RecordsTiered => "tiering: records read from the bucket, garbage deleted",
     MostVotersLost => "recovery: two of three voters lost",
     AllVotersLost => "recovery: all voters lost",
     AllMetadataLost => "recovery: all metadata lost",

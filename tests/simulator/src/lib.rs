@@ -32,4 +32,5 @@ mod spawn;
 mod world;
 
 pub use profile::Length;
+pub use profile::Scenario;
 pub use world::{Outcome, RunOptions, simulate};

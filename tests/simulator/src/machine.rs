@@ -162,6 +162,8 @@ impl Machine {
         let probe = Arc::<Probe>::default();
         let setup = Setup {
             admin_password: None,
+            tier: Default::default(),
+            bucket: None,
             release: self.release.clone(),
             storage: self.storage.clone(),
             reserve_bytes: 64 << 10,

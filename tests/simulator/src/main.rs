@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use parking_lot::Mutex;
+use varve_simulator::Scenario;
 use varve_simulator::clock;
 use varve_simulator::coverage::Branch;
 use varve_simulator::profile::Profile;
@@ -42,9 +43,9 @@ struct Arguments {
     /// Leaves out the seeds with another number of brokers.
     #[arg(long)]
     brokers: Option<i32>,
-    /// Runs only the cluster with a consumer group and a share group, for every seed.
-    #[arg(long)]
-    groups: bool,
+    /// Runs only this cluster, for every seed.
+    #[arg(long, value_name = "SCENARIO")]
+    only: Option<Scenario>,
     /// Runs only this seed.
     #[arg(long)]
     seed: Option<u64>,
@@ -92,7 +93,7 @@ fn find_bug(name: &str) -> Result<Bug, String> {
 
 fn run_one(seed: u64, arguments: &Arguments) -> ExitCode {
     let (keeps_lines, bug, length) = (arguments.trace, arguments.bug, arguments.length());
-    let options = RunOptions { keeps_lines, bug, length, only_groups: arguments.groups };
+    let options = RunOptions { keeps_lines, bug, length, only: arguments.only };
     if keeps_lines {
         println!("{:?}", Profile::of(seed, length));
     }
@@ -126,7 +127,7 @@ fn run_many(arguments: &Arguments) -> ExitCode {
         seeds: from..from + seeds,
         length,
         brokers: arguments.brokers,
-        only_groups: arguments.groups,
+        only: arguments.only,
         threads: arguments.threads,
         failures_max: arguments.failures,
     };
@@ -143,7 +144,8 @@ fn run_many(arguments: &Arguments) -> ExitCode {
     let missing: Vec<_> = summary.coverage.missing(seeds).map(Branch::name).collect();
     // Few seeds do not cover every situation. Long runs, and runs with one cluster size, do not
     // have to.
-    let has_all = length == Length::Short && arguments.brokers.is_none() && !arguments.groups;
+    let has_all =
+        length == Length::Short && arguments.brokers.is_none() && arguments.only.is_none();
     if seeds >= 500 && has_all && !missing.is_empty() {
         println!("NOT VALID: never happened: {}", missing.join(", "));
         return ExitCode::FAILURE;
@@ -156,7 +158,8 @@ fn run_many(arguments: &Arguments) -> ExitCode {
 fn reporter(arguments: &Arguments, began: Instant) -> Observer {
     let (from, length) = (arguments.from, arguments.length());
     let every = arguments.report.map(Duration::from_secs);
-    let groups = if arguments.groups { " --groups" } else { "" };
+    let only =
+        arguments.only.map(|it| format!(" --only {it:?}").to_lowercase()).unwrap_or_default();
     let reported = Mutex::new(began);
     Arc::new(move |summary, seed, outcome| {
         if let Some(violation) = &outcome.violation {
@@ -164,7 +167,7 @@ fn reporter(arguments: &Arguments, began: Instant) -> Observer {
             let length = if length == Length::Long { " --long" } else { "" };
             println!(
                 "seed {seed} VIOLATED: {invariant}: {what}\n\
-                 replay: cargo run --profile simulate -p varve-simulator -- --seed {seed}{length}{groups} --trace"
+                 replay: cargo run --profile simulate -p varve-simulator -- --seed {seed}{length}{only} --trace"
             );
         }
         let mut reported = reported.lock();

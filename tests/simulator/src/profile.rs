@@ -4,6 +4,15 @@
 
 use varve_test::simulation::Random;
 
+/// A cluster that some seeds run after the main one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Scenario {
+    /// A consumer group and a share group.
+    Groups,
+    /// Tiered topics and a faulty bucket.
+    Tiering,
+}
+
 /// The length of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Length {
@@ -103,6 +112,8 @@ pub struct Profile {
     pub has_logins: bool,
     /// Whether a second cluster with a consumer group and a share group runs afterwards.
     pub has_groups: bool,
+    /// Whether a cluster with tiered topics runs afterwards.
+    pub has_tiering: bool,
     /// Whether most of the client crate's consumers use the protocol of KIP-848.
     pub mixes_protocols: bool,
     /// The timestamps of the records.
@@ -286,6 +297,7 @@ impl Profile {
             has_disaster: false,
             has_logins: false,
             has_groups: false,
+            has_tiering: false,
             mixes_protocols: false,
             rolls_often: pick(&[0, 1]) == 1,
             repeats_damage: pick(&[0, 1]) == 1,
@@ -322,6 +334,7 @@ impl Profile {
         profile.has_logins = copy.one_in(12);
         profile.has_groups = copy.one_in(6);
         profile.mixes_protocols = copy.one_in(2);
+        profile.has_tiering = copy.one_in(8);
         profile
     }
 

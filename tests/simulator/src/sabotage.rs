@@ -5,7 +5,7 @@ use varve_replication::sabotage::Sabotage;
 use varve_storage::SimDisk;
 use varve_storage::sabotage::Sabotage as StorageSabotage;
 
-use super::profile::{Fault, Profile, Timestamps};
+use super::profile::{Fault, Profile, Scenario, Timestamps};
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug)]
@@ -16,8 +16,8 @@ pub struct Bug {
     pub seeds_max: u64,
     /// Whether the search takes minutes.
     pub is_slow: bool,
-    /// Whether the search runs only the cluster with a consumer group and a share group.
-    pub is_in_groups: bool,
+    /// The only cluster that the search runs, unless it is the main one.
+    pub scenario: Option<Scenario>,
     component: Component,
     /// Whether a run with this profile is likely to reveal the bug. The search skips other seeds.
     is_relevant: fn(&Profile) -> bool,
@@ -38,7 +38,7 @@ enum Component {
 }
 
 const fn bug(name: &'static str, component: Component, seeds_max: u64) -> Bug {
-    Bug { name, seeds_max, is_slow: false, is_in_groups: false, component, is_relevant: |_| true }
+    Bug { name, seeds_max, is_slow: false, scenario: None, component, is_relevant: |_| true }
 }
 
 const fn core(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
@@ -56,7 +56,11 @@ const fn with_damage(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> 
 }
 
 const fn in_groups(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
-    Bug { is_in_groups: true, ..core(name, sabotage, seeds_max) }
+    Bug { scenario: Some(Scenario::Groups), ..core(name, sabotage, seeds_max) }
+}
+
+const fn in_tiering(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
+    Bug { scenario: Some(Scenario::Tiering), ..core(name, sabotage, seeds_max) }
 }
 
 const fn storage(name: &'static str, sabotage: StorageSabotage, seeds_max: u64) -> Bug {
@@ -204,6 +208,15 @@ impl Bug {
         in_groups("do not store acquired records", Sabotage::StoreOnlyAvailable, 50),
         in_groups("acquire locked records", Sabotage::AcquireLockedRecords, 50),
         in_groups("skip dead letters", Sabotage::SkipDeadLetters, 50),
+        in_tiering("delete local records before their upload", Sabotage::DeleteBeforeUpload, 50),
+        in_tiering("upload open transactions", Sabotage::UploadOpenTransactions, 50),
+        in_tiering("lead without the uploaded records", Sabotage::IgnoreRemoteEnd, 200),
+        in_tiering("commit any manifest", Sabotage::CommitAnyManifest, 200),
+        in_tiering("collect garbage by the newest backup", Sabotage::CollectByNewestBackup, 50),
+        in_tiering("keep garbage", Sabotage::KeepGarbage, 50),
+        in_tiering("start replicas without producers", Sabotage::StartWithoutProducers, 100),
+        in_tiering("trust downloaded blocks", Sabotage::TrustBlocks, 50),
+        in_tiering("search only the local log", Sabotage::SearchOnlyLocally, 50),
         core("describe default settings", Sabotage::DescribeDefaults, 50),
         core("ignore acks", Sabotage::IgnoreAcks, 50),
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),

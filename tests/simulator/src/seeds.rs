@@ -10,6 +10,7 @@ use super::coverage::Coverage;
 use super::profile::{Length, Profile};
 use super::sabotage::Bug;
 use super::world::{Outcome, RunOptions, simulate};
+use crate::profile::Scenario;
 use crate::spawn;
 
 /// The combined result of many seeds.
@@ -38,8 +39,8 @@ pub struct SeedsOptions {
     pub length: Length,
     /// If set, only seeds with this number of brokers are run.
     pub brokers: Option<i32>,
-    /// See [`RunOptions::only_groups`].
-    pub only_groups: bool,
+    /// See [`RunOptions::only`].
+    pub only: Option<Scenario>,
     pub threads: usize,
     /// After this many failures, the remaining seeds are skipped.
     pub failures_max: usize,
@@ -80,7 +81,7 @@ pub fn run(options: &SeedsOptions, observer: &Observer) -> Summary {
                 }
                 let how = RunOptions {
                     length: options.length,
-                    only_groups: options.only_groups,
+                    only: options.only,
                     ..RunOptions::default()
                 };
                 let outcome = simulate(seed, how);
@@ -168,8 +169,7 @@ const ROUND_SEEDS: u64 = 100_000;
 /// skips the seeds that are not relevant to the bug.
 #[must_use]
 pub fn search(bug: Bug, from: u64, rounds: u64) -> BugSearch {
-    let options =
-        RunOptions { bug: Some(bug), only_groups: bug.is_in_groups, ..RunOptions::default() };
+    let options = RunOptions { bug: Some(bug), only: bug.scenario, ..RunOptions::default() };
     let is_relevant = |seed: &u64| bug.is_relevant(&Profile::of(*seed, options.length));
     let mut search = BugSearch::default();
     for round in 0..rounds {

@@ -18,8 +18,10 @@ mod disaster;
 mod faults;
 mod frame_order;
 mod groups;
+mod link;
 mod logs;
 mod step;
+mod tiering;
 mod upgrades;
 mod workloads;
 
@@ -33,6 +35,7 @@ use varve_test::simulation::{EventQueue, Random, Simulation, Timing, Trace, pani
 use crate::coverage::{Branch, Coverage};
 use crate::invariants::{CheckResult, Invariants, Violation};
 use crate::machine::Machine;
+use crate::profile::Scenario;
 use crate::profile::{Length, Profile};
 use crate::sabotage::{Armed, Bug};
 use crate::world::connections::Connections;
@@ -154,8 +157,8 @@ pub struct RunOptions {
     pub bug: Option<Bug>,
     /// The length of the run.
     pub length: Length,
-    /// Runs only the cluster with a consumer group and a share group, whatever the profile says.
-    pub only_groups: bool,
+    /// Runs only this cluster, whatever the profile says.
+    pub only: Option<Scenario>,
 }
 
 /// Runs a seed.
@@ -163,7 +166,7 @@ pub struct RunOptions {
 pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
     let _armed = Armed::new(options.bug);
     let mut outcome = Outcome::default();
-    if !options.only_groups {
+    if options.only.is_none() {
         outcome = varve_test::run(tokio::task::unconstrained(async {
             let mut world = World::new(seed, options);
             let ran = world.run().await;
@@ -174,7 +177,21 @@ pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
     let builder = |random: &mut Random| {
         TestCluster::builder().seed(seed).brokers(if random.one_in(2) { 3 } else { 5 })
     };
-    if outcome.violation.is_none() && (profile.has_groups || options.only_groups) {
+    let runs = |scenario, by_default| options.only.map_or(by_default, |only| only == scenario);
+    if outcome.violation.is_none() && runs(Scenario::Tiering, profile.has_tiering) {
+        add_cluster(&mut outcome, options.keeps_lines, async {
+            let cluster = TestCluster::builder()
+                .seed(seed)
+                .brokers(4)
+                .configure(tiering::configure)
+                .start()
+                .await;
+            tiering::run(&cluster, &mut Random::new(seed.rotate_left(48)))
+                .await
+                .map(|()| (Branch::RecordsTiered, totals(&cluster)))
+        });
+    }
+    if outcome.violation.is_none() && runs(Scenario::Groups, profile.has_groups) {
         add_cluster(&mut outcome, options.keeps_lines, async {
             let mut random = Random::new(seed.rotate_left(16));
             let cluster =
@@ -184,7 +201,7 @@ pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
                 .map(|()| (Branch::QueueFinished, totals(&cluster)))
         });
     }
-    if options.only_groups {
+    if options.only.is_some() {
         return outcome;
     }
     if outcome.violation.is_none() && profile.has_disaster {

@@ -9,6 +9,7 @@ mod configs;
 mod partitions;
 mod placement;
 mod security;
+mod tiering;
 mod topics;
 
 pub use brokers::{Fencing, LivenessChange, RegisterBroker, RegisterMember, RemoveBroker};
@@ -20,4 +21,5 @@ pub use security::{
     AlterCredentials, AlterQuotas, AlterRole, CreateAcls, CredentialChange, DeleteAcls,
     NAME_BYTES_MAX, QuotaChanges, SecurityError, check_security_version, is_user_name,
 };
+pub use tiering::{BeginBackup, CommitRemoteLogs, SetBucketOwner, SetLostOffsets};
 pub use topics::{CreatePartitions, CreateTopics, CreatedTopic, DeleteTopics};

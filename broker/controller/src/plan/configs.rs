@@ -2,15 +2,19 @@
 
 use varve_metadata::record::{
     ClusterSettingsRecord, ConfigRecord, ConfigTarget, GroupConfigRecord, MetadataRecord,
+    RemoteLogRecord,
 };
 use varve_metadata::topic_config::{
-    AlterError, ConfigEdit, ConfigMap, ConfigScope, MAINTENANCE, MIN_INSYNC_REPLICAS, StaticConfig,
-    alter_broker_configs, alter_group_configs, alter_topic_configs, broker_config,
+    AlterError, ConfigEdit, ConfigMap, ConfigScope, MAINTENANCE, MIN_INSYNC_REPLICAS,
+    REMOTE_ENABLE, REMOTE_URL, StaticConfig, alter_broker_configs, alter_group_configs,
+    alter_topic_configs, broker_config,
 };
 use varve_metadata::{
-    CONSUMER_OFFSETS, InvalidTopicName, MetadataImage, TRANSACTION_STATE, check_topic_name,
+    CONSUMER_OFFSETS, InvalidTopicName, MetadataImage, TRANSACTION_STATE, TopicImage,
+    check_topic_name,
 };
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::BrokerId;
 
@@ -76,17 +80,19 @@ pub enum ConfigError {
     FixedPartitionCount(String, i32),
     /// The cluster version has no settings of groups.
     #[error(
-        "Settings of groups need cluster version {}. Upgrade all brokers, and run varve cluster \
-         upgrade finalize.",
-        ClusterVersion::GROUPS
+        "This setting needs cluster version {0}. Upgrade all brokers, and run varve cluster upgrade finalize."
     )]
-    NeedsVersion,
+    NeedsVersion(ClusterVersion),
     #[error("A group with settings needs a name of 1 to {GROUP_NAME_BYTES_MAX} bytes.")]
     InvalidGroupName,
     #[error(
         "At most {CONFIGURED_GROUPS_MAX} groups can have settings. Delete those of unused groups."
     )]
     TooManyGroups,
+    #[error(
+        "{REMOTE_URL} cannot change while topic {0} is tiered. Turn tiering off for all topics first."
+    )]
+    BucketInUse(String),
     /// An edit is rejected.
     #[error(transparent)]
     Rejected(#[from] AlterError),
@@ -106,9 +112,10 @@ impl ConfigError {
             | Self::DefaultTopic
             | Self::InvalidGroupName
             | Self::MaintenanceOfAll
+            | Self::BucketInUse(_)
             | Self::FixedPartitionCount(..)
             | Self::NotForOneBroker(_) => ErrorCode::InvalidRequest,
-            Self::NeedsVersion => ErrorCode::UnsupportedVersion,
+            Self::NeedsVersion(_) => ErrorCode::UnsupportedVersion,
             Self::TooManyGroups => ErrorCode::PolicyViolation,
             Self::Rejected(error) => error.code(),
             Self::Unavailable(code, _) => *code,
@@ -125,7 +132,7 @@ pub fn plan_config_change(
     fixed: &StaticConfig,
     change: &ConfigChange,
 ) -> Result<Vec<MetadataRecord>, ConfigError> {
-    let empty = ConfigMap::new();
+    let (empty, mut effects) = (ConfigMap::new(), Vec::new());
     let (target, changes) = match &change.resource {
         ConfigResource::Topic(name) => {
             if name.is_empty() {
@@ -140,6 +147,10 @@ pub fn plan_config_change(
                 if name == CLEANUP_POLICY && value.as_deref() != Some(COMPACT) {
                     return Err(AlterError::NotCompacted.into());
                 }
+            }
+            let is_switched = changes.iter().any(|(name, _)| name == REMOTE_ENABLE);
+            if is_switched && topic.is_tiered() {
+                effects.extend(plan_end_of_tiering(topic));
             }
             (ConfigTarget::Topic(topic.id), changes)
         }
@@ -163,11 +174,12 @@ pub fn plan_config_change(
                 return Err(ConfigError::MaintenanceOfAll);
             }
             check_partition_counts(image, &changes)?;
+            check_bucket(image, &changes)?;
             (ConfigTarget::Cluster, changes)
         }
     };
     let record = |(name, value)| MetadataRecord::Config(ConfigRecord { target, name, value });
-    Ok(changes.into_iter().map(record).collect())
+    Ok(changes.into_iter().map(record).chain(effects).collect())
 }
 
 fn plan_group_change(
@@ -176,7 +188,7 @@ fn plan_group_change(
     edits: &ConfigEdits,
 ) -> Result<Vec<MetadataRecord>, ConfigError> {
     if image.cluster_version() < ClusterVersion::GROUPS {
-        return Err(ConfigError::NeedsVersion);
+        return Err(ConfigError::NeedsVersion(ClusterVersion::GROUPS));
     }
     if !(1..=GROUP_NAME_BYTES_MAX).contains(&group.len()) {
         return Err(ConfigError::InvalidGroupName);
@@ -233,6 +245,30 @@ pub fn plan_cluster_settings(image: &MetadataImage, fixed: &StaticConfig) -> Vec
 fn is_same_on_all_brokers(name: &str) -> bool {
     [MIN_INSYNC_REPLICAS, "min.insync.domains", "write.caching"].contains(&name)
         || broker_config(name).is_some_and(|definition| definition.scope == ConfigScope::Cluster)
+}
+
+/// Pointers name objects in the present bucket.
+fn check_bucket(
+    image: &MetadataImage,
+    changes: &[(String, Option<String>)],
+) -> Result<(), ConfigError> {
+    if !changes.iter().any(|(name, _)| name == REMOTE_URL) {
+        return Ok(());
+    }
+    if image.cluster_version() < ClusterVersion::TIERING {
+        return Err(ConfigError::NeedsVersion(ClusterVersion::TIERING));
+    }
+    let tiered = image.topics().find(|it| it.is_tiered());
+    tiered.map_or(Ok(()), |topic| Err(ConfigError::BucketInUse(topic.name.to_string())))
+}
+
+/// Empties the pointers of a topic that is no longer tiered (KIP-950). The next version rejects running uploads.
+fn plan_end_of_tiering(topic: &TopicImage) -> impl Iterator<Item = MetadataRecord> + '_ {
+    topic.topic_id_partitions().zip(&topic.partitions).map(|(name, it)| {
+        let manifest = ObjectId { version: it.remote.manifest.version + 1, nonce: 0 };
+        let log = RemoteLog { manifest, ..RemoteLog::default() }.starting_at(it.remote.log_start);
+        RemoteLogRecord { topic_id: name.topic_id, partition: name.partition, log }.into()
+    })
 }
 
 fn check_partition_counts(

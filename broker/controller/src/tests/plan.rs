@@ -162,7 +162,7 @@ fn invalid_topic_configurations() {
         "remote.storage.enable",
         Some("true"),
         "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with \
-         remote log storage.",
+         remote log storage. Set remote.storage.url for the cluster first.",
     );
 }
 

@@ -10,6 +10,7 @@ mod configs;
 mod kind;
 mod partitions;
 mod security;
+mod tiering;
 mod topics;
 
 pub use brokers::{
@@ -23,6 +24,9 @@ pub use cluster::{
 pub use configs::{ConfigRecord, ConfigTarget, GroupConfigRecord};
 pub use partitions::{PartitionChangeRecord, PartitionRecord};
 pub use security::{AclRecord, QuotaRecord, RoleMemberRecord, SecretRecord};
+pub use tiering::RemoteLogRecord;
+
+pub use crate::bucket::BucketRecord;
 pub use topics::{RemoveTopicRecord, TopicRecord, TopicsCreatedRecord};
 
 use bytes::Bytes;
@@ -139,6 +143,8 @@ records! {
         Quota(QuotaRecord),
         Secret(SecretRecord),
         GroupConfig(GroupConfigRecord),
+        RemoteLog(RemoteLogRecord),
+        Bucket(BucketRecord),
     }
 }
 

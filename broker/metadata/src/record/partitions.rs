@@ -62,6 +62,7 @@ impl RecordKind for PartitionRecord {
             removing: self.removing.clone(),
             recovery: self.recovery,
             is_pinned: self.is_pinned,
+            remote: Default::default(),
         });
         image.partition_count += 1;
         delta.partitions_created.insert(name);

@@ -12,6 +12,7 @@ use super::describe::ConfigLayers;
 use super::group::group_config;
 use super::topic::topic_config;
 use super::value::{ConfigValue, InvalidValue};
+use super::{broker::REMOTE_URL, topic::REMOTE_ENABLE};
 
 /// The maximum length of a value, as in Kafka.
 const VALUE_BYTES_MAX: usize = 32_767;
@@ -112,12 +113,21 @@ pub enum AlterError {
     /// Two values conflict with each other.
     #[error("conflict topic config setting {0}")]
     Conflict(String),
-    /// The change enables tiered storage, which is not supported.
+    /// The change enables tiered storage, but the cluster has no bucket.
     #[error(
         "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with \
-         remote log storage."
+         remote log storage. Set remote.storage.url for the cluster first."
     )]
     NoTieredStorage,
+    #[error(
+        "A compacted topic cannot be tiered. Use cleanup.policy=delete, or remote.storage.enable=false."
+    )]
+    TieredAndCompacted,
+    #[error(
+        "Turning remote.storage.enable off deletes the records that are only in the bucket. Set \
+         remote.log.delete.on.disable=true to confirm, or remote.log.copy.disable=true to keep them."
+    )]
+    RemoteRecordsKept,
     /// Retention would delete the only record of a group or of a transactional ID.
     #[error("An internal topic needs cleanup.policy=compact, or coordinators lose state.")]
     NotCompacted,
@@ -143,6 +153,8 @@ impl AlterError {
             | Self::TooLong
             | Self::Conflict(_)
             | Self::NotCompacted
+            | Self::TieredAndCompacted
+            | Self::RemoteRecordsKept
             | Self::NoTieredStorage => ErrorCode::InvalidConfig,
         }
     }
@@ -179,12 +191,11 @@ pub fn alter_topic_configs(
         let definition =
             definition.ok_or_else(|| AlterError::UnknownTopicConfig(edit.name.clone()))?;
         let value = definition.normalise(&value).map_err(AlterError::InvalidTopicValue)?;
-        if definition.name == "remote.storage.enable" && value == "true" {
-            return Err(AlterError::NoTieredStorage);
-        }
+
         next.insert(edit.name.clone(), value);
     }
     reject_conflicts(&next, layers)?;
+    check_tiering(current, &next, layers)?;
     Ok(differences(current, &next))
 }
 
@@ -303,6 +314,24 @@ fn reject_duplicates(edits: &[ConfigEdit]) -> Result<(), AlterError> {
         Ok(())
     } else {
         Err(AlterError::DuplicateName)
+    }
+}
+
+fn check_tiering(
+    current: &ConfigMap,
+    next: &ConfigMap,
+    layers: &ConfigLayers<'_>,
+) -> Result<(), AlterError> {
+    let (before, after) = (layers.topic_values(current), layers.topic_values(next));
+    match (before.boolean(REMOTE_ENABLE), after.boolean(REMOTE_ENABLE)) {
+        (false, true) if layers.broker_value(REMOTE_URL).is_none() => {
+            Err(AlterError::NoTieredStorage)
+        }
+        (_, true) if after.has_policy("compact") => Err(AlterError::TieredAndCompacted),
+        (true, false) if !after.boolean("remote.log.delete.on.disable") => {
+            Err(AlterError::RemoteRecordsKept)
+        }
+        _ => Ok(()),
     }
 }
 

@@ -127,7 +127,38 @@ pub const VOTERS_AUTO: &str = "quorum.auto.voters.enable";
 /// The number of voters that the controller keeps.
 pub const VOTER_COUNT: &str = "quorum.voter.count";
 
-static OWN: [ConfigDefinition; 60] = [
+/// The bucket of tiered topics and backups.
+pub const REMOTE_URL: &str = "remote.storage.url";
+/// The longest wait of a record for its upload.
+pub const REMOTE_UPLOAD_INTERVAL: &str = "remote.upload.interval.ms";
+/// The time between two backups of the metadata.
+pub const REMOTE_BACKUP_INTERVAL: &str = "remote.backup.interval.ms";
+
+static OWN: [ConfigDefinition; 63] = [
+    cluster_wide(
+        REMOTE_URL,
+        Text,
+        None,
+        Validator::BucketUrl,
+        "The bucket for tiered topics and for backups of the metadata: s3://BUCKET/PREFIX, \
+         gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY.",
+    ),
+    cluster_wide(
+        REMOTE_UPLOAD_INTERVAL,
+        Long,
+        Some("900000"),
+        Validator::AtLeast(100),
+        "How long the records of a tiered partition wait for enough others to fill a remote \
+         segment, in milliseconds.",
+    ),
+    cluster_wide(
+        REMOTE_BACKUP_INTERVAL,
+        Long,
+        Some("300000"),
+        Validator::AtLeast(100),
+        "How often the controller writes the metadata to the bucket, in milliseconds. Objects are \
+         deleted after twelve backups without them.",
+    ),
     cluster_wide(
         BALANCER_DELAY,
         Long,

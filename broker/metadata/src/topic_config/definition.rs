@@ -91,6 +91,8 @@ pub enum Validator {
     OffsetReset,
     /// Empty, or the name of a topic that starts with `dlq.` (KIP-1191).
     DeadLetterTopic,
+    /// See [`is_bucket_url`](super::is_bucket_url).
+    BucketUrl,
 }
 
 /// How a key can be changed while the broker runs.

@@ -19,19 +19,39 @@ impl ConfigLayers<'_> {
         } else {
             values.unsigned("segment.bytes")
         };
-        let policies = values.list("cleanup.policy");
-        let has_policy = |name: &str| policies.iter().any(|policy| policy == name);
+
         let (compression, compression_level) = compression(&values);
         let is_log_append_time = values.text("message.timestamp.type") == "LogAppendTime";
         let is_paused = self.broker_boolean(CLEANUP_PAUSED);
         let unless_paused = |name, never| if is_paused { never } else { values.integer(name) };
+        let is_tiered = values.boolean(super::REMOTE_ENABLE);
+        let is_upload_disabled = values.boolean(super::REMOTE_COPY_DISABLE);
+        // -2 stands for the limit of the whole log, and -1 for none.
+        let retention = |total: &'static str, local: &str| match (
+            unless_paused(total, -1),
+            values.integer(local),
+        ) {
+            (total, local) if !is_tiered || is_upload_disabled || is_paused || local < 0 => total,
+            (total, local) => {
+                if total < 0 {
+                    local
+                } else {
+                    local.min(total)
+                }
+            }
+        };
         LogConfig {
             segment_bytes,
+            is_tiered,
+            is_upload_disabled,
             segment_ms: values.integer("segment.ms"),
             segment_index_bytes: values.unsigned("segment.index.bytes"),
-            retention_ms: unless_paused("retention.ms", -1),
-            retention_bytes: unless_paused("retention.bytes", -1),
-            cleanup: CleanupPolicy { delete: has_policy("delete"), compact: has_policy("compact") },
+            retention_ms: retention("retention.ms", "local.retention.ms"),
+            retention_bytes: retention("retention.bytes", "local.retention.bytes"),
+            cleanup: CleanupPolicy {
+                delete: values.has_policy("delete"),
+                compact: values.has_policy("compact"),
+            },
             min_cleanable_dirty_ratio: values.double("min.cleanable.dirty.ratio"),
             delete_retention_ms: values.integer("delete.retention.ms"),
             min_compaction_lag_ms: unless_paused("min.compaction.lag.ms", i64::MAX),

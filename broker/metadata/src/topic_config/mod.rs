@@ -33,8 +33,8 @@ pub use alter::{
 pub use broker::{
     BALANCER_DELAY, BALANCER_ENABLE, BROKER_CONFIGS, CLEANUP_PAUSED, EJECTION_ENABLE,
     EJECTION_ROUND_TRIP, EJECTION_SYNC, FOLLOWER_THROTTLE, LEADER_THROTTLE, MAINTENANCE,
-    MOVE_THROTTLE_ENABLE, REPLACEMENT_DELAY, VOTER_COUNT, VOTERS_AUTO, broker_config,
-    is_cluster_setting,
+    MOVE_THROTTLE_ENABLE, REMOTE_BACKUP_INTERVAL, REMOTE_UPLOAD_INTERVAL, REMOTE_URL,
+    REPLACEMENT_DELAY, VOTER_COUNT, VOTERS_AUTO, broker_config, is_cluster_setting,
 };
 pub use cluster_settings::IgnoredSetting;
 pub use definition::{ConfigDefinition, ConfigKind, ConfigScope, Support, Validator};
@@ -43,9 +43,11 @@ pub use group::{GROUP_CONFIGS, GroupValues, group_config};
 pub use min_in_sync::{MIN_INSYNC_REPLICAS, MinInSync};
 pub use offset_reset::OffsetReset;
 pub use static_config::StaticConfig;
-pub use topic::{INTERNAL_SEGMENT_BYTES, TOPIC_CONFIGS, topic_config};
+pub use topic::{
+    INTERNAL_SEGMENT_BYTES, REMOTE_COPY_DISABLE, REMOTE_ENABLE, TOPIC_CONFIGS, topic_config,
+};
 pub use topic_values::TopicValues;
-pub use value::{ConfigValue, InvalidValue};
+pub use value::{ConfigValue, InvalidValue, is_bucket_url};
 
 /// The overrides of one resource: values by name.
 pub type ConfigMap = std::collections::BTreeMap<String, String>;

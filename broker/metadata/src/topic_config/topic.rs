@@ -17,7 +17,11 @@ pub fn topic_config(name: &str) -> Option<&'static ConfigDefinition> {
         .map(|index| &TOPIC_CONFIGS[index])
 }
 
-const NO_TIERING: Support = Support::Ignored("tiered storage is not supported yet");
+/// Whether a topic is tiered.
+pub const REMOTE_ENABLE: &str = "remote.storage.enable";
+/// Whether a tiered topic has stopped its uploads.
+pub const REMOTE_COPY_DISABLE: &str = "remote.log.copy.disable";
+
 const ALWAYS_SYNCED: Support =
     Support::Ignored("every group commit is synced unless write.caching is set");
 const LONG_MAX: &str = "9223372036854775807";
@@ -230,27 +234,21 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
              out-of-sync replicas, as a list of partition:broker, or * for all.",
         )
     },
-    ignored(
-        long(
-            "local.retention.bytes",
-            "-2",
-            -2,
-            Some("log.local.retention.bytes"),
-            "Maximum size of a tiered partition on local disks, in bytes; -2 means \
+    long(
+        "local.retention.bytes",
+        "-2",
+        -2,
+        Some("log.local.retention.bytes"),
+        "Maximum size of a tiered partition on local disks, in bytes; -2 means \
              retention.bytes.",
-        ),
-        NO_TIERING,
     ),
-    ignored(
-        long(
-            "local.retention.ms",
-            "-2",
-            -2,
-            Some("log.local.retention.ms"),
-            "How long segments of a tiered partition are kept on local disks, in milliseconds; -2 \
+    long(
+        "local.retention.ms",
+        "-2",
+        -2,
+        Some("log.local.retention.ms"),
+        "How long segments of a tiered partition are kept on local disks, in milliseconds; -2 \
              means retention.ms.",
-        ),
-        NO_TIERING,
     ),
     long(
         "max.compaction.lag.ms",
@@ -339,32 +337,23 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
             "varve always preallocates segment files, depending on the partition's write rate",
         ),
     ),
-    ignored(
-        boolean(
-            "remote.log.copy.disable",
-            "false",
-            None,
-            "Makes tiered data read-only. No effect without tiered storage.",
-        ),
-        NO_TIERING,
+    boolean(
+        "remote.log.copy.disable",
+        "false",
+        None,
+        "Stops the uploads of a tiered topic. What is in the bucket stays readable.",
     ),
-    ignored(
-        boolean(
-            "remote.log.delete.on.disable",
-            "false",
-            None,
-            "Deletes tiered data when tiering is turned off. No effect without tiered storage.",
-        ),
-        NO_TIERING,
+    boolean(
+        "remote.log.delete.on.disable",
+        "false",
+        None,
+        "Allows turning remote.storage.enable off, which deletes the records that are only in the bucket.",
     ),
-    ignored(
-        boolean(
-            "remote.storage.enable",
-            "false",
-            None,
-            "Copies closed segments to object storage. Not supported yet: true is rejected.",
-        ),
-        NO_TIERING,
+    boolean(
+        "remote.storage.enable",
+        "false",
+        None,
+        "Uploads records to the bucket in remote.storage.url, and keeps only recent ones on the brokers.",
     ),
     ConfigDefinition {
         validator: Validator::Any,

@@ -44,6 +44,12 @@ impl TopicValues<'_> {
         Some(self.integer("leader.election.wait.ms")).filter(|wait_ms| *wait_ms >= 0)
     }
 
+    /// Whether `cleanup.policy` contains this word.
+    #[must_use]
+    pub fn has_policy(&self, name: &str) -> bool {
+        self.list("cleanup.policy").iter().any(|it| it == name)
+    }
+
     /// The value of a boolean key.
     ///
     /// # Panics

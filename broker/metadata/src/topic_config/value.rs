@@ -154,6 +154,9 @@ impl ConfigDefinition {
             {
                 reject("Value must be the name of a topic that starts with dlq.".to_owned())
             }
+            (Validator::BucketUrl, ConfigValue::Text(url)) if !is_bucket_url(url) => reject(
+                "Value must start with s3://, gs://, az:// or file:///, and must not contain credentials".to_owned(),
+            ),
             _ => Ok(()),
         }
     }
@@ -188,4 +191,19 @@ fn are_throttled_replicas(items: &[String]) -> bool {
         })
     };
     matches!(items, [only] if only == "*") || items.iter().all(is_pair)
+}
+
+/// Whether a text names a bucket or a directory. It has no place for credentials, because every user
+/// who may describe the cluster can read it.
+#[must_use]
+pub fn is_bucket_url(text: &str) -> bool {
+    if let Some(directory) = text.strip_prefix("file:///") {
+        return !directory.is_empty() && !directory.contains(char::is_control);
+    }
+    let path = ["s3://", "gs://", "az://"].iter().find_map(|it| text.strip_prefix(it));
+    let is_name = |name: &str| {
+        !matches!(name, "" | "." | "..")
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || "-_.=+".contains(it))
+    };
+    path.is_some_and(|path| path.strip_suffix('/').unwrap_or(path).split('/').all(is_name))
 }

@@ -4,6 +4,7 @@
 //! in the page cache. If any partition needs older records, a blocking thread reads all partitions.
 
 use std::sync::Arc;
+use std::task::Poll;
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::{AbortedTransaction, EpochEndOffset, PartitionData};
@@ -12,6 +13,7 @@ use varve_protocol::wire::{RecordPiece, RecordSet};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::spawn;
 use varve_storage::{AnyDisk, Disk, LogReader, ReadError, ReadSlices};
+use varve_tier::{RemoteError, RemoteReader, RemoteRecords};
 
 use super::session::{MarkedPartition, RequestedPartition};
 use crate::shard::error_codes::read_error;
@@ -24,6 +26,8 @@ pub struct Target {
     pub partition: Result<PartitionHandle, ErrorCode>,
     /// The replica that the client should read from instead, if one is nearer.
     pub nearest: Option<BrokerId>,
+    /// Present if the offset may be in the bucket, and this broker can open that.
+    pub remote: Option<Arc<RemoteReader>>,
 }
 
 /// The limits of a whole fetch.
@@ -36,6 +40,8 @@ pub struct Bounds {
     /// sent to the nearest replica (KIP-392). A client without a rack reached a follower by
     /// mistake, and gets an error.
     pub allows_follower: bool,
+    /// Whether this broker's metadata is known to be recent. Otherwise a missing object may be deleted.
+    pub has_lease: bool,
 }
 
 /// The result of reading some partitions once.
@@ -112,7 +118,7 @@ fn read_one(
     }
     // In this order, so that the response keeps log start ≤ last stable offset ≤ high watermark while
     // these positions move.
-    let log_start = handle.log_start();
+    let log_start = handle.first_offset();
     let last_stable_offset = handle.last_stable_offset();
     let high_watermark = handle.high_watermark();
     let mut data = PartitionData {
@@ -133,6 +139,7 @@ fn read_one(
     }
     if let Some(nearest) = target.nearest
         && requested.fetch_offset <= high_watermark
+        && !is_only_remote(handle, requested.fetch_offset)
     {
         data.preferred_read_replica = nearest.0;
         return data;
@@ -146,6 +153,29 @@ fn read_one(
         Ok((records, aborted)) => {
             data.records = records;
             data.aborted_transactions = bounds.is_read_committed.then_some(aborted);
+        }
+        Err(ReadError::OutOfRange { offset, .. }) if is_only_remote(handle, offset) => {
+            let offsets = offset..upper(handle, bounds);
+            match poll_remote(handle, target.remote.as_ref(), offsets, bytes_max, is_first) {
+                Poll::Pending => {}
+                Poll::Ready(Ok(read)) => {
+                    data.aborted_transactions = bounds
+                        .is_read_committed
+                        .then(|| read.aborted.into_iter().map(aborted_entry).collect());
+                    if !read.batches.is_empty() {
+                        data.records = read.batches.into();
+                    }
+                }
+                Poll::Ready(Err(error)) => {
+                    let code = if handle.is_leader() {
+                        remote_error(error.as_ref(), bounds.has_lease)
+                    } else {
+                        ErrorCode::NotLeaderOrFollower
+                    };
+                    data =
+                        PartitionData { log_start_offset: data.log_start_offset, ..rejected(code) };
+                }
+            }
         }
         Err(error) => {
             handle.report(&error);
@@ -162,6 +192,43 @@ fn read_one(
         }
     }
     data
+}
+
+/// Whether an offset is not deleted, but below the local log.
+pub fn is_only_remote(handle: &PartitionHandle, offset: Offset) -> bool {
+    // A follower can have the start of its leader before it has the pointer.
+    let may_lag = || !handle.is_leader() && handle.config().is_some_and(|it| it.is_tiered);
+    let remote = handle.remote().log;
+    (remote.log_start..handle.log_start()).contains(&offset) && (remote.has_records() || may_lag())
+}
+
+/// Reads from the bucket. While that is pending, the end of the download wakes the partition's watches.
+///
+/// # Errors
+/// `None` if this broker cannot open the bucket, or its pointer lacks the offset for the moment.
+pub fn poll_remote(
+    handle: &PartitionHandle,
+    reader: Option<&Arc<RemoteReader>>,
+    offsets: std::ops::Range<Offset>,
+    bytes_max: usize,
+    at_least_one: bool,
+) -> Poll<Result<RemoteRecords, Option<RemoteError>>> {
+    let at = handle.remote();
+    match reader.filter(|_| at.log.contains(offsets.start)) {
+        Some(reader) => {
+            reader.poll_read(&at, offsets, bytes_max, at_least_one, &handle.waker()).map_err(Some)
+        }
+        None => Poll::Ready(Err(None)),
+    }
+}
+
+/// Clients retry after KAFKA_STORAGE_ERROR, and report CORRUPT_MESSAGE to their users.
+#[must_use]
+pub fn remote_error(error: Option<&RemoteError>, has_lease: bool) -> ErrorCode {
+    match error {
+        Some(error) if error.is_damage() && has_lease => ErrorCode::CorruptMessage,
+        _ => ErrorCode::KafkaStorageError,
+    }
 }
 
 /// If other replicas are in sync, the corrupt records are repaired, and the client should retry.
@@ -214,11 +281,11 @@ fn aborted_transactions(
     if log_start > from {
         return Err(ReadError::OutOfRange { offset: from, log_start, log_end: reader.log_end() });
     }
-    let entry = |aborted: varve_storage::AbortedTransaction| AbortedTransaction {
-        producer_id: aborted.producer_id.0,
-        first_offset: aborted.first_offset.0,
-    };
-    Ok(aborted.into_iter().map(entry).collect())
+    Ok(aborted.into_iter().map(aborted_entry).collect())
+}
+
+fn aborted_entry(aborted: varve_storage::AbortedTransaction) -> AbortedTransaction {
+    AbortedTransaction { producer_id: aborted.producer_id.0, first_offset: aborted.first_offset.0 }
 }
 
 /// Converts the result of a read for a response. The data is in the page cache, because it was just
@@ -239,7 +306,8 @@ fn diverging_epoch(
     handle: &PartitionHandle,
     requested: RequestedPartition,
 ) -> Result<Option<EpochEndOffset>, ErrorCode> {
-    if requested.last_fetched_epoch < 0 {
+    // Uploaded records are never truncated.
+    if requested.last_fetched_epoch < 0 || is_only_remote(handle, requested.fetch_offset) {
         return Ok(None);
     }
     let last_fetched = LeaderEpoch(requested.last_fetched_epoch);

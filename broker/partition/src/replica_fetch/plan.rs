@@ -330,6 +330,7 @@ pub(crate) fn read_response(response: ReplicaFetchedPartition) -> Option<Fetched
         log_start: Offset(response.log_start),
         epoch_start: Offset(response.epoch_start),
         cleaned_end: Offset(response.cleaned_end),
+        producers: response.producers,
     })
 }
 

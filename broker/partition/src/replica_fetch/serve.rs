@@ -12,6 +12,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::replica_fetch::{Divergence, ReplicaFetchedPartition};
 use varve_protocol::messages::{ReplicaFetchRequest, ReplicaFetchResponse};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
+use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::{clock, spawn};
 use varve_storage::{AnyDisk, Disk, LogReader, ReadError, ReadSlices};
 
@@ -281,6 +282,10 @@ impl State {
             let Some(FollowedPartition { handle, .. }) = &self.partitions[slot as usize] else {
                 continue;
             };
+            // Its first response must come from a read.
+            if handle.role().remote.end.0 > 0 && !self.session.has_positions(slot) {
+                continue;
+            }
             let now = positions(handle);
             if let Some(tp) = self.session.update_positions(slot, now, handle.log_end()) {
                 responses.push(accepted(tp, &handle.role(), now));
@@ -299,7 +304,27 @@ fn positions(handle: &PartitionHandle) -> LeaderPositions {
 /// Whether reading the target does not block. If there is nothing to read, it never does.
 fn is_hot(target: &Target) -> bool {
     let (from, reader) = (target.position.fetch_offset, target.handle.reader());
-    from >= reader.log_end() || reader.is_hot(from)
+    (from >= reader.log_end() || reader.is_hot(from))
+        && (target.position.last_fetched_epoch.0 >= 0
+            || !needs_producers(target.position, &target.handle.role(), target.has_positions))
+}
+
+/// Whether the follower has an empty log after uploaded records, whose producers it has never seen. The
+/// first response to its position has their state.
+fn needs_producers(position: FollowerPosition, role: &RoleView, has_positions: bool) -> bool {
+    position.last_fetched_epoch.0 < 0
+        && position.leader_epoch == role.leader_epoch
+        && role.remote.end.0 > 0
+        && !has_positions
+}
+
+/// Where a follower continues that lacks records of the bucket (KIP-1023). It skips all of them, unless it can
+/// continue its log.
+fn remote_start(position: FollowerPosition, role: &RoleView, view: LeaderView) -> Option<Offset> {
+    let must_restart = position.fetch_offset < view.log_start || position.last_fetched_epoch.0 < 0;
+    let end = role.remote.deletable_end(view.log_start);
+    let is_skipped = must_restart && role.remote.has_records() && position.fetch_offset < end;
+    (is_skipped && position.leader_epoch == view.leader_epoch).then(|| end.max(view.log_start))
 }
 
 fn read_all(
@@ -388,7 +413,29 @@ pub(crate) fn read_partition<D: Disk>(
         log_end: reader.log_end(),
     };
     let rejected = |code| ReadOutcome::Response(rejection(tp, code, role.leader_epoch.0));
-    match check_position(view, position, |epoch| reader.end_offset_for_epoch(epoch)) {
+    let out_of_range = |start: Offset| {
+        ReadOutcome::Response(ReplicaFetchedPartition {
+            log_start: start.0,
+            ..rejection(tp, ErrorCode::OffsetOutOfRange, role.leader_epoch.0)
+        })
+    };
+    let confirmation = || {
+        let is_needed = needs_producers(position, role, has_positions)
+            && !sabotage::is_on(Sabotage::StartWithoutProducers);
+        let producers =
+            is_needed.then(|| reader.producers_at(position.fetch_offset, clock::wall())).flatten();
+        ReplicaFetchedPartition {
+            producers: producers.unwrap_or_default(),
+            ..accepted(tp, role, leader_positions)
+        }
+    };
+    let check = check_position(view, position, |epoch| reader.end_offset_for_epoch(epoch));
+    if matches!(check, PositionCheck::OutOfRange | PositionCheck::Records)
+        && let Some(start) = remote_start(position, role, view)
+    {
+        return out_of_range(start);
+    }
+    match check {
         PositionCheck::NotLeader => rejected(ErrorCode::NotLeaderOrFollower),
         PositionCheck::Fenced => rejected(ErrorCode::FencedLeaderEpoch),
         PositionCheck::UnknownEpoch => rejected(ErrorCode::UnknownLeaderEpoch),
@@ -399,14 +446,9 @@ pub(crate) fn read_partition<D: Disk>(
                 ..accepted(tp, role, leader_positions)
             })
         }
-        PositionCheck::OutOfRange => ReadOutcome::Response(ReplicaFetchedPartition {
-            log_start: leader_positions.log_start.0,
-            ..rejection(tp, ErrorCode::OffsetOutOfRange, role.leader_epoch.0)
-        }),
+        PositionCheck::OutOfRange => out_of_range(leader_positions.log_start),
         PositionCheck::Nothing if has_positions => ReadOutcome::Nothing,
-        PositionCheck::Nothing => {
-            ReadOutcome::Positions(accepted(tp, role, leader_positions), leader_positions)
-        }
+        PositionCheck::Nothing => ReadOutcome::Positions(confirmation(), leader_positions),
         PositionCheck::Records => match read(view.log_end) {
             // The records may lack tombstones after the cleaned end of the response. The change
             // marks the partition, so it is read again.
@@ -417,7 +459,7 @@ pub(crate) fn read_partition<D: Disk>(
             Ok(read) => ReadOutcome::Response(ReplicaFetchedPartition {
                 offsets_checksum: read.offsets_checksum.value().into(),
                 records: record_set(read),
-                ..accepted(tp, role, leader_positions)
+                ..confirmation()
             }),
             Err(error) => {
                 if error.is_unexpected() {

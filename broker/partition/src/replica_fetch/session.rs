@@ -83,8 +83,10 @@ impl FetchSession {
     ) -> (u32, bool) {
         if let Some(&slot) = self.slots.get(&partition) {
             let followed = self.at(slot).expect("a slot with a name is taken");
-            // A follower repeats a position if it could not use the response.
+            // A follower repeats a position if it could not use the response. One that has just emptied its
+            // log needs another confirmation.
             if followed.position.leader_epoch != position.leader_epoch
+                || position.last_fetched_epoch.0 < 0
                 || followed.position == position
             {
                 followed.leader_positions = None;
@@ -137,6 +139,11 @@ impl FetchSession {
         let followed = self.at(slot).expect("what is ready is followed");
         followed.is_ready = false;
         Some((slot, followed.position, followed.leader_positions.is_some()))
+    }
+
+    /// Whether the follower has got the leader's positions for its log.
+    pub(crate) fn has_positions(&self, slot: u32) -> bool {
+        self.followed[slot as usize].as_ref().is_some_and(|it| it.leader_positions.is_some())
     }
 
     /// The number of partitions to check.

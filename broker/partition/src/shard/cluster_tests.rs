@@ -67,6 +67,7 @@ fn build(mut builder: BatchBuilder, values: &[&str]) -> ValidatedBatch {
 fn fetched_records(records: Bytes, high_watermark: Offset) -> Fetched {
     let (log_start, epoch_start, cleaned_end) = (Offset(0), Offset(0), Offset(0));
     Fetched::Records {
+        producers: Bytes::new(),
         records,
         offsets_checksum: None,
         high_watermark,
@@ -269,6 +270,7 @@ impl ShardCluster {
             ejected: Vec::new(),
             min_insync_replicas: self.min_in_sync,
             min_insync_domains: self.min_domains,
+            remote: Default::default(),
         }
     }
 

@@ -71,6 +71,9 @@ pub enum Command<A> {
         deadline: MonotonicMs,
         response: A,
     },
+    /// Deletes committed records of a tiered partition from this replica, as far as the bucket has them or
+    /// they are deleted there. It has no response.
+    DeleteLocally { partition: TopicIdPartition, before: Offset },
     /// Returns the state of a log's idempotent producers.
     DescribeProducers { partition: TopicIdPartition, response: A },
     /// Applies the roles that the metadata assigns to partitions. A role that is older than the

@@ -17,9 +17,10 @@ mod pending_deletion;
 mod position;
 mod repair;
 mod replicas;
+mod tiering;
 mod truncation;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pending_deletion::PendingDeletion;
@@ -41,6 +42,7 @@ use super::requests::Requests;
 use crate::shard::partition::{
     Partition, RecoveredLog, ReplicaEffect, WaitingAppend, is_retriable,
 };
+use crate::shard::replica::PartitionRole;
 
 /// The interval between two checks for lagging followers.
 const FOLLOWERS_CHECK_MS: i64 = 500;
@@ -60,6 +62,8 @@ pub struct ShardCore<D: Disk, A> {
     requests: Requests<A>,
     /// Bounded by the requests that are in progress.
     deletions: Vec<PendingDeletion<A>>,
+    /// Leaderships that wait until the log has been reset to the end of the uploaded records.
+    postponed_roles: BTreeMap<TopicIdPartition, PartitionRole>,
     effects: Vec<Effect<A>>,
     followers_checked_at: Option<MonotonicMs>,
     progress_repeated_at: Option<MonotonicMs>,
@@ -83,6 +87,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             unmaintained: BTreeSet::new(),
             requests: Requests::default(),
             deletions: Vec::new(),
+            postponed_roles: BTreeMap::new(),
             effects: Vec::new(),
             followers_checked_at: None,
             progress_repeated_at: None,
@@ -197,6 +202,9 @@ impl<D: Disk, A> ShardCore<D, A> {
             Command::DeleteRecords { partition, before, deadline, response } => {
                 self.on_delete_records(&partition, before, deadline, response);
             }
+            Command::DeleteLocally { partition, before } => {
+                self.on_delete_locally(&partition, before)
+            }
             Command::DescribeProducers { partition, response } => {
                 let producers = self.logs.log(&partition).map(varve_storage::Log::producers);
                 self.respond(response, Outcome::Producers(producers));
@@ -280,7 +288,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
         for tp in &changed {
             if let (Some(partition), Some(log)) = (self.partitions.get(tp), self.logs.log_mut(tp)) {
-                log.set_cleanup_limit(partition.high_watermark());
+                log.set_cleanup_limit(Self::cleanup_limit(partition, log));
                 log.note_high_watermark(partition.high_watermark());
                 log.set_leader(partition.leader().is_some());
             }
@@ -297,6 +305,8 @@ impl<D: Disk, A> ShardCore<D, A> {
             {
                 partition.on_log_start(log_start);
                 self.effects.push(Effect::LogStartAdvanced { partition: *tp });
+                // Followers of tiered partitions apply retention by themselves.
+                self.report_progress(tp);
             }
         }
         jobs
@@ -333,6 +343,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             let unsettled = self.unsettled();
             self.check_followers(&unsettled, now);
             self.retry_log_starts(&unsettled);
+            self.retry_roles(now);
             for tp in &unsettled {
                 self.report_log(tp, now);
             }
@@ -553,6 +564,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         remove_logs: impl FnOnce(&mut LogShard<D>, &[TopicIdPartition]) -> Vec<Result<(), LogSetError>>,
     ) -> Vec<Result<(), LogSetError>> {
         for tp in tps {
+            self.postponed_roles.remove(tp);
             if let Some(mut partition) = self.partitions.remove(tp) {
                 self.effects.push(Effect::Closed { partition: *tp });
                 if partition.is_fetching() {
@@ -579,6 +591,10 @@ impl<D: Disk, A> ShardCore<D, A> {
         log.set_config(Arc::clone(&config));
         if let Some(partition) = self.partitions.get_mut(&tp) {
             partition.on_config(&config);
+            // The settings of a tiered log must not apply beyond the uploaded records.
+            if config.is_tiered {
+                log.set_cleanup_limit(Self::cleanup_limit(partition, log));
+            }
         }
         self.effects.push(Effect::Configured { partition: tp, config });
         self.advance(&tp);

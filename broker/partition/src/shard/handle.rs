@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Wake, Waker};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::RwLock;
@@ -14,6 +15,7 @@ use varve_runtime::Executor;
 use varve_runtime::metrics::{Metrics, TopicMetrics};
 use varve_storage::config::LogConfig;
 use varve_storage::{AnyDisk, LogSetError, ProducerSummary, ReadError, shard_of};
+use varve_tier::RemotePartition;
 
 use super::command::{Command, FollowerLag, NewLog, ProduceError};
 use super::message::{Message, PendingResponse, Responder};
@@ -47,6 +49,12 @@ struct PartitionShared {
     /// The index of the shard.
     shard: usize,
     metrics: OnceLock<Arc<TopicMetrics>>,
+}
+
+impl Wake for PartitionShared {
+    fn wake(self: Arc<Self>) {
+        self.watch.wake();
+    }
 }
 
 /// The way to the shard that owns a partition.
@@ -161,7 +169,37 @@ impl PartitionHandle {
         Offset(self.shared.last_stable.load(Ordering::SeqCst)).max(self.log_start())
     }
 
-    /// The log start offset, which is the first that can be read.
+    /// The first offset that can be read, from any tier.
+    #[must_use]
+    pub fn first_offset(&self) -> Offset {
+        let local_start = self.log_start();
+        self.shared.role.load().remote.first_offset(local_start)
+    }
+
+    /// The part of the partition that is in the bucket.
+    #[must_use]
+    pub fn remote(&self) -> RemotePartition {
+        let role = self.shared.role.load();
+        RemotePartition {
+            name: self.partition(),
+            leader_epoch: role.leader_epoch,
+            log: role.remote,
+        }
+    }
+
+    /// Wakes the tasks that [watch](Self::watch) the partition.
+    #[must_use]
+    pub fn waker(&self) -> Waker {
+        Waker::from(Arc::clone(&self.shared))
+    }
+
+    /// Deletes uploaded records from this replica. It never waits: if the queue is full, nothing happens.
+    pub fn delete_locally(&self, before: Offset) {
+        let command = Command::DeleteLocally { partition: self.partition(), before };
+        let _ = self.shared.queue.try_send(Message::Command(command));
+    }
+
+    /// The first offset on this broker's disk.
     #[must_use]
     pub fn log_start(&self) -> Offset {
         self.shared.reader.log_start()

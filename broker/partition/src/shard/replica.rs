@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use thiserror::Error;
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::{LogReport, Recovery};
 use varve_storage::{DirectoryFailed, OffsetsChecksum};
@@ -45,6 +46,8 @@ pub struct PartitionRole {
     pub min_insync_replicas: usize,
     /// The number of failure domains that the in-sync replicas must cover for `acks=all`.
     pub min_insync_domains: usize,
+    /// What the bucket has of the partition.
+    pub remote: RemoteLog,
 }
 
 impl PartitionRole {
@@ -66,6 +69,7 @@ impl PartitionRole {
             recovery: None,
             min_insync_replicas: 1,
             min_insync_domains: 1,
+            remote: RemoteLog::default(),
         }
     }
 }
@@ -106,6 +110,8 @@ pub struct RoleView {
     /// watermark reaches this offset, earlier leaders may have committed more than this leader
     /// knows (KIP-207).
     pub epoch_start: Offset,
+    /// What the bucket has of the partition. This replica deletes nothing beyond it.
+    pub remote: RemoteLog,
 }
 
 /// The leader epoch of a fetch for a repair. Every replica serves it, whatever its role is.
@@ -145,6 +151,8 @@ pub enum Fetched {
         epoch_start: Offset,
         /// The offset up to which all replicas have compacted their logs, according to the leader.
         cleaned_end: Offset,
+        /// For the empty log of a tiered partition: the state of the producers. Otherwise empty.
+        producers: Bytes,
     },
     /// The follower's last epoch ends at another offset in the leader's log.
     Diverging {
@@ -155,7 +163,7 @@ pub enum Fetched {
     },
     /// The follower's fetch offset is outside the leader's log.
     OutOfRange {
-        /// The leader's log start offset.
+        /// The leader's log start offset, or the end of the uploaded records.
         log_start: Offset,
     },
 }

@@ -22,6 +22,8 @@ pub struct PartitionGauges {
     pub log_end: Offset,
     /// The size of all segments, in bytes.
     pub size_bytes: u64,
+    /// The size of the batches in the bucket.
+    pub remote_bytes: u64,
     pub segments: u64,
     pub leader_epoch: i32,
     pub replicas: u64,
@@ -80,19 +82,27 @@ impl Gauges {
     }
 
     fn write_topics(&self, out: &mut Exposition) {
-        let mut topics: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+        let mut topics: BTreeMap<&str, (u64, u64, u64)> = BTreeMap::new();
         for partition in &self.partitions {
-            let (count, bytes) = topics.entry(&partition.topic).or_default();
+            let (count, bytes, remote_bytes) = topics.entry(&partition.topic).or_default();
             *count += 1;
             *bytes += partition.size_bytes;
+            *remote_bytes += if partition.is_leader { partition.remote_bytes } else { 0 };
         }
         out.family("varve_topic_partitions", Kind::Gauge, "Replicas of the topic on this broker.");
-        for (topic, (count, _)) in &topics {
+        for (topic, (count, ..)) in &topics {
             out.count("varve_topic_partitions", &[("topic", topic)], *count);
         }
-        out.family("varve_topic_size_bytes", Kind::Gauge, "Size of these replicas.");
-        for (topic, (_, bytes)) in &topics {
+        out.family("varve_topic_size_bytes", Kind::Gauge, "Size of these replicas. Leaders also report what is in the bucket, as the tier remote.");
+        for (topic, (_, bytes, remote_bytes)) in &topics {
             out.count("varve_topic_size_bytes", &[("topic", topic), ("tier", "local")], *bytes);
+            if *remote_bytes > 0 {
+                out.count(
+                    "varve_topic_size_bytes",
+                    &[("topic", topic), ("tier", "remote")],
+                    *remote_bytes,
+                );
+            }
         }
     }
 
@@ -189,6 +199,7 @@ mod tests {
 
     fn gauges() -> Gauges {
         let partition = |partition, log_start, high_watermark| PartitionGauges {
+            remote_bytes: 0,
             topic: "orders".into(),
             partition,
             log_start,

@@ -83,8 +83,10 @@ impl Scans {
             let records = backlog.records(Offset(unread.high_watermark));
             let age_ms =
                 backlog.first_timestamp.map(|time| now.wall.0.saturating_sub(time.0).max(0));
-            let time_to_loss_ms =
-                log.config().and_then(|it| log.reader().time_to_loss_ms(&backlog, &it, now.wall));
+            let time_to_loss_ms = log
+                .config()
+                .filter(|it| !it.is_tiered)
+                .and_then(|it| log.reader().time_to_loss_ms(&backlog, &it, now.wall));
             Unread {
                 records,
                 first_offset: backlog.first_offset.map_or(-1, |offset| offset.0),
@@ -141,7 +143,7 @@ fn log_of(logs: &Partitions, position: &ReadPosition) -> Option<PartitionHandle>
 
 /// What the offsets show without the disk. Records that retention has deleted do not count.
 fn by_offsets(log: &PartitionHandle, position: &ReadPosition) -> Unread {
-    let (log_start, last_stable) = (log.log_start().0, log.last_stable_offset().0);
+    let (log_start, last_stable) = (log.first_offset().0, log.last_stable_offset().0);
     let high_watermark = log.high_watermark().0;
     let records = (high_watermark - position.offset.max(log_start)).max(0);
     Unread {

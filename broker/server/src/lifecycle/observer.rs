@@ -140,6 +140,7 @@ impl MonitoredBroker for BrokerMonitor {
             broker.write_replication(&lags, &mut out);
             broker.security.tenants.users.write(&mut out);
             broker.memory.write(&mut out);
+            broker.remote.write_metrics(&mut out);
             broker.metadata.write_quorum(&mut out);
             broker.write_clock(&mut out);
             broker.write_expiries(&mut out);
@@ -233,7 +234,8 @@ impl Broker {
                 partitions.push(PartitionGauges {
                     topic: topic.name.to_string(),
                     partition: name.partition.0,
-                    log_start: handle.log_start(),
+                    log_start: handle.first_offset(),
+                    remote_bytes: handle.remote().log.size_bytes,
                     high_watermark: handle.high_watermark(),
                     log_end: handle.reader().log_end(),
                     size_bytes: handle.reader().size_bytes(),

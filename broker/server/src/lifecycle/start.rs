@@ -31,6 +31,7 @@ use varve_runtime::turns::Turns;
 use varve_runtime::{Resources, ThreadKind, clock, random, with_environment};
 use varve_storage::config::{CompactionMemory, ShardOptions};
 use varve_storage::{DataDir, Disk, RESERVE_BYTES, SpaceLimits};
+use varve_tier::{Bucket, TierLimits};
 
 use super::decommission::until_decommissioned;
 use super::disk_probe::probe_disk;
@@ -54,6 +55,7 @@ use crate::metadata_log::{
     Reconciled, StartedMetadata, count_replica_changes, log_epochs,
 };
 use crate::ports::{ClientPort, InternalPort};
+use crate::remote::RemoteStorage;
 use crate::response_cache::ResponseCache;
 use crate::secrets::Secrets;
 use crate::security::Security;
@@ -81,6 +83,9 @@ pub struct Setup {
     pub admin_password: Option<Secret>,
     pub metadata_observer: Option<Arc<dyn MetadataObserver>>,
     pub shard_observer: Option<Arc<dyn ShardObserver>>,
+    pub tier: TierLimits,
+    /// Replaces the bucket, whatever its URL is.
+    pub bucket: Option<Arc<dyn Bucket>>,
 }
 
 impl Default for Setup {
@@ -93,6 +98,8 @@ impl Default for Setup {
             admin_password: None,
             metadata_observer: None,
             shard_observer: None,
+            tier: TierLimits::default(),
+            bucket: None,
         }
     }
 }
@@ -341,12 +348,18 @@ impl Joined {
         let peers = forwarder.as_ref().map(|forwarder| forwarder.peers().clone());
         let lag =
             LagMeter::new(metadata.clone(), groups.clone(), partitions.clone(), peers.clone());
+        let remote = Arc::new(RemoteStorage::new(
+            metadata.clone(),
+            bound.setup.tier,
+            bound.setup.bucket.clone(),
+        ));
         let shares = ShareContext::new(
             metadata.clone(),
             partitions.clone(),
             groups.clone(),
             peers.clone(),
             Arc::clone(&metrics),
+            Arc::clone(&remote),
         );
         let transactions = TransactionCoordinator::start(
             config,
@@ -370,6 +383,7 @@ impl Joined {
         let (connections, mut closed) = Connections::new();
         let broker = Arc::new(Broker {
             shares: ShareLeader::new(shares, config.groups.share_sessions_max as usize),
+            remote,
             connections,
             fetch_sessions: SessionCache::new(sessions_max, memory.fetch_sessions.clone()),
             metadata_responses: ResponseCache::default(),

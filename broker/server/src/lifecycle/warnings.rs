@@ -57,6 +57,7 @@ impl Broker {
         warnings.extend(self.voter_warning().map(str::to_owned));
         warnings.extend(self.only_replica_warning());
         warnings.extend(self.security.warnings());
+        warnings.extend(self.remote.warnings());
         warnings
     }
 

@@ -20,6 +20,7 @@ use varve_net::peers::{
 use varve_partition::replica_fetch::{FetchLimits, LeaderSession, ReplicationThrottle};
 use varve_partition::shard::{FollowerProgress, Partitions};
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::CommitRemoteLogsRequest;
 use varve_protocol::messages::peer_hello::KnownPeer;
 use varve_protocol::messages::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse, AlterPartitionRequest,
@@ -164,6 +165,7 @@ impl InternalService {
             ApiKey::BrokerRegistration => self.on_registration(peer, incoming),
             ApiKey::BrokerHeartbeat => self.on_heartbeat(peer, incoming),
             ApiKey::AlterPartition => self.on_alter_partition(peer, incoming),
+            ApiKey::CommitRemoteLogs => self.on_commit_remote_logs(peer, incoming),
             ApiKey::AddPartitionsToTxn
             | ApiKey::WriteTxnMarkers
             | ApiKey::StoreWindows
@@ -437,6 +439,20 @@ impl InternalService {
         Ok(later(async move {
             let response = decide::alter_partition(&metadata, request).await;
             respond::<AlterPartitionRequest>(header, &response)
+        }))
+    }
+
+    fn on_commit_remote_logs(
+        &self,
+        peer: PeerIdentity,
+        incoming: IncomingRequest,
+    ) -> Result<Handled, String> {
+        let header = incoming.header;
+        let request: CommitRemoteLogsRequest = incoming.decode()?;
+        let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
+        Ok(later(async move {
+            let response = crate::tiering::decide_commits(&metadata, peer.broker, request).await;
+            respond::<CommitRemoteLogsRequest>(header, &response)
         }))
     }
 

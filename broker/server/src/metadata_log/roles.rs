@@ -101,6 +101,7 @@ fn role(
         recovery: partition.recovery,
         min_insync_replicas: rule.replicas(partition.replication_factor()),
         min_insync_domains: rule.domains(),
+        remote: partition.remote,
     }
 }
 

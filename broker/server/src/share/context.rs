@@ -23,6 +23,7 @@ use varve_storage::AppendOrigin;
 
 use crate::coordinator::groups::GroupCoordinator;
 use crate::metadata_log::MetadataHandle;
+use crate::remote::RemoteStorage;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const UPDATES_MAX: usize = 256;
@@ -31,6 +32,7 @@ const UPDATES_MAX: usize = 256;
 pub(crate) struct ShareContext {
     pub(super) metadata: MetadataHandle,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) remote: Arc<RemoteStorage>,
     partitions: Partitions,
     groups: GroupCoordinator,
     /// `None` in a cluster of one broker.
@@ -55,8 +57,9 @@ impl ShareContext {
         groups: GroupCoordinator,
         peers: Option<Peers>,
         metrics: Arc<Metrics>,
+        remote: Arc<RemoteStorage>,
     ) -> Self {
-        Self { metadata, metrics, partitions, groups, peers, remotes: Mutex::default() }
+        Self { metadata, metrics, partitions, groups, peers, remote, remotes: Mutex::default() }
     }
 
     /// Like [`GroupCoordinator::update_window`], on whichever broker coordinates the group.

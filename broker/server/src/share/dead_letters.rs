@@ -10,6 +10,7 @@ use varve_protocol::records::{
 };
 use varve_protocol::vocabulary::{Offset, TimestampMs};
 use varve_storage::{AnyDisk, LogReader, ReadError};
+use varve_tier::RemoteRecords;
 
 /// Only a single letter makes a larger batch.
 const BATCH_BYTES: usize = 256 << 10;
@@ -24,6 +25,9 @@ pub(super) struct Source {
     pub(super) topic: String,
     pub(super) reader: LogReader<AnyDisk>,
     pub(super) copies_records: bool,
+    /// The first failed record that is not deleted, and its batch if only the bucket has it.
+    pub(super) first: Offset,
+    pub(super) remote: Option<RemoteRecords>,
     /// Of the dead-letter topic.
     pub(super) batch_bytes_max: usize,
 }
@@ -37,7 +41,7 @@ pub(super) fn build(
     now: TimestampMs,
 ) -> Result<(Bytes, Vec<Range<i64>>), ReadError> {
     let (mut originals, read_end) = match source.copies_records {
-        true => read_originals(&source.reader, failed)?,
+        true => read_originals(source, failed)?,
         false => (BTreeMap::new(), i64::MAX),
     };
     let (mut builder, mut bytes, mut covered) =
@@ -86,17 +90,24 @@ pub(super) fn build(
 
 /// The failed records in the next batches, and the offset after those.
 fn read_originals(
-    reader: &LogReader<AnyDisk>,
+    source: &Source,
     failed: &[FailedRecords],
 ) -> Result<(BTreeMap<i64, Record>, i64), ReadError> {
-    let from = Offset(failed[0].offsets.start).max(reader.log_start());
-    let read = reader.read(from, 1, reader.log_end(), true)?;
+    let (reader, from) = (&source.reader, source.first);
+    let (pieces, read_end) = match &source.remote {
+        Some(read) => (vec![read.batches.clone()], read.next_offset),
+        None => {
+            let read = reader.read(from, 1, reader.log_end(), true)?;
+            let pieces: Result<_, _> = read.slices.iter().map(|it| it.bytes()).collect();
+            (
+                pieces.map_err(|source| ReadError::Io { partition: reader.partition(), source })?,
+                read.next_offset,
+            )
+        }
+    };
     let (mut originals, undecodable) =
         (BTreeMap::new(), |source| ReadError::Batch { offset: from, source });
-    for slice in &read.slices {
-        let bytes = slice
-            .bytes()
-            .map_err(|source| ReadError::Io { partition: reader.partition(), source })?;
+    for bytes in pieces {
         for batch in Batches::new(bytes) {
             let batch = batch.map_err(undecodable)?;
             for record in batch
@@ -113,5 +124,5 @@ fn read_originals(
             }
         }
     }
-    Ok((originals, read.next_offset.0))
+    Ok((originals, read_end.0))
 }

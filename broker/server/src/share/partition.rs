@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,6 +14,7 @@ use varve_coordinator::window::{
 use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::OffsetReset;
 use varve_partition::consumer_fetch::read::rejection;
+use varve_partition::consumer_fetch::read::{is_only_remote, poll_remote, remote_error};
 use varve_partition::shard::{PartitionHandle, Waiter, Watch, WatchGuard};
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
@@ -29,6 +31,7 @@ use varve_storage::ReadError;
 use super::context::ShareContext;
 use super::dead_letters::{self, Source};
 use super::read::{self, Wanted};
+use crate::search::search;
 
 const STORE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 const DEAD_LETTER_BACKOFF: Backoff =
@@ -213,13 +216,29 @@ impl SharePartition {
             let reader = self.log.reader().clone();
             let batches = match reader.is_hot(Offset(wanted.offsets.start)) {
                 true => read::read(&reader, &wanted),
-                false => spawn::blocking(move || read::read(&reader, &wanted)).await,
+                false => {
+                    let wanted = wanted.clone();
+                    spawn::blocking(move || read::read(&reader, &wanted)).await
+                }
             };
             let batches = match batches {
                 Ok(batches) => batches,
+                Err(ReadError::OutOfRange { offset, .. }) if is_only_remote(&self.log, offset) => {
+                    let (reader, offsets) = (
+                        self.context.remote.reader(),
+                        offset..Offset(wanted.offsets.end).min(readable_end),
+                    );
+                    match poll_remote(&self.log, reader.as_ref(), offsets, wanted.bytes_max, true) {
+                        Poll::Pending => break,
+                        Poll::Ready(read) => {
+                            let read = read.map_err(|it| remote_error(it.as_ref(), false))?;
+                            read::of_remote(read, &wanted).map_err(|_| ErrorCode::CorruptMessage)?
+                        }
+                    }
+                }
                 // The next update finishes the deleted records.
                 Err(ReadError::OutOfRange { offset, log_start, .. })
-                    if offset < log_start && offset < self.log.log_start() =>
+                    if offset < log_start && offset < self.log.first_offset() =>
                 {
                     continue;
                 }
@@ -288,7 +307,7 @@ impl SharePartition {
         };
         let window = state.window.as_mut()?;
         let version = window.version();
-        window.on_tick(at, self.log.log_start().0);
+        window.on_tick(at, self.log.first_offset().0);
         let result = input(window, at);
         if window.version() != version {
             state.version += 1;
@@ -410,14 +429,14 @@ impl SharePartition {
                 .group_values(&self.group)
                 .text("share.auto.offset.reset"),
         );
-        let ((end, _), reader) = (self.readable_end(), self.log.reader().clone());
+        let (end, _) = self.readable_end();
         match reset.expect("the value was validated") {
-            OffsetReset::Earliest => Ok(reader.log_start()),
+            OffsetReset::Earliest => Ok(self.log.first_offset()),
             OffsetReset::Latest => Ok(end),
             OffsetReset::ByDuration { ms } => {
                 let time = TimestampMs((clock::wall().0 - ms).max(0));
-                let found = spawn::blocking(move || reader.offset_for_timestamp(time, end)).await;
-                Ok(found.map_err(|error| rejection(&self.log, &error))?.map_or(end, |it| it.offset))
+                let found = search(&self.context.remote, &self.log, Some(time), end, false).await?;
+                Ok(found.map_or(end, |it| it.offset))
             }
         }
     }
@@ -536,7 +555,22 @@ impl SharePartition {
         if !is_enabled {
             return Err("the topic lacks errors.deadletterqueue.group.enable=true".to_owned());
         }
+        let copies_records =
+            image.group_values(&self.group).boolean("errors.deadletterqueue.copy.record.enable");
+        let first = Offset(failed[0].offsets.start).max(self.log.first_offset());
+        let remote = match copies_records && is_only_remote(&self.log, first) {
+            true => {
+                let (reader, at) = (self.context.remote.reader(), self.log.remote());
+                let reader = reader
+                    .filter(|_| at.log.contains(first))
+                    .ok_or("the bucket is not available")?;
+                Some(reader.read(&at, first, 1).await.map_err(|it| it.to_string())?)
+            }
+            false => None,
+        };
         let source = Source {
+            remote,
+            first,
             group: self.group.to_string(),
             topic: image
                 .topic_by_id(name.topic_id)
@@ -544,9 +578,7 @@ impl SharePartition {
                 .name
                 .to_string(),
             reader: self.log.reader().clone(),
-            copies_records: image
-                .group_values(&self.group)
-                .boolean("errors.deadletterqueue.copy.record.enable"),
+            copies_records,
             batch_bytes_max: batch_bytes_max.try_into().unwrap_or(0),
         };
         let now = clock::wall();

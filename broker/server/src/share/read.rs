@@ -3,10 +3,11 @@
 use std::ops::Range;
 
 use varve_partition::consumer_fetch::read::record_set;
-use varve_protocol::records::BatchHeader;
+use varve_protocol::records::{BatchError, BatchHeader};
 use varve_protocol::vocabulary::Offset;
 use varve_protocol::wire::RecordSet;
-use varve_storage::{AnyDisk, LogReader, ReadError};
+use varve_storage::{AbortedTransaction, AnyDisk, LogReader, ReadError};
+use varve_tier::RemoteRecords;
 
 #[derive(Clone, Debug)]
 pub(super) struct Wanted {
@@ -45,29 +46,40 @@ pub(super) fn read(reader: &LogReader<AnyDisk>, wanted: &Wanted) -> Result<Batch
                 log_end: reader.log_end(),
             });
         }
-        let is_aborted = |header: &BatchHeader| {
-            let mut own = aborted.iter().filter(|it| it.producer_id == header.producer_id);
-            header.attributes.is_transactional()
-                && own.any(|it| (it.first_offset..it.last_offset).contains(&header.base_offset))
-        };
         let mut deliverable = Vec::new();
         for slice in &read.slices {
             let bytes = slice
                 .bytes()
                 .map_err(|source| ReadError::Io { partition: reader.partition(), source })?;
-            let mut rest = &bytes[..];
-            while !rest.is_empty() {
-                let header = BatchHeader::parse(rest)
-                    .map_err(|source| ReadError::Batch { offset: from, source })?;
-                if !header.attributes.is_control()
-                    && !is_aborted(&header)
-                    && header.record_count > 0
-                {
-                    deliverable.push(header.base_offset.0..header.next_offset().0);
-                }
-                rest = rest.get(header.size()..).unwrap_or_default();
-            }
+            add_deliverable(&bytes, &aborted, &mut deliverable)
+                .map_err(|source| ReadError::Batch { offset: from, source })?;
         }
         Ok(Batches { deliverable, end: read.next_offset.0, records: record_set(read) })
     })
+}
+
+/// Like [`read`], for batches from the bucket.
+pub(super) fn of_remote(read: RemoteRecords, wanted: &Wanted) -> Result<Batches, BatchError> {
+    let (aborted, mut deliverable) =
+        (if wanted.skips_aborted { &read.aborted[..] } else { &[] }, Vec::new());
+    add_deliverable(&read.batches, aborted, &mut deliverable)?;
+    Ok(Batches { deliverable, end: read.next_offset.0, records: read.batches.into() })
+}
+
+fn add_deliverable(
+    mut batches: &[u8],
+    aborted: &[AbortedTransaction],
+    deliverable: &mut Vec<Range<i64>>,
+) -> Result<(), BatchError> {
+    while !batches.is_empty() {
+        let header = BatchHeader::parse(batches)?;
+        let mut own = aborted.iter().filter(|it| it.producer_id == header.producer_id);
+        let is_aborted = header.attributes.is_transactional()
+            && own.any(|it| (it.first_offset..it.last_offset).contains(&header.base_offset));
+        if !header.attributes.is_control() && !is_aborted && header.record_count > 0 {
+            deliverable.push(header.base_offset.0..header.next_offset().0);
+        }
+        batches = batches.get(header.size()..).unwrap_or_default();
+    }
+    Ok(())
 }

@@ -97,7 +97,8 @@ impl State {
                 self.fail(at, asked.token, error);
             }
             ErrorCode::CorruptMessage => {
-                let reason = "the broker reports corrupt data on its disk".to_owned();
+                let reason =
+                    "the broker reports corrupt data on its disk or in its bucket".to_owned();
                 let error = ConsumeError::Corrupt { reason, context: context() };
                 self.fail(at, asked.token, error);
             }

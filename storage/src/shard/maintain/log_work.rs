@@ -14,8 +14,9 @@ use crate::shard::retention::{RetentionInput, SegmentSummary, choose_retention};
 /// decides where the log starts, and nothing expires by a clock that may be wrong.
 pub(super) fn active_rules<D: Disk>(log: &Log<D>, is_clock_trusted: bool) -> Option<LogConfig> {
     let mut config = LogConfig::clone(log.config()?);
-    config.cleanup.delete &=
-        log.cleanup().is_leader() || sabotage::is_on(Sabotage::RetainOnFollowers);
+    config.cleanup.delete &= log.cleanup().is_leader()
+        || config.is_tiered
+        || sabotage::is_on(Sabotage::RetainOnFollowers);
     if !is_clock_trusted {
         config.retention_ms = -1;
         config.max_compaction_lag_ms = i64::MAX;

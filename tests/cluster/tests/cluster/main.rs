@@ -10,6 +10,7 @@ mod lost_rack;
 mod queues;
 mod sick_brokers;
 mod silent_broker;
+mod tiering;
 mod transactions;
 mod waits;
 mod why;

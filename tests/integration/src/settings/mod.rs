@@ -102,6 +102,7 @@ static EFFECTS: &[Effect] = &[
     effect(&[("workers", "12")], has_many_workers, ("false", "true")),
     effect(&[("auto_create_topics", "false")], topic_on_demand, ("made", "unknown")),
     effect(&[("delete_topics", "false")], topic_deletion, ("0", "73")),
+    effect(&[("remote_storage_url", "\"file:///nowhere\"")], tiered_topic, ("40", "0")),
     effect(&[("num_partitions", "5")], default_partitions, ("1", "5")),
     effect(&[("default_replication_factor", "2")], topic_on_demand, ("made", "unknown")),
     effect(&[("node.id", "7")], node_id, ("1", "7")),

@@ -1,6 +1,7 @@
 //! Observations of how topics are created and deleted.
 
 use varve_harness::connection::create_topic_request;
+use varve_protocol::messages::create_topics::CreatableTopicConfig;
 use varve_protocol::messages::delete_topics::DeleteTopicState;
 use varve_protocol::messages::metadata::{MetadataRequestTopic, MetadataResponseTopic};
 use varve_protocol::messages::{DeleteTopicsRequest, MetadataRequest};
@@ -29,6 +30,14 @@ pub(super) fn topic_deletion(trial: &Trial<'_>) -> String {
         ..DeleteTopicsRequest::default()
     };
     call(trial, 6, &request).responses[0].error_code.to_string()
+}
+
+pub(super) fn tiered_topic(trial: &Trial<'_>) -> String {
+    let mut request = create_topic_request(&trial.name, 1, 1);
+    let (name, value) = ("remote.storage.enable".to_owned(), Some("true".to_owned()));
+    request.topics[0].configs.push(CreatableTopicConfig { name, value });
+    request.validate_only = true;
+    call(trial, 7, &request).topics[0].error_code.to_string()
 }
 
 pub(super) fn default_partitions(trial: &Trial<'_>) -> String {

@@ -4,7 +4,6 @@
 //! Raw clients lose and repeat requests, and check the invariants at each response. Consumers of the
 //! client crate share their groups.
 
-mod link;
 mod members;
 mod queue;
 
@@ -17,7 +16,7 @@ use varve_server::lifecycle::Setup;
 use varve_test::TestCluster;
 use varve_test::simulation::Random;
 
-use self::link::{NO_FAULT, Run, SECOND};
+use super::link::{NO_FAULT, Run, SECOND, inject_fault};
 use crate::invariants::{CheckResult, violated};
 
 const FAULTS: u64 = 6;
@@ -53,7 +52,13 @@ pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResu
     let queue = queue::start(&run, shared, random).await;
     for _ in 0..FAULTS {
         sleep(Duration::from_millis(200 + random.below(2_000))).await;
-        inject_fault(cluster, random).await;
+        let roles = [
+            cluster.coordinator_of(members::GROUP),
+            cluster.coordinator_of(queue::GROUP),
+            cluster.leader_of(queue::TOPIC, 0),
+            cluster.controller(),
+        ];
+        inject_fault(cluster, &roles, random).await;
         run.result()?;
     }
     run.end_faults();
@@ -67,42 +72,4 @@ pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResu
         }
     }
     violated("the cluster recovers after the faults end", why_not_converged.unwrap_or_default())
-}
-
-async fn inject_fault(cluster: &TestCluster, random: &mut Random) {
-    let all = cluster.brokers();
-    let roles = [
-        cluster.coordinator_of(members::GROUP),
-        cluster.coordinator_of(queue::GROUP),
-        cluster.leader_of(queue::TOPIC, 0),
-        cluster.controller(),
-    ];
-    let broker = roles[random.index(roles.len())].unwrap_or(all[0]);
-    let lasting = Duration::from_millis(random.below(4_000));
-    match random.below(10) {
-        0 | 1 => cluster.crash(broker),
-        2 => cluster.power_cut(broker),
-        3 | 4 => cluster.stop(broker),
-        5 => cluster.partition(&[broker], &all),
-        6 => cluster.isolate(broker),
-        7 => {
-            cluster.delay_syncs(broker, Duration::from_millis(random.below(400)), lasting);
-            sleep(lasting).await;
-            all.iter().for_each(|broker| cluster.power_cut(*broker));
-        }
-        8 => cluster.delay_links(broker, Duration::from_millis(random.below(1_500)), lasting),
-        _ if cluster.settled().await.is_ok() => {
-            cluster.crash(broker);
-            cluster.erase_disk(broker);
-            cluster.restart(broker);
-            // The promise covers one lost disk at a time.
-            sleep(5 * SECOND).await;
-            while cluster.settled().await.is_err() {}
-        }
-        _ => {}
-    }
-    sleep(lasting).await;
-    cluster.resume(broker);
-    cluster.heal();
-    all.iter().for_each(|broker| cluster.restart(*broker));
 }

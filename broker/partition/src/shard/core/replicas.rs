@@ -29,7 +29,20 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.respond(response, Outcome::LogsChanged(results));
     }
 
-    fn set_role(&mut self, role: PartitionRole, now: Now) -> Result<(), LogSetError> {
+    pub(super) fn set_role(&mut self, role: PartitionRole, now: Now) -> Result<(), LogSetError> {
+        self.postponed_roles.remove(&role.partition);
+        if self.lacks_uploaded(&role) {
+            self.apply_role(PartitionRole { leader: None, ..role.clone() }, now)?;
+            if self.reset_to_remote_end(&role.partition, role.remote.end, now).is_err() {
+                // The disk is full, or has failed.
+                self.postponed_roles.insert(role.partition, role);
+                return Ok(());
+            }
+        }
+        self.apply_role(role, now)
+    }
+
+    fn apply_role(&mut self, role: PartitionRole, now: Now) -> Result<(), LogSetError> {
         let tp = role.partition;
         let epoch = role.leader_epoch;
         if role.replicas.len() == 1 && role.leader == Some(self.settings.broker) {
@@ -129,6 +142,15 @@ impl<D: Disk, A> ShardCore<D, A> {
         let reader = log.reader();
         let follower = partition.follower_mut().ok_or(gone.clone())?;
         let was_reconciled = follower.is_reconciled();
+        let producers = match &fetched {
+            Fetched::Records { producers, .. } => producers.clone(),
+            _ => Bytes::new(),
+        };
+        // Before the response confirms the log: the replica could join the ISR without the producers.
+        if !producers.is_empty() && follower.epoch() == leader_epoch {
+            log.install_producers(&producers, now.wall)?;
+        }
+        let is_tiered = log.config().is_some_and(|it| it.is_tiered);
         let (response, records, cleaned_end) = parse(fetched);
         let end_of = |epoch| reader.end_offset_for_epoch(epoch);
         match follower.on_leader_response(leader_epoch, fetch_offset, response, end_of) {
@@ -143,14 +165,22 @@ impl<D: Disk, A> ShardCore<D, A> {
             }
             Ok(FollowerStep::TruncateTo(end)) => self.truncate_diverged(&tp, end, now)?,
             Ok(FollowerStep::ResetTo(log_start)) => {
-                tracing::warn!(
-                    partition = %tp, log_end = %log.log_end(), leader_log_start = %log_start,
-                    "discarding log that ends before the leader's log start"
-                );
+                let log_end = log.log_end();
+                if is_tiered {
+                    tracing::info!(partition = %tp, %log_end, offset = %log_start, "skipping uploaded records");
+                } else {
+                    tracing::warn!(
+                        partition = %tp, %log_end, leader_log_start = %log_start,
+                        "discarding log that ends before the leader's log start"
+                    );
+                }
                 self.check_committed_end(&tp, log_start)?;
                 self.logs.log_mut(&tp).ok_or(gone.clone())?.reset_to(log_start, now.wall)?;
                 let follower = self.partitions.get_mut(&tp).and_then(Partition::follower_mut);
-                follower.ok_or(gone.clone())?.on_reset_to_leader(log_start);
+                match follower.ok_or(gone.clone())? {
+                    follower if is_tiered => follower.on_reset_unconfirmed(log_start),
+                    follower => follower.on_reset_to_leader(log_start),
+                }
             }
             Ok(FollowerStep::Append) => {
                 check_epochs(&records, leader_epoch)?;

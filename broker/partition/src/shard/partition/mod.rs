@@ -10,6 +10,7 @@ mod rejections;
 mod repair;
 mod waiting;
 
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, MonotonicMs, Offset};
 use varve_replication::{
     AckRule, Assignment, Durability, Effect, FollowerReplica, IsrProposal, LeaderReplica,
@@ -40,6 +41,8 @@ pub struct Partition {
     isr: Vec<BrokerId>,
     /// All replicas in the latest metadata.
     replicas: Vec<BrokerId>,
+    /// The pointer in the latest metadata.
+    remote: RemoteLog,
 }
 
 /// The offsets of a log when its partition is created.
@@ -90,18 +93,19 @@ impl Partition {
             leader: None,
             isr: Vec::new(),
             replicas: Vec::new(),
+            remote: RemoteLog::default(),
         }
     }
 
     /// Applies the role that the metadata assigns.
     pub(crate) fn on_role(&mut self, role: PartitionRole, now: MonotonicMs) -> RoleChange {
-        let (leader, isr) = (role.leader, role.isr.clone());
+        let (leader, isr, remote) = (role.leader, role.isr.clone(), role.remote);
         let replicas = role.replicas.iter().map(|replica| replica.id).collect();
         let candidacy = self.candidacy.with_role(&role, now);
         let change = self.replica.on_assignment(assignment(role), now);
         if change != RoleChange::Stale {
             (self.leader, self.isr, self.replicas) = (leader, isr, replicas);
-            self.candidacy = candidacy;
+            (self.candidacy, self.remote) = (candidacy, remote);
         }
         change
     }
@@ -120,7 +124,12 @@ impl Partition {
             partition_epoch: self.replica.partition_epoch(),
             isr: self.isr.clone(),
             epoch_start,
+            remote: self.remote,
         }
+    }
+
+    pub(crate) fn remote(&self) -> &RemoteLog {
+        &self.remote
     }
 
     pub fn positions(&self) -> &Positions {

@@ -23,7 +23,7 @@ impl Handler for AlterConfigsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let response = context.remotely(respond(&broker.metadata, self)).await;
+        let response = context.remotely(respond(&broker.metadata, Some(broker), self)).await;
         context.note_codes(response.responses.iter().map(|resource| resource.error_code));
         response
     }
@@ -31,6 +31,7 @@ impl Handler for AlterConfigsRequest {
 
 pub(crate) async fn respond(
     metadata: &MetadataHandle,
+    broker: Option<&Broker>,
     request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
     let change = |resource: varve_protocol::messages::alter_configs::AlterConfigsResource| {
@@ -42,7 +43,7 @@ pub(crate) async fn respond(
         }
     };
     let changes = request.resources.into_iter().map(change).collect();
-    let outcomes = apply_changes(metadata, changes, request.validate_only).await;
+    let outcomes = apply_changes(metadata, broker, changes, request.validate_only).await;
     let responses = outcomes.into_iter().map(|outcome| AlterConfigsResourceResponse {
         error_code: outcome.error_code,
         error_message: outcome.error_message,
@@ -56,7 +57,8 @@ impl Handler for IncrementalAlterConfigsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let response = context.remotely(respond_incremental(&broker.metadata, self)).await;
+        let response =
+            context.remotely(respond_incremental(&broker.metadata, Some(broker), self)).await;
         context.note_codes(response.responses.iter().map(|resource| resource.error_code));
         response
     }
@@ -64,6 +66,7 @@ impl Handler for IncrementalAlterConfigsRequest {
 
 pub(crate) async fn respond_incremental(
     metadata: &MetadataHandle,
+    broker: Option<&Broker>,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
     let change = |resource: incremental::AlterConfigsResource| {
@@ -75,7 +78,7 @@ pub(crate) async fn respond_incremental(
         }
     };
     let changes = request.resources.into_iter().map(change).collect();
-    let outcomes = apply_changes(metadata, changes, request.validate_only).await;
+    let outcomes = apply_changes(metadata, broker, changes, request.validate_only).await;
     let responses = outcomes.into_iter().map(|outcome| incremental::AlterConfigsResourceResponse {
         error_code: outcome.error_code,
         error_message: outcome.error_message,

@@ -3,11 +3,17 @@
 
 use std::collections::HashMap;
 
-use varve_controller::{AlterConfigs, ConfigChange, ConfigEdits, ConfigError};
+use varve_controller::plan::plan_config_change;
+use varve_controller::{AlterConfigs, ConfigChange, ConfigEdits, ConfigError, ConfigResource};
+use varve_metadata::record::{ConfigRecord, MetadataRecord};
+use varve_metadata::topic_config::REMOTE_URL;
+use varve_protocol::error_code::ErrorCode;
 
 use super::config_resource::{ResourceError, parse_resource};
+use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::metadata_log::MetadataHandle;
+use crate::tiering::check_bucket;
 
 /// The changes of one resource in a request.
 pub(crate) struct ResourceChange {
@@ -25,8 +31,10 @@ pub(crate) struct ResourceOutcome {
 }
 
 /// Applies the changes of each resource independently. The results have the order of the request.
+/// `broker` tests a new bucket first.
 pub(crate) async fn apply_changes(
     metadata: &MetadataHandle,
+    broker: Option<&Broker>,
     resources: Vec<ResourceChange>,
     validate_only: bool,
 ) -> Vec<ResourceOutcome> {
@@ -45,6 +53,10 @@ pub(crate) async fn apply_changes(
             edits.and_then(|edits| {
                 Ok(ConfigChange { resource: parse_resource(kind, &name)?, edits })
             })
+        };
+        let change = match (change, broker) {
+            (Ok(change), Some(broker)) => test_bucket(broker, &change).await.map(|()| change),
+            (change, _) => change,
         };
         let outcome = match change {
             Ok(change) => {
@@ -73,6 +85,28 @@ pub(crate) async fn apply_changes(
         }
     }
     outcomes
+}
+
+async fn test_bucket(broker: &Broker, change: &ConfigChange) -> Result<(), ResourceError> {
+    if change.resource != ConfigResource::Cluster {
+        return Ok(());
+    }
+    // Only a valid change has records, and only for the values that differ.
+    let planned = plan_config_change(&broker.metadata.committed(), broker.metadata.fixed(), change);
+    for record in planned.unwrap_or_default() {
+        if let MetadataRecord::Config(ConfigRecord { name, value: Some(url), .. }) = record
+            && name == REMOTE_URL
+        {
+            let explain = |error| {
+                ConfigError::Unavailable(
+                    ErrorCode::InvalidConfig,
+                    format!("Cannot use {url}: {error}"),
+                )
+            };
+            check_bucket(broker, &url).await.map_err(explain)?;
+        }
+    }
+    Ok(())
 }
 
 fn failed(kind: i8, name: String, error: &ResourceError) -> ResourceOutcome {

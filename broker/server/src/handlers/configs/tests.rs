@@ -78,7 +78,7 @@ fn messages_fit_every_version() {
             resources: vec![replace(2, "odd-a", &[(&long, Some("1"))])],
             validate_only: false,
         };
-        let response = alter_configs::respond(&handle, request).await;
+        let response = alter_configs::respond(&handle, None, request).await;
         let message = response.responses[0].error_message.clone().unwrap();
         assert!(message.starts_with("Unknown topic config name: ä") && message.len() < 2_100);
     });
@@ -132,7 +132,7 @@ fn configurations_are_replaced() {
         let respond = async |resource| {
             let request =
                 alter::AlterConfigsRequest { resources: vec![resource], validate_only: false };
-            let response = alter_configs::respond(&handle, request).await;
+            let response = alter_configs::respond(&handle, None, request).await;
             let reported = &response.responses[0];
             (reported.error_code, reported.error_message.clone())
         };
@@ -179,7 +179,7 @@ fn configurations_are_edited() {
         };
         let respond = async |resources, validate_only| {
             let request = incremental::IncrementalAlterConfigsRequest { resources, validate_only };
-            let response = alter_configs::respond_incremental(&handle, request).await;
+            let response = alter_configs::respond_incremental(&handle, None, request).await;
             let reported = response.responses.into_iter();
             reported
                 .map(|reported| (reported.error_code, reported.error_message))

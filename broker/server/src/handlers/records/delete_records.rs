@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use varve_partition::leadership::leader_partition;
+use varve_partition::shard::PartitionHandle;
 use varve_partition::shard::StartedDeletion;
 use varve_partition::shard::error_codes::delete_records_error;
 use varve_protocol::error_code::ErrorCode;
@@ -17,9 +18,12 @@ use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicIdPartition};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::tiering::commit_start;
 
 /// Stands for the high watermark.
 const HIGH_WATERMARK: i64 = -1;
+/// The controller gets this long for a tiered partition, whatever the request says.
+const COMMIT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 impl Handler for DeleteRecordsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
@@ -42,13 +46,25 @@ impl Handler for DeleteRecordsRequest {
             let mut partitions = Vec::with_capacity(begun.len());
             for (partition_index, started) in begun {
                 let result = match started {
-                    Ok(started) => started.wait().await.map_err(|error| {
-                        tracing::info!(
-                            topic = name, partition = partition_index, %error,
-                            "failed to delete records"
-                        );
-                        delete_records_error(&error)
-                    }),
+                    Ok((handle, before, started)) => match started.wait().await {
+                        Ok(local_start) => {
+                            let committing =
+                                commit_start(broker, &handle, before.unwrap_or(local_start));
+                            let committed =
+                                tokio::time::timeout(timeout.max(COMMIT_TIMEOUT_MIN), committing)
+                                    .await;
+                            committed
+                                .unwrap_or(Err(ErrorCode::RequestTimedOut))
+                                .map(|()| handle.remote().log.first_offset(local_start))
+                        }
+                        Err(error) => {
+                            tracing::info!(
+                                topic = name, partition = partition_index, %error,
+                                "failed to delete records"
+                            );
+                            Err(delete_records_error(&error))
+                        }
+                    },
                     Err(code) => Err(code),
                 };
                 if let Err(code) = result {
@@ -71,7 +87,7 @@ async fn begin(
     topic: &str,
     wanted: &DeleteRecordsPartition,
     timeout: Duration,
-) -> Result<StartedDeletion, ErrorCode> {
+) -> Result<(PartitionHandle, Option<Offset>, StartedDeletion), ErrorCode> {
     let unknown = ErrorCode::UnknownTopicOrPartition;
     let handle = {
         let image = broker.metadata.load();
@@ -94,5 +110,5 @@ async fn begin(
         offset => Some(Offset(offset)),
     };
     let started = handle.start_deletion(before, timeout).await;
-    started.map_err(|error| delete_records_error(&error))
+    Ok((handle, before, started.map_err(|error| delete_records_error(&error))?))
 }

@@ -60,6 +60,7 @@ impl Handler for FetchRequest {
             is_read_committed: isolation == IsolationLevel::ReadCommitted
                 && !sabotage::is_on(Sabotage::IgnoreIsolationLevel),
             allows_follower: !self.rack_id.is_empty(),
+            has_lease: broker.is_up_to_date(),
         };
         let rack = std::mem::take(&mut self.rack_id);
         let conditions = ReadConditions {
@@ -160,7 +161,11 @@ fn find_targets(
             session.keep_watch(slot, handle.watch(session.waiter(), slot));
         }
         let nearest = partition.as_ref().ok().and_then(|handle| nearest(&image, handle, rack));
-        Target { marked, partition, nearest }
+        let is_tiered = partition
+            .as_ref()
+            .is_ok_and(|it| it.remote().log.contains(marked.requested.fetch_offset));
+        let remote = is_tiered.then(|| broker.remote.reader()).flatten();
+        Target { marked, partition, nearest, remote }
     };
     partitions.into_iter().map(target).collect()
 }

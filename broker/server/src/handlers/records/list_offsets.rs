@@ -2,10 +2,9 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use varve_partition::leadership::leader_partition;
-use varve_partition::shard::PartitionHandle;
-use varve_partition::shard::error_codes::read_error;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
@@ -14,27 +13,28 @@ use varve_protocol::messages::list_offsets::{
 use varve_protocol::vocabulary::{
     IsolationLevel, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicIdPartition,
 };
-use varve_runtime::spawn;
-use varve_storage::{ReadError, TimestampOffset};
+use varve_runtime::clock;
+use varve_storage::TimestampOffset;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::search::search;
 
 /// The end of the records that a consumer with this isolation level can read.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 /// The record with the latest timestamp (KIP-734).
 const MAX_TIMESTAMP: i64 = -3;
-/// The first offset in local storage (KIP-405). Same as `EARLIEST`, because varve has no remote
-/// storage.
+/// The first offset on the leader's disk (KIP-405).
 const EARLIEST_LOCAL: i64 = -4;
-/// The last offset in remote storage (KIP-1005). There is none.
+/// The last offset in remote storage (KIP-1005).
 const LATEST_TIERED: i64 = -5;
-/// The first offset that is not in remote storage yet (KIP-1023). Same as `EARLIEST`.
+/// The first offset that is not in remote storage yet (KIP-1023).
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// The first version whose clients support OFFSET_NOT_AVAILABLE.
 const OFFSET_NOT_AVAILABLE_VERSION_MIN: i16 = 5;
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Handler for ListOffsetsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
@@ -57,6 +57,9 @@ impl Handler for ListOffsetsRequest {
         if asked.any(|partition| partition.timestamp == LATEST) {
             context.remotely(broker.until_up_to_date()).await;
         }
+        // Older versions have no timeout (KIP-1075).
+        let timeout = u64::try_from(self.timeout_ms).ok().filter(|ms| *ms > 0);
+        let deadline = clock::now() + timeout.map_or(SEARCH_TIMEOUT, Duration::from_millis);
         let mut topics = Vec::with_capacity(self.topics.len());
         for topic in &self.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
@@ -72,7 +75,7 @@ impl Handler for ListOffsetsRequest {
                     }
                     _ => match isolation {
                         Ok(isolation) => {
-                            find(broker, context, &topic.name, partition, isolation).await
+                            find(broker, context, &topic.name, partition, isolation, deadline).await
                         }
                         Err(code) => Err(code),
                     },
@@ -117,6 +120,7 @@ async fn find(
     topic: &str,
     wanted: &ListOffsetsPartition,
     isolation: IsolationLevel,
+    deadline: Instant,
 ) -> Result<TimestampOffset, ErrorCode> {
     let unknown = ErrorCode::UnknownTopicOrPartition;
     let handle = {
@@ -144,26 +148,35 @@ async fn find(
         offset: Offset(-1),
         leader_epoch: LeaderEpoch(-1),
     };
+    let (remote, first_offset) = (handle.remote().log, handle.first_offset());
+    // The epochs of the bucket are left out, so that these offsets are available without it.
+    let at = |offset| {
+        let otherwise = if offset < handle.log_start() { nothing.leader_epoch } else { epoch };
+        TimestampOffset {
+            offset,
+            leader_epoch: handle.reader().epoch_at(offset).unwrap_or(otherwise),
+            ..nothing
+        }
+    };
     match wanted.timestamp {
         LATEST if !is_current => Err(not_available),
         // A partitioned leader does not know what its successor has appended.
         LATEST if !broker.is_up_to_date() => Err(ErrorCode::NotLeaderOrFollower),
         LATEST => Ok(TimestampOffset { offset: upper, leader_epoch: epoch, ..nothing }),
-        EARLIEST | EARLIEST_LOCAL | EARLIEST_PENDING_UPLOAD => {
-            let offset = handle.log_start();
-            let leader_epoch = handle.reader().epoch_at(offset).unwrap_or(epoch);
-            Ok(TimestampOffset { offset, leader_epoch, ..nothing })
-        }
+        EARLIEST => Ok(at(first_offset)),
+        EARLIEST_LOCAL => Ok(at(first_offset.max(handle.log_start()))),
+        EARLIEST_PENDING_UPLOAD => Ok(at(first_offset.max(remote.end))),
+        LATEST_TIERED if remote.has_records() => Ok(TimestampOffset {
+            offset: Offset(remote.end.0 - 1),
+            leader_epoch: remote.end_epoch,
+            ..nothing
+        }),
         LATEST_TIERED => Ok(nothing),
         timestamp => {
-            let partition = handle.partition();
-            let found = search(handle, timestamp, upper).await.map_err(|error| {
-                tracing::warn!(
-                    %partition, timestamp, %error,
-                    "failed to find the offset for a timestamp"
-                );
-                read_error(&error)
-            })?;
+            let wanted = (timestamp != MAX_TIMESTAMP).then_some(TimestampMs(timestamp));
+            let searching = search(&broker.remote, &handle, wanted, upper, broker.is_up_to_date());
+            let found = context.remotely(tokio::time::timeout_at(deadline.into(), searching)).await;
+            let found = found.map_err(|_| ErrorCode::RequestTimedOut)??;
             match found {
                 Some(found) if is_current || timestamp != MAX_TIMESTAMP => Ok(found),
                 None if is_current => Ok(nothing),
@@ -171,22 +184,6 @@ async fn find(
             }
         }
     }
-}
-
-/// Looks up a record by timestamp. Runs on a blocking thread, because it reads from disk.
-async fn search(
-    handle: PartitionHandle,
-    timestamp: i64,
-    upper: Offset,
-) -> Result<Option<TimestampOffset>, ReadError> {
-    spawn::blocking(move || {
-        if timestamp == MAX_TIMESTAMP {
-            handle.reader().max_timestamp(upper)
-        } else {
-            handle.reader().offset_for_timestamp(TimestampMs(timestamp), upper)
-        }
-    })
-    .await
 }
 
 /// Checks that the version supports the special timestamp. Each one was added in a certain version,

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use varve_partition::consumer_fetch::read::is_only_remote;
 use varve_partition::leadership::leader_partition;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::offset_for_leader_epoch::{
@@ -22,13 +23,14 @@ impl Handler for OffsetForLeaderEpochRequest {
         let is_replica = self.replica_id >= 0;
         let mut topics = Vec::with_capacity(self.topics.len());
         for topic in self.topics {
-            let partitions = topic.partitions.iter().map(|wanted| {
+            let mut partitions = Vec::with_capacity(topic.partitions.len());
+            for wanted in &topic.partitions {
                 let found = match is_replica {
                     true => Err(ErrorCode::ClusterAuthorizationFailed),
-                    false => find(broker, &topic.topic, wanted),
+                    false => find(broker, &topic.topic, wanted).await,
                 };
                 let partition = wanted.partition;
-                match found {
+                partitions.push(match found {
                     Ok((epoch, end)) => EpochEndOffset {
                         partition,
                         leader_epoch: epoch.0,
@@ -40,22 +42,21 @@ impl Handler for OffsetForLeaderEpochRequest {
                         let error_code = code.code();
                         EpochEndOffset { partition, error_code, ..EpochEndOffset::default() }
                     }
-                }
-            });
-            let partitions = partitions.collect();
+                });
+            }
             topics.push(OffsetForLeaderTopicResult { topic: topic.topic, partitions });
         }
         OffsetForLeaderEpochResponse { topics, ..OffsetForLeaderEpochResponse::default() }
     }
 }
 
-fn find(
+async fn find(
     broker: &Broker,
     topic: &str,
     wanted: &OffsetForLeaderPartition,
 ) -> Result<(LeaderEpoch, Offset), ErrorCode> {
     let unknown = ErrorCode::UnknownTopicOrPartition;
-    let image = broker.metadata.load();
+    let image = broker.metadata.image();
     let topic_id = image.topic_id(topic).ok_or(unknown)?;
     let partition = PartitionIndex(wanted.partition);
     let name = TopicIdPartition { topic_id, partition };
@@ -68,5 +69,17 @@ fn find(
         return Ok((epoch, end));
     }
     let undefined = (LeaderEpoch(-1), Offset(-1));
-    Ok(handle.reader().end_offset_for_epoch(epoch).unwrap_or(undefined))
+    let local = handle.reader().end_offset_for_epoch(epoch).unwrap_or(undefined);
+    // The local log knows the end of every epoch from its first one on.
+    let is_older =
+        handle.reader().epochs().first().is_some_and(|first| (0..first.epoch.0).contains(&epoch.0));
+    let at = handle.remote();
+    if !is_older || !is_only_remote(&handle, at.log.log_start) {
+        return Ok(local);
+    }
+    let tier = broker.remote.tier().ok_or(ErrorCode::KafkaStorageError)?;
+    let reader = Arc::clone(&tier.reader);
+    let found = tier.run(async move { reader.end_of_epoch(&at, epoch).await }).await;
+    let (epoch, end) = found.map_err(|_| ErrorCode::KafkaStorageError)?;
+    Ok((epoch, end.unwrap_or(local.1)))
 }

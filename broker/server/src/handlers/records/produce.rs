@@ -403,7 +403,7 @@ fn partition_response(
             index,
             error_code: error.code(version).code(),
             base_offset: -1,
-            log_start_offset: handle.log_start().0,
+            log_start_offset: handle.first_offset().0,
             error_message: Some(error.to_string()),
             ..PartitionProduceResponse::default()
         },

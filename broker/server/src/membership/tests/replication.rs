@@ -380,6 +380,7 @@ impl ThreeBrokers {
                 ejected: Vec::new(),
                 min_insync_replicas: 1,
                 min_insync_domains: 1,
+                remote: Default::default(),
             };
             metadata.roles.lock().insert(tp(partition), role);
         }

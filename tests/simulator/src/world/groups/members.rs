@@ -21,8 +21,8 @@ use varve_protocol::messages::offset_commit::{
 use varve_protocol::messages::{ConsumerGroupHeartbeatRequest, OffsetCommitRequest};
 use varve_test::simulation::Random;
 
-use super::link::{Link, Run, SECOND};
 use crate::spawn;
+use crate::world::link::{Link, Run, SECOND};
 
 pub(super) const GROUP: &str = "readers";
 pub(super) const TOPIC: &str = "read";

@@ -22,9 +22,9 @@ use varve_protocol::messages::share_fetch::{
 use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
 use varve_test::simulation::Random;
 
-use super::link::{Link, NO_FAULT, Run, SECOND};
 use crate::invariants::CheckResult;
 use crate::spawn;
+use crate::world::link::{Link, NO_FAULT, Run, SECOND};
 
 pub(super) const GROUP: &str = "workers";
 pub(super) const TOPIC: &str = "jobs";

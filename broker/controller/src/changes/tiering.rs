@@ -1,0 +1,163 @@
+//! Requests that concern the bucket. The commit of a pointer is the only fence for uploads: a replaced
+//! leader can only create objects that nothing refers to.
+
+use std::ops::Range;
+
+use varve_metadata::MetadataImage;
+use varve_metadata::record::{BucketRecord, RemoteLogRecord};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::commit_remote_logs::{RemoteCommit, RemoteLog};
+use varve_protocol::release::ClusterVersion;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, Offset, TopicIdPartition};
+use varve_replication::sabotage::{self, Sabotage};
+
+use crate::change::{Change, ChangeError};
+use crate::planning::Planning;
+
+/// A leader has uploaded records, or deletes some.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CommitRemoteLogs {
+    pub leader: BrokerId,
+    /// Of its registration.
+    pub epoch: Option<BrokerEpoch>,
+    pub commits: Vec<RemoteCommit>,
+}
+
+impl Change for CommitRemoteLogs {
+    type Outcome = Vec<Result<(), ErrorCode>>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        require_version(planning.image)?;
+        planning.reason = "the leader has moved pointers into the bucket".to_owned();
+        let commit = |commit: &RemoteCommit| {
+            let (old, log) = self.check(planning.image, commit)?;
+            let record =
+                RemoteLogRecord { topic_id: commit.topic_id, partition: commit.partition, log };
+            planning.apply(Vec::from_iter((log != old).then(|| record.into())));
+            Ok(())
+        };
+        Ok(self.commits.iter().map(commit).collect())
+    }
+}
+
+impl CommitRemoteLogs {
+    /// Returns the present pointer and the next one.
+    fn check(
+        &self,
+        image: &MetadataImage,
+        commit: &RemoteCommit,
+    ) -> Result<(RemoteLog, RemoteLog), ErrorCode> {
+        let topic = image.topic_by_id(commit.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
+        let partition =
+            topic.partition(commit.partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+        let (old, new) = (partition.remote, commit.log);
+        let is_upload = new.manifest.version > 0;
+        if is_upload && sabotage::is_on(Sabotage::CommitAnyManifest) {
+            return Ok((old, new));
+        }
+        if image.broker(self.leader).is_none_or(|it| Some(it.epoch) != self.epoch) {
+            return Err(ErrorCode::StaleBrokerEpoch);
+        }
+        if partition.leader != Some(self.leader) || partition.leader_epoch != commit.leader_epoch {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        if !topic.is_tiered() {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        let next = if !is_upload {
+            old
+        } else if new.manifest == old.manifest {
+            RemoteLog { size_bytes: new.size_bytes, ..old }
+        } else if new.manifest.version == old.manifest.version + 1
+            && !image.bucket().owned_url.is_empty()
+        {
+            RemoteLog { lost_start: old.lost_start, lost_end: old.lost_end, ..new }
+        } else {
+            return Err(ErrorCode::InvalidUpdateVersion);
+        };
+        let next = next.starting_at(old.log_start.max(new.log_start));
+        if next.end < old.end { Err(ErrorCode::InvalidRequest) } else { Ok((old, next)) }
+    }
+}
+
+/// The result of an audit: which offsets of a partition the bucket lacks. Replicas keep their copies of them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SetLostOffsets {
+    pub name: TopicIdPartition,
+    pub lost: Range<Offset>,
+}
+
+impl Change for SetLostOffsets {
+    type Outcome = ();
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
+        require_version(planning.image)?;
+        if let Some(old) = planning.image.partition(&self.name).map(|it| it.remote) {
+            let log = RemoteLog { lost_start: self.lost.start, lost_end: self.lost.end, ..old };
+            let record = RemoteLogRecord {
+                topic_id: self.name.topic_id,
+                partition: self.name.partition,
+                log,
+            };
+            planning.reason = "the controller has listed the objects of a partition".to_owned();
+            planning.apply(Vec::from_iter((log != old).then(|| record.into())));
+        }
+        Ok(())
+    }
+}
+
+/// Precedes a backup. Its outcome is the image to store. That is committed, so it is newer than all that the
+/// controller has seen in the bucket before. `None` if the newest backup is ahead of the metadata.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BeginBackup {
+    /// [`BucketRecord::sequence`] in the newest backup.
+    pub newest_sequence: u64,
+}
+
+impl Change for BeginBackup {
+    type Outcome = Option<MetadataImage>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        require_version(planning.image)?;
+        let bucket = planning.image.bucket().clone();
+        if bucket.sequence < self.newest_sequence {
+            return Ok(None);
+        }
+        planning.reason = "a backup is due".to_owned();
+        planning.apply(vec![BucketRecord { sequence: bucket.sequence + 1, ..bucket }.into()]);
+        Ok(Some(planning.image.clone()))
+    }
+}
+
+/// Allows or stops the uploads of all brokers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SetBucketOwner {
+    /// The URL of the bucket that the cluster owns, or why it must not use its bucket.
+    pub owned: Result<String, String>,
+}
+
+impl Change for SetBucketOwner {
+    type Outcome = ();
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
+        require_version(planning.image)?;
+        let (owned_url, problem) = match self.owned {
+            Ok(url) => (url, String::new()),
+            Err(problem) => (String::new(), problem),
+        };
+        let record =
+            BucketRecord { sequence: planning.image.bucket().sequence, owned_url, problem };
+        if record != *planning.image.bucket() {
+            planning.reason = "the controller has checked the bucket".to_owned();
+            planning.apply(vec![record.into()]);
+        }
+        Ok(())
+    }
+}
+
+fn require_version(image: &MetadataImage) -> Result<(), ChangeError> {
+    match image.cluster_version() >= ClusterVersion::TIERING {
+        true => Ok(()),
+        false => Err(ChangeError::NeedsVersion(ClusterVersion::TIERING)),
+    }
+}

@@ -1,0 +1,263 @@
+//! This broker's access to the bucket of the cluster. Its thread starts when a bucket is first needed.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use varve_metadata::topic_config::REMOTE_URL;
+use varve_protocol::vocabulary::{MonotonicMs, Offset};
+use varve_runtime::metrics::{Exposition, Gauge, Kind, seconds};
+use varve_runtime::spawn::Thread;
+use varve_runtime::{Executor, ThreadKind, clock};
+use varve_tier::{Bucket, RemoteReader, Store, TierLimits, TierMetrics, open_bucket};
+
+use crate::metadata_log::MetadataHandle;
+
+/// How long the failure to open a bucket is remembered.
+const REOPEN_BACKOFF_MS: i64 = 5_000;
+/// A failure is a warning once it has lasted this long.
+const WARNING_DELAY_MS: i64 = 10_000;
+/// The damaged partitions that get their own warning.
+const NAMED_LOSSES_MAX: usize = 10;
+
+#[derive(Debug)]
+pub(crate) struct RemoteStorage {
+    metadata: MetadataHandle,
+    pub(crate) limits: TierLimits,
+    /// Replaces the bucket of every URL.
+    simulated: Option<Arc<dyn Bucket>>,
+    metrics: Arc<TierMetrics>,
+    /// Of the partitions that this broker leads: what waits for its upload, and for how long it is overdue.
+    pub(crate) lag_bytes: Gauge,
+    pub(crate) overdue_ms: Gauge,
+    /// While this broker is the controller: the time since the last backup.
+    pub(crate) backup_age_ms: Gauge,
+    /// Held for a copy, or while a bucket is opened, which sends no request.
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    thread: Option<Thread>,
+    opened: Option<(String, Result<Arc<Tier>, String>, MonotonicMs)>,
+    /// By activity: since when it has failed, and the last reason.
+    failures: BTreeMap<&'static str, (MonotonicMs, String)>,
+}
+
+/// An open bucket.
+#[derive(Debug)]
+pub(crate) struct Tier {
+    pub(crate) url: String,
+    pub(crate) store: Arc<Store>,
+    pub(crate) reader: Arc<RemoteReader>,
+    executor: Arc<dyn Executor>,
+}
+
+impl Tier {
+    /// Runs a task on the thread of the bucket, so that TLS and checksums delay no client. The task ends
+    /// when the result is dropped.
+    pub(crate) fn run<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        task: F,
+    ) -> impl Future<Output = T> + use<T, F> {
+        let (mut sender, done) = oneshot::channel();
+        let running = async move {
+            let result = tokio::select! {
+                biased;
+                () = sender.closed() => return,
+                result = task => result,
+            };
+            drop(sender.send(result));
+        };
+        varve_runtime::spawn::critical_on(&*self.executor, "remote request", running);
+        async move {
+            match done.await {
+                Ok(result) => result,
+                // The broker is shutting down.
+                Err(_) => std::future::pending().await,
+            }
+        }
+    }
+}
+
+impl RemoteStorage {
+    pub(crate) fn new(
+        metadata: MetadataHandle,
+        limits: TierLimits,
+        simulated: Option<Arc<dyn Bucket>>,
+    ) -> Self {
+        let (metrics, state, [lag_bytes, overdue_ms, backup_age_ms]) = Default::default();
+        Self { metadata, limits, simulated, metrics, lag_bytes, overdue_ms, backup_age_ms, state }
+    }
+
+    pub(crate) fn url(&self) -> Option<String> {
+        let image = self.metadata.committed();
+        self.metadata.layers(&image).broker_value(REMOTE_URL).map(|(url, _)| url.to_owned())
+    }
+
+    /// The bucket of the cluster. `None` if there is none, or if it cannot be opened.
+    pub(crate) fn tier(&self) -> Option<Arc<Tier>> {
+        let (url, now) = (self.url()?, clock::monotonic());
+        let mut state = self.state.lock();
+        if let Some((known, opened, at)) = &state.opened
+            && *known == url
+            && (opened.is_ok() || now - *at < REOPEN_BACKOFF_MS)
+        {
+            return opened.clone().ok();
+        }
+        let opened = self.open_with(&mut state, &url);
+        state.opened = Some((url, opened.clone(), now));
+        drop(state);
+        self.note("open the bucket", opened.as_ref().map(drop));
+        opened.ok()
+    }
+
+    pub(crate) fn reader(&self) -> Option<Arc<RemoteReader>> {
+        self.tier().map(|it| Arc::clone(&it.reader))
+    }
+
+    /// Opens another bucket than that of the cluster.
+    pub(crate) fn open(&self, url: &str) -> Result<Arc<Tier>, String> {
+        self.open_with(&mut self.state.lock(), url)
+    }
+
+    fn open_with(&self, state: &mut State, url: &str) -> Result<Arc<Tier>, String> {
+        let bucket = self
+            .simulated
+            .clone()
+            .map_or_else(|| open_bucket(url), Ok)
+            .map_err(|it| it.to_string())?;
+        let executor = match &state.thread {
+            Some(thread) => thread.executor(),
+            None => state
+                .thread
+                .insert(Thread::start("remote", ThreadKind::Network).map_err(|it| it.to_string())?)
+                .executor(),
+        };
+        let store = Arc::new(Store::new(bucket, self.limits, Arc::clone(&self.metrics)));
+        let reader = Arc::new(RemoteReader::new(Arc::clone(&store), Arc::clone(&executor)));
+        Ok(Arc::new(Tier { url: url.to_owned(), store, reader, executor }))
+    }
+
+    /// Records the result of an activity, and logs the start and the end of its failures.
+    pub(crate) fn note(&self, activity: &'static str, result: Result<(), impl ToString>) {
+        let failures = &mut self.state.lock().failures;
+        match (result.map_err(|it| it.to_string()), failures.remove(activity)) {
+            (Ok(()), None) => {}
+            (Ok(()), Some(_)) => tracing::info!(activity, "use of the bucket resumed"),
+            (Err(error), earlier) => {
+                if earlier.is_none() {
+                    tracing::warn!(activity, error, "failed to use the bucket, retrying");
+                }
+                failures.insert(
+                    activity,
+                    (earlier.map_or_else(clock::monotonic, |(since, _)| since), error),
+                );
+            }
+        }
+    }
+
+    /// Forgets the failure of an activity that this broker no longer has.
+    pub(crate) fn end(&self, activity: &'static str) {
+        self.state.lock().failures.remove(activity);
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let (losses, now) = (self.losses(), clock::monotonic());
+        let state = self.state.lock();
+        let lasting =
+            state.failures.iter().filter(|(_, (since, _))| now - *since >= WARNING_DELAY_MS);
+        let failures = lasting.map(|(activity, (_, error))| format!("cannot {activity}: {error}"));
+        let named = losses.iter().take(NAMED_LOSSES_MAX).map(|(topic, partition, lost)| {
+            format!(
+                "has found that the bucket lacks offsets between {} and {} of {topic}/{partition}, one of {} such partitions; \
+                 replicas keep their copies, and the chapter Tiered storage lists the remedies",
+                lost.start, lost.end.0 - 1, losses.len()
+            )
+        });
+        failures.chain(named).collect()
+    }
+
+    /// The offsets that the bucket lacks, by topic and partition. Only the controller reports them.
+    fn losses(&self) -> Vec<(String, usize, Range<Offset>)> {
+        let image = self.metadata.committed();
+        let topics = image.topics().filter(|it| self.metadata.is_controller() && it.is_tiered());
+        let partitions =
+            topics.flat_map(|topic| topic.partitions.iter().enumerate().map(move |it| (topic, it)));
+        let damaged = partitions.filter(|(_, (_, it))| !it.remote.lost().is_empty());
+        damaged
+            .map(|(topic, (number, it))| (topic.name.to_string(), number, it.remote.lost()))
+            .collect()
+    }
+
+    pub(crate) fn write_metrics(&self, out: &mut Exposition) {
+        let it = &self.metrics;
+        for (name, help, counters) in [
+            ("varve_remote_requests_total", "Requests to the bucket.", &it.requests),
+            (
+                "varve_remote_request_failures_total",
+                "Requests to the bucket that have failed or timed out.",
+                &it.failures,
+            ),
+        ] {
+            out.family(name, Kind::Counter, help);
+            for (operation, counter) in TierMetrics::OPERATIONS.iter().zip(counters) {
+                out.count(name, &[("operation", operation)], counter.value());
+            }
+        }
+        let tier = self.state.lock().opened.as_ref().and_then(|(_, opened, _)| opened.clone().ok());
+        let cached = tier.map_or(0, |it| it.reader.cached_bytes() as u64);
+        for (name, kind, help, value) in [
+            (
+                "varve_remote_uploaded_bytes_total",
+                Kind::Counter,
+                "Bytes written to the bucket.",
+                it.uploaded_bytes.value(),
+            ),
+            (
+                "varve_remote_downloaded_bytes_total",
+                Kind::Counter,
+                "Bytes read from the bucket.",
+                it.downloaded_bytes.value(),
+            ),
+            (
+                "varve_remote_damaged_reads_total",
+                Kind::Counter,
+                "Reads that have found an object corrupt or missing.",
+                it.damaged_reads.value(),
+            ),
+            ("varve_remote_cache_bytes", Kind::Gauge, "Memory used by downloaded records.", cached),
+            (
+                "varve_remote_upload_lag_bytes",
+                Kind::Gauge,
+                "Records of the partitions that this broker leads that wait for their upload.",
+                self.lag_bytes.value(),
+            ),
+            (
+                "varve_remote_damaged_partitions",
+                Kind::Gauge,
+                "On the controller: partitions that have lost objects in the bucket.",
+                self.losses().len() as u64,
+            ),
+        ] {
+            out.family(name, kind, help);
+            out.count(name, &[], value);
+        }
+        let help = "The longest time for which an upload of this broker has been due.";
+        out.one(
+            "varve_remote_upload_overdue_seconds",
+            Kind::Gauge,
+            help,
+            seconds(self.overdue_ms.value()),
+        );
+        let help = "On the controller: the time since the last backup of the metadata; 0 without a bucket.";
+        out.one(
+            "varve_remote_backup_age_seconds",
+            Kind::Gauge,
+            help,
+            seconds(self.backup_age_ms.value()),
+        );
+    }
+}

@@ -1,0 +1,102 @@
+//! Looks for missing objects, while this broker is the controller. Replicas then keep their copies of those records.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt};
+use varve_controller::SetLostOffsets;
+use varve_protocol::messages::commit_remote_logs::ObjectId;
+use varve_protocol::vocabulary::{Offset, TopicIdPartition};
+use varve_tier::RemotePartition;
+
+use crate::broker::Broker;
+use crate::remote::Tier;
+
+pub(super) const ACTIVITY: &str = "list the objects in the bucket";
+/// Every so many collections and audits also list the partitions that have not changed.
+pub(super) const FULL_EVERY: u64 = 24;
+const TICK: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Duration = Duration::from_secs(2);
+/// The partitions that are listed at once.
+const LISTINGS_MAX: usize = 8;
+/// The missing objects of a partition that the log names.
+const LOGGED_MAX: usize = 20;
+
+/// A partition that has lost objects is listed after each backup, and others as often as garbage is collected. All are listed
+/// after `has_doubts` is set.
+pub(super) async fn run(broker: &Broker, tier: &Tier, has_doubts: &AtomicBool) {
+    // `done` is the backup after which all due audits have succeeded.
+    let (mut audited, mut done) = (BTreeMap::<TopicIdPartition, ObjectId>::new(), None);
+    loop {
+        tokio::time::sleep(TICK).await;
+        let (image, is_controller) = (broker.metadata.committed(), broker.metadata.is_controller());
+        let (sequence, kept) = (image.bucket().sequence, broker.remote.limits.backups_kept as u64);
+        let has_begun =
+            |period: u64| done.is_some_and(|done: u64| done / period < sequence / period);
+        let lists_changed = has_begun(kept);
+        if has_doubts.swap(false, Ordering::Relaxed)
+            || !is_controller
+            || has_begun(kept * FULL_EVERY)
+        {
+            (audited, done) = Default::default();
+            broker.remote.end(ACTIVITY);
+        }
+        if !is_controller || done == Some(sequence) {
+            continue;
+        }
+        audited.retain(|name, manifest| {
+            let now = image.partition(name).map(|it| it.remote);
+            now.is_some_and(|it| {
+                it.lost().is_empty() && (!lists_changed || it.manifest == *manifest)
+            })
+        });
+        let tiered =
+            image.topics().filter(|it| it.is_tiered()).flat_map(|it| it.topic_id_partitions());
+        let due: Vec<_> = tiered.filter(|name| !audited.contains_key(name)).collect();
+        let audits =
+            stream::iter(due).map(|name| async move { (name, audit(broker, tier, name).await) });
+        let (mut audits, mut result) = (audits.buffer_unordered(LISTINGS_MAX), Ok(()));
+        while let Some((name, manifest)) = audits.next().await {
+            match manifest {
+                Ok(manifest) => audited.extend(manifest.map(|it| (name, it))),
+                Err(error) => result = Err(error),
+            }
+        }
+        broker.remote.note(ACTIVITY, result.clone());
+        match result {
+            Ok(()) => done = Some(sequence),
+            Err(_) => tokio::time::sleep(RETRY_BACKOFF).await,
+        }
+    }
+}
+
+/// Returns the manifest whose objects were listed, if any.
+async fn audit(
+    broker: &Broker,
+    tier: &Tier,
+    name: TopicIdPartition,
+) -> Result<Option<ObjectId>, String> {
+    let image = broker.metadata.committed();
+    let Some(partition) = image.partition(&name).filter(|it| it.remote.has_records()) else {
+        return Ok(None);
+    };
+    let at = RemotePartition { name, leader_epoch: partition.leader_epoch, log: partition.remote };
+    let missing = tier.store.audit(&at).await.map_err(|it| it.to_string())?;
+    // After so many backups, the objects of this pointer may have become garbage.
+    let backups = broker.metadata.committed().bucket().sequence - image.bucket().sequence;
+    if backups >= broker.remote.limits.backups_kept as u64 {
+        return Ok(None);
+    }
+    let offsets = missing.iter().map(|(_, offsets)| offsets.clone());
+    let lost = offsets
+        .reduce(|all, it| all.start.min(it.start)..all.end.max(it.end))
+        .unwrap_or(Offset(0)..Offset(0));
+    if lost != (at.log.lost_start..at.log.lost_end) {
+        for (error, offsets) in missing.iter().take(LOGGED_MAX) {
+            tracing::error!(partition = %name, start = %offsets.start, end = %offsets.end, %error, "bucket has lost records");
+        }
+        broker.metadata.submit(SetLostOffsets { name, lost }).await.map_err(|it| it.to_string())?;
+    }
+    Ok(Some(at.log.manifest))
+}

@@ -1,0 +1,186 @@
+//! Writes backups of the metadata and deletes garbage, while this broker is the controller.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt};
+use tokio::sync::watch;
+use varve_controller::{BeginBackup, ChangeError, SetBucketOwner};
+use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_BACKUP_INTERVAL};
+use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
+use varve_runtime::clock;
+use varve_tier::RemoteError;
+use varve_tier::backups::{Collection, OwnerError};
+
+use super::audits;
+use crate::broker::Broker;
+use crate::remote::Tier;
+
+pub(super) const BACKUP: &str = "write a backup";
+pub(super) const COLLECTION: &str = "delete garbage from the bucket";
+const TICK: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF: Duration = Duration::from_secs(2);
+/// How long a request that sets the URL waits for the bucket.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+/// The partitions whose garbage is collected at once.
+const COLLECTIONS_MAX: usize = 8;
+
+#[derive(Debug, thiserror::Error)]
+enum BackupError {
+    #[error(transparent)]
+    Owner(#[from] OwnerError),
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
+    #[error(transparent)]
+    Change(#[from] ChangeError),
+}
+
+/// The number of a backup, and the partitions that were in the bucket before its image was taken.
+type Round = (u64, BTreeSet<TopicIdPartition>);
+
+/// Checks a bucket before it is configured. Nothing is written to that of another cluster.
+pub(crate) async fn check_bucket(broker: &Broker, url: &str) -> Result<(), String> {
+    let (tier, cluster_id) =
+        (broker.remote.open(url)?, broker.metadata.image().cluster_id().to_owned());
+    let store = Arc::clone(&tier.store);
+    let checking = tier.run(async move {
+        store.newest_own_backup(&cluster_id).await?;
+        store.probe().await
+    });
+    let checked = tokio::time::timeout(CHECK_TIMEOUT, checking).await;
+    checked.map_err(|_| "the store does not respond".to_owned())?.map_err(|it| it.to_string())
+}
+
+pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
+    // A long collection delays no backup. It only keeps more than a later one would.
+    let (rounds, due) = watch::channel(None);
+    let has_doubts = AtomicBool::new(false);
+    tokio::select! {
+        biased;
+        () = write_backups(&broker, &tier, rounds, &has_doubts) => {}
+        () = audits::run(&broker, &tier, &has_doubts) => {}
+        () = collect_garbage(&broker, &tier, due) => {}
+    }
+}
+
+async fn write_backups(
+    broker: &Broker,
+    tier: &Tier,
+    rounds: watch::Sender<Option<Round>>,
+    has_doubts: &AtomicBool,
+) {
+    // `None` until this broker has looked at the bucket as the controller.
+    let (mut written_at, mut tried_since) = (None::<TimestampMs>, clock::wall());
+    let mut newest_number = 0;
+    loop {
+        tokio::time::sleep(TICK).await;
+        let (image, now) = (broker.metadata.committed(), clock::wall());
+        if !broker.metadata.is_controller() {
+            (written_at, tried_since) = (None, now);
+            [BACKUP, COLLECTION].into_iter().for_each(|it| broker.remote.end(it));
+            broker.remote.backup_age_ms.set(0);
+            continue;
+        }
+        broker
+            .remote
+            .backup_age_ms
+            .set((now.0 - written_at.unwrap_or(tried_since).0).max(0).unsigned_abs());
+        let interval_ms = broker.metadata.layers(&image).broker_integer(REMOTE_BACKUP_INTERVAL);
+        let is_recent = |at: TimestampMs| {
+            (0..interval_ms).contains(&(clock::wall().0 - at.0))
+                && image.bucket().owned_url == tier.url
+        };
+        if written_at.is_some_and(is_recent) {
+            continue;
+        }
+        let result = write_backup(broker, tier, &rounds, is_recent).await;
+        if let Err(BackupError::Owner(error)) = &result
+            && !matches!(error, OwnerError::Remote(_))
+        {
+            has_doubts.fetch_or(image.bucket().problem.is_empty(), Ordering::Relaxed);
+            // After an error, the next attempt finds the problem again.
+            let _ = broker.metadata.submit(SetBucketOwner { owned: Err(error.to_string()) }).await;
+        }
+        broker.remote.note(BACKUP, result.as_ref().map(drop));
+        match result {
+            Ok((number, at)) => {
+                // The bucket has been replaced by an old copy, or has just returned.
+                let is_other = number <= newest_number || !image.bucket().problem.is_empty();
+                has_doubts.fetch_or(is_other, Ordering::Relaxed);
+                (newest_number, written_at) = (number, Some(at));
+            }
+            Err(_) => tokio::time::sleep(RETRY_BACKOFF).await,
+        }
+    }
+}
+
+/// Writes the next backup, unless the newest one is recent. Returns the number and the time of the newest one.
+async fn write_backup(
+    broker: &Broker,
+    tier: &Tier,
+    rounds: &watch::Sender<Option<Round>>,
+    is_recent: impl Fn(TimestampMs) -> bool,
+) -> Result<(u64, TimestampMs), BackupError> {
+    let (store, known) = (&tier.store, broker.metadata.committed());
+    let newest = store.newest_own_backup(known.cluster_id()).await?;
+    match &newest {
+        Some(it) if is_recent(it.written_at) && it.sequence <= known.bucket().sequence => {
+            return Ok((it.number, it.written_at));
+        }
+        None if known.has_remote_records() => return Err(OwnerError::Empty.into()),
+        _ if known.bucket().owned_url != tier.url && newest.is_none() => store.probe().await?,
+        _ => {}
+    }
+    let (number, newest_sequence) = newest.map_or((1, 0), |it| (it.number + 1, it.sequence));
+    let collects = number % broker.remote.limits.backups_kept as u64 == 0;
+    let listed =
+        if collects { Some(store.partitions(known.partition_count()).await) } else { None };
+    let image =
+        broker.metadata.submit(BeginBackup { newest_sequence }).await?.ok_or(OwnerError::Ahead)?;
+    let now = clock::wall();
+    store.write_backup(number, &image, now).await?;
+    broker.metadata.submit(SetBucketOwner { owned: Ok(tier.url.clone()) }).await?;
+    match listed {
+        Some(Ok(listed)) => drop(rounds.send_replace(Some((number, listed)))),
+        Some(Err(error)) => broker.remote.note(COLLECTION, Err(error)),
+        None => {}
+    }
+    Ok((number, now))
+}
+
+async fn collect_garbage(broker: &Broker, tier: &Tier, mut due: watch::Receiver<Option<Round>>) {
+    // The rule of each partition's last collection.
+    let mut collected: BTreeMap<TopicIdPartition, Collection> = BTreeMap::new();
+    while due.changed().await.is_ok() {
+        let Some((number, listed)) = due.borrow_and_update().clone() else { continue };
+        let image = broker.metadata.image();
+        if broker.is_cleanup_paused || broker.metadata.layers(&image).broker_boolean(CLEANUP_PAUSED)
+        {
+            continue;
+        }
+        let is_full =
+            (number / broker.remote.limits.backups_kept as u64).is_multiple_of(audits::FULL_EVERY);
+        collected.retain(|name, _| listed.contains(name) && !is_full);
+        let planning = async {
+            tier.store.plan_collection(&tier.store.expire_backups(number).await?, listed).await
+        };
+        let (mut plan, mut result) = match planning.await {
+            Ok(plan) => (plan, Ok(())),
+            Err(error) => (Vec::new(), Err(error)),
+        };
+        plan.retain(|it| it.oldest.is_none() || collected.get(&it.name) != Some(it));
+        let collecting =
+            stream::iter(plan).map(|it| async move { (it, tier.store.collect(it).await) });
+        let mut collecting = collecting.buffer_unordered(COLLECTIONS_MAX);
+        while let Some((it, outcome)) = collecting.next().await {
+            match outcome {
+                Ok(()) => _ = collected.insert(it.name, it),
+                Err(error) => result = Err(error),
+            }
+        }
+
+        broker.remote.note(COLLECTION, result);
+    }
+}

@@ -1,0 +1,98 @@
+//! Moves the pointers of partitions that this broker leads.
+
+use std::time::Duration;
+
+use varve_controller::CommitRemoteLogs;
+use varve_partition::shard::PartitionHandle;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::commit_remote_logs::{RemoteCommit, RemoteLog};
+use varve_protocol::messages::{CommitRemoteLogsRequest, CommitRemoteLogsResponse};
+use varve_protocol::vocabulary::{BrokerId, Offset};
+use varve_tier::RemotePartition;
+
+use crate::broker::Broker;
+use crate::metadata_log::MetadataHandle;
+
+/// How long a commit waits until this broker has applied it.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// On the controller.
+pub(crate) async fn decide_commits(
+    metadata: &MetadataHandle,
+    leader: BrokerId,
+    request: CommitRemoteLogsRequest,
+) -> CommitRemoteLogsResponse {
+    let change = CommitRemoteLogs { leader, epoch: request.broker_epoch, commits: request.commits };
+    let results = match metadata.is_controller() {
+        true => metadata.submit(change).await.map_err(|error| error.code()),
+        false => Err(ErrorCode::NotController),
+    };
+    match results {
+        Ok(results) => CommitRemoteLogsResponse {
+            error_code: 0,
+            applied_index: metadata.applied_index(),
+            results: results.into_iter().map(|it| it.err().map_or(0, ErrorCode::code)).collect(),
+        },
+        Err(code) => CommitRemoteLogsResponse { error_code: code.code(), ..Default::default() },
+    }
+}
+
+/// Returns one result for each pointer. After an error, a commit may still have taken effect.
+pub(super) async fn commit(
+    broker: &Broker,
+    pointers: &[RemotePartition],
+) -> Vec<Result<(), ErrorCode>> {
+    let (metadata, own) = (&broker.metadata, broker.metadata.broker_id());
+    let commit = |it: &RemotePartition| RemoteCommit {
+        topic_id: it.name.topic_id,
+        partition: it.name.partition,
+        leader_epoch: it.leader_epoch,
+        log: it.log,
+    };
+    let broker_epoch = match &broker.forwarder {
+        Some(forwarder) => forwarder.peers().epoch(),
+        None => metadata.load().broker(own).map(|it| it.epoch),
+    };
+    let request =
+        CommitRemoteLogsRequest { broker_epoch, commits: pointers.iter().map(commit).collect() };
+    let response = match broker.forwarder.as_ref().filter(|_| !metadata.is_controller()) {
+        Some(forwarder) => forwarder
+            .send_until_done(&request, |it| it.error_code != ErrorCode::NotController.code())
+            .await
+            .ok(),
+        None => Some(decide_commits(metadata, own, request).await),
+    };
+    let Some(response) = response.filter(|it| it.results.len() == pointers.len()) else {
+        return vec![Err(ErrorCode::RequestTimedOut); pointers.len()];
+    };
+    if tokio::time::timeout(APPLY_TIMEOUT, metadata.wait_applied(response.applied_index))
+        .await
+        .is_err()
+    {
+        return vec![Err(ErrorCode::RequestTimedOut); pointers.len()];
+    }
+    response
+        .results
+        .into_iter()
+        .map(|code| if code == 0 { Ok(()) } else { Err(ErrorCode::from_code(code)) })
+        .collect()
+}
+
+/// Deletes the records below an offset from the bucket, if the topic is tiered. That needs only the controller.
+///
+/// Call it after all in-sync replicas have deleted them. If the topic becomes tiered later, no upload has them.
+pub(crate) async fn commit_start(
+    broker: &Broker,
+    handle: &PartitionHandle,
+    before: Offset,
+) -> Result<(), ErrorCode> {
+    let at = handle.remote();
+    if !broker.metadata.committed().topic_by_id(at.name.topic_id).is_some_and(|it| it.is_tiered()) {
+        return Ok(());
+    }
+    let pointer = RemotePartition { log: RemoteLog::default().starting_at(before), ..at };
+    commit(broker, &[pointer]).await.remove(0).map_err(|code| match code {
+        ErrorCode::RequestTimedOut => code,
+        _ => ErrorCode::NotLeaderOrFollower,
+    })
+}

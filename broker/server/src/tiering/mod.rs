@@ -1,0 +1,49 @@
+//! The tasks that write to the bucket. docs/internals/tiering.md explains the design.
+//!
+//! - `uploads`: each leader uploads its records, and applies retention to the bucket.
+//! - `commits`: a leader asks the controller to move pointers.
+//! - `backups`: the controller writes its metadata, and deletes garbage.
+//! - `audits`: the controller looks for missing objects.
+
+mod audits;
+mod backups;
+mod commits;
+mod uploads;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) use self::backups::check_bucket;
+pub(crate) use self::commits::{commit_start, decide_commits};
+use crate::broker::Broker;
+
+/// How often the URL of the bucket is compared.
+const URL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Runs until the broker stops. Without a bucket, it only waits for changes of the metadata.
+pub(crate) async fn run(broker: Arc<Broker>) {
+    loop {
+        let index = broker.metadata.applied_index();
+        let Some(tier) = broker.remote.tier() else {
+            match broker.remote.url() {
+                Some(_) => tokio::time::sleep(URL_CHECK_INTERVAL).await,
+                None => broker.metadata.wait_applied_change(index).await,
+            }
+            continue;
+        };
+        let is_replaced = async {
+            while broker.remote.url().is_some_and(|url| url == tier.url) {
+                tokio::time::sleep(URL_CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = is_replaced => {}
+            () = tier.run(uploads::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
+            () = tier.run(backups::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
+        }
+        [uploads::ACTIVITY, backups::BACKUP, backups::COLLECTION, audits::ACTIVITY]
+            .into_iter()
+            .for_each(|it| broker.remote.end(it));
+    }
+}

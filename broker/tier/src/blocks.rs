@@ -1,0 +1,154 @@
+//! The cache of downloaded blocks, as a plain value. Memory is reserved before a download starts.
+//!
+//! Old records are mostly read once. So a block is evicted as soon as somebody needs its memory, but not
+//! before its reader has had it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TopicIdPartition};
+use varve_storage::AbortedTransaction;
+
+use crate::format::BlockEntry;
+
+/// A block that nobody has touched for this long has lost its reader.
+const ABANDONED_MS: i64 = 5_000;
+/// Each block counts as at least this share of the cache, which limits their number.
+const BLOCKS_MAX: usize = 8_192;
+
+pub(crate) type LogKey = (TopicIdPartition, LeaderEpoch);
+
+/// Verified batches, and the aborted transactions among them.
+#[derive(Debug)]
+pub(crate) struct Block {
+    pub(crate) bytes: Bytes,
+    pub(crate) aborted: Vec<AbortedTransaction>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Slot {
+    pub(crate) end: Offset,
+    /// `None` during the download.
+    pub(crate) block: Option<Arc<Block>>,
+    /// How many blocks were requested together with it.
+    pub(crate) window: usize,
+    pub(crate) progress: Progress,
+    pub(crate) used_at: MonotonicMs,
+    bytes: usize,
+}
+
+/// How far a reader has come in a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Progress {
+    Unread,
+    Begun,
+    Finished,
+}
+
+/// Why a block is downloaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// A reader waits for it.
+    Demand,
+    /// A reader is expected. It gets only half of the cache.
+    Ahead,
+}
+
+#[derive(Debug)]
+pub(crate) struct Blocks {
+    /// By the first offset.
+    slots: BTreeMap<(LogKey, Offset), Slot>,
+    /// Invariant: the sum of `slots`. At most `bytes_max`, unless there is only one slot.
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl Blocks {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { slots: BTreeMap::new(), bytes: 0, bytes_max }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn find(&mut self, log: LogKey, offset: Offset) -> Option<&mut Slot> {
+        let (_, slot) =
+            self.slots.range_mut((log, Offset(i64::MIN))..=(log, offset)).next_back()?;
+        (offset < slot.end).then_some(slot)
+    }
+
+    /// Adds the slot for a download, if there is room for it.
+    pub(crate) fn reserve(
+        &mut self,
+        log: LogKey,
+        entry: &BlockEntry,
+        need: Need,
+        window: usize,
+        now: MonotonicMs,
+    ) -> bool {
+        let bytes = usize::try_from(entry.size_bytes)
+            .unwrap_or(usize::MAX)
+            .max(self.bytes_max / BLOCKS_MAX);
+        let (least, kept_max) = match need {
+            Need::Demand => (Progress::Begun, self.bytes_max.max(bytes)),
+            Need::Ahead => (Progress::Finished, self.bytes_max / 2),
+        };
+        let is_spare = |it: &Slot| {
+            it.block.is_some() && (it.progress >= least || now - it.used_at >= ABANDONED_MS)
+        };
+        let mut spare: Vec<_> = self.slots.iter().filter(|(_, it)| is_spare(it)).collect();
+        if self.bytes - spare.iter().map(|(_, it)| it.bytes).sum::<usize>() + bytes > kept_max {
+            return false;
+        }
+        // Blocks that a reader is in go last.
+        spare.sort_by_key(|(_, it)| (it.progress == Progress::Begun, it.used_at));
+        for key in spare.into_iter().map(|(key, _)| *key).collect::<Vec<_>>() {
+            if self.bytes + bytes > self.bytes_max {
+                self.remove(key.0, key.1);
+            }
+        }
+        // After tiering was turned off and on, the same offsets are in other blocks.
+        let covered = self.slots.extract_if((log, entry.start)..(log, entry.end), |_, _| true);
+        self.bytes -= covered.map(|(_, it)| it.bytes).sum::<usize>();
+        let slot = Slot {
+            end: entry.end,
+            block: None,
+            window,
+            progress: Progress::Unread,
+            used_at: now,
+            bytes,
+        };
+        self.slots.insert((log, entry.start), slot);
+        self.bytes += bytes;
+        assert!(
+            self.bytes <= self.bytes_max || self.slots.len() == 1,
+            "the cache stays within its budget"
+        );
+        true
+    }
+
+    /// Fills the slot of a download, or frees it after a failure.
+    pub(crate) fn finish(
+        &mut self,
+        log: LogKey,
+        entry: &BlockEntry,
+        block: Option<Block>,
+        now: MonotonicMs,
+    ) {
+        let slot = self
+            .slots
+            .get_mut(&(log, entry.start))
+            .filter(|it| it.end == entry.end && it.block.is_none());
+        match (slot, block) {
+            (Some(slot), Some(block)) => (slot.block, slot.used_at) = (Some(Arc::new(block)), now),
+            (Some(_), None) => self.remove(log, entry.start),
+            (None, _) => {}
+        }
+    }
+
+    fn remove(&mut self, log: LogKey, start: Offset) {
+        self.bytes -= self.slots.remove(&(log, start)).map_or(0, |it| it.bytes);
+    }
+}

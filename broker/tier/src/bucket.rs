@@ -1,0 +1,46 @@
+//! The operations that varve needs from object storage.
+
+use std::fmt::Debug;
+use std::ops::Range;
+use std::pin::Pin;
+
+use bytes::Bytes;
+
+pub type BucketFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, BucketError>> + Send + 'a>>;
+
+/// A bucket, below a prefix. Paths have no leading slash. No method retries, and after an error a write may
+/// still take effect, at any later time.
+pub trait Bucket: Debug + Send + Sync {
+    /// Stores the parts as one object. It is durable on return.
+    fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>, mode: PutMode) -> BucketFuture<'a, ()>;
+
+    /// Reads a range of an object, or all of it.
+    fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes>;
+
+    /// The names of the objects and directories directly below a directory.
+    fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Vec<String>>;
+
+    /// A missing object is not an error.
+    fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()>;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PutMode {
+    /// For names that no other attempt uses.
+    Overwrite,
+    /// Fails with [`BucketError::Exists`] if the name is taken (`If-None-Match: *`).
+    Create,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BucketError {
+    #[error("the object does not exist")]
+    NotFound,
+    #[error("the object exists already")]
+    Exists,
+    #[error("the request timed out")]
+    TimedOut,
+    /// The store is unreachable, overloaded, or denies the request.
+    #[error("{0}")]
+    Failed(String),
+}

@@ -1,0 +1,137 @@
+//! S3, Azure Blob Storage, Google Cloud Storage and directories, through the crate `object_store`.
+
+use std::error::Error;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
+
+use crate::bucket::{Bucket, BucketError, BucketFuture, PutMode};
+
+/// Longer than all deadlines of the callers.
+const CLIENT_TIMEOUT: &str = "10m";
+
+/// Opens the bucket of a valid URL, without a request. Credentials and endpoints come from the environment
+/// variables of each cloud, or from its metadata service.
+///
+/// # Errors
+/// If a variable is invalid or missing, or if the directory does not exist.
+pub fn open_bucket(url: &str) -> Result<Arc<dyn Bucket>, BucketError> {
+    let invalid = || BucketError::Failed(format!("{url} is not the URL of a bucket"));
+    let (scheme, rest) = url.split_once("://").ok_or_else(invalid)?;
+    if scheme == "file" {
+        // It is not created: a missing mount would look like an empty bucket.
+        let directory = LocalFileSystem::new_with_prefix(rest).map_err(explain)?;
+        return Ok(Arc::new(Cloud(Box::new(directory.with_fsync(true)))));
+    }
+    // An error means that there is one already.
+    #[expect(deprecated, reason = "the alternative, aws-lc-rs, is a large C library to build")]
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+    // The callers retry, and the simulator tests them.
+    let (retry, timeout) =
+        (RetryConfig { max_retries: 0, ..RetryConfig::default() }, ClientConfigKey::Timeout);
+    let store: Box<dyn ObjectStore> = match scheme {
+        "s3" => {
+            let builder = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry);
+            let builder = builder.with_config(AmazonS3ConfigKey::Client(timeout), CLIENT_TIMEOUT);
+            Box::new(builder.with_disable_bulk_delete(true).build().map_err(explain)?)
+        }
+        "az" => {
+            let builder =
+                MicrosoftAzureBuilder::from_env().with_container_name(name).with_retry(retry);
+            Box::new(
+                builder
+                    .with_config(AzureConfigKey::Client(timeout), CLIENT_TIMEOUT)
+                    .build()
+                    .map_err(explain)?,
+            )
+        }
+        "gs" => {
+            let builder =
+                GoogleCloudStorageBuilder::from_env().with_bucket_name(name).with_retry(retry);
+            let builder = builder.with_config(GoogleConfigKey::Client(timeout), CLIENT_TIMEOUT);
+            Box::new(builder.with_disable_bulk_delete(true).build().map_err(explain)?)
+        }
+        _ => return Err(invalid()),
+    };
+    Ok(Arc::new(Cloud(Box::new(PrefixStore::new(store, prefix)))))
+}
+
+struct Cloud(Box<dyn ObjectStore>);
+
+impl Bucket for Cloud {
+    fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>, mode: PutMode) -> BucketFuture<'a, ()> {
+        let mode = match mode {
+            PutMode::Overwrite => object_store::PutMode::Overwrite,
+            PutMode::Create => object_store::PutMode::Create,
+        };
+        Box::pin(async move {
+            let payload = PutPayload::from_iter(parts);
+            self.0
+                .put_opts(&Path::from(path), payload, mode.into())
+                .await
+                .map(drop)
+                .map_err(explain)
+        })
+    }
+
+    fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
+        Box::pin(async move {
+            let path = Path::from(path);
+            let read = match range {
+                Some(range) => self.0.get_range(&path, range).await,
+                None => self.0.get(&path).await.map_err(explain)?.bytes().await,
+            };
+            read.map_err(explain)
+        })
+    }
+
+    fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            let listed =
+                self.0.list_with_delimiter(Some(&Path::from(directory))).await.map_err(explain)?;
+            let paths = listed.objects.iter().map(|it| &it.location).chain(&listed.common_prefixes);
+            Ok(paths.filter_map(Path::filename).map(str::to_owned).collect())
+        })
+    }
+
+    fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()> {
+        Box::pin(async move {
+            match self.0.delete(&Path::from(path)).await.map_err(explain) {
+                Err(BucketError::NotFound) => Ok(()),
+                deleted => deleted,
+            }
+        })
+    }
+}
+
+impl std::fmt::Debug for Cloud {
+    /// The stores would show their credentials.
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{}", self.0)
+    }
+}
+
+fn explain(error: object_store::Error) -> BucketError {
+    match error {
+        object_store::Error::NotFound { .. } => BucketError::NotFound,
+        object_store::Error::AlreadyExists { .. } => BucketError::Exists,
+        error => {
+            // Only the innermost error says what is wrong with a connection.
+            let cause = std::iter::successors(error.source(), |it| (*it).source()).last();
+            let mut text = error.to_string();
+            if let Some(cause) = cause.map(ToString::to_string).filter(|it| !text.contains(it)) {
+                text = format!("{text}: {cause}");
+            }
+            BucketError::Failed(text.chars().filter(|it| !it.is_control()).take(600).collect())
+        }
+    }
+}

@@ -1,0 +1,440 @@
+//! Reads remote logs by offset, by time and by epoch.
+//!
+//! A read never waits. It returns what the cache has, or starts a download and wakes the caller later. So
+//! a fetch can return its other partitions, and the download continues for the next fetch.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use varve_protocol::messages::commit_remote_logs::ObjectId;
+use varve_protocol::records::{BatchHeader, Batches};
+use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs};
+use varve_runtime::{Executor, clock};
+use varve_storage::{AbortedTransaction, TimestampOffset, first_record_at};
+
+use crate::blocks::{Block, Blocks, LogKey, Need, Progress};
+use crate::format::{BlockEntry, Index, directory_of, from_offset};
+use crate::store::{RemoteError, RemotePartition, Store};
+
+/// The offsets that are being looked up, or whose failure waits for its reader. Further readers ask again.
+const DEMANDS_MAX: usize = 4_096;
+/// How long a failure waits for its reader.
+const FAILURE_KEPT_MS: i64 = 30_000;
+/// How often a download checks whether the cache has room.
+const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+/// The shortest time between two log lines about damaged objects.
+const LOG_INTERVAL_MS: i64 = 5_000;
+/// The pause before a block that seems corrupt or missing is requested for the second time.
+const RECHECK_BACKOFF: Duration = Duration::from_millis(100);
+
+/// Whole batches of a remote log.
+#[derive(Debug, Default)]
+pub struct RemoteRecords {
+    /// A copy, so that a slow client holds no memory of the cache.
+    pub batches: Bytes,
+    /// The aborted transactions that overlap the batches, by their first offset.
+    pub aborted: Vec<AbortedTransaction>,
+    pub next_offset: Offset,
+}
+
+/// The remote logs that one broker reads.
+#[derive(Debug)]
+pub struct RemoteReader {
+    store: Arc<Store>,
+    /// Runs the downloads.
+    executor: Arc<dyn Executor>,
+    /// Held for a lookup or a change, but not while records are copied.
+    state: Mutex<State>,
+    /// Held by the download that is next to get memory. It is fair, so partitions take turns.
+    turn: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug)]
+struct State {
+    blocks: Blocks,
+    demands: BTreeSet<(LogKey, Offset)>,
+    failures: BTreeMap<(LogKey, Offset), (RemoteError, MonotonicMs)>,
+    /// Invariant: each log has a running demand or download, whose end wakes them.
+    wakers: BTreeMap<LogKey, Vec<Waker>>,
+    logged_at: Option<MonotonicMs>,
+}
+
+impl RemoteReader {
+    #[must_use]
+    pub fn new(store: Arc<Store>, executor: Arc<dyn Executor>) -> Self {
+        let (demands, failures, wakers) = Default::default();
+        let state = State {
+            blocks: Blocks::new(store.limits.cache_bytes_max),
+            demands,
+            failures,
+            wakers,
+            logged_at: None,
+        };
+        Self { store, executor, state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
+    }
+
+    #[must_use]
+    pub fn cached_bytes(&self) -> usize {
+        self.state.lock().blocks.bytes()
+    }
+
+    /// Returns the batch with the first offset and later ones that start within `offsets`, up to `bytes_max`.
+    /// With `at_least_one`, the first batch may be larger. The pointer must contain the first offset.
+    ///
+    /// # Errors
+    /// A failed download, once. The next call starts another.
+    pub fn poll_read(
+        self: &Arc<Self>,
+        at: &RemotePartition,
+        offsets: Range<Offset>,
+        bytes_max: usize,
+        at_least_one: bool,
+        waker: &Waker,
+    ) -> Poll<Result<RemoteRecords, RemoteError>> {
+        let (log, now) = (key_of(at), clock::monotonic());
+        let mut state = self.state.lock();
+        let (mut read, mut parts, mut size) =
+            (RemoteRecords { next_offset: offsets.start, ..Default::default() }, Vec::new(), 0);
+        let (mut ahead, mut is_found) = (None, false);
+        while let Some(slot) = state.blocks.find(log, read.next_offset)
+            && let Some(block) = slot.block.clone()
+        {
+            let room = bytes_max.saturating_sub(size);
+            let (part, end) =
+                cut(&block.bytes, read.next_offset..offsets.end, room, at_least_one && size == 0);
+            (is_found, slot.used_at) = (true, now);
+            if part.is_empty() {
+                break;
+            }
+            let overlaps = |it: &&AbortedTransaction| {
+                it.first_offset < end && it.last_offset >= read.next_offset
+            };
+            read.aborted.extend(block.aborted.iter().filter(overlaps));
+            (size, read.next_offset) = (size + part.len(), end);
+            parts.push(part);
+            let progress = if end < slot.end { Progress::Begun } else { Progress::Finished };
+            if std::mem::replace(&mut slot.progress, progress) < progress
+                && progress == Progress::Finished
+            {
+                ahead = Some((end, (2 * slot.window).min(self.store.limits.read_ahead_blocks_max)));
+            }
+            if progress == Progress::Begun {
+                break;
+            }
+        }
+        if !is_found {
+            return self
+                .demand(&mut state, at, offsets.start, waker)
+                .map_or(Poll::Pending, |it| Poll::Ready(Err(it)));
+        }
+        drop(state);
+        if let Some((from, window)) = ahead {
+            self.executor
+                .spawn("read-ahead", Box::pin(Arc::clone(self).read_ahead(*at, from, window)));
+        }
+        let mut batches = BytesMut::with_capacity(size);
+        parts.iter().for_each(|part| batches.extend_from_slice(part));
+        read.aborted.sort_unstable_by_key(|it| (it.first_offset, it.last_offset));
+        read.aborted.dedup();
+        Poll::Ready(Ok(RemoteRecords { batches: batches.freeze(), ..read }))
+    }
+
+    /// Like [`Self::poll_read`], but waits, and returns at least one batch.
+    ///
+    /// # Errors
+    /// A failed download.
+    pub async fn read(
+        self: &Arc<Self>,
+        at: &RemotePartition,
+        from: Offset,
+        bytes_max: usize,
+    ) -> Result<RemoteRecords, RemoteError> {
+        loop {
+            let polled = std::future::poll_fn(|it| {
+                self.poll_read(at, from..at.log.end, bytes_max, true, it.waker())
+            });
+            // Nobody wakes a reader beyond the limit of demands.
+            if let Ok(read) = tokio::time::timeout(Duration::from_secs(1), polled).await {
+                return read;
+            }
+        }
+    }
+
+    /// Starts the download for an offset, unless it runs already or has failed.
+    fn demand(
+        self: &Arc<Self>,
+        state: &mut State,
+        at: &RemotePartition,
+        offset: Offset,
+        waker: &Waker,
+    ) -> Option<RemoteError> {
+        let (log, now) = (key_of(at), clock::monotonic());
+        state.failures.retain(|_, (_, at)| now - *at < FAILURE_KEPT_MS);
+        if let Some((error, _)) = state.failures.remove(&(log, offset)) {
+            return Some(error);
+        }
+        if state.blocks.find(log, offset).is_none() && !state.demands.contains(&(log, offset)) {
+            if state.demands.len() + state.failures.len() >= DEMANDS_MAX {
+                return None;
+            }
+            state.demands.insert((log, offset));
+            self.executor.spawn("remote read", Box::pin(Arc::clone(self).meet_demand(*at, offset)));
+        }
+        let wakers = state.wakers.entry(log).or_default();
+        if !wakers.iter().any(|it| it.will_wake(waker)) {
+            wakers.push(waker.clone());
+        }
+        None
+    }
+
+    async fn meet_demand(self: Arc<Self>, at: RemotePartition, offset: Offset) {
+        let mut result = self.download_demanded(&at, offset).await;
+        // Clients give up after CORRUPT_MESSAGE, and the damage may have happened on the way.
+        if result.as_ref().is_err_and(RemoteError::is_damage) {
+            tokio::time::sleep(RECHECK_BACKOFF).await;
+            result = self.download_demanded(&at, offset).await;
+        }
+        let (log, mut state) = (key_of(&at), self.state.lock());
+        state.demands.remove(&(log, offset));
+        if let Err(error) = result {
+            self.store.metrics.damaged_reads.add(error.is_damage().into());
+            if error.is_damage()
+                && state.logged_at.is_none_or(|at| clock::monotonic() - at >= LOG_INTERVAL_MS)
+            {
+                state.logged_at = Some(clock::monotonic());
+                tracing::error!(partition = %at.name, %offset, %error, "failed to read records from the bucket");
+            }
+            state.failures.insert((log, offset), (error, clock::monotonic()));
+        }
+        wake(state, log);
+    }
+
+    async fn download_demanded(
+        &self,
+        at: &RemotePartition,
+        offset: Offset,
+    ) -> Result<(), RemoteError> {
+        let segment = self.store.segments_from(at, offset).await?[0];
+        let index = self.store.index(&at.name, &segment).await?;
+        let lacks = || {
+            RemoteError::corrupt(&directory_of(&at.name), format!("no block has offset {offset}"))
+        };
+        let entry = *blocks_from(&index, offset).first().ok_or_else(lacks)?;
+        let turn = self.turn.lock().await;
+        loop {
+            {
+                let blocks = &mut self.state.lock().blocks;
+                if blocks.find(key_of(at), offset).is_some() {
+                    return Ok(());
+                }
+                if blocks.reserve(key_of(at), &entry, Need::Demand, 1, clock::monotonic()) {
+                    break;
+                }
+            }
+            tokio::time::sleep(ROOM_CHECK_INTERVAL).await;
+        }
+        drop(turn);
+        self.download(at, segment.id, &index, &entry).await
+    }
+
+    /// Starts the downloads of the next `window` blocks. After an error, the reader demands them itself.
+    async fn read_ahead(self: Arc<Self>, at: RemotePartition, mut from: Offset, window: usize) {
+        let (log, mut count) = (key_of(&at), 0);
+        while count < window && at.log.contains(from) {
+            if let Some(slot) = self.state.lock().blocks.find(log, from) {
+                (from, count, slot.window) = (slot.end, count + 1, slot.window.max(window));
+                continue;
+            }
+            let Ok(segments) = self.store.segments_from(&at, from).await else { return };
+            let Ok(index) = self.store.index(&at.name, &segments[0]).await else { return };
+            let Some(entry) = blocks_from(&index, from).first().copied() else { return };
+            let (turn, blocks) = (self.turn.try_lock(), &mut self.state.lock().blocks);
+            if blocks.find(log, from).is_some() {
+                continue;
+            }
+            if turn.is_err()
+                || !blocks.reserve(log, &entry, Need::Ahead, window, clock::monotonic())
+            {
+                return;
+            }
+            let (reader, id) = (Arc::clone(&self), segments[0].id);
+            let download = async move { drop(reader.download(&at, id, &index, &entry).await) };
+            self.executor.spawn("read-ahead", Box::pin(download));
+        }
+    }
+
+    /// Fills or frees the reserved slot of a block.
+    async fn download(
+        &self,
+        at: &RemotePartition,
+        segment: ObjectId,
+        index: &Index,
+        entry: &BlockEntry,
+    ) -> Result<(), RemoteError> {
+        let result = self.store.block(&at.name, segment, entry).await;
+        let overlapping = index
+            .aborted
+            .iter()
+            .filter(|it| it.first_offset < entry.end && it.marker_offset >= entry.start);
+        let aborted = overlapping.map(|it| AbortedTransaction {
+            producer_id: it.producer_id,
+            first_offset: it.first_offset,
+            last_offset: it.marker_offset,
+        });
+        let (log, mut state) = (key_of(at), self.state.lock());
+        let block = result.clone().ok().map(|bytes| Block { bytes, aborted: aborted.collect() });
+        state.blocks.finish(log, entry, block, clock::monotonic());
+        wake(state, log);
+        result.map(drop)
+    }
+
+    /// The first remote record whose timestamp is `timestamp` or later.
+    ///
+    /// # Errors
+    /// If an object cannot be read.
+    pub async fn offset_for_timestamp(
+        self: &Arc<Self>,
+        at: &RemotePartition,
+        timestamp: TimestampMs,
+    ) -> Result<Option<TimestampOffset>, RemoteError> {
+        let (manifest, mut from) = (self.store.manifest(at).await?, at.log.log_start);
+        loop {
+            // Each step skips what has only earlier records: pages, then segments, then blocks.
+            let mut extents = from_offset(&manifest.pages, from)
+                .iter()
+                .chain(from_offset(&manifest.segments, from));
+            let Some(extent) = extents.find(|it| it.max_timestamp >= timestamp) else {
+                return Ok(None);
+            };
+            from = from.max(extent.start);
+            let segments = self.store.segments_from(at, from).await?;
+            let Some(segment) = segments.iter().find(|it| it.max_timestamp >= timestamp) else {
+                from = extent.end;
+                continue;
+            };
+            let index = self.store.index(&at.name, segment).await?;
+            for block in blocks_from(&index, from).iter().filter(|it| it.max_timestamp >= timestamp)
+            {
+                for (batch, header) in self.batches_of(at, block).await? {
+                    let found = match header.max_timestamp >= timestamp {
+                        true => first_record_at(batch, timestamp, at.log.log_start, at.log.end.0),
+                        false => Ok(None),
+                    };
+                    if let Some(found) = found.map_err(|it| {
+                        RemoteError::corrupt(&directory_of(&at.name), it.to_string())
+                    })? {
+                        return Ok(Some(found));
+                    }
+                }
+            }
+            from = segment.end;
+        }
+    }
+
+    /// The latest timestamp of a remote batch.
+    ///
+    /// # Errors
+    /// If an object cannot be read.
+    pub async fn max_timestamp(
+        self: &Arc<Self>,
+        at: &RemotePartition,
+    ) -> Result<Option<TimestampMs>, RemoteError> {
+        if !at.log.has_records() {
+            return Ok(None);
+        }
+        // The first page, segment and block can have deleted records, so only their parts count.
+        let (manifest, start) = (self.store.manifest(at).await?, at.log.log_start);
+        let segments = self.store.segments_from(at, start).await?;
+        let index = self.store.index(&at.name, &segments[0]).await?;
+        let Some((block, blocks)) = blocks_from(&index, start).split_first() else {
+            return Ok(None);
+        };
+        let batches = self.batches_of(at, block).await?;
+        let extents = manifest
+            .pages
+            .iter()
+            .chain(&manifest.segments)
+            .chain(&segments)
+            .filter(|it| it.start > start);
+        let batches =
+            batches.iter().filter(|(_, it)| it.record_count > 0).map(|(_, it)| it.max_timestamp);
+        let all = batches
+            .chain(blocks.iter().map(|it| it.max_timestamp))
+            .chain(extents.map(|it| it.max_timestamp));
+        Ok(all.max().filter(|it| it.0 > i64::MIN))
+    }
+
+    /// The batches of a block that are not deleted.
+    async fn batches_of(
+        self: &Arc<Self>,
+        at: &RemotePartition,
+        block: &BlockEntry,
+    ) -> Result<Vec<(Bytes, BatchHeader)>, RemoteError> {
+        let size = usize::try_from(block.size_bytes).unwrap_or(usize::MAX);
+        let read = self.read(at, block.start.max(at.log.log_start), size).await?;
+        Ok(Batches::new(read.batches)
+            .flatten()
+            .map(|it| (it.bytes().clone(), *it.header()))
+            .collect())
+    }
+
+    /// The largest epoch of a remote batch that is at most `epoch`, and where the next one starts, if that
+    /// is in the bucket. For an epoch before all others, it is that epoch and the start of the log.
+    ///
+    /// # Errors
+    /// If the manifest cannot be read.
+    pub async fn end_of_epoch(
+        &self,
+        at: &RemotePartition,
+        epoch: LeaderEpoch,
+    ) -> Result<(LeaderEpoch, Option<Offset>), RemoteError> {
+        let epochs = &self.store.manifest(at).await?.epochs;
+        let live =
+            &epochs[epochs.partition_point(|it| it.start <= at.log.log_start).saturating_sub(1)..];
+        let (until, later) = live.split_at(live.partition_point(|it| it.epoch <= epoch));
+        Ok((
+            until.last().map_or(epoch, |it| it.epoch),
+            later.first().map(|it| it.start.max(at.log.log_start)),
+        ))
+    }
+}
+
+fn key_of(at: &RemotePartition) -> LogKey {
+    (at.name, at.leader_epoch)
+}
+
+fn wake(mut state: parking_lot::MutexGuard<'_, State>, log: LogKey) {
+    let wakers = state.wakers.remove(&log);
+    drop(state);
+    wakers.into_iter().flatten().for_each(Waker::wake);
+}
+
+fn blocks_from(index: &Index, offset: Offset) -> &[BlockEntry] {
+    &index.blocks[index.blocks.partition_point(|it| it.end <= offset)..]
+}
+
+/// The batches of a block that overlap `offsets` and fit into `room`, and the offset after them.
+fn cut(block: &Bytes, offsets: Range<Offset>, room: usize, at_least_one: bool) -> (Bytes, Offset) {
+    let (mut taken, mut end) = (0..0, offsets.start);
+    while let Some(header) = block.get(taken.end..).and_then(|rest| BatchHeader::parse(rest).ok()) {
+        let next = taken.end + header.size();
+        let fits = next - taken.start <= room || (at_least_one && taken.is_empty());
+        if header.next_offset() <= offsets.start {
+            taken = next..next;
+        } else if fits
+            && header.base_offset < offsets.end
+            && offsets.start < offsets.end
+            && next <= block.len()
+        {
+            (taken.end, end) = (next, header.next_offset());
+        } else {
+            break;
+        }
+    }
+    (if taken.is_empty() { Bytes::new() } else { block.slice(taken) }, end)
+}

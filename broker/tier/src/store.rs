@@ -1,0 +1,363 @@
+//! Reads and writes the objects of a bucket. Every request has a deadline, and everything that is read is
+//! verified.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
+use varve_replication::sabotage::{self, Sabotage};
+use varve_runtime::metrics::Counter;
+
+use crate::bucket::{Bucket, BucketError, BucketFuture, PutMode};
+use crate::format::{
+    BlockEntry, Extent, Index, MANIFEST, Manifest, PAGE, SEGMENT, Sealed, from_offset, object_path,
+};
+
+/// The manifests, pages and indexes that are downloaded at once.
+const LOOKUPS_MAX: usize = 64;
+/// A request gets more time for each of its bytes, as if it ran at this rate.
+const BYTES_PER_SECOND_MIN: u64 = 512 << 10;
+/// The memory of a cached list without its entries, and of one entry.
+const LIST_BYTES: usize = 256;
+const ENTRY_BYTES: usize = 64;
+
+/// The sizes and times of tiering. A simulator makes them tiny.
+#[derive(Clone, Copy, Debug)]
+pub struct TierLimits {
+    /// A segment or a block is larger only if it has a single batch.
+    pub segment_bytes_max: usize,
+    pub block_bytes_max: usize,
+    /// The segments in a page.
+    pub page_entries: usize,
+    /// The memory for segments that are being uploaded.
+    pub upload_bytes_max: usize,
+    /// The memory for downloaded blocks.
+    pub cache_bytes_max: usize,
+    /// The memory for manifests, pages and indexes.
+    pub list_bytes_max: usize,
+    pub read_ahead_blocks_max: usize,
+    /// The deadline of a small request.
+    pub request_timeout: Duration,
+    pub backups_kept: usize,
+}
+
+impl Default for TierLimits {
+    fn default() -> Self {
+        Self {
+            segment_bytes_max: 32 << 20,
+            block_bytes_max: 1 << 20,
+            page_entries: 1_024,
+            upload_bytes_max: 128 << 20,
+            cache_bytes_max: 112 << 20,
+            list_bytes_max: 16 << 20,
+            read_ahead_blocks_max: 32,
+            request_timeout: Duration::from_secs(20),
+            backups_kept: 12,
+        }
+    }
+}
+
+/// The requests of one broker.
+#[derive(Debug, Default)]
+pub struct TierMetrics {
+    /// By [`Self::OPERATIONS`].
+    pub requests: [Counter; 4],
+    pub failures: [Counter; 4],
+    pub uploaded_bytes: Counter,
+    pub downloaded_bytes: Counter,
+    /// Reads that have found an object corrupt or missing.
+    pub damaged_reads: Counter,
+}
+
+impl TierMetrics {
+    pub const OPERATIONS: [&str; 4] = ["put", "get", "list", "delete"];
+}
+
+#[derive(Clone, Copy)]
+enum Operation {
+    Put,
+    Get,
+    List,
+    Delete,
+}
+
+/// Why an object was not read or written.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RemoteError {
+    #[error("failed to {operation} {path} in the bucket: {source}")]
+    Request { operation: &'static str, path: String, source: BucketError },
+    #[error("object {path} in the bucket is corrupt: {reason}")]
+    Corrupt { path: String, reason: String },
+}
+
+impl RemoteError {
+    #[must_use]
+    pub fn is(&self, error: &BucketError) -> bool {
+        matches!(self, Self::Request { source, .. } if source == error)
+    }
+
+    /// Whether the object is corrupt or missing, so that a retry is unlikely to help.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Corrupt { .. }) || self.is(&BucketError::NotFound)
+    }
+
+    pub(crate) fn corrupt(path: &str, reason: impl Into<String>) -> Self {
+        Self::Corrupt { path: path.to_owned(), reason: reason.into() }
+    }
+}
+
+/// A partition, and its pointer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RemotePartition {
+    pub name: TopicIdPartition,
+    /// Within one leader epoch, the record at an offset never changes.
+    pub leader_epoch: LeaderEpoch,
+    pub log: RemoteLog,
+}
+
+/// The objects of one bucket.
+#[derive(Debug)]
+pub struct Store {
+    bucket: Arc<dyn Bucket>,
+    pub(crate) limits: TierLimits,
+    pub(crate) metrics: Arc<TierMetrics>,
+    /// Held for a lookup or an insertion.
+    lists: Mutex<Lists>,
+    lookups: Semaphore,
+}
+
+/// Manifests, pages and indexes. The oldest ones are evicted first.
+#[derive(Debug, Default)]
+struct Lists {
+    by_id: BTreeMap<(TopicIdPartition, ObjectId), List>,
+    order: VecDeque<(TopicIdPartition, ObjectId, usize)>,
+    bytes: usize,
+}
+
+#[derive(Clone, Debug)]
+enum List {
+    Manifest(Arc<Manifest>),
+    Index(Arc<Index>),
+}
+
+impl Store {
+    #[must_use]
+    pub fn new(bucket: Arc<dyn Bucket>, limits: TierLimits, metrics: Arc<TierMetrics>) -> Self {
+        Self {
+            bucket,
+            limits,
+            metrics,
+            lists: Mutex::default(),
+            lookups: Semaphore::new(LOOKUPS_MAX),
+        }
+    }
+
+    pub(crate) async fn put(
+        &self,
+        path: &str,
+        parts: Vec<Bytes>,
+        mode: PutMode,
+    ) -> Result<(), RemoteError> {
+        let size = parts.iter().map(|it| it.len() as u64).sum();
+        self.request(Operation::Put, path, size, self.bucket.put(path, parts, mode)).await?;
+        self.metrics.uploaded_bytes.add(size);
+        Ok(())
+    }
+
+    pub(crate) async fn get(
+        &self,
+        path: &str,
+        range: Option<Range<u64>>,
+    ) -> Result<Bytes, RemoteError> {
+        let size = range.as_ref().map_or(0, |it| it.end - it.start);
+        let bytes = self.request(Operation::Get, path, size, self.bucket.get(path, range)).await?;
+        self.metrics.downloaded_bytes.add(bytes.len() as u64);
+        Ok(bytes)
+    }
+
+    /// `expected` is about the number of names.
+    pub(crate) async fn list(
+        &self,
+        directory: &str,
+        expected: usize,
+    ) -> Result<Vec<String>, RemoteError> {
+        self.request(
+            Operation::List,
+            directory,
+            expected as u64 * 1_024,
+            self.bucket.list(directory),
+        )
+        .await
+    }
+
+    pub(crate) async fn delete(&self, path: &str) -> Result<(), RemoteError> {
+        self.request(Operation::Delete, path, 0, self.bucket.delete(path)).await
+    }
+
+    async fn request<T>(
+        &self,
+        kind: Operation,
+        path: &str,
+        size: u64,
+        request: BucketFuture<'_, T>,
+    ) -> Result<T, RemoteError> {
+        let timeout =
+            self.limits.request_timeout + Duration::from_secs(size / BYTES_PER_SECOND_MIN);
+        self.metrics.requests[kind as usize].increment();
+        let result =
+            tokio::time::timeout(timeout, request).await.unwrap_or(Err(BucketError::TimedOut));
+        result.map_err(|source| {
+            self.metrics.failures[kind as usize].add((source != BucketError::Exists).into());
+            let operation = TierMetrics::OPERATIONS[kind as usize];
+            RemoteError::Request { operation, path: path.to_owned(), source }
+        })
+    }
+
+    /// The manifest of a pointer. It is empty if the pointer has no records.
+    pub(crate) async fn manifest(
+        &self,
+        at: &RemotePartition,
+    ) -> Result<Arc<Manifest>, RemoteError> {
+        match at.log.has_records() {
+            true => self.load_manifest(&at.name, at.log.manifest, MANIFEST).await,
+            false => Ok(Arc::default()),
+        }
+    }
+
+    pub(crate) async fn page(
+        &self,
+        name: &TopicIdPartition,
+        page: &Extent,
+    ) -> Result<Arc<Manifest>, RemoteError> {
+        self.load_manifest(name, page.id, PAGE).await
+    }
+
+    async fn load_manifest(
+        &self,
+        name: &TopicIdPartition,
+        id: ObjectId,
+        kind: &str,
+    ) -> Result<Arc<Manifest>, RemoteError> {
+        if let Some(List::Manifest(known)) = self.cached(name, id) {
+            return Ok(known);
+        }
+        let path = object_path(name, id, kind);
+        let manifest: Manifest = self.look_up(&path, None).await?;
+        if manifest.id != id {
+            return Err(RemoteError::corrupt(&path, "it belongs to another name"));
+        }
+        Ok(self.keep_manifest(name, manifest))
+    }
+
+    pub(crate) async fn index(
+        &self,
+        name: &TopicIdPartition,
+        segment: &Extent,
+    ) -> Result<Arc<Index>, RemoteError> {
+        if let Some(List::Index(known)) = self.cached(name, segment.id) {
+            return Ok(known);
+        }
+        let path = object_path(name, segment.id, SEGMENT);
+        let range = segment.size_bytes..segment.size_bytes + segment.index_bytes;
+        let index: Arc<Index> = Arc::new(self.look_up(&path, Some(range)).await?);
+        if index.id != segment.id {
+            return Err(RemoteError::corrupt(&path, "it belongs to another name"));
+        }
+        self.keep(
+            name,
+            index.id,
+            index.blocks.len() + index.aborted.len(),
+            List::Index(Arc::clone(&index)),
+        );
+        Ok(index)
+    }
+
+    async fn look_up<T: Sealed>(
+        &self,
+        path: &str,
+        range: Option<Range<u64>>,
+    ) -> Result<T, RemoteError> {
+        let _turn = self.lookups.acquire().await;
+        T::open(&self.get(path, range).await?).map_err(|reason| RemoteError::corrupt(path, reason))
+    }
+
+    pub(crate) async fn block(
+        &self,
+        name: &TopicIdPartition,
+        segment: ObjectId,
+        block: &BlockEntry,
+    ) -> Result<Bytes, RemoteError> {
+        let path = object_path(name, segment, SEGMENT);
+        let bytes =
+            self.get(&path, Some(block.position..block.position + block.size_bytes)).await?;
+        let is_intact = bytes.len() as u64 == block.size_bytes
+            && crc32c::crc32c(&bytes) == block.crc.cast_unsigned();
+        if !is_intact && !sabotage::is_on(Sabotage::TrustBlocks) {
+            return Err(RemoteError::corrupt(
+                &path,
+                format!(
+                    "wrong checksum for the offsets from {} to before {}",
+                    block.start, block.end
+                ),
+            ));
+        }
+        Ok(bytes)
+    }
+
+    /// The segments from the one with `offset` on, up to the end of its page or of the manifest.
+    pub(crate) async fn segments_from(
+        &self,
+        at: &RemotePartition,
+        offset: Offset,
+    ) -> Result<Vec<Extent>, RemoteError> {
+        let mut list = self.manifest(at).await?;
+        if let Some(page) = from_offset(&list.pages, offset).first().copied() {
+            list = self.page(&at.name, &page).await?;
+        }
+        let segments = from_offset(&list.segments, offset);
+        match segments.first() {
+            Some(first) if first.start <= offset => Ok(segments.to_vec()),
+            _ => Err(RemoteError::corrupt(
+                &object_path(&at.name, at.log.manifest, MANIFEST),
+                format!("it has no segment for offset {offset}"),
+            )),
+        }
+    }
+
+    fn cached(&self, name: &TopicIdPartition, id: ObjectId) -> Option<List> {
+        self.lists.lock().by_id.get(&(*name, id)).cloned()
+    }
+
+    pub(crate) fn keep_manifest(
+        &self,
+        name: &TopicIdPartition,
+        manifest: Manifest,
+    ) -> Arc<Manifest> {
+        let (it, entries) =
+            (manifest.id, manifest.pages.len() + manifest.segments.len() + manifest.epochs.len());
+        let manifest = Arc::new(manifest);
+        self.keep(name, it, entries, List::Manifest(Arc::clone(&manifest)));
+        manifest
+    }
+
+    fn keep(&self, name: &TopicIdPartition, id: ObjectId, entries: usize, list: List) {
+        let (lists, bytes) = (&mut *self.lists.lock(), LIST_BYTES + entries * ENTRY_BYTES);
+        if lists.by_id.insert((*name, id), list).is_none() {
+            lists.order.push_back((*name, id, bytes));
+            lists.bytes += bytes;
+        }
+        while lists.bytes > self.limits.list_bytes_max
+            && let Some((name, id, bytes)) = lists.order.pop_front()
+        {
+            lists.by_id.remove(&(name, id));
+            lists.bytes -= bytes;
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! Adds records to a remote log, and chooses what retention removes from it.
+//!
+//! A remote segment is a range of offsets, not a copy of a file. Replicas roll their files at different
+//! offsets, so copies would overlap after a failover.
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::try_join_all;
+use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
+use varve_protocol::records::{BatchError, Batches};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
+use varve_runtime::random;
+use varve_storage::{AbortedTransaction, Disk, LogReader, ReadError};
+
+use crate::bucket::PutMode;
+use crate::format::{
+    AbortedEntry, BlockEntry, EpochStart, Extent, Index, MANIFEST, Manifest, PAGE, SEGMENT, Sealed,
+    from_offset, object_path,
+};
+use crate::store::{RemoteError, RemotePartition, Store, TierLimits};
+
+/// A segment in memory, before its upload.
+#[derive(Debug)]
+pub struct NewSegment {
+    batches: Bytes,
+    extent: Extent,
+    index: Index,
+    epochs: Vec<EpochStart>,
+}
+
+impl NewSegment {
+    /// Reads and verifies the first batches of a range, which must end at or below the last stable offset.
+    /// `None` if the range has no whole batch. Waits for the disk.
+    ///
+    /// # Errors
+    /// Those of the reader. A log that starts later by now gives [`ReadError::OutOfRange`].
+    pub fn read<D: Disk>(
+        reader: &LogReader<D>,
+        offsets: std::ops::Range<Offset>,
+        limits: &TierLimits,
+        now: TimestampMs,
+    ) -> Result<Option<Self>, ReadError> {
+        let (mut parts, mut size, mut end) = (Vec::new(), 0, offsets.start);
+        while end < offsets.end && size < limits.segment_bytes_max {
+            let read = reader.read(end, limits.segment_bytes_max - size, offsets.end, size == 0)?;
+            if read.len == 0 {
+                break;
+            }
+            (size, end) = (size + read.len, read.next_offset);
+            parts.extend(read.slices);
+        }
+        let mut batches = BytesMut::zeroed(size);
+        let mut rest = &mut batches[..];
+        for slice in parts {
+            let (part, later) = rest.split_at_mut(slice.len_bytes());
+            slice
+                .read_into(part)
+                .map_err(|source| ReadError::Io { partition: reader.partition(), source })?;
+            rest = later;
+        }
+        let aborted = reader.aborted_transactions(offsets.start, end)?;
+        // The log forgets aborted transactions below its start.
+        let log_start = reader.log_start();
+        if log_start > offsets.start {
+            return Err(ReadError::OutOfRange {
+                offset: offsets.start,
+                log_start,
+                log_end: reader.log_end(),
+            });
+        }
+        let built =
+            Self::build(batches.freeze(), offsets.start, &aborted, limits.block_bytes_max, now);
+        built.map_err(|source| ReadError::Batch { offset: offsets.start, source })
+    }
+
+    /// Checks the batches again: they are another copy than the one that the reader has checked.
+    fn build(
+        batches: Bytes,
+        start: Offset,
+        aborted: &[AbortedTransaction],
+        block_bytes_max: usize,
+        now: TimestampMs,
+    ) -> Result<Option<Self>, BatchError> {
+        let mut extent =
+            Extent { start, end: start, newest: TimestampMs(i64::MIN), ..Extent::default() };
+        let (mut blocks, mut epochs) = (Vec::<BlockEntry>::new(), Vec::new());
+        for batch in Batches::new(batches.clone()) {
+            let batch = batch?;
+            batch.check_crc()?;
+            let (header, size) = (batch.header(), batch.bytes().len() as u64);
+            if blocks.last().is_none_or(|it| it.size_bytes + size > block_bytes_max as u64) {
+                blocks.push(BlockEntry {
+                    start: extent.end,
+                    position: extent.size_bytes,
+                    ..BlockEntry::default()
+                });
+            }
+            add_epoch(
+                &mut epochs,
+                EpochStart { epoch: header.partition_leader_epoch, start: extent.end },
+            );
+            let block = blocks.last_mut().expect("one was just added");
+            (block.end, block.size_bytes) = (header.next_offset(), block.size_bytes + size);
+            block.crc =
+                crc32c::crc32c_append(block.crc.cast_unsigned(), batch.bytes()).cast_signed();
+            if header.record_count > 0 {
+                block.max_timestamp = block.max_timestamp.max(header.max_timestamp);
+            }
+            (extent.end, extent.size_bytes) = (block.end, extent.size_bytes + size);
+            extent.max_timestamp = extent.max_timestamp.max(block.max_timestamp);
+            extent.newest = extent.newest.max(if header.max_timestamp.0 < 0 {
+                now
+            } else {
+                header.max_timestamp
+            });
+        }
+        let entry = |it: &AbortedTransaction| AbortedEntry {
+            producer_id: it.producer_id,
+            first_offset: it.first_offset,
+            marker_offset: it.last_offset,
+        };
+        let index =
+            Index { blocks, aborted: aborted.iter().map(entry).collect(), ..Index::default() };
+        Ok((!batches.is_empty()).then_some(Self { batches, extent, index, epochs }))
+    }
+
+    #[must_use]
+    pub fn end(&self) -> Offset {
+        self.extent.end
+    }
+}
+
+fn add_epoch(epochs: &mut Vec<EpochStart>, next: EpochStart) {
+    if epochs.last().is_none_or(|last| last.epoch < next.epoch) {
+        epochs.push(next);
+    }
+}
+
+/// What a topic keeps in both tiers together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Retention {
+    /// A segment expires if its time is before this.
+    pub oldest: Option<TimestampMs>,
+    /// `retention.bytes`, without the records that wait for their upload.
+    pub remote_bytes_max: Option<u64>,
+}
+
+impl Retention {
+    /// Whether the first segment of a remote log of this size is removed.
+    #[must_use]
+    pub fn removes(&self, first: &Extent, size_bytes: u64) -> bool {
+        self.oldest.is_some_and(|oldest| first.newest < oldest)
+            || self
+                .remote_bytes_max
+                .is_some_and(|kept| size_bytes.saturating_sub(first.size_bytes) >= kept)
+    }
+}
+
+/// A remote log after retention.
+#[derive(Clone, Copy, Debug)]
+pub struct RetentionPlan {
+    /// The pointer to commit, with its exact size.
+    pub log: RemoteLog,
+    /// The oldest segment that stays. `None` if there is none, or if it is in the next page.
+    pub first: Option<Extent>,
+}
+
+impl Store {
+    /// Applies retention to at most one page. That only moves the start, and writes nothing.
+    ///
+    /// # Errors
+    /// If the manifest or the first page cannot be read.
+    pub async fn plan_retention(
+        &self,
+        at: &RemotePartition,
+        retention: Retention,
+    ) -> Result<RetentionPlan, RemoteError> {
+        let mut log = at.log;
+        if !log.has_records() {
+            return Ok(RetentionPlan { log, first: None });
+        }
+        let (manifest, oldest) =
+            (self.manifest(at).await?, self.segments_from(at, log.log_start).await?);
+        let listed_end = oldest.last().map_or(log.end, |it| it.end);
+        let later = [&manifest.pages, &manifest.segments]
+            .into_iter()
+            .flat_map(|it| from_offset(it, listed_end));
+        log.size_bytes = oldest.iter().chain(later).map(|it| it.size_bytes).sum();
+        for first in oldest {
+            if !retention.removes(&first, log.size_bytes) {
+                return Ok(RetentionPlan { log, first: Some(first) });
+            }
+            log = RemoteLog { size_bytes: log.size_bytes - first.size_bytes, ..log }
+                .starting_at(first.end);
+        }
+        Ok(RetentionPlan { log, first: None })
+    }
+
+    /// Writes segments and the next manifest. Returns the pointer to commit.
+    ///
+    /// # Errors
+    /// If a request fails. The objects that were written are garbage then.
+    ///
+    /// # Panics
+    /// Unless the segments continue the remote log without a gap.
+    pub async fn upload(
+        &self,
+        at: &RemotePartition,
+        segments: Vec<NewSegment>,
+    ) -> Result<RemoteLog, RemoteError> {
+        let (name, mut log, old) = (&at.name, at.log, self.manifest(at).await?);
+        let new_id = || ObjectId { version: at.log.manifest.version + 1, nonce: random::number() };
+        let first_epoch =
+            old.epochs.partition_point(|it| it.start <= log.log_start).saturating_sub(1);
+        let mut next = Manifest {
+            id: new_id(),
+            pages: from_offset(&old.pages, log.log_start).to_vec(),
+            segments: from_offset(&old.segments, log.log_start).to_vec(),
+            epochs: old.epochs[first_epoch..].to_vec(),
+        };
+        let mut objects = Vec::new();
+        for NewSegment { batches, extent, index, epochs } in segments {
+            assert_eq!(extent.start, log.end, "remote segments have no gap and no overlap");
+            let id = new_id();
+            let index = Index { id, ..index }.seal();
+            next.segments.push(Extent { id, index_bytes: index.len() as u64, ..extent });
+            epochs.into_iter().for_each(|it| add_epoch(&mut next.epochs, it));
+            objects.push((object_path(name, id, SEGMENT), vec![batches, index]));
+            (log.end, log.size_bytes) = (extent.end, log.size_bytes + extent.size_bytes);
+        }
+        while next.segments.len() >= self.limits.page_entries {
+            let segments = next.segments.drain(..self.limits.page_entries).collect();
+            let page = Manifest { id: new_id(), segments, ..Manifest::default() };
+            next.pages.push(summarize(&page));
+            objects.push((object_path(name, page.id, PAGE), vec![page.seal()]));
+        }
+        // The order does not matter, because nothing refers to them before the commit.
+        objects.push((object_path(name, next.id, MANIFEST), vec![next.seal()]));
+        let put = async |(path, parts): (String, Vec<Bytes>)| {
+            self.put(&path, parts, PutMode::Overwrite).await
+        };
+        try_join_all(objects.into_iter().map(put).collect::<Vec<_>>()).await?;
+        let end_epoch = next.epochs.last().map_or(LeaderEpoch(-1), |it| it.epoch);
+        Ok(RemoteLog { manifest: self.keep_manifest(name, next).id, end_epoch, ..log })
+    }
+}
+
+fn summarize(page: &Manifest) -> Extent {
+    let add = |all: Extent, it: &Extent| Extent {
+        end: it.end,
+        size_bytes: all.size_bytes + it.size_bytes,
+        max_timestamp: all.max_timestamp.max(it.max_timestamp),
+        newest: all.newest.max(it.newest),
+        ..all
+    };
+    page.segments[1..].iter().fold(Extent { id: page.id, index_bytes: 0, ..page.segments[0] }, add)
+}

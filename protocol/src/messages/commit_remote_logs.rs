@@ -1,0 +1,103 @@
+//! CommitRemoteLogs (API key 30010, varve's own). The leader of tiered partitions asks the controller to
+//! move their pointers into the bucket.
+
+use std::ops::Range;
+
+use crate::codec::message;
+use crate::vocabulary::{BrokerEpoch, LeaderEpoch, Offset, PartitionIndex, TopicId};
+
+message! {
+    /// Its commits are independent of each other, and can be repeated.
+    pub struct CommitRemoteLogsRequest, versions 0..=0, flexible 0 {
+        broker_epoch: Option<BrokerEpoch> = None, 0..;
+        commits: Vec<RemoteCommit> = Vec::new(), 0..;
+    }
+
+    /// Part of [`CommitRemoteLogsRequest`].
+    #[derive(Copy, Eq)]
+    pub struct RemoteCommit, versions 0..=0, flexible 0 {
+        topic_id: TopicId = TopicId::ZERO, 0..;
+        partition: PartitionIndex = PartitionIndex(0), 0..;
+        leader_epoch: LeaderEpoch = LeaderEpoch(-1), 0..;
+        /// The start never decreases. Without a manifest, all other fields are ignored.
+        log: RemoteLog = RemoteLog::default(), 0..;
+    }
+
+    /// The part of a partition that is in the bucket: `log_start..end`.
+    #[derive(Copy, Eq)]
+    pub struct RemoteLog, versions 0..=0, flexible 0 {
+        manifest: ObjectId = ObjectId::default(), 0..;
+        /// The first offset of the partition in any tier. Invariant: at most `end`.
+        log_start: Offset = Offset(0), 0..;
+        end: Offset = Offset(0), 0..;
+        /// The leader epoch of the last uploaded batch, if it ends at `end`. Otherwise -1.
+        end_epoch: LeaderEpoch = LeaderEpoch(-1), 0..;
+        /// The size of the batches, as of the leader's last commit.
+        size_bytes: u64 = 0, 0..;
+        /// From the first to the last offset whose objects are missing. Only the controller sets them.
+        lost_start: Offset = Offset(0), 0..;
+        lost_end: Offset = Offset(0), 0..;
+    }
+
+    /// Names an object of a partition. The default names none.
+    #[derive(Copy, Eq, PartialOrd, Ord)]
+    pub struct ObjectId, versions 0..=0, flexible 0 {
+        /// The version of the manifest that the object was written for, from 1.
+        version: u64 = 0, 0..;
+        /// A random number, so that no attempt overwrites the objects of another one.
+        nonce: u64 = 0, 0..;
+    }
+
+    /// The response to [`CommitRemoteLogsRequest`].
+    pub struct CommitRemoteLogsResponse, versions 0..=0, flexible 0 {
+        error_code: i16 = 0, 0..;
+        /// An entry of the metadata log that comes after the accepted commits.
+        applied_index: u64 = 0, 0..;
+        /// An error code for each commit.
+        results: Vec<i16> = Vec::new(), 0..;
+    }
+}
+
+impl RemoteLog {
+    #[must_use]
+    pub fn has_records(&self) -> bool {
+        self.log_start < self.end
+    }
+
+    #[must_use]
+    pub fn contains(&self, offset: Offset) -> bool {
+        (self.log_start..self.end).contains(&offset)
+    }
+
+    /// The offsets that are not deleted, and that the bucket may lack.
+    #[must_use]
+    pub fn lost(&self) -> Range<Offset> {
+        self.lost_start.max(self.log_start)..self.lost_end.min(self.end)
+    }
+
+    /// A replica that starts at `local_start` may delete the records below this. It keeps those that the bucket has lost.
+    #[must_use]
+    pub fn deletable_end(&self, local_start: Offset) -> Offset {
+        let lost = self.lost();
+        if lost.start.max(local_start) < lost.end { lost.start } else { self.end }
+    }
+
+    /// The first offset of a partition whose local log starts at `local_start`.
+    #[must_use]
+    pub fn first_offset(&self, local_start: Offset) -> Offset {
+        if self.has_records() { self.log_start } else { self.log_start.max(local_start) }
+    }
+
+    /// The same log without the records below `offset`.
+    #[must_use]
+    pub fn starting_at(self, offset: Offset) -> Self {
+        let log_start = self.log_start.max(offset);
+        match log_start.cmp(&self.end) {
+            std::cmp::Ordering::Less => Self { log_start, ..self },
+            std::cmp::Ordering::Equal => Self { log_start, size_bytes: 0, ..self },
+            std::cmp::Ordering::Greater => {
+                Self { manifest: self.manifest, log_start, end: log_start, ..Self::default() }
+            }
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! A bucket in memory, with the faults of object storage.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use varve_protocol::vocabulary::BrokerId;
+use varve_tier::{Bucket, BucketError, BucketFuture, PutMode};
+
+use crate::clock;
+use crate::random::Random;
+
+/// A write that has timed out can take effect this much later.
+const LATE_MS_MAX: u64 = 10_000;
+
+/// The bucket of a [`TestCluster`](crate::TestCluster). It stands for every `remote.storage.url`. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct SimBucket {
+    /// Held for one request, but not during its latency.
+    state: Arc<Mutex<State>>,
+    /// Who sends the requests.
+    broker: Option<BrokerId>,
+}
+
+/// How a [`SimBucket`] behaves.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BucketFaults {
+    /// Each request takes between half of this and all of it.
+    pub latency: Duration,
+    /// One in so many requests fails, hangs, loses its response, takes effect late, or returns wrong bytes.
+    pub one_in: Option<u64>,
+    /// Only the requests of this broker fail.
+    pub only_for: Option<BrokerId>,
+    /// The store overwrites objects that it should only create.
+    pub ignores_conditions: bool,
+}
+
+#[derive(Debug)]
+struct State {
+    objects: BTreeMap<String, Bytes>,
+    late: Vec<(Instant, Write)>,
+    faults: BucketFaults,
+    random: Random,
+    request_counts: BTreeMap<&'static str, u64>,
+}
+
+/// A path, and its next content unless it is deleted.
+type Write = (String, Option<(Bytes, PutMode)>);
+
+/// A fault that lets the request reach the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mishap {
+    LostResponse,
+    Late,
+}
+
+impl SimBucket {
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        let (objects, late, faults, request_counts) = Default::default();
+        let state = State { objects, late, faults, random: Random::new(seed), request_counts };
+        Self { state: Arc::new(Mutex::new(state)), broker: None }
+    }
+
+    pub(crate) fn for_broker(&self, broker: BrokerId) -> Self {
+        Self { broker: Some(broker), ..self.clone() }
+    }
+
+    pub fn set_faults(&self, faults: BucketFaults) {
+        self.state.lock().faults = faults;
+    }
+
+    /// Another bucket with the present objects, and without faults.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        let copy = Self::new(0);
+        copy.state.lock().objects = self.objects();
+        copy
+    }
+
+    /// All objects, by path.
+    #[must_use]
+    pub fn objects(&self) -> BTreeMap<String, Bytes> {
+        self.state.lock().objects.clone()
+    }
+
+    /// Replaces or deletes an object, as another program would.
+    pub fn tamper(&self, path: &str, content: Option<Bytes>) {
+        let _ =
+            self.state.lock().apply((path.to_owned(), content.map(|it| (it, PutMode::Overwrite))));
+    }
+
+    /// The number of requests so far: `put`, `get`, `list` or `delete`.
+    #[must_use]
+    pub fn request_count(&self, operation: &str) -> u64 {
+        self.state.lock().request_counts.get(operation).copied().unwrap_or(0)
+    }
+
+    /// Waits until the request reaches the store, if it does.
+    async fn send(&self, operation: &'static str) -> Result<Option<Mishap>, BucketError> {
+        let (latency, fault) = {
+            let State { faults, random, request_counts, .. } = &mut *self.state.lock();
+            *request_counts.entry(operation).or_default() += 1;
+            let is_exposed = faults.only_for.is_none_or(|it| Some(it) == self.broker);
+            let fails = is_exposed && faults.one_in.is_some_and(|count| random.one_in(count));
+            (
+                faults.latency.mul_f64(random.between(50, 100) as f64 / 100.0),
+                fails.then(|| random.below(4)),
+            )
+        };
+        if !latency.is_zero() {
+            sleep(latency).await;
+        }
+        self.state.lock().apply_late();
+        match fault {
+            None => Ok(None),
+            Some(0) => Err(BucketError::Failed("503 Slow Down".to_owned())),
+            Some(1) => std::future::pending().await,
+            Some(2) => Ok(Some(Mishap::LostResponse)),
+            Some(_) => Ok(Some(Mishap::Late)),
+        }
+    }
+
+    async fn write(&self, operation: &'static str, write: Write) -> Result<(), BucketError> {
+        let (mishap, mut state) = (self.send(operation).await?, self.state.lock());
+        match mishap {
+            None => return state.apply(write),
+            Some(Mishap::LostResponse) => drop(state.apply(write)),
+            Some(Mishap::Late) => {
+                let at = clock::now() + Duration::from_millis(state.random.below(LATE_MS_MAX));
+                state.late.push((at, write));
+            }
+        }
+        Err(BucketError::Failed("connection reset".to_owned()))
+    }
+}
+
+impl State {
+    fn apply(&mut self, (path, content): Write) -> Result<(), BucketError> {
+        match content {
+            Some((_, PutMode::Create))
+                if self.objects.contains_key(&path) && !self.faults.ignores_conditions =>
+            {
+                return Err(BucketError::Exists);
+            }
+            Some((bytes, _)) => self.objects.insert(path, bytes),
+            None => self.objects.remove(&path),
+        };
+        Ok(())
+    }
+
+    fn apply_late(&mut self) {
+        let now = clock::now();
+        for (_, write) in Vec::from_iter(self.late.extract_if(.., |(at, _)| *at <= now)) {
+            let _ = self.apply(write);
+        }
+    }
+}
+
+impl Bucket for SimBucket {
+    fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>, mode: PutMode) -> BucketFuture<'a, ()> {
+        Box::pin(self.write("put", (path.to_owned(), Some((parts.concat().into(), mode)))))
+    }
+
+    fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
+        Box::pin(async move {
+            let (mishap, mut state) = (self.send("get").await?, self.state.lock());
+            let object = state.objects.get(path).ok_or(BucketError::NotFound)?;
+            let within =
+                |position: u64| usize::try_from(position).unwrap_or(usize::MAX).min(object.len());
+            let mut body = object
+                [range.map_or(0..object.len(), |it| within(it.start)..within(it.end))]
+            .to_vec();
+            match mishap.filter(|_| !body.is_empty()).map(|it| (it, state.random.index(body.len())))
+            {
+                Some((Mishap::LostResponse, at)) => body.truncate(at),
+                Some((Mishap::Late, at)) => body[at] ^= 1,
+                None => {}
+            }
+            Ok(body.into())
+        })
+    }
+
+    fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Vec<String>> {
+        let names = move || -> BTreeSet<String> {
+            let (objects, prefix) = (&self.state.lock().objects, format!("{directory}/"));
+            let paths =
+                objects.range(prefix.clone()..).map_while(|(path, _)| path.strip_prefix(&prefix));
+            paths.filter_map(|it| it.split('/').next()).map(str::to_owned).collect()
+        };
+        Box::pin(async move {
+            let mishap = self.send("list").await?;
+            let mut listed = names();
+            if mishap.is_some() {
+                // Its pages show different moments.
+                sleep(Duration::from_millis(500)).await;
+                let last = listed.iter().nth(listed.len() / 2).cloned().unwrap_or_default();
+                listed.retain(|it| *it <= last);
+                listed.extend(names().into_iter().filter(|it| *it > last));
+            }
+            Ok(listed.into_iter().collect())
+        })
+    }
+
+    fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()> {
+        Box::pin(self.write("delete", (path.to_owned(), None)))
+    }
+}

@@ -1,0 +1,627 @@
+//! Tiered topics (KIP-405). The comments name the public bugs that each test rules out: K is Apache Kafka, R is
+//! Redpanda, and A is Aiven's plugin. The simulator covers their combinations with faults.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{sleep, timeout};
+use varve_client::{
+    Admin, Client, ConfigChange, ConfigResource, ErrorCode, IsolationLevel, NewTopic, OffsetReset,
+    OffsetSpec, ProducerRecord, TopicPartition,
+};
+use varve_protocol::messages::fetch::{FetchPartition, FetchTopic, PartitionData};
+use varve_protocol::messages::offset_for_leader_epoch::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use varve_protocol::messages::{FetchRequest, OffsetForLeaderEpochRequest};
+use varve_test::simulation::call;
+use varve_test::{BrokerId, BucketFaults, TestCluster, TestClusterBuilder};
+use varve_tier::TierLimits;
+
+const SECOND: Duration = Duration::from_secs(1);
+const TOPIC: &str = "orders";
+const URL: &str = "s3://bucket/prefix";
+const DOWN: BucketFaults = BucketFaults {
+    latency: Duration::ZERO,
+    one_in: Some(1),
+    only_for: None,
+    ignores_conditions: false,
+};
+/// A batch with one record has about 270 bytes, so a block has 3 of them and a segment 15.
+const VALUE_BYTES: usize = 200;
+
+struct Scene {
+    cluster: TestCluster,
+    client: Client,
+    admin: Admin,
+}
+
+/// The cache has room for two blocks.
+fn builder() -> TestClusterBuilder {
+    TestCluster::builder().brokers(4).configure(|_, setup| {
+        setup.storage.checkpoint_interval_ms = 1_000;
+        setup.tier = TierLimits {
+            segment_bytes_max: 4_096,
+            block_bytes_max: 1_024,
+            page_entries: 3,
+            cache_bytes_max: 2_048,
+            request_timeout: SECOND,
+            backups_kept: 3,
+            ..TierLimits::default()
+        };
+    })
+}
+
+/// `orders` has one tiered partition on the brokers 1 to 3, which keep nothing that is uploaded.
+fn check(settings: &[(&str, &str)], test: impl AsyncFnOnce(&Scene)) {
+    varve_test::run(async {
+        let it = Scene::start(builder()).await;
+        let intervals =
+            [("remote.upload.interval.ms", "1000"), ("remote.backup.interval.ms", "2000")];
+        it.set(ConfigResource::Cluster, &[("remote.storage.url", URL), intervals[0], intervals[1]])
+            .await
+            .unwrap();
+        it.admin.create_topic(tiered(TOPIC).partitions(1)).await.unwrap();
+        it.move_to(&[1, 2, 3]).await;
+        it.set_topic(settings).await.unwrap();
+        test(&it).await;
+    });
+}
+
+fn tiered(name: &str) -> NewTopic {
+    NewTopic::new(name).config("remote.storage.enable", "true").config("local.retention.ms", "0")
+}
+
+fn at() -> TopicPartition {
+    TopicPartition::new(TOPIC, 0)
+}
+
+fn record(number: i64) -> ProducerRecord {
+    ProducerRecord::new(TOPIC, format!("{number:<VALUE_BYTES$}"))
+}
+
+fn numbers(range: std::ops::Range<i64>) -> Vec<i64> {
+    range.collect()
+}
+
+impl Scene {
+    async fn start(builder: TestClusterBuilder) -> Self {
+        let cluster = builder.start().await;
+        let client = cluster.client().await;
+        Self { cluster, admin: client.admin(), client }
+    }
+
+    async fn set(&self, resource: ConfigResource, settings: &[(&str, &str)]) -> Result<(), String> {
+        let changes: Vec<_> =
+            settings.iter().map(|(key, value)| ConfigChange::set(*key, *value)).collect();
+        self.admin.alter_config(&resource, &changes, false).await.map_err(|it| it.to_string())
+    }
+
+    async fn set_topic(&self, settings: &[(&str, &str)]) -> Result<(), String> {
+        self.set(ConfigResource::Topic(TOPIC.to_owned()), settings).await
+    }
+
+    async fn move_to(&self, replicas: &[i32]) {
+        self.admin.alter_reassignments(&[(at(), Some(replicas.to_vec()))]).await.unwrap();
+        sleep(3 * SECOND).await;
+        assert_eq!(self.cluster.in_sync(TOPIC, 0).len(), replicas.len());
+        assert!(self.admin.list_reassignments().await.unwrap().is_empty());
+    }
+
+    fn leader(&self) -> BrokerId {
+        self.cluster.leader_of(TOPIC, 0).unwrap()
+    }
+
+    async fn fail_over(&self) {
+        let leader = self.leader();
+        self.cluster.crash(leader);
+        sleep(3 * SECOND).await;
+        self.cluster.restart(leader);
+        self.cluster.settled().await.unwrap();
+    }
+
+    /// Writes one batch for each number.
+    async fn send(&self, numbers: std::ops::Range<i64>) {
+        let producer = self.client.producer().build().await.unwrap();
+        for number in numbers {
+            producer.send(record(number)).await.unwrap();
+        }
+    }
+
+    async fn offset(&self, wanted: OffsetSpec) -> i64 {
+        let listed =
+            self.admin.list_offsets(&[(at(), wanted)], IsolationLevel::ReadUncommitted).await;
+        listed.unwrap().remove(0).1.unwrap().offset
+    }
+
+    /// Waits until the records are only in the bucket.
+    async fn until_remote(&self) {
+        for _ in 0..60 {
+            sleep(SECOND).await;
+            if self.offset(OffsetSpec::EarliestLocal).await == self.offset(OffsetSpec::Latest).await
+            {
+                return;
+            }
+        }
+        panic!("the records stay on the disk");
+    }
+
+    /// The numbers of all committed records.
+    async fn read(&self) -> Vec<i64> {
+        let consumer = self
+            .client
+            .consumer("readers")
+            .assign([(TOPIC, 0)])
+            .auto_offset_reset(OffsetReset::Error);
+        let mut consumer =
+            consumer.isolation_level(IsolationLevel::ReadCommitted).build().await.unwrap();
+        consumer.seek(&at(), self.offset(OffsetSpec::Earliest).await).unwrap();
+        let mut all = Vec::new();
+        while let Ok(received) = timeout(8 * SECOND, consumer.recv()).await {
+            all.push(received.unwrap().unwrap().value_str().unwrap().trim().parse().unwrap());
+        }
+        all
+    }
+
+    async fn fetch(&self, offset: i64) -> PartitionData {
+        let partitions = vec![FetchPartition {
+            fetch_offset: offset,
+            partition_max_bytes: 1,
+            ..Default::default()
+        }];
+        let topics = vec![FetchTopic { topic: TOPIC.to_owned(), partitions, ..Default::default() }];
+        let request = FetchRequest {
+            max_wait_ms: 5_000,
+            min_bytes: 1,
+            isolation_level: 1,
+            topics,
+            ..Default::default()
+        };
+        let mut stream = self.cluster.dial(self.leader()).await.unwrap();
+        call(&mut stream, 11, &request).await.unwrap().responses.remove(0).partitions.remove(0)
+    }
+
+    fn objects(&self, part: &str) -> Vec<String> {
+        self.cluster.bucket().objects().into_keys().filter(|it| it.contains(part)).collect()
+    }
+}
+
+/// R#11835, K-15481, K-16073, A#663.
+#[test]
+fn records_are_read_from_both_tiers_during_a_failover_and_a_move() {
+    check(&[], async |it| {
+        it.send(0..150).await;
+        it.until_remote().await;
+        assert_eq!(it.offset(OffsetSpec::Earliest).await, 0);
+        assert_eq!(it.offset(OffsetSpec::LatestTiered).await, 149);
+        it.cluster.bucket().set_faults(BucketFaults { latency: SECOND / 5, ..Default::default() });
+        it.send(150..160).await;
+        let disturbing = async {
+            it.fail_over().await;
+            it.move_to(&[4, 3]).await;
+        };
+        assert_eq!(tokio::join!(it.read(), disturbing).0, numbers(0..160));
+    });
+}
+
+/// A#820, K-19530, K-20732, K-17062.
+#[test]
+fn while_the_bucket_is_away_producers_continue_and_local_data_stays() {
+    check(&[("retention.bytes", "20000")], async |it| {
+        it.send(0..30).await;
+        it.until_remote().await;
+        it.cluster.bucket().set_faults(DOWN);
+        it.send(30..70).await;
+        for _ in 0..3 {
+            it.fail_over().await;
+        }
+        sleep(30 * SECOND).await;
+        assert_eq!(
+            (it.offset(OffsetSpec::Earliest).await, it.offset(OffsetSpec::EarliestLocal).await),
+            (0, 30)
+        );
+        assert_ne!(it.fetch(0).await.error_code, ErrorCode::OffsetOutOfRange.code());
+        let settings =
+            it.admin.describe_config(&ConfigResource::Broker(it.leader().0)).await.unwrap();
+        assert!(
+            settings.iter().flat_map(|it| &it.value).any(|it| it.contains("cannot upload records")),
+            "{settings:?}"
+        );
+        it.cluster.bucket().set_faults(BucketFaults::default());
+        it.until_remote().await;
+        assert_eq!(it.read().await, numbers(0..70));
+    });
+}
+
+/// KIP-1023, R#9264.
+#[test]
+fn a_new_replica_skips_the_uploaded_records_while_the_bucket_is_away() {
+    check(&[("local.retention.ms", "3600000")], async |it| {
+        it.send(0..20).await;
+        let epoch = it
+            .cluster
+            .newest_image()
+            .unwrap()
+            .topic(TOPIC)
+            .unwrap()
+            .partitions
+            .first()
+            .unwrap()
+            .leader_epoch
+            .0;
+        it.fail_over().await;
+        it.send(20..40).await;
+        sleep(5 * SECOND).await;
+        it.cluster.bucket().set_faults(DOWN);
+        it.send(40..45).await;
+        it.move_to(&[4]).await;
+        assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 40);
+        it.cluster.bucket().set_faults(BucketFaults::default());
+        let partitions =
+            vec![OffsetForLeaderPartition { leader_epoch: epoch, ..Default::default() }];
+        let topics = vec![OffsetForLeaderTopic { topic: TOPIC.to_owned(), partitions }];
+        let mut stream = it.cluster.dial(BrokerId(4)).await.unwrap();
+        let response =
+            call(&mut stream, 3, &OffsetForLeaderEpochRequest { replica_id: -1, topics })
+                .await
+                .unwrap();
+        assert_eq!(response.topics[0].partitions[0].end_offset, 20);
+        assert_eq!(it.read().await, numbers(0..45));
+    });
+}
+
+/// K-15241.
+#[test]
+fn an_unclean_leader_continues_after_the_uploaded_records() {
+    check(
+        &[("unclean.leader.election.enable", "true"), ("min.insync.replicas", "1")],
+        async |it| {
+            it.move_to(&[4, 3]).await;
+            it.send(0..10).await;
+            it.cluster.crash(BrokerId(3));
+            it.send(10..30).await;
+            it.until_remote().await;
+            it.cluster.crash(BrokerId(4));
+            it.cluster.restart(BrokerId(3));
+            sleep(20 * SECOND).await;
+            it.send(30..35).await;
+            it.cluster.restart(BrokerId(4));
+            it.until_remote().await;
+            assert_eq!(it.read().await, numbers(0..35));
+        },
+    );
+}
+
+/// K-16890, K-16511, K-15351, K-16146.
+#[test]
+fn retention_and_the_deletion_of_a_topic_empty_the_bucket() {
+    check(&[("retention.bytes", "8000")], async |it| {
+        it.send(0..50).await;
+        it.fail_over().await;
+        it.send(50..100).await;
+        it.until_remote().await;
+        // Retention follows the last upload.
+        sleep(2 * SECOND).await;
+        let start = it.offset(OffsetSpec::Earliest).await;
+        assert!((55..=71).contains(&start), "{start}");
+        it.fail_over().await;
+        assert_eq!(it.read().await, numbers(start..100));
+        it.set_topic(&[("retention.ms", "1000")]).await.unwrap();
+        sleep(20 * SECOND).await;
+        assert_eq!((it.offset(OffsetSpec::Earliest).await, it.objects("-").len()), (100, 0));
+        it.set_topic(&[("retention.ms", "-1")]).await.unwrap();
+        it.send(100..110).await;
+        it.until_remote().await;
+        assert_eq!(it.read().await, numbers(100..110));
+        it.admin.delete_topic(TOPIC).await.unwrap();
+        sleep(20 * SECOND).await;
+        assert_eq!(it.objects("").len(), it.objects("backup/").len());
+    });
+}
+
+/// R#7819, K-17801, K-16780.
+#[test]
+fn aborted_records_stay_hidden_across_segments() {
+    check(&[], async |it| {
+        let producer = it.client.producer().transactional_id("writer").build().await.unwrap();
+        let transaction = producer.begin().await.unwrap();
+        for number in 0..40 {
+            transaction.send(record(-1)).await.unwrap();
+            it.send(number..number + 1).await;
+        }
+        sleep(5 * SECOND).await;
+        assert_eq!(
+            it.offset(OffsetSpec::LatestTiered).await,
+            -1,
+            "an open transaction is not uploaded"
+        );
+        transaction.abort().await.unwrap();
+        it.until_remote().await;
+        it.fail_over().await;
+        it.set(ConfigResource::Cluster, &[("remote.backup.interval.ms", "3600000")]).await.unwrap();
+        sleep(3 * SECOND).await;
+        let before = it.cluster.bucket().request_count("get");
+        assert_eq!(it.fetch(16).await.aborted_transactions.unwrap().len(), 1);
+        let count = it.cluster.bucket().request_count("get") - before;
+        assert!(count <= 4, "a manifest, a page, an index and a block, but {count} requests");
+        assert_eq!(it.read().await, numbers(0..40));
+    });
+}
+
+/// R#18097, R#28642, K-17552, R#26052, K-20609, K-17995.
+#[test]
+fn searches_by_time_cover_the_bucket_also_after_a_deletion() {
+    check(&[("retention.ms", "9223372036854775807")], async |it| {
+        let (producer, now) = (it.client.producer().build().await.unwrap(), it.cluster.wall_ms());
+        let times: Vec<_> = (0..100)
+            .map(|number| if number == 7 { now + 5_000 } else { now - number * 37 % 101 })
+            .collect();
+        for (number, time) in (0..).zip(&times) {
+            producer.send(record(number).timestamp_ms(*time)).await.unwrap();
+        }
+        it.until_remote().await;
+        for start in [0, 8, 50] {
+            it.admin.delete_records(&[(at(), start)]).await.unwrap().remove(0).1.unwrap();
+            let first =
+                |time: i64| (start..100).find(|it| times[*it as usize] >= time).unwrap_or(-1);
+            for time in &times {
+                assert_eq!(it.offset(OffsetSpec::Timestamp(*time)).await, first(*time));
+            }
+            assert_eq!(
+                it.offset(OffsetSpec::MaxTimestamp).await,
+                first(*times[start as usize..].iter().max().unwrap())
+            );
+        }
+        it.cluster.bucket().set_faults(DOWN);
+        let batch: Vec<_> =
+            (100..105).map(|number| producer.try_enqueue(record(number)).unwrap()).collect();
+        for delivery in batch {
+            delivery.await.unwrap();
+        }
+        assert_eq!(
+            it.admin.delete_records(&[(at(), 102)]).await.unwrap().remove(0).1.unwrap(),
+            102
+        );
+        assert_eq!(it.fetch(60).await.error_code, ErrorCode::OffsetOutOfRange.code());
+        it.cluster.bucket().set_faults(BucketFaults::default());
+        it.until_remote().await;
+        assert_eq!(it.read().await, numbers(102..105));
+    });
+}
+
+/// R#8959, R#11885.
+#[test]
+fn an_upload_completes_after_its_leader_has_crashed_or_paused_at_any_step() {
+    check(&[], async |it| {
+        it.cluster.bucket().set_faults(BucketFaults { latency: SECOND / 4, ..Default::default() });
+        for step in 0..12 {
+            it.send(step..step + 1).await;
+            sleep(SECOND + SECOND * step as u32 / 12).await;
+            let leader = it.leader();
+            if step % 2 == 0 {
+                it.cluster.crash(leader)
+            } else {
+                it.cluster.stop(leader)
+            }
+            sleep(5 * SECOND).await;
+            it.cluster.resume(leader);
+            it.cluster.restart(leader);
+            it.cluster.settled().await.unwrap();
+            it.until_remote().await;
+        }
+        assert_eq!(it.read().await, numbers(0..12));
+        let puts = it.objects(".manifest");
+        sleep(30 * SECOND).await;
+        assert_eq!(it.objects(".manifest").last(), puts.last(), "an idle partition writes nothing");
+    });
+}
+
+#[test]
+fn a_corrupt_or_missing_object_is_an_error_for_its_offsets_only() {
+    check(&[], async |it| {
+        for part in 0..3 {
+            it.send(part * 5..part * 5 + 5).await;
+            it.until_remote().await;
+        }
+        let (bucket, paths) = (it.cluster.bucket(), it.objects(".segment"));
+        let mut first = bucket.objects()[&paths[0]].to_vec();
+        // The base offset of a batch, which its own checksum does not cover.
+        first[7] ^= 1;
+        bucket.tamper(&paths[0], Some(Bytes::from(first)));
+        bucket.tamper(&paths[1], None);
+        for (offset, expected) in
+            [(0, ErrorCode::CorruptMessage), (5, ErrorCode::CorruptMessage), (10, ErrorCode::None)]
+        {
+            assert_eq!(it.fetch(offset).await.error_code, expected.code(), "at {offset}");
+        }
+    });
+}
+
+#[test]
+fn replicas_keep_the_records_that_the_bucket_has_lost() {
+    for part in [".segment", ".manifest", ""] {
+        check(&[("local.retention.ms", "-2")], async |it| {
+            it.send(0..30).await;
+            sleep(8 * SECOND).await;
+            let (bucket, before) = (it.cluster.bucket(), it.cluster.bucket().objects());
+            let lost = it.objects(part);
+            lost.iter().for_each(|path| bucket.tamper(path, None));
+            it.send(30..31).await;
+            // The first audit of a new controller lists all partitions.
+            it.cluster.crash(it.cluster.controller().unwrap());
+            sleep(3 * SECOND).await;
+            it.cluster.brokers().into_iter().for_each(|broker| it.cluster.restart(broker));
+            it.cluster.settled().await.unwrap();
+            sleep(10 * SECOND).await;
+            it.set_topic(&[("local.retention.ms", "0")]).await.unwrap();
+            it.move_to(&[4]).await;
+            sleep(10 * SECOND).await;
+            assert_eq!(it.read().await, numbers(0..31), "{part}");
+
+            lost.iter().for_each(|path| bucket.tamper(path, Some(before[path].clone())));
+            it.until_remote().await;
+            assert_eq!(it.read().await, numbers(0..31), "{part}");
+        });
+    }
+}
+
+/// K-14915, K-19763, K-19795. The cache asserts its budget.
+#[test]
+fn many_partitions_advance_with_a_small_cache() {
+    check(&[], async |it| {
+        const COUNT: i32 = 200;
+        it.admin
+            .create_topic(tiered("wide").partitions(COUNT).replication_factor(1))
+            .await
+            .unwrap();
+        let producer = it.client.producer().build().await.unwrap();
+        for number in 0..3 * COUNT {
+            let record = ProducerRecord::new("wide", vec![0; 800]).partition(number % COUNT);
+            drop(producer.enqueue(record).await.unwrap());
+        }
+        producer.flush().await.unwrap();
+        sleep(10 * SECOND).await;
+        assert!(it.objects(".segment").len() >= COUNT as usize);
+        let consumer = it
+            .client
+            .consumer("readers")
+            .subscribe(["wide"])
+            .auto_offset_reset(OffsetReset::Earliest);
+        let (mut consumer, gets) =
+            (consumer.build().await.unwrap(), it.cluster.bucket().request_count("get"));
+        for _ in 0..3 * COUNT {
+            timeout(10 * SECOND, consumer.recv()).await.unwrap().unwrap().unwrap();
+        }
+        assert!(
+            it.cluster.bucket().request_count("get") - gets >= COUNT as u64,
+            "the records were local"
+        );
+    });
+}
+
+#[test]
+fn a_share_group_reads_the_bucket_and_copies_its_dead_letters_from_there() {
+    check(&[], async |it| {
+        let letters =
+            NewTopic::new("dlq.orders").config("errors.deadletterqueue.group.enable", "true");
+        it.admin.create_topic(letters).await.unwrap();
+        let settings = [
+            ("share.auto.offset.reset", "earliest"),
+            ("errors.deadletterqueue.topic.name", "dlq.orders"),
+            ("errors.deadletterqueue.copy.record.enable", "true"),
+        ];
+        crate::configure_group(&it.client, "mailers", &settings).await;
+        it.send(0..40).await;
+        it.until_remote().await;
+        let queue = it.client.share_consumer("mailers").subscribe([TOPIC]).build().await.unwrap();
+        for expected in 0..40 {
+            let record = timeout(10 * SECOND, queue.recv()).await.unwrap().unwrap().unwrap();
+            assert_eq!(record.offset, expected);
+            if expected == 7 {
+                record.reject().await.unwrap()
+            } else {
+                record.accept().await.unwrap()
+            }
+        }
+        sleep(3 * SECOND).await;
+        let mut page = it
+            .client
+            .read_records(&TopicPartition::new("dlq.orders", 0), 0, 1 << 20)
+            .await
+            .unwrap();
+        assert_eq!(page.next_record().unwrap().unwrap().value_str().unwrap().trim(), "7");
+    });
+}
+
+#[test]
+fn a_full_disk_frees_uploaded_records() {
+    check(&[("local.retention.ms", "-2")], async |it| {
+        it.send(0..20).await;
+        sleep(5 * SECOND).await;
+        assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0);
+        (1..=3).for_each(|id| it.cluster.set_disk_full(BrokerId(id), true));
+        it.until_remote().await;
+        assert_eq!(it.read().await, numbers(0..20));
+    });
+}
+
+/// KIP-950.
+#[test]
+fn without_uploads_retention_empties_the_bucket_and_then_the_disk() {
+    check(&[], async |it| {
+        it.send(0..10).await;
+        it.until_remote().await;
+        it.set_topic(&[("remote.log.copy.disable", "true"), ("retention.ms", "30000")])
+            .await
+            .unwrap();
+        it.send(10..20).await;
+        sleep(20 * SECOND).await;
+        assert_eq!(it.offset(OffsetSpec::Earliest).await, 0);
+        sleep(20 * SECOND).await;
+        assert_eq!(it.offset(OffsetSpec::Earliest).await, 20);
+    });
+}
+
+#[test]
+fn tiering_ends_only_with_a_confirmation() {
+    check(&[], async |it| {
+        it.send(0..10).await;
+        it.until_remote().await;
+        it.set_topic(&[("remote.log.copy.disable", "true")]).await.unwrap();
+        it.send(10..20).await;
+        sleep(10 * SECOND).await;
+        assert_eq!(it.offset(OffsetSpec::LatestTiered).await, 9);
+        for (resource, setting, advice) in [
+            (
+                ConfigResource::Topic(TOPIC.to_owned()),
+                ("remote.storage.enable", "false"),
+                "remote.log.delete.on.disable",
+            ),
+            (
+                ConfigResource::Topic(TOPIC.to_owned()),
+                ("cleanup.policy", "compact"),
+                "cannot be tiered",
+            ),
+            (
+                ConfigResource::Cluster,
+                ("remote.storage.url", "s3://other"),
+                "while topic orders is tiered",
+            ),
+        ] {
+            let error = it.set(resource, &[setting]).await.unwrap_err();
+            assert!(error.contains(advice), "{error}");
+        }
+        assert_eq!(it.read().await, numbers(0..20));
+        it.set_topic(&[
+            ("remote.storage.enable", "false"),
+            ("remote.log.delete.on.disable", "true"),
+        ])
+        .await
+        .unwrap();
+        sleep(20 * SECOND).await;
+        assert_eq!((it.read().await, it.objects(".segment")), (numbers(10..20), Vec::new()));
+    });
+}
+
+#[test]
+fn an_unusable_bucket_is_rejected_and_stays_as_it_is() {
+    check(&[], async |owner| {
+        owner.send(0..5).await;
+        owner.until_remote().await;
+        let bucket = owner.cluster.bucket().copy();
+        let (before, other) =
+            (bucket.objects(), Scene::start(builder().seed(2).bucket(bucket.clone())).await);
+        let error_of = async |url| {
+            other.set(ConfigResource::Cluster, &[("remote.storage.url", url)]).await.unwrap_err()
+        };
+        assert!(error_of("s3://key:secret@bucket").await.contains("must not contain credentials"));
+        assert!(error_of(URL).await.contains("belongs to cluster"));
+        assert_eq!(bucket.objects(), before);
+        before.keys().for_each(|path| bucket.tamper(path, None));
+        bucket.set_faults(BucketFaults { ignores_conditions: true, ..Default::default() });
+        assert!(error_of(URL).await.contains("ignores conditional writes"));
+        let error = other.admin.create_topic(tiered(TOPIC)).await.unwrap_err();
+        assert!(error.to_string().contains("Set remote.storage.url"), "{error}");
+        assert!(bucket.objects().is_empty());
+    });
+}

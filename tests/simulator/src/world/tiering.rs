@@ -1,0 +1,150 @@
+//! A second cluster with tiered topics, while brokers and the bucket fail, replicas move, and operators delete
+//! records and topics. Segments, blocks and pages are tiny.
+
+mod bucket;
+mod records;
+mod topics;
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use varve_client::{Admin, ConfigChange, ConfigResource, NewTopic, TopicPartition};
+use varve_config::BrokerConfig;
+use varve_server::lifecycle::Setup;
+use varve_test::simulation::Random;
+use varve_test::{BucketFaults, TestCluster};
+
+use self::bucket::Inspector;
+use self::records::Ledger;
+use self::topics::{BOUNDED, GONE, KEPT, LIMITS, RETENTION_BYTES, SINGLE, UNCLEAN};
+use super::link::{Link, NO_FAULT, Run, SECOND, inject_fault};
+use crate::invariants::{CheckResult, violated};
+use crate::spawn;
+
+const FAULTS: u64 = 5;
+const CONVERGENCE_S_MAX: u64 = 120;
+const HEALTHY: BucketFaults = BucketFaults {
+    latency: Duration::from_millis(30),
+    one_in: None,
+    only_for: None,
+    ignores_conditions: false,
+};
+
+pub(super) fn configure(config: &mut BrokerConfig, setup: &mut Setup) {
+    config.remote_storage_url = Some("s3://simulated".to_owned());
+    config.transactions.state_partitions = 1;
+    (setup.tier, setup.storage.checkpoint_interval_ms) = (LIMITS, 1_000);
+}
+
+pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResult {
+    let (run, admin) = (Run::new(cluster), cluster.client().await.admin());
+    cluster.bucket().set_faults(HEALTHY);
+    let intervals = [
+        ("remote.upload.interval.ms", ["200", "1500"][random.index(2)]),
+        ("remote.backup.interval.ms", "500"),
+    ];
+    run.configure(ConfigResource::Cluster, &intervals).await;
+    create_topics(&admin).await;
+    let (ledger, mut inspector) = (Ledger::start(&run, random).await, Inspector::default());
+    spawn::task(operate(Link::new(&run, random), ledger.clone()));
+    for _ in 0..FAULTS {
+        sleep(Duration::from_millis(200 + random.below(2_000))).await;
+        let one_in = [None, None, Some(1), Some(4), Some(20)][random.index(5)];
+        let only_for = cluster.leader_of(KEPT, 0).filter(|_| random.one_in(3));
+        cluster.bucket().set_faults(BucketFaults { one_in, only_for, ..HEALTHY });
+        let leaders =
+            [KEPT, KEPT, BOUNDED, SINGLE, UNCLEAN].map(|topic| cluster.leader_of(topic, 0));
+        inject_fault(cluster, &[&leaders[..], &[cluster.controller()]].concat(), random).await;
+        inspector.check(&run).await;
+        run.result()?;
+    }
+    cluster.bucket().set_faults(HEALTHY);
+    run.end_faults();
+    let mut why_not_converged = None;
+    for _ in 0..CONVERGENCE_S_MAX {
+        sleep(SECOND).await;
+        why_not_converged = match ledger.why_not_converged(&run, &admin).await {
+            None => inspector.why_not_clean(&run).await,
+            reason => reason,
+        };
+        run.result()?;
+        if why_not_converged.is_none() {
+            inspector.check(&run).await;
+            ledger.check_outcomes(Link::new(&run, random)).await;
+            return run.result();
+        }
+    }
+    violated(
+        "after the faults, uploads catch up and no garbage remains",
+        why_not_converged.unwrap_or_default(),
+    )
+}
+
+async fn create_topics(admin: &Admin) {
+    let topic = |name: &str, replicas| {
+        let topic = NewTopic::new(name)
+            .partitions(1)
+            .replication_factor(replicas)
+            .config("remote.storage.enable", "true");
+        topic.config("local.retention.ms", "0").config("internal.segment.bytes", "1500")
+    };
+    let unclean = topic(UNCLEAN, 2)
+        .config("unclean.leader.election.enable", "true")
+        .config("write.caching", "true");
+    for topic in [
+        topic(KEPT, 3).partitions(2),
+        topic(BOUNDED, 3).config("retention.bytes", RETENTION_BYTES.to_string()),
+        topic(SINGLE, 1),
+        unclean.config("remote.log.delete.on.disable", "true"),
+        topic(GONE, 2),
+    ] {
+        admin.create_topic(topic).await.expect(NO_FAULT);
+    }
+}
+
+/// Any of its requests may fail.
+async fn operate(mut link: Link, ledger: Ledger) {
+    let admin = link.run.cluster.client().await.admin();
+    let set = async |topic: &str, key: &str, value: bool| {
+        let change = [ConfigChange::set(key, value.to_string())];
+        admin.alter_config(&ConfigResource::Topic(topic.to_owned()), &change, false).await.is_ok()
+    };
+    while !link.run.is_healed() {
+        link.pause(3_000).await;
+        let (choice, is_on) = (link.random.below(8), link.random.one_in(2));
+        let mut brokers = link.run.cluster.brokers();
+        brokers.remove(link.random.index(brokers.len()));
+        brokers.rotate_left(link.random.index(3));
+        let (moved, before) = (
+            TopicPartition::new(KEPT, link.random.index(2) as i32),
+            ledger.choose_deletion(&mut link.random, choice == 0),
+        );
+        let request = async {
+            match choice {
+                0 => {
+                    let deleted =
+                        admin.delete_records(&[(TopicPartition::new(KEPT, 1), before)]).await;
+                    deleted
+                        .into_iter()
+                        .flatten()
+                        .filter(|(_, it)| it.is_ok())
+                        .for_each(|_| ledger.on_deleted(before));
+                }
+                1 => drop(set(UNCLEAN, "remote.storage.enable", is_on).await),
+                2 => drop(set(BOUNDED, "remote.log.copy.disable", is_on).await),
+                3 => drop(admin.delete_topic(GONE).await),
+                _ => drop(
+                    admin
+                        .alter_reassignments(&[(
+                            moved,
+                            Some(brokers.iter().map(|it| it.0).collect()),
+                        )])
+                        .await,
+                ),
+            }
+        };
+        let _ = timeout(5 * SECOND, request).await;
+    }
+    while !set(BOUNDED, "remote.log.copy.disable", false).await {}
+    ledger.on_client_ended();
+}
