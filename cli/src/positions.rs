@@ -34,25 +34,28 @@ pub(crate) async fn listed(
         .collect())
 }
 
-/// The start and the end of each partition of a topic. Descriptions are wanted during outages, so
-/// partitions are missing if they have no leader, or if it does not respond soon.
+/// The start and the end of each partition of a topic.
 pub(crate) async fn bounds(admin: &Admin, topic: &TopicDescription) -> [Listed; 2] {
+    let ask = |spec| available(admin, topic, spec);
+    tokio::join!(ask(OffsetSpec::Earliest), ask(OffsetSpec::Latest)).into()
+}
+
+/// One kind of offset for each partition of a topic. Descriptions are wanted during outages, so
+/// partitions are missing if they have no leader, or if it does not respond soon.
+pub(crate) async fn available(admin: &Admin, topic: &TopicDescription, spec: OffsetSpec) -> Listed {
     let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for (leader, number) in
         topic.partitions.iter().filter_map(|it| Some((it.leader?, it.partition)))
     {
         by_leader.entry(leader).or_default().push(number);
     }
-    let ask = async |spec| {
-        let asked = by_leader.values().map(|numbers| {
-            tokio::time::timeout(
-                LEADER_TIMEOUT,
-                listed(admin, &topic.name, numbers, spec, IsolationLevel::ReadUncommitted),
-            )
-        });
-        join_all(asked).await.into_iter().flatten().flatten().flatten().collect()
-    };
-    tokio::join!(ask(OffsetSpec::Earliest), ask(OffsetSpec::Latest)).into()
+    let asked = by_leader.values().map(|numbers| {
+        tokio::time::timeout(
+            LEADER_TIMEOUT,
+            listed(admin, &topic.name, numbers, spec, IsolationLevel::ReadUncommitted),
+        )
+    });
+    join_all(asked).await.into_iter().flatten().flatten().flatten().collect()
 }
 
 /// Returns the offset of `position` in each partition.

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 use varve_client::{
-    Admin, AdminError, ConfigEntry, ConfigResource, ConfigSource, RequestError, TopicDescription,
+    Admin, AdminError, ConfigEntry, ConfigResource, ConfigSource, OffsetSpec, RequestError,
+    TopicDescription,
 };
 use varve_inspect::units::setting;
 
@@ -74,6 +75,7 @@ pub(super) async fn describe(
             configs => configs?,
         };
         let replicas = topic.partitions.first().map_or(0, |partition| partition.replicas.len());
+        let tiers = tier_table(&admin, &topic, &configs).await;
         documents.push(json!({
             "name": topic.name,
             "topic_id": topic.topic_id.to_string(),
@@ -81,6 +83,7 @@ pub(super) async fn describe(
             "partition_count": topic.partitions.len(),
             "replicas": replicas,
             "partitions": partitions.json(),
+            "tiers": tiers.json(),
             "configs": config_table(&configs, false).json(),
         }));
         let style = Style::of_stdout();
@@ -97,6 +100,10 @@ pub(super) async fn describe(
         }
         if all || arguments.print_partitions {
             parts.push(format!("{}\n{}", style.bold("PARTITIONS"), partitions.text(style)));
+            parts.extend(
+                (!tiers.is_empty())
+                    .then(|| format!("{}\n{}", style.bold("TIERS"), tiers.text(style))),
+            );
         }
         if all || arguments.print_configs {
             parts.push(format!(
@@ -187,6 +194,27 @@ async fn partition_table(
         .all(|partition| starts.get(&partition.partition).is_some_and(std::result::Result::is_ok))
     {
         table.drop_last_column();
+    }
+    table
+}
+
+/// Where the records of a tiered topic are. The table is empty for other topics.
+async fn tier_table(admin: &Admin, topic: &TopicDescription, configs: &[ConfigEntry]) -> Table {
+    let mut table = Table::new(["PARTITION", "LOCAL-START-OFFSET", "LAST-UPLOADED-OFFSET"]);
+    if !configs
+        .iter()
+        .any(|it| it.name == "remote.storage.enable" && it.value.as_deref() == Some("true"))
+    {
+        return table;
+    }
+    let ask = |spec| positions::available(admin, topic, spec);
+    let (local, uploaded) =
+        tokio::join!(ask(OffsetSpec::EarliestLocal), ask(OffsetSpec::LatestTiered));
+    for number in topic.partitions.iter().map(|it| it.partition) {
+        let offset = |from: &positions::Listed| -> Cell {
+            from.get(&number).and_then(|it| it.as_ref().ok()).copied().filter(|it| *it >= 0).into()
+        };
+        table.row([number.into(), offset(&local), offset(&uploaded)]);
     }
     table
 }
