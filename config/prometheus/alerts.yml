@@ -249,6 +249,22 @@ groups:
           summary: Broker {{ $labels.instance }} has dropped events of the audit log.
           runbook_url: file:///usr/share/doc/varve/monitoring.md#varveauditeventsdropped
 
+  - name: varve-tiering
+    rules:
+      - alert: VarveUploadsStalled
+        expr: varve_remote_upload_overdue_seconds > 300
+        labels: {severity: warning}
+        annotations:
+          summary: An upload of broker {{ $labels.instance }} has been due for {{ $value | humanizeDuration }}.
+          runbook_url: file:///usr/share/doc/varve/monitoring.md#varveuploadsstalled
+
+      - alert: VarveBucketDamaged
+        expr: varve_remote_damaged_partitions > 0 or increase(varve_remote_damaged_reads_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Broker {{ $labels.instance }} has found corrupt or missing objects in the bucket.
+          runbook_url: file:///usr/share/doc/varve/monitoring.md#varvebucketdamaged
+
   - name: varve-groups
     rules:
       - alert: VarveGroupLagging

@@ -319,6 +319,29 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'varve_remote_upload_overdue_seconds{cluster="c", instance="a"}', values: 0+60x20}
+      - {series: 'varve_remote_upload_overdue_seconds{cluster="c", instance="b"}', values: 2x20}
+    alert_rule_test: [{alertname: VarveUploadsStalled, eval_time: 5m, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="VarveUploadsStalled", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{cluster="c", instance="a", severity="warning"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'varve_remote_damaged_partitions{cluster="c", instance="a"}', values: 0 1x20}
+      - {series: 'varve_remote_damaged_reads_total{cluster="c", instance="b"}', values: 0 1x20}
+      - {series: 'varve_remote_damaged_reads_total{cluster="c", instance="d"}', values: 1x20}
+    alert_rule_test: [{alertname: VarveBucketDamaged, eval_time: 0m, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="VarveBucketDamaged", alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{cluster="c", instance="a", severity="critical"}', value: 1}
+          - {labels: '{cluster="c", instance="b", severity="critical"}', value: 1}
+
+  - interval: 1m
+    input_series:
       - {series: 'varve_group_lag_seconds{cluster="c", instance="a", group="g", topic="t"}', values: 400+30x30}
       - {series: 'varve_group_lag_seconds{cluster="c", instance="a", group="g", topic="shrinking"}', values: 4000-30x30}
       - {series: 'varve_group_lag_seconds{cluster="c", instance="a", group="g", topic="small"}', values: 0+1x30}
