@@ -202,9 +202,9 @@ class Varve(Cluster):
         self.data = self.folder / "varve"
         self.killed = set()
 
-    def start(self):
+    def start(self, *options, env=None):
         self.process = self.program([self.binary, "dev", "--nodes", len(BROKERS), "--no-profile", "--port", self.port,
-                                     "--persist", self.data, *["--secure"] * self.is_secure], "varve-dev")
+                                     "--persist", self.data, *["--secure"] * self.is_secure, *options], "varve-dev", env=env)
         self.programs.remove(self.process)
         deadline = time.monotonic() + 60
         while "ready on" not in self.process.log.read_text():
