@@ -86,7 +86,9 @@ static EFFECTS: &[TopicEffect] = &[
     effect(&[], ("write.caching", "true"), journalled, ("true", "false")),
 ];
 
-/// Settings that have an effect only with several brokers, with the reason and the file that uses
+const NEEDS_BUCKET: &str = "the cluster needs a bucket; the tests of tiering have one";
+
+/// Settings that have an effect only with several brokers or a bucket, with the reason and the file that uses
 /// them.
 static UNSEEN: &[(&str, &str, &str)] = &[
     (
@@ -109,6 +111,11 @@ static UNSEEN: &[(&str, &str, &str)] = &[
         "it slows a replica that returns; a cluster's tests move replicas with throttles",
         "broker/partition/src/replica_fetch/throttle.rs",
     ),
+    ("local.retention.bytes", NEEDS_BUCKET, "broker/metadata/src/topic_config/log_config.rs"),
+    ("local.retention.ms", NEEDS_BUCKET, "broker/metadata/src/topic_config/log_config.rs"),
+    ("remote.log.copy.disable", NEEDS_BUCKET, "storage/src/config.rs"),
+    ("remote.log.delete.on.disable", NEEDS_BUCKET, "broker/metadata/src/topic_config/alter.rs"),
+    ("remote.storage.enable", NEEDS_BUCKET, "storage/src/config.rs"),
     (
         "unclean.leader.election.enable",
         "all replicas in sync must be lost; the tests of elections do that to a metadata image",
