@@ -61,8 +61,13 @@ pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResu
     cluster.bucket().set_faults(HEALTHY);
     run.end_faults();
     let mut why_not_converged = None;
-    for _ in 0..CONVERGENCE_S_MAX {
+    for second in 0..CONVERGENCE_S_MAX {
         sleep(SECOND).await;
+        // A request of the operator that has timed out can still be applied after its last one.
+        if second == CONVERGENCE_S_MAX / 2 {
+            let bounded = ConfigResource::Topic(BOUNDED.to_owned());
+            run.configure(bounded, &[("remote.log.copy.disable", "false")]).await;
+        }
         why_not_converged = match ledger.why_not_converged(&run, &admin).await {
             None => inspector.why_not_clean(&run).await,
             reason => reason,

@@ -13,7 +13,7 @@ pub(super) const RETENTION_BYTES: u64 = 4_000;
 pub(super) const SINGLE: &str = "single";
 /// Has unclean elections and `write.caching`, and its tiering is turned off and on.
 pub(super) const UNCLEAN: &str = "unclean";
-/// Is deleted.
+/// The operator deletes this topic during the faults.
 pub(super) const GONE: &str = "gone";
 pub(super) const LIMITS: TierLimits = TierLimits {
     segment_bytes_max: 2_048,
