@@ -36,7 +36,7 @@ pub enum PutMode {
 pub enum BucketError {
     #[error("the object does not exist")]
     NotFound,
-    #[error("the object exists already")]
+    #[error("the object already exists")]
     Exists,
     #[error("the request timed out")]
     TimedOut,

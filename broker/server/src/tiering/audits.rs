@@ -94,7 +94,7 @@ async fn audit(
         .unwrap_or(Offset(0)..Offset(0));
     if lost != (at.log.lost_start..at.log.lost_end) {
         for (error, offsets) in missing.iter().take(LOGGED_MAX) {
-            tracing::error!(partition = %name, start = %offsets.start, end = %offsets.end, %error, "bucket has lost records");
+            tracing::error!(partition = %name, start = %offsets.start, end = %offsets.end, %error, "object in the bucket is missing or corrupt");
         }
         broker.metadata.submit(SetLostOffsets { name, lost }).await.map_err(|it| it.to_string())?;
     }

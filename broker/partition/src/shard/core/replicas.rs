@@ -167,7 +167,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             Ok(FollowerStep::ResetTo(log_start)) => {
                 let log_end = log.log_end();
                 if is_tiered {
-                    tracing::info!(partition = %tp, %log_end, offset = %log_start, "skipping uploaded records");
+                    tracing::info!(partition = %tp, %log_end, offset = %log_start, "starting replica after the tiered records");
                 } else {
                     tracing::warn!(
                         partition = %tp, %log_end, leader_log_start = %log_start,
