@@ -20,7 +20,7 @@ use crate::format::{
     BACKUPS, Backup, Extent, MANIFEST, PAGE, PARTITIONS, SEGMENT, Sealed, backup_path,
     directory_of, from_offset, object_path, parse_directory, parse_object,
 };
-use crate::store::{RemoteError, RemotePartition, Store};
+use crate::store::{RemoteError, RemotePartition, Store, retry};
 
 /// The objects that are deleted at once.
 const DELETIONS_MAX: usize = 32;
@@ -81,8 +81,8 @@ impl Store {
     /// # Errors
     /// [`OwnerError::OtherCluster`], or a failed request.
     pub async fn newest_own_backup(&self, cluster_id: &str) -> Result<Option<Backup>, OwnerError> {
-        let Some(number) = self.backup_numbers().await?.pop() else { return Ok(None) };
-        let backup = self.backup(number).await?;
+        let Some(number) = retry(|| self.backup_numbers()).await?.pop() else { return Ok(None) };
+        let backup = retry(|| self.backup(number)).await?;
         if backup.cluster_id == cluster_id {
             Ok(Some(backup))
         } else {
@@ -96,17 +96,18 @@ impl Store {
     /// [`OwnerError::NoConditionalWrites`], or a failed request.
     pub async fn probe(&self) -> Result<(), OwnerError> {
         let path = format!("probe/{:016x}", random::number());
-        let create =
-            async || self.put(&path, vec![Bytes::from_static(b"varve")], PutMode::Create).await;
-        create().await?;
-        let (again, read) = (create().await, self.get(&path, None).await);
-        self.delete(&path).await?;
+        let create = || async {
+            match self.put(&path, vec![Bytes::from_static(b"varve")], PutMode::Create).await {
+                Err(error) if error.is(&BucketError::Exists) => Ok(false),
+                result => result.map(|()| true),
+            }
+        };
+        // MinIO closes the connection after a rejected write, so the next request can fail.
+        retry(create).await?;
+        let (again, read) = (retry(create).await, retry(|| self.get(&path, None)).await);
+        retry(|| self.delete(&path)).await?;
         read?;
-        match again {
-            Ok(()) => Err(OwnerError::NoConditionalWrites),
-            Err(error) if error.is(&BucketError::Exists) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        if again? { Err(OwnerError::NoConditionalWrites) } else { Ok(()) }
     }
 
     /// Writes the backup with this number, unless somebody else has. This is the only conditional write.

@@ -23,6 +23,9 @@ use crate::format::{
 const LOOKUPS_MAX: usize = 64;
 /// A request gets more time for each of its bytes, as if it ran at this rate.
 const BYTES_PER_SECOND_MIN: u64 = 512 << 10;
+/// For a request within a long job, which would otherwise start again.
+const ATTEMPTS_MAX: u32 = 3;
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// The memory of a cached list without its entries, and of one entry.
 const LIST_BYTES: usize = 256;
 const ENTRY_BYTES: usize = 64;
@@ -360,4 +363,17 @@ impl Store {
             lists.bytes -= bytes;
         }
     }
+}
+
+/// Repeats a request that fails. Damage can also happen on the way.
+pub(crate) async fn retry<T, F: Future<Output = Result<T, RemoteError>>>(
+    request: impl Fn() -> F,
+) -> Result<T, RemoteError> {
+    for attempt in 1..ATTEMPTS_MAX {
+        match request().await {
+            Ok(result) => return Ok(result),
+            Err(_) => tokio::time::sleep(RETRY_BACKOFF * attempt).await,
+        }
+    }
+    request().await
 }

@@ -625,3 +625,16 @@ fn an_unusable_bucket_is_rejected_and_stays_as_it_is() {
         assert!(bucket.objects().is_empty());
     });
 }
+
+/// The test of a bucket failed with MinIO, which closes a connection after it has rejected a write.
+#[test]
+fn a_single_failed_request_does_not_reject_a_bucket() {
+    varve_test::run(async {
+        let it = Scene::start(builder()).await;
+        it.cluster.bucket().set_faults(BucketFaults { one_in: Some(20), ..Default::default() });
+        for number in 0..20 {
+            let url = format!("{URL}/{number}");
+            it.set(ConfigResource::Cluster, &[("remote.storage.url", &url)]).await.unwrap();
+        }
+    });
+}
