@@ -33,18 +33,24 @@ processor_seconds() { awk -v hz="$(getconf CLK_TCK)" '/^cpu /{print int(($2 + $3
 # Runs each step in a process of its own, so that `timeout` can end it together with its children.
 # shellcheck disable=SC2154
 run_steps() {
-    local script=$1 step began cpu_before verdict failures=() summary=()
+    local script=$1 step code logs began cpu_before verdict failures=() summary=()
     shift
     [ "${1:-}" = list ] && { printf '%s\n' "${all[@]}"; exit; }
     [ -n "${CI_STEP:-}" ] && { "step_$CI_STEP"; exit; }
     [ $# -gt 0 ] || set -- "${all[@]}"
-    rustc --version || exit 1
+    rustc --version && logs=$(mktemp -d) || exit 1
     for step in "$@"; do
         printf '\n== %s\n' "$step"
         began=$SECONDS
         cpu_before=$(processor_seconds)
-        CI_STEP=$step CI_STEPS=$* timeout --kill-after=20 "${minutes_max[$step]:-10}m" "$script"
-        case $? in
+        # Not a pipe: a program that outlives its step would keep that open.
+        : >"$logs/$step"
+        tail -n +1 -f -s 0.1 --pid $$ "$logs/$step" &
+        CI_STEP=$step CI_STEPS=$* timeout --kill-after=20 "${minutes_max[$step]:-10}m" "$script" >>"$logs/$step" 2>&1
+        code=$?
+        sleep 0.3
+        kill $!
+        case $code in
             0) verdict=ok ;;
             124 | 137) verdict=TOO-LONG; failures+=("$step") ;;
             *) verdict=FAILED; failures+=("$step") ;;
@@ -53,6 +59,12 @@ run_steps() {
             $(($(processor_seconds) - cpu_before)))")
         echo "== $step: $verdict after $((SECONDS - began)) s"
     done
+    for step in "${failures[@]}"; do
+        printf '\n== why %s has failed\n' "$step"
+        { grep -E -A2 '^(NEW FAILURE|SKIPPED|error)|^ +(FAIL|TIMEOUT) |panicked at' "$logs/$step" | tail -n 30
+          grep '^fail ' "$logs/$step" | grep -v ' known: '; tail -n 8 "$logs/$step"; } | cut -c1-600
+    done
+    rm -r "$logs"
     printf '\n== summary\n'
     printf '%s\n' "${summary[@]}"
     [ ${#failures[@]} = 0 ] || { echo "failed: ${failures[*]}"; exit 1; }
