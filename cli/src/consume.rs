@@ -99,12 +99,15 @@ pub(crate) async fn run(
         return outcome;
     }
     let mut builder = client.consumer(arguments.group.clone().unwrap_or_default());
+    let mut is_read_committed = arguments.read_committed;
     for (key, value) in connection.further_properties(|key, value| {
         varve_client::ConsumerConfig::default().property(key, value)
     })? {
+        is_read_committed |=
+            key == "isolation.level" && value.eq_ignore_ascii_case("read_committed");
         builder = builder.property(&key, &value);
     }
-    let isolation = if arguments.read_committed {
+    let isolation = if is_read_committed {
         IsolationLevel::ReadCommitted
     } else {
         IsolationLevel::ReadUncommitted
