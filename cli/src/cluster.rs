@@ -1,5 +1,6 @@
 //! `varve cluster`: shows and manages a cluster.
 
+mod backups;
 mod brokers;
 mod events;
 mod health;
@@ -40,6 +41,11 @@ pub(crate) enum ClusterCommand {
     /// Show the releases of the brokers, and finalize an upgrade
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
+    /// Write, describe and verify the backups in the bucket
+    #[command(subcommand)]
+    Backup(backups::BackupCommand),
+    /// Give an empty cluster the topics, records, settings, users and group offsets of a backup
+    Restore(backups::RestoreArgs),
     /// List, get, set and reset the configuration that all brokers share
     #[command(subcommand)]
     Config(super::config::ClusterConfigCommand),
@@ -65,6 +71,8 @@ pub(crate) async fn run(
         ClusterCommand::Maintenance(command) => brokers::maintenance(connection, command).await,
         ClusterCommand::SafeToStop(arguments) => health::safe_to_stop(connection, arguments).await,
         ClusterCommand::Upgrade(command) => upgrade::run(connection, command).await,
+        ClusterCommand::Backup(command) => backups::run(connection, command).await,
+        ClusterCommand::Restore(arguments) => backups::restore(connection, arguments).await,
         ClusterCommand::Config(command) => super::config::run_cluster(connection, command).await,
     }
 }

@@ -152,13 +152,14 @@ mod watch;
 pub use sabotage::{Sabotage, set as set_sabotage};
 
 pub use admin::{
-    Admin, BrokerDescription, ClusterDescription, ClusterEvent, CommittedOffset, ConfigChange,
-    ConfigEntry, ConfigOperation, ConfigResource, ConfigSource, ConfigSynonym, ConfigType,
-    CreatedTopic, ElectionType, GroupDescription, GroupListing, ListedOffset, LogDirDescription,
-    LogDirPartition, MemberDescription, NewPartitions, NewTopic, OffsetSpec, PartitionDescription,
-    PerSubject, PlacementChange, PlacementPlan, PlannedMove, ProducerDescription,
-    QuorumDescription, QuorumMember, Quota, Reassignment, SecurityDescription, ShareOffset,
-    TopicDescription, TopicListing, TransactionDescription, TransactionListing, UserDescription,
+    Admin, BackupSource, BrokerDescription, ClusterDescription, ClusterEvent, CommittedOffset,
+    ConfigChange, ConfigEntry, ConfigOperation, ConfigResource, ConfigSource, ConfigSynonym,
+    ConfigType, CreatedTopic, ElectionType, GroupDescription, GroupListing, ListedOffset,
+    LogDirDescription, LogDirPartition, MemberDescription, NewPartitions, NewTopic, OffsetSpec,
+    PartitionDescription, PerSubject, PlacementChange, PlacementPlan, PlannedMove,
+    ProducerDescription, QuorumDescription, QuorumMember, Quota, Reassignment, SecurityDescription,
+    ShareOffset, TopicDescription, TopicListing, TransactionDescription, TransactionListing,
+    UserDescription,
 };
 pub use client::{Client, ClientBuilder};
 pub use config::{
@@ -182,12 +183,15 @@ pub use record::{
 };
 pub use stats::{ConsumerStats, ProducerStats};
 pub use varve_protocol::codec::Secret;
+pub use varve_protocol::messages::commit_remote_logs::RemoteLog;
 pub use varve_protocol::messages::count_unread::Unread;
 pub use varve_protocol::messages::describe_activity as activity;
 pub use varve_protocol::messages::describe_lag::{
     GroupLag, LagSample, PartitionLag, RebalanceCount, TopicLag,
 };
 pub use varve_protocol::messages::describe_security::{DescribedDenial, RoleMember};
+pub use varve_protocol::messages::describe_tiering::DescribeTieringResponse as TieringDescription;
+pub use varve_protocol::messages::manage_backups as backups;
 pub use varve_protocol::records::{Attributes, Compression, Header, TimestampType};
 pub use varve_protocol::vocabulary::{Acks, TopicId};
 pub use varve_protocol::{ErrorCode, acl, quota};

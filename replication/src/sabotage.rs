@@ -86,6 +86,14 @@ pub enum Sabotage {
     CollectByNewestBackup,
     /// No garbage is deleted.
     KeepGarbage,
+    /// A leader removes tombstones that it has not uploaded, and continues the copy without them.
+    CopyWithoutTombstones,
+    /// A leader that continues after the uploaded records does not end their open transactions.
+    LeadWithoutMarkers,
+    /// A restore keeps group offsets beyond the ends of their partitions.
+    RestoreLaterOffsets,
+    /// A restored cluster collects garbage by the backups of the former cluster.
+    CollectByFormerCluster,
     /// A new replica of a tiered partition gets no state of the producers.
     StartWithoutProducers,
     /// Blocks from the bucket are not verified.

@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use varve_client::acl::{Operation, Resource};
 use varve_client::{
-    ConfigChange, ConfigEntry, ConfigResource, ConfigSource, PartitionDescription,
+    ConfigChange, ConfigEntry, ConfigResource, ConfigSource, PartitionDescription, RemoteLog,
     TopicDescription, TopicPartition,
 };
 use varve_inspect::units::{count, setting, setting_value, size};
@@ -34,12 +34,14 @@ pub(crate) async fn frame(
     let usage = totals.usage.as_ref().map(|all| all.get(name).copied().unwrap_or_default());
     let readers =
         totals.groups.iter().filter(|group| group.topics.iter().any(|it| it.topic == *name));
+    let remote = uploaded(visit, name).await;
     let body = html! {
         div.heading { h1 { a.muted href="/ui/topics" { "Topics" } span.muted { " / " } (name) } }
         (totals.notices())
         dl.card.stats {
             (stat("Partitions", count(topic.partitions.len() as u64)))
             (stat("Size", or_dash(usage.map(|it| size(it.bytes)))))
+            @if !remote.is_empty() { (stat("In the bucket", size(remote.iter().map(|it| it.size_bytes).sum()))) }
             (stat("In", or_dash(usage.map(|it| rate(it.rate_in)))))
             (stat("Out", or_dash(usage.map(|it| rate(it.rate_out)))))
             div.stat.wide { dt { "Read by" } dd { (reader_links(&totals, &Vec::from_iter(readers.map(|it| &*it.group)))) } }
@@ -54,6 +56,20 @@ pub(crate) async fn frame(
     Ok(Page::new(name, body).section(Section::Topics))
 }
 
+/// What the bucket has of each partition. Empty unless the topic is tiered, and the user may see that.
+async fn uploaded(visit: &Visit, topic: &str) -> Vec<RemoteLog> {
+    // A denied request would be in the audit log.
+    if !visit.may(Operation::DescribeConfigs, Resource::CLUSTER) {
+        return Vec::new();
+    }
+    visit
+        .admin
+        .describe_tiering(None, Some(topic), false)
+        .await
+        .map(|it| it.partitions)
+        .unwrap_or_default()
+}
+
 pub(crate) async fn partitions(
     Extension(visit): Extension<Visit>,
     Path(name): Path<String>,
@@ -62,12 +78,14 @@ pub(crate) async fn partitions(
     let topic = visit.admin.describe_topic(&name).await?;
     let shown = listing.rows(&topic.partitions);
     let ranges = readable_ranges(&visit, &name, shown).await?;
+    let remote = uploaded(&visit, &name).await;
     let brokers: BTreeSet<i32> = shown.iter().flat_map(|it| it.replicas.iter().copied()).collect();
     let names: Vec<_> = brokers.iter().map(|id| format!("Broker {id}")).collect();
     let headings = ["Partition"]
         .into_iter()
         .chain(names.iter().map(String::as_str))
-        .chain(["#First offset", "#End offset"]);
+        .chain(["#First offset", "#End offset"])
+        .chain(["#In the bucket", "#Not uploaded"].into_iter().filter(|_| !remote.is_empty()));
     let rows = html! {
         @for partition in shown {
             @let range = ranges.get(&partition.partition);
@@ -76,6 +94,10 @@ pub(crate) async fn partitions(
                 @for id in &brokers { td { (replica(partition, *id)) } }
                 td.number { (or_dash(range.map(|it| count(it.start)))) }
                 td.number { (or_dash(range.map(|it| count(it.end)))) }
+                @if let Some(log) = usize::try_from(partition.partition).ok().and_then(|it| remote.get(it)) {
+                    td.number { @if !log.lost().is_empty() { span.badge.bad { "damaged" } " " } (size(log.size_bytes)) }
+                    td.number { (or_dash(range.map(|it| count((it.end - log.end.0.max(it.start)).max(0))))) }
+                }
             }
         }
     };

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use varve_metadata::MetadataImage;
+use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::messages::broker_heartbeat::{HealthReport, LogSize};
-use varve_protocol::vocabulary::{BrokerId, MonotonicMs, PartitionIndex, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, MonotonicMs, Offset, PartitionIndex, TopicIdPartition};
 
 /// Traffic is an average over about this time, so that a burst moves nothing.
 const TRAFFIC_WINDOW_MS: i64 = 300_000;
@@ -29,6 +29,7 @@ pub(crate) struct PartitionLoad {
     pub(crate) bytes: u64,
     /// The rate of appended records.
     pub(crate) bytes_per_second: f64,
+    log_start: i64,
     log_end: i64,
     first_at: MonotonicMs,
     last_at: MonotonicMs,
@@ -51,10 +52,11 @@ impl Loads {
             let partition = PartitionIndex(log.partition);
             let load =
                 self.partitions.entry(TopicIdPartition { topic_id: log.topic_id, partition });
-            let LogSize { bytes, log_end, .. } = *log;
+            let LogSize { bytes, log_start, log_end, .. } = *log;
             let first = PartitionLoad {
                 bytes,
                 bytes_per_second: 0.0,
+                log_start,
                 log_end,
                 first_at: now,
                 last_at: now,
@@ -88,9 +90,20 @@ impl Loads {
 }
 
 impl PartitionLoad {
+    /// Estimates what a new replica copies. It skips the records that it can read from the bucket.
+    pub(crate) fn copied_bytes(&self, partition: &PartitionImage) -> u64 {
+        let from = partition.remote.served().deletable_end(Offset(self.log_start)).0;
+        if from <= self.log_start {
+            return self.bytes;
+        }
+        let share = self.log_end.saturating_sub(from).max(0) as f64
+            / self.log_end.saturating_sub(self.log_start).max(1) as f64;
+        (self.bytes as f64 * share) as u64
+    }
+
     /// Offsets are the same on all replicas, so a change of the leader does not disturb the rate.
     fn on_report(&mut self, log: &LogSize, now: MonotonicMs) {
-        self.bytes = log.bytes;
+        (self.bytes, self.log_start) = (log.bytes, log.log_start);
         let passed_ms = now - self.last_at;
         if passed_ms <= 0 {
             return;

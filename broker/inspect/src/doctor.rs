@@ -7,6 +7,7 @@ use varve_client::activity::BrokerActivity;
 use varve_client::{Admin, ConfigResource};
 use varve_server::overview::PartitionOverview;
 
+use crate::bucket::test_bucket;
 use crate::facts::{Facts, ask_each};
 use crate::finding::{Finding, quote, some_of};
 use crate::group::{check_dead_letter_topic, time_to_loss};
@@ -28,10 +29,12 @@ const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn doctor(admin: &Admin, facts: &Facts) -> Vec<Finding> {
     let mut findings = facts.broker_causes(|_| true);
     let ids: Vec<i32> = facts.activity.keys().copied().collect();
-    let (retentions, lags) = tokio::join!(
+    let (bucket, retentions, lags) = tokio::join!(
+        test_bucket(admin, facts),
         tokio::time::timeout(SETTINGS_TIMEOUT, retentions(admin, facts)),
         ask_each(&ids, |id| admin.list_lags(id)),
     );
+    findings.extend(bucket);
     let retentions = retentions.unwrap_or_default();
     for (id, activity) in &facts.activity {
         findings.extend(filling_disk(facts, *id, &retentions));

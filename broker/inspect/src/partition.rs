@@ -8,6 +8,7 @@ use varve_client::{
 };
 use varve_server::overview::{PartitionOverview, PartitionState};
 
+use crate::bucket::bucket_causes;
 use crate::facts::{Facts, RECENT_MS};
 use crate::finding::{Finding, quote, some_of};
 use crate::hot_key;
@@ -32,13 +33,15 @@ pub async fn why_partition(
     findings.extend(rejections(facts, &at.topic));
     if facts.partition(at).is_none_or(|partition| partition.leader.is_some()) {
         let admin = client.admin();
-        let (transaction, load) = tokio::join!(
+        let (bucket, transaction, load) = tokio::join!(
+            tokio::time::timeout(CHECK_TIMEOUT, bucket_causes(&admin, facts, at)),
             open_transaction(&admin, at, facts.now_ms),
             tokio::time::timeout(
                 CHECK_TIMEOUT,
                 uneven_load(client, at, partition_count, facts.now_ms)
             ),
         );
+        findings.extend(bucket.unwrap_or_default());
         findings.extend(transaction.into_iter().chain(load.ok().flatten()));
     }
     // Anybody can cause a denial, and it affects nobody else.
@@ -215,9 +218,9 @@ pub(crate) async fn open_transaction(
         "an open transaction of {owner} blocks read_committed consumers of {}/{}",
         at.topic, at.partition
     );
-    let finding = Finding::new("open-transaction", cause)
-        .since(since_ms)
-        .evidence(format!("they cannot read beyond offset {start}"));
+    let finding = Finding::new("open-transaction", cause).since(since_ms).evidence(format!(
+        "they cannot read beyond offset {start}, and uploads to a bucket stop there too"
+    ));
     Some(match transaction {
         Some(it) => advise_abort(finding, &it),
         None => finding.next(

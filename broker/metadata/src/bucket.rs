@@ -12,5 +12,26 @@ message! {
         owned_url: String = String::new(), 0..;
         /// Why the cluster must not use the configured bucket; empty if nothing is known.
         problem: String = String::new(), 0..;
+        /// Each time that it rises, leaders upload the records that they have.
+        upload_requests: u64 = 0, 0..;
+        /// The number of the backup that this cluster was restored from; 0 if there is none.
+        restored_from: u64 = 0, 0..;
+    }
+}
+
+/// A restore continues at the next multiple of this, so it is ahead of all that the former cluster can reach.
+const SEQUENCES_PER_RESTORE: u64 = 1 << 32;
+
+impl BucketRecord {
+    /// How many restores of the bucket precede a sequence.
+    #[must_use]
+    pub fn restore_count(sequence: u64) -> u64 {
+        sequence / SEQUENCES_PER_RESTORE
+    }
+
+    /// The first sequence of a cluster that takes over after this one.
+    #[must_use]
+    pub fn sequence_after_restore(sequence: u64) -> u64 {
+        (Self::restore_count(sequence) + 1).saturating_mul(SEQUENCES_PER_RESTORE)
     }
 }

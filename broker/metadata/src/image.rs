@@ -121,7 +121,7 @@ impl MetadataImage {
     /// Whether some records may exist only in the bucket.
     #[must_use]
     pub fn has_remote_records(&self) -> bool {
-        self.topics().flat_map(|it| &it.partitions).any(|it| it.remote.has_records())
+        self.topics().flat_map(|it| &it.partitions).any(|it| it.remote.served().has_records())
     }
 
     /// A topic by name. Does not allocate.

@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
+use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use varve_metadata::topic_config::REMOTE_URL;
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Offset};
 use varve_runtime::metrics::{Exposition, Gauge, Kind, seconds};
 use varve_runtime::spawn::Thread;
@@ -22,6 +25,8 @@ const WARNING_DELAY_MS: i64 = 10_000;
 /// The damaged partitions that get their own warning.
 const NAMED_LOSSES_MAX: usize = 10;
 
+type Restoring = Shared<BoxFuture<'static, Result<(), (ErrorCode, String)>>>;
+
 #[derive(Debug)]
 pub(crate) struct RemoteStorage {
     metadata: MetadataHandle,
@@ -34,6 +39,11 @@ pub(crate) struct RemoteStorage {
     pub(crate) overdue_ms: Gauge,
     /// While this broker is the controller: the time since the last backup.
     pub(crate) backup_age_ms: Gauge,
+    /// The controller writes backups without a pause until one has the wanted sequence.
+    pub(crate) wanted_sequence: AtomicU64,
+    pub(crate) written_sequence: AtomicU64,
+    /// The restore that runs, or whose result no request has taken. Held for a copy.
+    pub(crate) restoring: Mutex<Option<Restoring>>,
     /// Held for a copy, or while a bucket is opened, which sends no request.
     state: Mutex<State>,
 }
@@ -42,6 +52,8 @@ pub(crate) struct RemoteStorage {
 struct State {
     thread: Option<Thread>,
     opened: Option<(String, Result<Arc<Tier>, String>, MonotonicMs)>,
+    /// The last result of [`RemoteStorage::open_again`].
+    recent: Option<(String, Arc<dyn Bucket>, MonotonicMs)>,
     /// By activity: since when it has failed, and the last reason.
     failures: BTreeMap<&'static str, (MonotonicMs, String)>,
 }
@@ -89,7 +101,20 @@ impl RemoteStorage {
         simulated: Option<Arc<dyn Bucket>>,
     ) -> Self {
         let (metrics, state, [lag_bytes, overdue_ms, backup_age_ms]) = Default::default();
-        Self { metadata, limits, simulated, metrics, lag_bytes, overdue_ms, backup_age_ms, state }
+        let (restoring, [wanted_sequence, written_sequence]) = Default::default();
+        Self {
+            metadata,
+            limits,
+            simulated,
+            metrics,
+            lag_bytes,
+            overdue_ms,
+            backup_age_ms,
+            wanted_sequence,
+            written_sequence,
+            restoring,
+            state,
+        }
     }
 
     pub(crate) fn url(&self) -> Option<String> {
@@ -118,17 +143,40 @@ impl RemoteStorage {
         self.tier().map(|it| Arc::clone(&it.reader))
     }
 
-    /// Opens another bucket than that of the cluster.
+    /// Opens a bucket for one test.
     pub(crate) fn open(&self, url: &str) -> Result<Arc<Tier>, String> {
         self.open_with(&mut self.state.lock(), url)
     }
 
+    /// Opens a bucket with empty caches. Requests that follow each other share connections and credentials.
+    pub(crate) fn open_again(&self, url: &str) -> Result<Arc<Tier>, String> {
+        let (state, now) = (&mut *self.state.lock(), clock::monotonic());
+        let bucket = match state
+            .recent
+            .take()
+            .filter(|(known, _, at)| known == url && now - *at < REOPEN_BACKOFF_MS)
+        {
+            Some((_, bucket, _)) => bucket,
+            None => self.connect(url)?,
+        };
+        state.recent = Some((url.to_owned(), Arc::clone(&bucket), now));
+        self.tier_of(state, url, bucket)
+    }
+
+    fn connect(&self, url: &str) -> Result<Arc<dyn Bucket>, String> {
+        self.simulated.clone().map_or_else(|| open_bucket(url), Ok).map_err(|it| it.to_string())
+    }
+
     fn open_with(&self, state: &mut State, url: &str) -> Result<Arc<Tier>, String> {
-        let bucket = self
-            .simulated
-            .clone()
-            .map_or_else(|| open_bucket(url), Ok)
-            .map_err(|it| it.to_string())?;
+        self.tier_of(state, url, self.connect(url)?)
+    }
+
+    fn tier_of(
+        &self,
+        state: &mut State,
+        url: &str,
+        bucket: Arc<dyn Bucket>,
+    ) -> Result<Arc<Tier>, String> {
         let executor = match &state.thread {
             Some(thread) => thread.executor(),
             None => state
@@ -164,12 +212,20 @@ impl RemoteStorage {
         self.state.lock().failures.remove(activity);
     }
 
+    /// The activities that fail now, and why.
+    pub(crate) fn failures(&self) -> Vec<String> {
+        self.failures_lasting(0)
+    }
+
+    fn failures_lasting(&self, ms_min: i64) -> Vec<String> {
+        let (state, now) = (self.state.lock(), clock::monotonic());
+        let lasting = state.failures.iter().filter(|(_, (since, _))| now - *since >= ms_min);
+        lasting.map(|(activity, (_, error))| format!("cannot {activity}: {error}")).collect()
+    }
+
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let (losses, now) = (self.losses(), clock::monotonic());
-        let state = self.state.lock();
-        let lasting =
-            state.failures.iter().filter(|(_, (since, _))| now - *since >= WARNING_DELAY_MS);
-        let failures = lasting.map(|(activity, (_, error))| format!("cannot {activity}: {error}"));
+        let (losses, failures) =
+            (self.losses(), self.failures_lasting(WARNING_DELAY_MS).into_iter());
         let named = losses.iter().take(NAMED_LOSSES_MAX).map(|(topic, partition, lost)| {
             format!(
                 "has found that the bucket lacks offsets between {} and {} of {topic}/{partition}, one of {} such partitions; \
@@ -177,7 +233,14 @@ impl RemoteStorage {
                 lost.start, lost.end.0 - 1, losses.len()
             )
         });
-        failures.chain(named).collect()
+        let problem = self.metadata.committed().bucket().problem.clone();
+        let is_new = self.metadata.is_controller()
+            && !problem.is_empty()
+            && !failures.as_slice().iter().any(|it| it.contains(&problem));
+        failures
+            .chain(is_new.then(|| format!("cannot use the bucket: {problem}")))
+            .chain(named)
+            .collect()
     }
 
     /// The offsets that the bucket lacks, by topic and partition. Only the controller reports them.

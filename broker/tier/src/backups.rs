@@ -5,11 +5,12 @@
 //! retention, failed uploads and replaced leaders. It needs no clock, and keeps every backup complete.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use varve_metadata::MetadataImage;
+use varve_metadata::record::BucketRecord;
+use varve_metadata::{MetadataImage, decode_batch};
 use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
@@ -34,12 +35,13 @@ pub enum OwnerError {
     #[error(transparent)]
     Remote(#[from] RemoteError),
     #[error(
-        "the bucket belongs to cluster {0}; give each cluster its own prefix in remote.storage.url"
+        "the bucket belongs to cluster {0}; give each cluster its own prefix in remote.storage.url, or let a new \
+         cluster take it over with varve cluster restore"
     )]
     OtherCluster(String),
     #[error(
-        "the bucket has a backup that is newer than the metadata of this cluster, which must be an old copy; \
-         nothing is uploaded or deleted, so that the backup stays complete"
+        "the bucket has a backup that is newer than the metadata of this cluster, which is new, an old copy, or \
+         was replaced by a restore; nothing is uploaded or deleted, so that varve cluster restore can use the backup"
     )]
     Ahead,
     #[error(
@@ -51,6 +53,39 @@ pub enum OwnerError {
         "the store ignores conditional writes (If-None-Match), so two clusters could overwrite each other; use another store"
     )]
     NoConditionalWrites,
+}
+
+impl Backup {
+    /// # Errors
+    /// If this release cannot read the snapshot.
+    pub fn image(&self) -> Result<MetadataImage, RemoteError> {
+        let unreadable = |reason: String| {
+            RemoteError::corrupt(
+                &backup_path(self.number),
+                format!("{reason}; a newer release may have written it"),
+            )
+        };
+        let records = decode_batch(&self.snapshot).map_err(|it| unreadable(it.to_string()))?;
+        let mut image = MetadataImage::default();
+        image.apply_all(&records).map_err(|it| unreadable(it.to_string()))?;
+        Ok(image)
+    }
+}
+
+/// Why a backup is not available.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChoiceError {
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
+    #[error(
+        "the bucket has no backup; check the URL, its prefix and the endpoint of the brokers, or write the first one with \
+         varve cluster backup now"
+    )]
+    NoBackup,
+    #[error("backup {number} is not kept; choose one from {oldest} to {newest}")]
+    NotKept { number: u64, oldest: u64, newest: u64 },
+    #[error("{source}; choose another backup from {oldest} to {newest} with --backup")]
+    Damaged { source: RemoteError, oldest: u64, newest: u64 },
 }
 
 impl Store {
@@ -121,9 +156,90 @@ impl Store {
         now: TimestampMs,
     ) -> Result<(), RemoteError> {
         let (cluster_id, sequence) = (image.cluster_id().to_owned(), image.bucket().sequence);
-        let backup =
-            Backup { number, cluster_id, sequence, written_at: now, snapshot: image.to_snapshot() };
-        self.put(&backup_path(number), vec![backup.seal()], PutMode::Create).await
+        let snapshot = image.to_snapshot();
+        self.create(&Backup { number, cluster_id, sequence, written_at: now, snapshot, copy_of: 0 })
+            .await
+    }
+
+    async fn create(&self, backup: &Backup) -> Result<(), RemoteError> {
+        self.put(&backup_path(backup.number), vec![backup.seal()], PutMode::Create).await
+    }
+
+    /// The backups whose objects nobody deletes. Some may be missing.
+    ///
+    /// # Errors
+    /// [`ChoiceError::NoBackup`], or a failed request.
+    pub async fn kept_backups(&self) -> Result<RangeInclusive<u64>, ChoiceError> {
+        let numbers = retry(|| self.backup_numbers()).await?;
+        let (first, newest) = numbers.first().zip(numbers.last()).ok_or(ChoiceError::NoBackup)?;
+        Ok(self.oldest_kept(*newest).max(*first)..=*newest)
+    }
+
+    fn oldest_kept(&self, newest: u64) -> u64 {
+        newest.saturating_sub(self.limits.backups_kept as u64 - 1).max(1)
+    }
+
+    /// One of the `kept` backups; the newest one for the number 0.
+    ///
+    /// # Errors
+    /// [`ChoiceError::NotKept`], or the backup cannot be read.
+    pub async fn choose_backup(
+        &self,
+        number: u64,
+        kept: &RangeInclusive<u64>,
+    ) -> Result<Backup, ChoiceError> {
+        let (oldest, newest) = (*kept.start(), *kept.end());
+        let number = if number == 0 { newest } else { number };
+        if !kept.contains(&number) {
+            // A restore that was interrupted has copied it, which has made it too old.
+            let copy = retry(|| self.backup(newest)).await.ok().filter(|it| it.copy_of == number);
+            return copy.ok_or(ChoiceError::NotKept { number, oldest, newest });
+        }
+        retry(|| self.backup(number)).await.map_err(|source| match source.is_damage() {
+            true => ChoiceError::Damaged { source, oldest, newest },
+            false => source.into(),
+        })
+    }
+
+    /// Makes a cluster the owner of the bucket: copies a backup to the next number, with that cluster's ID. Returns
+    /// the copy. The former owner can write no further backup, and so deletes none of the objects in this one.
+    ///
+    /// # Errors
+    /// As for [`Self::choose_backup`], or the copy was not written. It may be written later, and the call can be repeated.
+    pub async fn take_over(&self, number: u64, cluster_id: &str) -> Result<Backup, ChoiceError> {
+        loop {
+            let kept = self.kept_backups().await?;
+            let newest = match retry(|| self.backup(*kept.end())).await {
+                Ok(it)
+                    if it.cluster_id == cluster_id
+                        && it.copy_of > 0
+                        && [it.copy_of, it.number].contains(&number) =>
+                {
+                    return Ok(it);
+                }
+                Err(error) if !error.is_damage() => return Err(error.into()),
+                newest => newest.unwrap_or_default(),
+            };
+            let source = self.choose_backup(number, &kept).await?;
+            let copy = Backup {
+                number: kept.end().saturating_add(1),
+                cluster_id: cluster_id.to_owned(),
+                sequence: BucketRecord::sequence_after_restore(
+                    newest.sequence.max(source.sequence),
+                ),
+                copy_of: if source.copy_of > 0 { source.copy_of } else { source.number },
+                ..source
+            };
+            match retry(|| self.create(&copy)).await {
+                // An earlier attempt may have created it.
+                Err(error) if error.is(&BucketError::Exists) => {
+                    if retry(|| self.backup(copy.number)).await.is_ok_and(|it| it == copy) {
+                        return Ok(copy);
+                    }
+                }
+                result => return Ok(result.map(|()| copy)?),
+            }
+        }
     }
 
     /// The partitions that have a directory in the bucket. `expected` is about their number.
@@ -143,7 +259,7 @@ impl Store {
     /// # Errors
     /// If a request fails.
     pub async fn expire_backups(&self, newest: u64) -> Result<Vec<u64>, RemoteError> {
-        let oldest = (newest + 1).saturating_sub(self.limits.backups_kept as u64).max(1);
+        let oldest = self.oldest_kept(newest);
         for number in self.backup_numbers().await?.into_iter().filter(|it| *it < oldest) {
             self.delete(&backup_path(number)).await?;
         }
@@ -155,11 +271,15 @@ impl Store {
     /// `kept` is the result of [`Self::expire_backups`]. `listed` must be older than the image of the newest
     /// of these backups: a topic that this image lacks was then deleted, and not created later.
     ///
+    /// A restore can continue an older backup than the newest one, so later pointers do not follow from those
+    /// before it. The plan is empty until all kept backups have the restore count of `sequence`.
+    ///
     /// # Errors
     /// If a backup cannot be read.
     pub async fn plan_collection(
         &self,
         kept: &[u64],
+        sequence: u64,
         mut listed: BTreeSet<TopicIdPartition>,
     ) -> Result<Vec<Collection>, RemoteError> {
         let mut plan = Vec::new();
@@ -172,11 +292,13 @@ impl Store {
             if listed.is_empty() {
                 break;
             }
-            let image = self
-                .backup(*number)
-                .await?
-                .image()
-                .map_err(|it| RemoteError::corrupt(&backup_path(*number), it))?;
+            let backup = self.backup(*number).await?;
+            if BucketRecord::restore_count(backup.sequence) != BucketRecord::restore_count(sequence)
+                && !sabotage::is_on(Sabotage::CollectByFormerCluster)
+            {
+                return Ok(Vec::new());
+            }
+            let image = backup.image()?;
             // For a partition that was created later, its first backup is the oldest one.
             listed.retain(|name| {
                 let oldest = image.partition(name).map(|it| it.remote);
@@ -230,7 +352,7 @@ impl Store {
         &self,
         at: &RemotePartition,
     ) -> Result<Vec<(RemoteError, Range<Offset>)>, RemoteError> {
-        let objects = match self.extents_of(at).await {
+        let objects = match retry(|| self.extents_of(at)).await {
             Err(error) if error.is_damage() => {
                 return Ok(vec![(error, at.log.log_start..at.log.end)]);
             }
@@ -282,36 +404,6 @@ impl Store {
             from = all.last().map_or(at.log.end, |it| it.end);
         }
         Ok(all)
-    }
-
-    /// Downloads and checks everything that a pointer leads to, and passes each block of batches to `visit`.
-    ///
-    /// # Errors
-    /// The first object that is missing, corrupt or out of place, or a failed request.
-    pub async fn verify(
-        &self,
-        at: &RemotePartition,
-        mut visit: impl FnMut(Bytes),
-    ) -> Result<(), RemoteError> {
-        let path = object_path(&at.name, at.log.manifest, MANIFEST);
-        let mut end = None;
-        for segment in self.all_segments(at).await? {
-            for block in &self.index(&at.name, &segment).await?.blocks {
-                if let Some(end) = end.replace(block.end).filter(|end| *end != block.start) {
-                    return Err(RemoteError::corrupt(
-                        &path,
-                        format!("offset {} follows {end}", block.start),
-                    ));
-                }
-                visit(self.block(&at.name, segment.id, block).await?);
-            }
-        }
-        match end.filter(|end| *end != at.log.end) {
-            Some(end) => {
-                Err(RemoteError::corrupt(&path, format!("it ends at {end}, not at {}", at.log.end)))
-            }
-            None => Ok(()),
-        }
     }
 }
 

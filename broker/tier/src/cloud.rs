@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use object_store::GetOptions;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
@@ -17,6 +18,8 @@ use crate::bucket::{Bucket, BucketError, BucketFuture, PutMode};
 
 /// Longer than all deadlines of the callers.
 const CLIENT_TIMEOUT: &str = "10m";
+/// More than any batch or backup. It limits the memory for an object that varve has not written.
+const READ_BYTES_MAX: u64 = 256 << 20;
 
 /// Opens the bucket of a valid URL, without a request. Credentials and endpoints come from the environment
 /// variables of each cloud, or from its metadata service.
@@ -86,11 +89,14 @@ impl Bucket for Cloud {
     fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
         Box::pin(async move {
             let path = Path::from(path);
-            let read = match range {
-                Some(range) => self.0.get_range(&path, range).await,
-                None => self.0.get(&path).await.map_err(explain)?.bytes().await,
-            };
-            read.map_err(explain)
+            let options = GetOptions { range: range.map(Into::into), ..GetOptions::default() };
+            let response = self.0.get_opts(&path, options).await.map_err(explain)?;
+            match response.range.end - response.range.start {
+                size if size > READ_BYTES_MAX => {
+                    Err(BucketError::Failed(format!("{size} bytes are too many for one read")))
+                }
+                _ => response.bytes().await.map_err(explain),
+            }
         })
     }
 

@@ -1,11 +1,11 @@
 //! The names and the encodings of objects. FORMAT.md describes every byte.
 
 use bytes::Bytes;
-use varve_metadata::{MetadataImage, decode_batch};
 use varve_protocol::codec::{Message, Reader, Writer, message};
 use varve_protocol::messages::commit_remote_logs::ObjectId;
 use varve_protocol::vocabulary::{
-    LeaderEpoch, Offset, PartitionIndex, ProducerId, TimestampMs, TopicId, TopicIdPartition,
+    LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TimestampMs, TopicId,
+    TopicIdPartition,
 };
 use varve_storage::{open_envelope, seal_envelope};
 
@@ -17,7 +17,7 @@ pub(crate) const MANIFEST: &str = "manifest";
 const VERSION: u32 = 1;
 
 message! {
-    /// The segments of a partition, oldest first. A page is a manifest without pages and epochs.
+    /// The segments of a partition, oldest first. A page is a manifest with nothing but segments.
     pub struct Manifest, versions 0..=0, flexible 0 {
         id: ObjectId = ObjectId::default(), 0..;
         /// They list the segments before `segments`.
@@ -25,6 +25,17 @@ message! {
         /// Invariant: each starts where the one before it ends.
         segments: Vec<Extent> = Vec::new(), 0..;
         epochs: Vec<EpochStart> = Vec::new(), 0..;
+        /// The transactions whose markers come after the last segment.
+        open: Vec<OpenTransaction> = Vec::new(), 0..;
+        /// Of a copy: it may lack the tombstones and markers below this offset, and needs none of them.
+        cleaned_end: Offset = Offset(0), 0..;
+    }
+
+    #[derive(Copy, Eq)]
+    pub struct OpenTransaction, versions 0..=0, flexible 0 {
+        producer_id: ProducerId = ProducerId(-1), 0..;
+        producer_epoch: ProducerEpoch = ProducerEpoch(0), 0..;
+        is_commit: bool = false, 0..;
     }
 
     /// Describes a segment, or all segments of a page.
@@ -85,17 +96,8 @@ message! {
         sequence: u64 = 0, 0..;
         written_at: TimestampMs = TimestampMs(0), 0..;
         snapshot: Bytes = Bytes::new(), 0..;
-    }
-}
-
-impl Backup {
-    /// # Errors
-    /// Why this release cannot read the snapshot.
-    pub fn image(&self) -> Result<MetadataImage, String> {
-        let records = decode_batch(&self.snapshot).map_err(|it| it.to_string())?;
-        let mut image = MetadataImage::default();
-        image.apply_all(&records).map_err(|it| it.to_string())?;
-        Ok(image)
+        /// If a restore has written it to take over the bucket: the backup whose time and snapshot it has. Otherwise 0.
+        copy_of: u64 = 0, 0..;
     }
 }
 

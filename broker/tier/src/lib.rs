@@ -16,7 +16,8 @@
 //! |---|---|
 //! | `bucket`, `cloud` | the operations of a bucket, and their implementation for real stores |
 //! | `format` | names and encodings |
-//! | `store` | reads and writes objects, with deadlines and checksums |
+//! | `rate`, `store` | reads and writes objects, with deadlines, checksums and byte rates |
+//! | `download` | reads whole remote logs, for restores, repairs and verifications |
 //! | `upload` | adds records to a remote log, and chooses what retention removes |
 //! | `blocks`, `reader` | the cache of blocks, and reads by offset, time and epoch |
 //! | `backups` | who owns the bucket, and which objects are garbage or missing |
@@ -26,14 +27,18 @@ pub mod backups;
 mod blocks;
 mod bucket;
 mod cloud;
+mod download;
 mod format;
+mod rate;
 mod reader;
 mod store;
 mod upload;
 
 pub use bucket::{Bucket, BucketError, BucketFuture, PutMode};
 pub use cloud::open_bucket;
+pub use download::{Continuation, DOWNLOAD_BLOCKS_MAX, Verified};
 pub use format::{Backup, Extent, directory_of};
+pub use rate::Rate;
 pub use reader::{RemoteReader, RemoteRecords};
 pub use store::{RemoteError, RemotePartition, Store, TierLimits, TierMetrics};
-pub use upload::{NewSegment, Retention, RetentionPlan};
+pub use upload::{NewSegment, Retention, RetentionPlan, Upload};

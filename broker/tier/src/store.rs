@@ -18,6 +18,7 @@ use crate::bucket::{Bucket, BucketError, BucketFuture, PutMode};
 use crate::format::{
     BlockEntry, Extent, Index, MANIFEST, Manifest, PAGE, SEGMENT, Sealed, from_offset, object_path,
 };
+use crate::rate::Rate;
 
 /// The manifests, pages and indexes that are downloaded at once.
 const LOOKUPS_MAX: usize = 64;
@@ -131,6 +132,8 @@ pub struct Store {
     bucket: Arc<dyn Bucket>,
     pub(crate) limits: TierLimits,
     pub(crate) metrics: Arc<TierMetrics>,
+    pub upload_rate: Rate,
+    pub download_rate: Rate,
     /// Held for a lookup or an insertion.
     lists: Mutex<Lists>,
     lookups: Semaphore,
@@ -157,6 +160,8 @@ impl Store {
             bucket,
             limits,
             metrics,
+            upload_rate: Rate::default(),
+            download_rate: Rate::default(),
             lists: Mutex::default(),
             lookups: Semaphore::new(LOOKUPS_MAX),
         }
@@ -298,6 +303,7 @@ impl Store {
         block: &BlockEntry,
     ) -> Result<Bytes, RemoteError> {
         let path = object_path(name, segment, SEGMENT);
+        self.download_rate.take(block.size_bytes).await;
         let bytes =
             self.get(&path, Some(block.position..block.position + block.size_bytes)).await?;
         let is_intact = bytes.len() as u64 == block.size_bytes
@@ -343,8 +349,13 @@ impl Store {
         name: &TopicIdPartition,
         manifest: Manifest,
     ) -> Arc<Manifest> {
-        let (it, entries) =
-            (manifest.id, manifest.pages.len() + manifest.segments.len() + manifest.epochs.len());
+        let (it, entries) = (
+            manifest.id,
+            manifest.pages.len()
+                + manifest.segments.len()
+                + manifest.epochs.len()
+                + manifest.open.len(),
+        );
         let manifest = Arc::new(manifest);
         self.keep(name, it, entries, List::Manifest(Arc::clone(&manifest)));
         manifest

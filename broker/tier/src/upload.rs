@@ -3,20 +3,22 @@
 //! A remote segment is a range of offsets, not a copy of a file. Replicas roll their files at different
 //! offsets, so copies would overlap after a failover.
 
+use std::collections::BTreeMap;
+
 use bytes::{Bytes, BytesMut};
 use futures_util::future::try_join_all;
 use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
 use varve_protocol::records::{BatchError, Batches};
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerId, TimestampMs, TopicIdPartition};
 use varve_runtime::random;
 use varve_storage::{AbortedTransaction, Disk, LogReader, ReadError};
 
 use crate::bucket::PutMode;
 use crate::format::{
-    AbortedEntry, BlockEntry, EpochStart, Extent, Index, MANIFEST, Manifest, PAGE, SEGMENT, Sealed,
-    from_offset, object_path,
+    AbortedEntry, BlockEntry, EpochStart, Extent, Index, MANIFEST, Manifest, OpenTransaction, PAGE,
+    SEGMENT, Sealed, from_offset, object_path,
 };
-use crate::store::{RemoteError, RemotePartition, Store, TierLimits};
+use crate::store::{RemoteError, RemotePartition, Store, TierLimits, retry};
 
 /// A segment in memory, before its upload.
 #[derive(Debug)]
@@ -25,6 +27,8 @@ pub struct NewSegment {
     extent: Extent,
     index: Index,
     epochs: Vec<EpochStart>,
+    /// For each transactional producer in it: the transaction that is open at its end.
+    open: BTreeMap<ProducerId, Option<OpenTransaction>>,
 }
 
 impl NewSegment {
@@ -72,8 +76,12 @@ impl NewSegment {
         built.map_err(|source| ReadError::Batch { offset: offsets.start, source })
     }
 
-    /// Checks the batches again: they are another copy than the one that the reader has checked.
-    fn build(
+    /// A segment of batches from `start` on. `aborted` has the aborted transactions that overlap them.
+    /// `None` without batches.
+    ///
+    /// # Errors
+    /// If a batch is corrupt. They are another copy than the one that a reader has checked.
+    pub fn build(
         batches: Bytes,
         start: Offset,
         aborted: &[AbortedTransaction],
@@ -83,6 +91,7 @@ impl NewSegment {
         let mut extent =
             Extent { start, end: start, newest: TimestampMs(i64::MIN), ..Extent::default() };
         let (mut blocks, mut epochs) = (Vec::<BlockEntry>::new(), Vec::new());
+        let mut open = BTreeMap::new();
         for batch in Batches::new(batches.clone()) {
             let batch = batch?;
             batch.check_crc()?;
@@ -98,6 +107,14 @@ impl NewSegment {
                 &mut epochs,
                 EpochStart { epoch: header.partition_leader_epoch, start: extent.end },
             );
+            if header.attributes.is_transactional() {
+                let (producer_id, producer_epoch) = (header.producer_id, header.producer_epoch);
+                let transaction = OpenTransaction { producer_id, producer_epoch, is_commit: true };
+                open.insert(
+                    producer_id,
+                    Some(transaction).filter(|_| !header.attributes.is_control()),
+                );
+            }
             let block = blocks.last_mut().expect("one was just added");
             (block.end, block.size_bytes) = (header.next_offset(), block.size_bytes + size);
             block.crc =
@@ -113,6 +130,13 @@ impl NewSegment {
                 header.max_timestamp
             });
         }
+        for it in
+            aborted.iter().filter(|it| it.first_offset < extent.end && extent.end <= it.last_offset)
+        {
+            if let Some(Some(transaction)) = open.get_mut(&it.producer_id) {
+                transaction.is_commit = false;
+            }
+        }
         let entry = |it: &AbortedTransaction| AbortedEntry {
             producer_id: it.producer_id,
             first_offset: it.first_offset,
@@ -120,7 +144,7 @@ impl NewSegment {
         };
         let index =
             Index { blocks, aborted: aborted.iter().map(entry).collect(), ..Index::default() };
-        Ok((!batches.is_empty()).then_some(Self { batches, extent, index, epochs }))
+        Ok((!batches.is_empty()).then_some(Self { batches, extent, index, epochs, open }))
     }
 
     #[must_use]
@@ -195,52 +219,120 @@ impl Store {
         Ok(RetentionPlan { log, first: None })
     }
 
-    /// Writes segments and the next manifest. Returns the pointer to commit.
+    /// Begins an upload that adds segments to the end of a remote log.
     ///
     /// # Errors
-    /// If a request fails. The objects that were written are garbage then.
+    /// If the manifest cannot be read.
+    pub async fn continue_log(&self, at: &RemotePartition) -> Result<Upload<'_>, RemoteError> {
+        let (start, old) = (at.log.log_start, self.manifest(at).await?);
+        let first_epoch = old.epochs.partition_point(|it| it.start <= start).saturating_sub(1);
+        let next = Manifest {
+            id: ObjectId::default(),
+            pages: from_offset(&old.pages, start).to_vec(),
+            segments: from_offset(&old.segments, start).to_vec(),
+            epochs: old.epochs[first_epoch..].to_vec(),
+            open: old.open.clone(),
+            cleaned_end: old.cleaned_end,
+        };
+        Ok(Upload { store: self, name: at.name, log: at.log, next })
+    }
+
+    /// Begins an upload that replaces all segments, from the start of the pointer on. Replacing only some could
+    /// drop a tombstone, and keep the value that it has deleted.
+    #[must_use]
+    pub fn replace_log(&self, at: &RemotePartition, now: TimestampMs) -> Upload<'_> {
+        let replaced_at = now.max(TimestampMs(at.log.replaced_at.0.saturating_add(1)));
+        let empty = RemoteLog { manifest: at.log.manifest, ..RemoteLog::default() };
+        let log = RemoteLog { replaced_at, ..empty.starting_at(at.log.log_start) };
+        Upload { store: self, name: at.name, log, next: Manifest::default() }
+    }
+}
+
+/// The next version of a remote log. Its objects are garbage unless its pointer is committed.
+#[derive(Debug)]
+pub struct Upload<'a> {
+    store: &'a Store,
+    name: TopicIdPartition,
+    /// It has the old manifest until the end.
+    log: RemoteLog,
+    next: Manifest,
+}
+
+impl Upload<'_> {
+    /// Where the next segment starts.
+    #[must_use]
+    pub fn end(&self) -> Offset {
+        self.log.end
+    }
+
+    /// The log is compacted, and has no tombstones or markers below `cleaned_end` that it needs.
+    pub fn mark_as_copy(&mut self, cleaned_end: Offset) {
+        // The older segments of a continued copy may still need them.
+        if !std::mem::replace(&mut self.log.is_copy, true) {
+            self.next.cleaned_end = cleaned_end;
+        }
+    }
+
+    /// Writes segments in parallel.
+    ///
+    /// # Errors
+    /// If a request fails several times. The upload must not continue then.
     ///
     /// # Panics
     /// Unless the segments continue the remote log without a gap.
-    pub async fn upload(
-        &self,
-        at: &RemotePartition,
-        segments: Vec<NewSegment>,
-    ) -> Result<RemoteLog, RemoteError> {
-        let (name, mut log, old) = (&at.name, at.log, self.manifest(at).await?);
-        let new_id = || ObjectId { version: at.log.manifest.version + 1, nonce: random::number() };
-        let first_epoch =
-            old.epochs.partition_point(|it| it.start <= log.log_start).saturating_sub(1);
-        let mut next = Manifest {
-            id: new_id(),
-            pages: from_offset(&old.pages, log.log_start).to_vec(),
-            segments: from_offset(&old.segments, log.log_start).to_vec(),
-            epochs: old.epochs[first_epoch..].to_vec(),
-        };
+    pub async fn add(&mut self, segments: Vec<NewSegment>) -> Result<(), RemoteError> {
         let mut objects = Vec::new();
-        for NewSegment { batches, extent, index, epochs } in segments {
-            assert_eq!(extent.start, log.end, "remote segments have no gap and no overlap");
-            let id = new_id();
+        for NewSegment { batches, extent, index, epochs, open } in segments {
+            assert_eq!(extent.start, self.log.end, "remote segments have no gap and no overlap");
+            let (id, next) = (self.new_id(), &mut self.next);
             let index = Index { id, ..index }.seal();
             next.segments.push(Extent { id, index_bytes: index.len() as u64, ..extent });
             epochs.into_iter().for_each(|it| add_epoch(&mut next.epochs, it));
-            objects.push((object_path(name, id, SEGMENT), vec![batches, index]));
-            (log.end, log.size_bytes) = (extent.end, log.size_bytes + extent.size_bytes);
+            next.open.retain(|it| !open.contains_key(&it.producer_id));
+            next.open.extend(open.into_values().flatten());
+            objects.push((object_path(&self.name, id, SEGMENT), vec![batches, index]));
+            self.log.end = extent.end;
+            self.log.size_bytes += extent.size_bytes;
         }
-        while next.segments.len() >= self.limits.page_entries {
-            let segments = next.segments.drain(..self.limits.page_entries).collect();
-            let page = Manifest { id: new_id(), segments, ..Manifest::default() };
-            next.pages.push(summarize(&page));
-            objects.push((object_path(name, page.id, PAGE), vec![page.seal()]));
+        let page_entries = self.store.limits.page_entries;
+        while self.next.segments.len() >= page_entries {
+            let segments = self.next.segments.drain(..page_entries).collect();
+            let page = Manifest { id: self.new_id(), segments, ..Manifest::default() };
+            self.next.pages.push(summarize(&page));
+            objects.push((object_path(&self.name, page.id, PAGE), vec![page.seal()]));
         }
-        // The order does not matter, because nothing refers to them before the commit.
-        objects.push((object_path(name, next.id, MANIFEST), vec![next.seal()]));
-        let put = async |(path, parts): (String, Vec<Bytes>)| {
-            self.put(&path, parts, PutMode::Overwrite).await
+        let store = self.store;
+        let put = |(path, parts): (String, Vec<Bytes>)| async move {
+            store.upload_rate.take(parts[0].len() as u64).await;
+            retry(|| store.put(&path, parts.clone(), PutMode::Overwrite)).await
         };
-        try_join_all(objects.into_iter().map(put).collect::<Vec<_>>()).await?;
+        try_join_all(objects.into_iter().map(put).collect::<Vec<_>>()).await.map(drop)
+    }
+
+    /// Writes the manifest, and returns the pointer to commit. The partition has committed records up to
+    /// `high_watermark`.
+    ///
+    /// # Errors
+    /// If the request fails several times.
+    pub async fn finish(mut self, high_watermark: Offset) -> Result<RemoteLog, RemoteError> {
+        self.next.id = self.new_id();
+        let Self { store, name, log, next } = self;
+        let (path, sealed) = (object_path(&name, next.id, MANIFEST), next.seal());
+        retry(|| store.put(&path, vec![sealed.clone()], PutMode::Overwrite)).await?;
+        // A count that is too high would make a leader set committed records aside.
+        let room = usize::try_from(high_watermark.0 - log.end.0).unwrap_or(0);
+        let marker_count = i32::try_from(next.open.len().min(room)).unwrap_or(i32::MAX);
         let end_epoch = next.epochs.last().map_or(LeaderEpoch(-1), |it| it.epoch);
-        Ok(RemoteLog { manifest: self.keep_manifest(name, next).id, end_epoch, ..log })
+        Ok(RemoteLog {
+            manifest: store.keep_manifest(&name, next).id,
+            end_epoch,
+            marker_count,
+            ..log
+        })
+    }
+
+    fn new_id(&self) -> ObjectId {
+        ObjectId { version: self.log.manifest.version + 1, nonce: random::number() }
     }
 }
 

@@ -6,6 +6,7 @@
 //! accepts that the change has been made.
 
 mod acls;
+mod backups;
 mod call;
 mod cluster;
 mod configs;
@@ -29,6 +30,7 @@ mod transactions;
 mod users;
 mod voters;
 
+pub use backups::BackupSource;
 pub use cluster::{BrokerDescription, ClusterDescription, LogDirDescription, LogDirPartition};
 pub use configs::{
     ConfigChange, ConfigEntry, ConfigOperation, ConfigResource, ConfigSource, ConfigSynonym,

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use crate::codec::message;
-use crate::vocabulary::{BrokerEpoch, LeaderEpoch, Offset, PartitionIndex, TopicId};
+use crate::vocabulary::{BrokerEpoch, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId};
 
 message! {
     /// Its commits are independent of each other, and can be repeated.
@@ -37,6 +37,12 @@ message! {
         /// From the first to the last offset whose objects are missing. Only the controller sets them.
         lost_start: Offset = Offset(0), 0..;
         lost_end: Offset = Offset(0), 0..;
+        /// The number of transactions that are open at `end`. Their markers are committed.
+        marker_count: i32 = 0, 0..;
+        /// Whether the replicas keep all records, because the topic is compacted. Only a restore reads a copy.
+        is_copy: bool = false, 0..;
+        /// When an upload has last replaced all segments; 0 if none has. It rises with each such upload.
+        replaced_at: TimestampMs = TimestampMs(0), 0..;
     }
 
     /// Names an object of a partition. The default names none.
@@ -69,6 +75,24 @@ impl RemoteLog {
         (self.log_start..self.end).contains(&offset)
     }
 
+    /// The part that brokers read instead of their logs. A copy has none.
+    #[must_use]
+    pub fn served(self) -> Self {
+        if self.is_copy { Self::default().starting_at(self.log_start) } else { self }
+    }
+
+    /// The start of a log that is loaded from the bucket. A compacted log needs all its records.
+    #[must_use]
+    pub fn first_loaded(&self) -> Offset {
+        if self.is_copy { self.log_start } else { self.end }
+    }
+
+    /// Every log with all committed records reaches this offset.
+    #[must_use]
+    pub fn committed_end(&self) -> Offset {
+        Offset(self.end.0.saturating_add(self.marker_count.into()))
+    }
+
     /// The offsets that are not deleted, and that the bucket may lack.
     #[must_use]
     pub fn lost(&self) -> Range<Offset> {
@@ -94,7 +118,7 @@ impl RemoteLog {
         let log_start = self.log_start.max(offset);
         match log_start.cmp(&self.end) {
             std::cmp::Ordering::Less => Self { log_start, ..self },
-            std::cmp::Ordering::Equal => Self { log_start, size_bytes: 0, ..self },
+            std::cmp::Ordering::Equal => Self { log_start, size_bytes: 0, marker_count: 0, ..self },
             std::cmp::Ordering::Greater => {
                 Self { manifest: self.manifest, log_start, end: log_start, ..Self::default() }
             }

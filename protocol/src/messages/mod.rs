@@ -96,6 +96,8 @@ macro_rules! with_apis {
         DescribeSecurity = 31004, 0..=0, describe_security::{DescribeSecurityRequest, DescribeSecurityResponse};
         DescribeLag = 31005, 0..=0, describe_lag::{DescribeLagRequest, DescribeLagResponse};
         DescribeActivity = 31006, 0..=0, describe_activity::{DescribeActivityRequest, DescribeActivityResponse};
+        ManageBackups = 31007, 0..=0, manage_backups::{ManageBackupsRequest, ManageBackupsResponse};
+        DescribeTiering = 31008, 0..=0, describe_tiering::{DescribeTieringRequest, DescribeTieringResponse};
     }
     brokers {
         AlterPartition = 56, 3..=3, alter_partition::{AlterPartitionRequest, AlterPartitionResponse};

@@ -70,6 +70,15 @@ impl StoredWindow {
         self.unfinished.first().map_or(self.end_offset, |it| it.first_offset)
     }
 
+    /// Forgets the records from `end` on.
+    pub fn truncate(&mut self, end: i64) {
+        self.end_offset = self.end_offset.min(end);
+        self.unfinished.retain(|it| it.first_offset < end);
+        for it in &mut self.unfinished {
+            it.count = it.count.min(i32::try_from(end.saturating_sub(it.first_offset)).unwrap_or(i32::MAX));
+        }
+    }
+
     /// The number of unfinished records below the end.
     #[must_use]
     pub fn unfinished_count(&self) -> i64 {

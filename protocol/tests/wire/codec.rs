@@ -132,6 +132,18 @@ macro_rules! oracle {
     (clients, DescribeActivityResponse) => {
         no_oracle
     };
+    (clients, ManageBackupsRequest) => {
+        no_oracle
+    };
+    (clients, ManageBackupsResponse) => {
+        no_oracle
+    };
+    (clients, DescribeTieringRequest) => {
+        no_oracle
+    };
+    (clients, DescribeTieringResponse) => {
+        no_oracle
+    };
     ($section:ident, $message:ident) => {
         recode_by_oracle::<oracle::$message>
     };

@@ -51,6 +51,8 @@ pub(super) struct Placed<'a> {
     /// The preferred leader comes first.
     pub(super) replicas: Vec<usize>,
     pub(super) weight: Weight,
+    /// What a new replica copies.
+    pub(super) copied_bytes: u64,
     min_domains: usize,
     /// The most urgent reason for which `replicas` has changed.
     reason: Option<MoveReason>,
@@ -90,6 +92,7 @@ impl<'a> Layout<'a> {
                 }
                 let reason = None;
                 partitions.push(Placed {
+                    copied_bytes: load.map_or(0, |it| it.copied_bytes(image)),
                     name,
                     topic,
                     image,
@@ -251,7 +254,7 @@ impl<'a> Layout<'a> {
             let from: Vec<_> = placed.image.target_replicas().collect();
             let to: Vec<_> = placed.replicas.iter().map(|host| self.hosts[*host].id).collect();
             let (partition, topic) = (placed.name, placed.topic.name.clone());
-            let replica_bytes = placed.weight[0] as u64;
+            let replica_bytes = placed.copied_bytes;
             (from != to).then_some(Move { partition, topic, from, to, replica_bytes, reason })
         };
         let mut moves: Vec<_> = self.partitions.iter().filter_map(to_move).collect();

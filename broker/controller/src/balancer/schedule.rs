@@ -152,7 +152,11 @@ fn startable(situation: &Situation<'_>, plan: Plan) -> Vec<Move> {
     for topic in image.topics() {
         for (name, it) in topic.topic_id_partitions().zip(&topic.partitions) {
             for id in it.adding.iter().filter(|id| it.leader.is_some() && !it.isr.contains(id)) {
-                count_in(&mut incoming, *id, loads.partition(&name).map_or(0, |load| load.bytes));
+                count_in(
+                    &mut incoming,
+                    *id,
+                    loads.partition(&name).map_or(0, |load| load.copied_bytes(it)),
+                );
             }
         }
     }

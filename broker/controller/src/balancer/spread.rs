@@ -163,7 +163,7 @@ impl<'a, 'b> Spread<'a, 'b> {
     }
 
     /// `None` if the step is not allowed. Topics that `from` has much more of than `to` rank
-    /// higher, so that each topic is spread too.
+    /// higher, so that each topic is spread too. A replica ranks lower the more of it must be copied.
     fn topic_factor(&self, index: usize, from: usize, to: usize) -> Option<f64> {
         let placed = &self.layout.partitions[index];
         let is_allowed = match self.role {
@@ -175,7 +175,14 @@ impl<'a, 'b> Spread<'a, 'b> {
         }
         let count = |host| self.topic_counts.get(&(placed.topic.id, host)).copied().unwrap_or(0);
         let surplus = f64::from(count(from) - count(to));
-        Some(1.0 + surplus / (surplus.abs() + 2.0))
+        let uploaded = match self.role {
+            Role::Replica if placed.weight[0] > 0.0 => {
+                1.0 - placed.copied_bytes as f64 / placed.weight[0]
+            }
+            _ => 0.0,
+        };
+        let factor = 1.0 + surplus / (surplus.abs() + 2.0);
+        Some(factor + uploaded * (TOPIC_FACTOR_MAX - factor) / 2.0)
     }
 
     fn shift(&mut self, position: usize, from: usize, to: usize, reason: MoveReason) {

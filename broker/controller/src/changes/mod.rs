@@ -8,6 +8,7 @@ mod cluster;
 mod configs;
 mod partitions;
 mod placement;
+mod restore;
 mod security;
 mod tiering;
 mod topics;
@@ -17,9 +18,10 @@ pub use cluster::{AllocateProducerIds, EnsureClusterId, FinalizeUpgrade};
 pub use configs::AlterConfigs;
 pub use partitions::{AlterPartitions, ElectLeaders, Reassign};
 pub use placement::{ReleasePartitions, SetStopPermit, StartMoves};
+pub use restore::{Restore, RestoreError, check_restore};
 pub use security::{
     AlterCredentials, AlterQuotas, AlterRole, CreateAcls, CredentialChange, DeleteAcls,
     NAME_BYTES_MAX, QuotaChanges, SecurityError, check_security_version, is_user_name,
 };
-pub use tiering::{BeginBackup, CommitRemoteLogs, SetBucketOwner, SetLostOffsets};
+pub use tiering::{BeginBackup, CommitRemoteLogs, RequestUploads, SetBucketOwner, SetLostOffsets};
 pub use topics::{CreatePartitions, CreateTopics, CreatedTopic, DeleteTopics};

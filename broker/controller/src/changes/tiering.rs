@@ -3,12 +3,15 @@
 
 use std::ops::Range;
 
-use varve_metadata::MetadataImage;
-use varve_metadata::record::{BucketRecord, RemoteLogRecord};
+use varve_metadata::record::{
+    BucketRecord, ConfigRecord, ConfigTarget, MetadataRecord, RemoteLogRecord,
+};
+use varve_metadata::topic_config::{REMOTE_ENABLE, StaticConfig};
+use varve_metadata::{CONSUMER_OFFSETS, MetadataImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::commit_remote_logs::{RemoteCommit, RemoteLog};
 use varve_protocol::release::ClusterVersion;
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, Offset, TimestampMs, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 
 use crate::change::{Change, ChangeError};
@@ -30,7 +33,7 @@ impl Change for CommitRemoteLogs {
         require_version(planning.image)?;
         planning.reason = "the leader has moved pointers into the bucket".to_owned();
         let commit = |commit: &RemoteCommit| {
-            let (old, log) = self.check(planning.image, commit)?;
+            let (old, log) = self.check(planning.image, planning.fixed(), commit)?;
             let record =
                 RemoteLogRecord { topic_id: commit.topic_id, partition: commit.partition, log };
             planning.apply(Vec::from_iter((log != old).then(|| record.into())));
@@ -45,6 +48,7 @@ impl CommitRemoteLogs {
     fn check(
         &self,
         image: &MetadataImage,
+        fixed: &StaticConfig,
         commit: &RemoteCommit,
     ) -> Result<(RemoteLog, RemoteLog), ErrorCode> {
         let topic = image.topic_by_id(commit.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
@@ -70,8 +74,15 @@ impl CommitRemoteLogs {
             RemoteLog { size_bytes: new.size_bytes, ..old }
         } else if new.manifest.version == old.manifest.version + 1
             && !image.bucket().owned_url.is_empty()
+            && new.is_copy
+                == image
+                    .config_layers(None, fixed)
+                    .topic_values(&topic.configs)
+                    .has_policy("compact")
         {
-            RemoteLog { lost_start: old.lost_start, lost_end: old.lost_end, ..new }
+            let audited =
+                if new.replaced_at == old.replaced_at { old } else { RemoteLog::default() };
+            RemoteLog { lost_start: audited.lost_start, lost_end: audited.lost_end, ..new }
         } else {
             return Err(ErrorCode::InvalidUpdateVersion);
         };
@@ -84,6 +95,8 @@ impl CommitRemoteLogs {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetLostOffsets {
     pub name: TopicIdPartition,
+    /// Of the pointer that was audited. The result does not apply to segments that have replaced those.
+    pub replaced_at: TimestampMs,
     pub lost: Range<Offset>,
 }
 
@@ -92,7 +105,8 @@ impl Change for SetLostOffsets {
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
         require_version(planning.image)?;
-        if let Some(old) = planning.image.partition(&self.name).map(|it| it.remote) {
+        let old = planning.image.partition(&self.name).map(|it| it.remote);
+        if let Some(old) = old.filter(|it| it.replaced_at == self.replaced_at) {
             let log = RemoteLog { lost_start: self.lost.start, lost_end: self.lost.end, ..old };
             let record = RemoteLogRecord {
                 topic_id: self.name.topic_id,
@@ -145,17 +159,47 @@ impl Change for SetBucketOwner {
             Ok(url) => (url, String::new()),
             Err(problem) => (String::new(), problem),
         };
-        let record =
-            BucketRecord { sequence: planning.image.bucket().sequence, owned_url, problem };
+        let record = BucketRecord { owned_url, problem, ..planning.image.bucket().clone() };
         if record != *planning.image.bucket() {
-            planning.reason = "the controller has checked the bucket".to_owned();
             planning.apply(vec![record.into()]);
         }
+        planning.reason = "the controller has checked the bucket".to_owned();
+        planning.apply(plan_copy_of_offsets(planning.image));
         Ok(())
     }
 }
 
-fn require_version(image: &MetadataImage) -> Result<(), ChangeError> {
+/// Makes all leaders upload the records that they have. Its outcome is the resulting image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RequestUploads;
+
+impl Change for RequestUploads {
+    type Outcome = MetadataImage;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<MetadataImage, ChangeError> {
+        require_version(planning.image)?;
+        let bucket = planning.image.bucket().clone();
+        planning.apply(vec![
+            BucketRecord { upload_requests: bucket.upload_requests + 1, ..bucket }.into(),
+        ]);
+        planning.apply(plan_copy_of_offsets(planning.image));
+        Ok(planning.image.clone())
+    }
+}
+
+/// A cluster that owns a bucket tiers the offsets of its groups, unless a user has turned that off.
+fn plan_copy_of_offsets(image: &MetadataImage) -> Vec<MetadataRecord> {
+    let topic = image.topic(CONSUMER_OFFSETS).filter(|_| !image.bucket().owned_url.is_empty());
+    let enable = |target| ConfigRecord {
+        target,
+        name: REMOTE_ENABLE.to_owned(),
+        value: Some("true".to_owned()),
+    };
+    let topic = topic.filter(|it| !it.configs.contains_key(REMOTE_ENABLE));
+    Vec::from_iter(topic.map(|it| enable(ConfigTarget::Topic(it.id)).into()))
+}
+
+pub(super) fn require_version(image: &MetadataImage) -> Result<(), ChangeError> {
     match image.cluster_version() >= ClusterVersion::TIERING {
         true => Ok(()),
         false => Err(ChangeError::NeedsVersion(ClusterVersion::TIERING)),

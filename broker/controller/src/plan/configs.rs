@@ -1,8 +1,8 @@
 //! Changing configuration values of topics, groups and brokers.
 
 use varve_metadata::record::{
-    ClusterSettingsRecord, ConfigRecord, ConfigTarget, GroupConfigRecord, MetadataRecord,
-    RemoteLogRecord,
+    BucketRecord, ClusterSettingsRecord, ConfigRecord, ConfigTarget, GroupConfigRecord,
+    MetadataRecord, RemoteLogRecord,
 };
 use varve_metadata::topic_config::{
     AlterError, ConfigEdit, ConfigMap, ConfigScope, MAINTENANCE, MIN_INSYNC_REPLICAS,
@@ -93,6 +93,10 @@ pub enum ConfigError {
         "{REMOTE_URL} cannot change while topic {0} is tiered. Turn tiering off for all topics first."
     )]
     BucketInUse(String),
+    #[error(
+        "log.cleanup.policy cannot change while the tiered topic {0} uses it. Set cleanup.policy for that topic first."
+    )]
+    PolicyInUse(String),
     /// An edit is rejected.
     #[error(transparent)]
     Rejected(#[from] AlterError),
@@ -113,6 +117,7 @@ impl ConfigError {
             | Self::InvalidGroupName
             | Self::MaintenanceOfAll
             | Self::BucketInUse(_)
+            | Self::PolicyInUse(_)
             | Self::FixedPartitionCount(..)
             | Self::NotForOneBroker(_) => ErrorCode::InvalidRequest,
             Self::NeedsVersion(_) => ErrorCode::UnsupportedVersion,
@@ -174,10 +179,11 @@ pub fn plan_config_change(
                 return Err(ConfigError::MaintenanceOfAll);
             }
             check_partition_counts(image, &changes)?;
-            check_bucket(image, &changes)?;
+            effects.extend(plan_other_bucket(image, &changes)?);
             (ConfigTarget::Cluster, changes)
         }
     };
+    check_default_policy(image, &changes)?;
     let record = |(name, value)| MetadataRecord::Config(ConfigRecord { target, name, value });
     Ok(changes.into_iter().map(record).chain(effects).collect())
 }
@@ -247,19 +253,43 @@ fn is_same_on_all_brokers(name: &str) -> bool {
         || broker_config(name).is_some_and(|definition| definition.scope == ConfigScope::Cluster)
 }
 
-/// Pointers name objects in the present bucket.
-fn check_bucket(
+/// Pointers name objects in the present bucket. The copy of the offsets starts again in the next one.
+fn plan_other_bucket(
     image: &MetadataImage,
     changes: &[(String, Option<String>)],
-) -> Result<(), ConfigError> {
+) -> Result<Vec<MetadataRecord>, ConfigError> {
     if !changes.iter().any(|(name, _)| name == REMOTE_URL) {
-        return Ok(());
+        return Ok(Vec::new());
     }
     if image.cluster_version() < ClusterVersion::TIERING {
         return Err(ConfigError::NeedsVersion(ClusterVersion::TIERING));
     }
-    let tiered = image.topics().find(|it| it.is_tiered());
-    tiered.map_or(Ok(()), |topic| Err(ConfigError::BucketInUse(topic.name.to_string())))
+    let mut records = vec![
+        BucketRecord { owned_url: String::new(), problem: String::new(), ..*image.bucket() }.into(),
+    ];
+    for topic in image.topics().filter(|it| it.is_tiered()) {
+        if !topic.is_internal {
+            return Err(ConfigError::BucketInUse(topic.name.to_string()));
+        }
+        let (target, name) = (ConfigTarget::Topic(topic.id), REMOTE_ENABLE.to_owned());
+        records.extend(
+            plan_end_of_tiering(topic).chain([ConfigRecord { target, name, value: None }.into()]),
+        );
+    }
+    Ok(records)
+}
+
+/// The policy of a tiered topic decides whether its replicas keep all records.
+fn check_default_policy(
+    image: &MetadataImage,
+    changes: &[(String, Option<String>)],
+) -> Result<(), ConfigError> {
+    if !changes.iter().any(|(name, _)| name == "log.cleanup.policy") {
+        return Ok(());
+    }
+    let topic =
+        image.topics().find(|it| it.is_tiered() && !it.configs.contains_key(CLEANUP_POLICY));
+    topic.map_or(Ok(()), |it| Err(ConfigError::PolicyInUse(it.name.to_string())))
 }
 
 /// Empties the pointers of a topic that is no longer tiered (KIP-950). The next version rejects running uploads.

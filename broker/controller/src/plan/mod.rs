@@ -87,7 +87,7 @@ impl Default for MetadataLimits {
 
 /// The record of a new partition. Its replicas are in sync as far as they are alive, and the first
 /// of these leads. If none is alive, all are eligible.
-fn partition_record(
+pub(crate) fn partition_record(
     image: &MetadataImage,
     topic_id: TopicId,
     index: usize,

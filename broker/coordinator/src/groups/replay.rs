@@ -1,11 +1,14 @@
 //! What the offsets partition's records say, before a coordinator takes it over.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use varve_protocol::vocabulary::ProducerId;
+use varve_metadata::{MetadataImage, TopicImage};
+use varve_protocol::vocabulary::{Offset, PartitionIndex, ProducerId, TimestampMs};
+use varve_replication::sabotage::{self, Sabotage};
 
 use super::names::GroupType;
-use super::offsets::Offsets;
+use super::offsets::{Committed, Offsets};
 use super::pending_offsets::PendingOffsets;
 use super::records::{CoordinatorRecord, GroupMetadata, ModernKey, ModernRecord, ModernValue};
 use crate::state_machine::LogReplay;
@@ -87,6 +90,62 @@ impl LogReplay for Replay {
 }
 
 impl Replay {
+    /// The records with which the groups continue after a restore: their offsets, and the windows of share groups.
+    /// Members and pending offsets are left out. No position stays beyond the end of its partition
+    /// in the restored `image`, because new records get those offsets. Offsets expire as if they were committed `now`.
+    #[must_use]
+    pub fn into_restored(self, now: TimestampMs, image: &MetadataImage) -> Vec<CoordinatorRecord> {
+        let end_of = |topic: Option<&Arc<TopicImage>>, partition: PartitionIndex| {
+            let end = topic?.partition(partition)?.remote.end;
+            Some(if sabotage::is_on(Sabotage::RestoreLaterOffsets) {
+                Offset(i64::MAX)
+            } else {
+                end
+            })
+        };
+        let mut records = Vec::new();
+        for (group, known) in self.groups {
+            for (topic, partition, old) in known.offsets.iter() {
+                let Some(end) = end_of(image.topic(topic), PartitionIndex(partition)) else {
+                    continue;
+                };
+                let leader_epoch = if old.offset > end { -1 } else { old.leader_epoch };
+                let value = Some(Committed {
+                    offset: old.offset.min(end),
+                    leader_epoch,
+                    committed_at: now,
+                    ..old.clone()
+                });
+                records.push(CoordinatorRecord::OffsetCommit {
+                    group: group.clone(),
+                    topic: topic.to_owned(),
+                    partition,
+                    value,
+                });
+            }
+            for ((group_type, key), mut value) in known.modern {
+                match (group_type, &key, &mut value) {
+                    (GroupType::Share, ModernKey::Window(at), ModernValue::Window(it)) => {
+                        let Some(end) = end_of(image.topic_by_id(at.topic_id), at.partition) else {
+                            continue;
+                        };
+                        it.window.truncate(end.0);
+                    }
+                    (
+                        GroupType::Share,
+                        ModernKey::Group | ModernKey::TargetEpoch | ModernKey::ReadTopic(_),
+                        _,
+                    ) => {}
+                    _ => continue,
+                }
+                let record =
+                    ModernRecord { group: group.clone(), group_type, key, value: Some(value) };
+                records.push(CoordinatorRecord::Modern(record));
+            }
+        }
+        records
+    }
+
     fn remove_if_empty(&mut self, group: &str) {
         let is_bare = self.groups.get(group).is_some_and(|known| {
             known.metadata.is_none()

@@ -120,9 +120,9 @@ pub enum AlterError {
     )]
     NoTieredStorage,
     #[error(
-        "A compacted topic cannot be tiered. Use cleanup.policy=delete, or remote.storage.enable=false."
+        "Compaction cannot be turned on or off while a topic is tiered. Set remote.storage.enable=false first."
     )]
-    TieredAndCompacted,
+    PolicyOfTieredTopic,
     #[error(
         "Turning remote.storage.enable off deletes the records that are only in the bucket. Set \
          remote.log.delete.on.disable=true to confirm, or remote.log.copy.disable=true to keep them."
@@ -153,7 +153,7 @@ impl AlterError {
             | Self::TooLong
             | Self::Conflict(_)
             | Self::NotCompacted
-            | Self::TieredAndCompacted
+            | Self::PolicyOfTieredTopic
             | Self::RemoteRecordsKept
             | Self::NoTieredStorage => ErrorCode::InvalidConfig,
         }
@@ -327,7 +327,9 @@ fn check_tiering(
         (false, true) if layers.broker_value(REMOTE_URL).is_none() => {
             Err(AlterError::NoTieredStorage)
         }
-        (_, true) if after.has_policy("compact") => Err(AlterError::TieredAndCompacted),
+        (true, true) if before.has_policy("compact") != after.has_policy("compact") => {
+            Err(AlterError::PolicyOfTieredTopic)
+        }
         (true, false) if !after.boolean("remote.log.delete.on.disable") => {
             Err(AlterError::RemoteRecordsKept)
         }

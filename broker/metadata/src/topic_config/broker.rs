@@ -134,7 +134,11 @@ pub const REMOTE_UPLOAD_INTERVAL: &str = "remote.upload.interval.ms";
 /// The time between two backups of the metadata.
 pub const REMOTE_BACKUP_INTERVAL: &str = "remote.backup.interval.ms";
 
-static OWN: [ConfigDefinition; 63] = [
+/// The bytes per second that each broker uploads, and that it downloads (KIP-956).
+pub const REMOTE_UPLOAD_RATE: &str = "remote.log.manager.copy.max.bytes.per.second";
+pub const REMOTE_DOWNLOAD_RATE: &str = "remote.log.manager.fetch.max.bytes.per.second";
+
+static OWN: [ConfigDefinition; 65] = [
     cluster_wide(
         REMOTE_URL,
         Text,
@@ -158,6 +162,20 @@ static OWN: [ConfigDefinition; 63] = [
         Validator::AtLeast(100),
         "How often the controller writes the metadata to the bucket, in milliseconds. Objects are \
          deleted after twelve backups without them.",
+    ),
+    cluster_wide(
+        REMOTE_UPLOAD_RATE,
+        Long,
+        Some("9223372036854775807"),
+        Validator::AtLeast(1),
+        "The bytes of records that each broker uploads to the bucket in a second, on average.",
+    ),
+    cluster_wide(
+        REMOTE_DOWNLOAD_RATE,
+        Long,
+        Some("9223372036854775807"),
+        Validator::AtLeast(1),
+        "The bytes of records that each broker downloads from the bucket in a second, on average.",
     ),
     cluster_wide(
         BALANCER_DELAY,

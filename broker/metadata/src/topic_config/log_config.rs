@@ -24,7 +24,9 @@ impl ConfigLayers<'_> {
         let is_log_append_time = values.text("message.timestamp.type") == "LogAppendTime";
         let is_paused = self.broker_boolean(CLEANUP_PAUSED);
         let unless_paused = |name, never| if is_paused { never } else { values.integer(name) };
-        let is_tiered = values.boolean(super::REMOTE_ENABLE);
+        let (is_uploaded, compact) =
+            (values.boolean(super::REMOTE_ENABLE), values.has_policy("compact"));
+        let is_tiered = is_uploaded && !compact;
         let is_upload_disabled = values.boolean(super::REMOTE_COPY_DISABLE);
         // -2 stands for the limit of the whole log, and -1 for none.
         let retention = |total: &'static str, local: &str| match (
@@ -43,15 +45,13 @@ impl ConfigLayers<'_> {
         LogConfig {
             segment_bytes,
             is_tiered,
+            is_copied: is_uploaded && compact && !is_upload_disabled,
             is_upload_disabled,
             segment_ms: values.integer("segment.ms"),
             segment_index_bytes: values.unsigned("segment.index.bytes"),
             retention_ms: retention("retention.ms", "local.retention.ms"),
             retention_bytes: retention("retention.bytes", "local.retention.bytes"),
-            cleanup: CleanupPolicy {
-                delete: values.has_policy("delete"),
-                compact: values.has_policy("compact"),
-            },
+            cleanup: CleanupPolicy { delete: values.has_policy("delete"), compact },
             min_cleanable_dirty_ratio: values.double("min.cleanable.dirty.ratio"),
             delete_retention_ms: values.integer("delete.retention.ms"),
             min_compaction_lag_ms: unless_paused("min.compaction.lag.ms", i64::MAX),

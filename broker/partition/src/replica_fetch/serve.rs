@@ -283,7 +283,7 @@ impl State {
                 continue;
             };
             // Its first response must come from a read.
-            if handle.role().remote.end.0 > 0 && !self.session.has_positions(slot) {
+            if handle.role().pointer.served().end.0 > 0 && !self.session.has_positions(slot) {
                 continue;
             }
             let now = positions(handle);
@@ -314,7 +314,7 @@ fn is_hot(target: &Target) -> bool {
 fn needs_producers(position: FollowerPosition, role: &RoleView, has_positions: bool) -> bool {
     position.last_fetched_epoch.0 < 0
         && position.leader_epoch == role.leader_epoch
-        && role.remote.end.0 > 0
+        && role.pointer.served().end.0 > 0
         && !has_positions
 }
 
@@ -322,8 +322,9 @@ fn needs_producers(position: FollowerPosition, role: &RoleView, has_positions: b
 /// continue its log.
 fn remote_start(position: FollowerPosition, role: &RoleView, view: LeaderView) -> Option<Offset> {
     let must_restart = position.fetch_offset < view.log_start || position.last_fetched_epoch.0 < 0;
-    let end = role.remote.deletable_end(view.log_start);
-    let is_skipped = must_restart && role.remote.has_records() && position.fetch_offset < end;
+    let end = role.pointer.served().deletable_end(view.log_start);
+    let is_skipped =
+        must_restart && role.pointer.served().has_records() && position.fetch_offset < end;
     (is_skipped && position.leader_epoch == view.leader_epoch).then(|| end.max(view.log_start))
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use thiserror::Error;
 use varve_protocol::records::{BatchHeader, ValidatedBatch};
 use varve_protocol::vocabulary::{
@@ -15,7 +16,7 @@ use varve_storage::{
 
 use super::replica::{
     DurableProgress, FetchPosition, Fetched, FollowerProgress, IsrResponse, PartitionRole,
-    ProposedIsr, ReplicaAppend, ReplicaAppendError,
+    ProposedIsr, ReplicaAppend, ReplicaAppendError, UploadedBatches,
 };
 use crate::shard::typed_response::typed_responses;
 
@@ -74,6 +75,12 @@ pub enum Command<A> {
     /// Deletes committed records of a tiered partition from this replica, as far as the bucket has them or
     /// they are deleted there. It has no response.
     DeleteLocally { partition: TopicIdPartition, before: Offset },
+    /// Appends batches from the bucket to a log whose leadership waits for them.
+    AppendUploaded { uploaded: UploadedBatches, response: A },
+    /// Returns the offsets at which repairs wait for copies.
+    DescribeRepairs { response: A },
+    /// Passes batches from the bucket to the repair that waits at `offset`. It has no response.
+    AddCopies { partition: TopicIdPartition, offset: Offset, batches: Bytes },
     /// Returns the state of a log's idempotent producers.
     DescribeProducers { partition: TopicIdPartition, response: A },
     /// Applies the roles that the metadata assigns to partitions. A role that is older than the
@@ -105,6 +112,7 @@ impl<A> Command<A> {
         match self {
             Self::Append { items, .. } => items.iter().map(|it| it.batch.bytes.len() as u64).sum(),
             Self::ReplicaAppend { appends, .. } => appends.iter().map(fetched).sum(),
+            Self::AppendUploaded { uploaded, .. } => uploaded.batches.len() as u64,
             _ => 0,
         }
     }
@@ -125,6 +133,8 @@ pub enum Outcome {
     Followers(Vec<FollowerLag>),
     /// Where to fetch next, for each append, in the order of the appends.
     ReplicaAppended(Vec<Result<FetchPosition, ReplicaAppendError>>),
+    UploadedAppended(Result<(), ReplicaAppendError>),
+    WantedCopies(Vec<(TopicIdPartition, Offset)>),
 }
 
 typed_responses!(Outcome {
@@ -134,6 +144,8 @@ typed_responses!(Outcome {
     Producers => Option<Vec<ProducerSummary>>,
     Followers => Vec<FollowerLag>,
     ReplicaAppended => Vec<Result<FetchPosition, ReplicaAppendError>>,
+    UploadedAppended => Result<(), ReplicaAppendError>,
+    WantedCopies => Vec<(TopicIdPartition, Offset)>,
 });
 
 /// The lag of a follower, as its leader knows it.

@@ -62,7 +62,7 @@ pub struct ShardCore<D: Disk, A> {
     requests: Requests<A>,
     /// Bounded by the requests that are in progress.
     deletions: Vec<PendingDeletion<A>>,
-    /// Leaderships that wait until the log has been reset to the end of the uploaded records.
+    /// Leaderships that wait until the log continues the uploaded records.
     postponed_roles: BTreeMap<TopicIdPartition, PartitionRole>,
     effects: Vec<Effect<A>>,
     followers_checked_at: Option<MonotonicMs>,
@@ -204,6 +204,17 @@ impl<D: Disk, A> ShardCore<D, A> {
             }
             Command::DeleteLocally { partition, before } => {
                 self.on_delete_locally(&partition, before)
+            }
+            Command::AppendUploaded { uploaded, response } => {
+                let result = self.on_append_uploaded(&uploaded, now);
+                self.respond(response, Outcome::UploadedAppended(result));
+            }
+            Command::DescribeRepairs { response } => {
+                self.respond(response, Outcome::WantedCopies(self.wanted_copies()));
+            }
+            Command::AddCopies { partition, offset, batches } => {
+                // Unusable batches leave the repair as it is.
+                _ = self.logs.log_mut(&partition).map(|log| log.add_copies(offset, &batches));
             }
             Command::DescribeProducers { partition, response } => {
                 let producers = self.logs.log(&partition).map(varve_storage::Log::producers);

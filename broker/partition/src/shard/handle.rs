@@ -17,14 +17,15 @@ use varve_storage::config::LogConfig;
 use varve_storage::{AnyDisk, LogSetError, ProducerSummary, ReadError, shard_of};
 use varve_tier::RemotePartition;
 
-use super::command::{Command, FollowerLag, NewLog, ProduceError};
+use super::command::{Command, FollowerLag, NewLog, Outcome, ProduceError};
 use super::message::{Message, PendingResponse, Responder};
 use super::outboxes::Outboxes;
 use super::queue_capacity::QueueCapacity;
 use super::replica::{
     FetchPosition, FollowerProgress, IsrResponse, Outbox, PartitionRole, ReplicaAppend,
-    ReplicaAppendError, ReplicaEvents, ReplicaRole, RoleView,
+    ReplicaAppendError, ReplicaEvents, ReplicaRole, RoleView, UploadedBatches,
 };
+use super::typed_response::TypedResponse;
 use super::watch::{Waiter, Watch, WatchGuard};
 use crate::shard::{HostError, HostFuture, HostResults, HostedLog, PartitionHost};
 
@@ -173,17 +174,24 @@ impl PartitionHandle {
     #[must_use]
     pub fn first_offset(&self) -> Offset {
         let local_start = self.log_start();
-        self.shared.role.load().remote.first_offset(local_start)
+        self.shared.role.load().pointer.served().first_offset(local_start)
     }
 
-    /// The part of the partition that is in the bucket.
+    /// The part of the partition that is read from the bucket.
     #[must_use]
     pub fn remote(&self) -> RemotePartition {
+        let at = self.pointer();
+        RemotePartition { log: at.log.served(), ..at }
+    }
+
+    /// What the bucket has of the partition, also if that is only a copy.
+    #[must_use]
+    pub fn pointer(&self) -> RemotePartition {
         let role = self.shared.role.load();
         RemotePartition {
             name: self.partition(),
             leader_epoch: role.leader_epoch,
-            log: role.remote,
+            log: role.pointer,
         }
     }
 
@@ -197,6 +205,32 @@ impl PartitionHandle {
     pub fn delete_locally(&self, before: Offset) {
         let command = Command::DeleteLocally { partition: self.partition(), before };
         let _ = self.shared.queue.try_send(Message::Command(command));
+    }
+
+    /// Appends batches from the bucket, while this replica waits for them before it leads.
+    ///
+    /// # Errors
+    /// [`ReplicaAppendError::NotFollower`] if it does not wait in that epoch. After other errors, the log may have
+    /// some of the batches.
+    pub async fn append_uploaded(
+        &self,
+        uploaded: UploadedBatches,
+    ) -> Result<(), ReplicaAppendError> {
+        let (response, responded) = PendingResponse::channel();
+        // If the shard has stopped, the command is dropped, and the response channel closes.
+        let _ = self
+            .shared
+            .queue
+            .send(Message::Command(Command::AppendUploaded { uploaded, response }))
+            .await;
+        responded.receive().await.unwrap_or(Err(ReplicaAppendError::NotFollower))
+    }
+
+    /// Passes batches from the bucket to the repair that waits at `offset`.
+    pub async fn add_copies(&self, offset: Offset, batches: bytes::Bytes) {
+        let command = Command::AddCopies { partition: self.partition(), offset, batches };
+        // The send fails only if the broker is shutting down.
+        let _ = self.shared.queue.send(Message::Command(command)).await;
     }
 
     /// The first offset on this broker's disk.
@@ -493,16 +527,26 @@ impl Partitions {
 
     /// Returns the lag of every follower of the partitions that this broker leads.
     pub async fn follower_lags(&self) -> Vec<FollowerLag> {
-        let mut lags = Vec::new();
+        self.ask_all(|response| Command::DescribeFollowers { response }).await
+    }
+
+    /// The offsets at which repairs wait for copies.
+    pub async fn wanted_copies(&self) -> Vec<(TopicIdPartition, Offset)> {
+        self.ask_all(|response| Command::DescribeRepairs { response }).await
+    }
+
+    async fn ask_all<T>(&self, command: fn(Responder) -> Command<Responder>) -> Vec<T>
+    where
+        Vec<T>: TypedResponse<Outcome>,
+    {
+        let mut all = Vec::new();
         for queue in &self.inner.queues {
-            let (response, responded) = PendingResponse::<Vec<FollowerLag>>::channel();
+            let (response, responded) = PendingResponse::<Vec<T>>::channel();
             // If the shard has stopped, the command is dropped, and the response channel closes.
-            let _ = queue.send(Message::Command(Command::DescribeFollowers { response })).await;
-            if let Some(found) = responded.receive().await {
-                lags.extend(found);
-            }
+            let _ = queue.send(Message::Command(command(response))).await;
+            all.extend(responded.receive().await.into_iter().flatten());
         }
-        lags
+        all
     }
 
     /// Passes the results of ISR proposals to the shards.

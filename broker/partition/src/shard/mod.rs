@@ -52,7 +52,7 @@ pub(crate) use replica::REPAIR_EPOCH;
 pub use replica::{
     DurableProgress, FetchPosition, Fetched, FollowerProgress, IsrResponse, IsrResult, Outbox,
     PartitionRole, ProposedIsr, ReplicaAppend, ReplicaAppendError, ReplicaEvents, ReplicaRack,
-    ReplicaRole, RoleView,
+    ReplicaRole, RoleView, UploadedBatches,
 };
 pub use stamps::AppendStamps;
 pub use start::ShardError;

@@ -111,7 +111,18 @@ pub struct RoleView {
     /// knows (KIP-207).
     pub epoch_start: Offset,
     /// What the bucket has of the partition. This replica deletes nothing beyond it.
-    pub remote: RemoteLog,
+    pub pointer: RemoteLog,
+}
+
+/// Batches from the bucket, for a replica that leads once it has all of them.
+#[derive(Clone, Debug)]
+pub struct UploadedBatches {
+    pub partition: TopicIdPartition,
+    /// In which this broker is to lead.
+    pub leader_epoch: LeaderEpoch,
+    /// For the first batches, which replace the log: the cleaned end of the new one.
+    pub cleaned_end: Option<Offset>,
+    pub batches: Bytes,
 }
 
 /// The leader epoch of a fetch for a repair. Every replica serves it, whatever its role is.

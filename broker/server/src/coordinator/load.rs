@@ -72,7 +72,8 @@ pub(crate) fn load<D: Disk, R: LogReplay>(
 }
 
 impl<R: LogReplay> LoadedLog<R> {
-    fn apply(&mut self, batch: &RecordBatch, start: Offset) -> Result<(), LoadError> {
+    /// Records below `start` are deleted.
+    pub(crate) fn apply(&mut self, batch: &RecordBatch, start: Offset) -> Result<(), LoadError> {
         let header = batch.header();
         let offset = header.base_offset;
         let failed = |source| LoadError::Batch { offset, source };

@@ -18,6 +18,7 @@ mod shard;
 mod tests;
 pub mod transactions;
 
+pub(crate) use load::LoadedLog;
 #[cfg(test)]
 pub(crate) use load::load;
 pub use varve_coordinator::{AppendId, Phase, StateMachine, TransactionMarker};

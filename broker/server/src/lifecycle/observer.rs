@@ -235,7 +235,7 @@ impl Broker {
                     topic: topic.name.to_string(),
                     partition: name.partition.0,
                     log_start: handle.first_offset(),
-                    remote_bytes: handle.remote().log.size_bytes,
+                    remote_bytes: handle.pointer().log.size_bytes,
                     high_watermark: handle.high_watermark(),
                     log_end: handle.reader().log_end(),
                     size_bytes: handle.reader().size_bytes(),

@@ -143,7 +143,7 @@ impl Caller {
         Some(Requester { principal, token_roles: &self.roles, host: self.host, super_users })
     }
 
-    pub(super) fn decide<'a>(
+    pub(crate) fn decide<'a>(
         &self,
         image: &'a MetadataImage,
         operation: Operation,

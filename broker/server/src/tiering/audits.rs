@@ -1,4 +1,4 @@
-//! Looks for missing objects, while this broker is the controller. Replicas then keep their copies of those records.
+//! Looks for missing and corrupt objects, while this broker is the controller. Replicas then keep their copies of those records.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,10 +6,14 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use varve_controller::SetLostOffsets;
+use varve_protocol::messages::ManageBackupsResponse;
 use varve_protocol::messages::commit_remote_logs::ObjectId;
+use varve_protocol::messages::manage_backups::BackupDamage;
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
+use varve_runtime::clock;
 use varve_tier::RemotePartition;
 
+use super::error::BackupError;
 use crate::broker::Broker;
 use crate::remote::Tier;
 
@@ -20,6 +24,8 @@ const TICK: Duration = Duration::from_millis(500);
 const RETRY_BACKOFF: Duration = Duration::from_secs(2);
 /// The partitions that are listed at once.
 const LISTINGS_MAX: usize = 8;
+/// A request to verify begins no further segment after this time.
+const VERIFY_MS_MAX: i64 = 2_000;
 /// The missing objects of a partition that the log names.
 const LOGGED_MAX: usize = 20;
 
@@ -82,10 +88,20 @@ async fn audit(
         return Ok(None);
     };
     let at = RemotePartition { name, leader_epoch: partition.leader_epoch, log: partition.remote };
-    let missing = tier.store.audit(&at).await.map_err(|it| it.to_string())?;
+    let mut missing = tier.store.audit(&at).await.map_err(|it| it.to_string())?;
+    // A listing does not show whether corrupt objects have been put right. The ends of the range were damaged.
+    let known = at.log.lost();
+    for offset in [known.start, Offset(known.end.0 - 1)].into_iter().filter(|it| known.contains(it))
+    {
+        if !missing.iter().any(|(_, it)| it.contains(&offset)) {
+            let verified =
+                tier.store.verify_segment(&at, offset).await.map_err(|it| it.to_string())?;
+            missing.extend(verified.damage.map(|error| (error, known.clone())));
+        }
+    }
     // After so many backups, the objects of this pointer may have become garbage.
     let backups = broker.metadata.committed().bucket().sequence - image.bucket().sequence;
-    if backups >= broker.remote.limits.backups_kept as u64 {
+    if !missing.is_empty() && backups >= broker.remote.limits.backups_kept as u64 {
         return Ok(None);
     }
     let offsets = missing.iter().map(|(_, offsets)| offsets.clone());
@@ -96,7 +112,51 @@ async fn audit(
         for (error, offsets) in missing.iter().take(LOGGED_MAX) {
             tracing::error!(partition = %name, start = %offsets.start, end = %offsets.end, %error, "object in the bucket is missing or corrupt");
         }
-        broker.metadata.submit(SetLostOffsets { name, lost }).await.map_err(|it| it.to_string())?;
+        broker
+            .metadata
+            .submit(SetLostOffsets { name, replaced_at: at.log.replaced_at, lost })
+            .await
+            .map_err(|it| it.to_string())?;
     }
     Ok(Some(at.log.manifest))
+}
+
+/// Downloads and checks the first segments of a pointer. If they are also those of the cluster, its replicas keep
+/// their copies of damaged records from now on.
+pub(crate) async fn verify(
+    broker: &Broker,
+    tier: &Tier,
+    at: RemotePartition,
+) -> Result<ManageBackupsResponse, BackupError> {
+    let (mut response, began) = (
+        ManageBackupsResponse { next_offset: at.log.log_start, ..Default::default() },
+        clock::monotonic(),
+    );
+    while response.next_offset < at.log.end && clock::monotonic() - began < VERIFY_MS_MAX {
+        let (start, verified) =
+            (response.next_offset, tier.store.verify_segment(&at, response.next_offset).await?);
+        response.next_offset = verified.end;
+        response.verified_bytes += verified.size_bytes;
+        response.damage.extend(verified.damage.map(|it| BackupDamage {
+            start,
+            end: verified.end,
+            reason: it.to_string(),
+        }));
+    }
+    let image = broker.metadata.committed();
+    let own = image
+        .partition(&at.name)
+        .map(|it| it.remote)
+        .filter(|_| image.bucket().owned_url == tier.url);
+    if let (Some(own), Some((first, last))) =
+        (own, response.damage.first().zip(response.damage.last()))
+    {
+        let known = Some(own.lost()).filter(|it| !it.is_empty()).unwrap_or(first.start..last.end);
+        let lost = known.start.min(first.start)..known.end.max(last.end);
+        broker
+            .metadata
+            .submit(SetLostOffsets { name: at.name, replaced_at: at.log.replaced_at, lost })
+            .await?;
+    }
+    Ok(response)
 }

@@ -11,10 +11,10 @@ use varve_controller::{BeginBackup, ChangeError, SetBucketOwner};
 use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_BACKUP_INTERVAL};
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 use varve_runtime::clock;
-use varve_tier::RemoteError;
 use varve_tier::backups::{Collection, OwnerError};
 
 use super::audits;
+use super::error::BackupError;
 use crate::broker::Broker;
 use crate::remote::Tier;
 
@@ -24,18 +24,10 @@ const TICK: Duration = Duration::from_millis(250);
 const RETRY_BACKOFF: Duration = Duration::from_secs(2);
 /// How long a request that sets the URL waits for the bucket.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request waits for its backup.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The partitions whose garbage is collected at once.
 const COLLECTIONS_MAX: usize = 8;
-
-#[derive(Debug, thiserror::Error)]
-enum BackupError {
-    #[error(transparent)]
-    Owner(#[from] OwnerError),
-    #[error(transparent)]
-    Remote(#[from] RemoteError),
-    #[error(transparent)]
-    Change(#[from] ChangeError),
-}
 
 /// The number of a backup, and the partitions that were in the bucket before its image was taken.
 type Round = (u64, BTreeSet<TopicIdPartition>);
@@ -51,6 +43,27 @@ pub(crate) async fn check_bucket(broker: &Broker, url: &str) -> Result<(), Strin
     });
     let checked = tokio::time::timeout(CHECK_TIMEOUT, checking).await;
     checked.map_err(|_| "the store does not respond".to_owned())?.map_err(|it| it.to_string())
+}
+
+/// Returns when the bucket has a backup with everything that is committed now.
+pub(crate) async fn back_up_now(broker: &Broker) -> Result<(), BackupError> {
+    let (remote, wanted) = (&broker.remote, broker.metadata.committed().bucket().sequence + 1);
+    remote.wanted_sequence.fetch_max(wanted, Ordering::Relaxed);
+    let problem = || broker.metadata.committed().bucket().problem.clone();
+    let is_written = async {
+        while remote.written_sequence.load(Ordering::Relaxed) < wanted
+            && broker.metadata.is_controller()
+            && problem().is_empty()
+        {
+            tokio::time::sleep(TICK / 5).await;
+        }
+    };
+    match tokio::time::timeout(WRITE_TIMEOUT, is_written).await {
+        Ok(()) if remote.written_sequence.load(Ordering::Relaxed) >= wanted => Ok(()),
+        Ok(()) if !problem().is_empty() => Err(BackupError::Refused(problem())),
+        Ok(()) => Err(ChangeError::NotController.into()),
+        Err(_) => Err(BackupError::NotWritten(remote.failures())),
+    }
 }
 
 pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
@@ -88,8 +101,11 @@ async fn write_backups(
             .backup_age_ms
             .set((now.0 - written_at.unwrap_or(tried_since).0).max(0).unsigned_abs());
         let interval_ms = broker.metadata.layers(&image).broker_integer(REMOTE_BACKUP_INTERVAL);
+        let [wanted, written] = [&broker.remote.wanted_sequence, &broker.remote.written_sequence]
+            .map(|it| it.load(Ordering::Relaxed));
         let is_recent = |at: TimestampMs| {
-            (0..interval_ms).contains(&(clock::wall().0 - at.0))
+            wanted <= written
+                && (0..interval_ms).contains(&(clock::wall().0 - at.0))
                 && image.bucket().owned_url == tier.url
         };
         if written_at.is_some_and(is_recent) {
@@ -142,6 +158,7 @@ async fn write_backup(
     let now = clock::wall();
     store.write_backup(number, &image, now).await?;
     broker.metadata.submit(SetBucketOwner { owned: Ok(tier.url.clone()) }).await?;
+    broker.remote.written_sequence.fetch_max(image.bucket().sequence, Ordering::Relaxed);
     match listed {
         Some(Ok(listed)) => drop(rounds.send_replace(Some((number, listed)))),
         Some(Err(error)) => broker.remote.note(COLLECTION, Err(error)),
@@ -164,7 +181,13 @@ async fn collect_garbage(broker: &Broker, tier: &Tier, mut due: watch::Receiver<
             (number / broker.remote.limits.backups_kept as u64).is_multiple_of(audits::FULL_EVERY);
         collected.retain(|name, _| listed.contains(name) && !is_full);
         let planning = async {
-            tier.store.plan_collection(&tier.store.expire_backups(number).await?, listed).await
+            tier.store
+                .plan_collection(
+                    &tier.store.expire_backups(number).await?,
+                    image.bucket().sequence,
+                    listed,
+                )
+                .await
         };
         let (mut plan, mut result) = match planning.await {
             Ok(plan) => (plan, Ok(())),

@@ -3,18 +3,26 @@
 //! - `uploads`: each leader uploads its records, and applies retention to the bucket.
 //! - `commits`: a leader asks the controller to move pointers.
 //! - `backups`: the controller writes its metadata, and deletes garbage.
-//! - `audits`: the controller looks for missing objects.
+//! - `audits`: the controller looks for missing and corrupt objects.
+//! - `downloads`: a replica loads or repairs its log from the bucket.
+//! - `restore`: the controller of a new cluster takes over a bucket.
 
 mod audits;
 mod backups;
 mod commits;
+mod downloads;
+mod error;
+mod restore;
 mod uploads;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use self::backups::check_bucket;
+pub(crate) use self::audits::verify;
+pub(crate) use self::backups::{back_up_now, check_bucket};
 pub(crate) use self::commits::{commit_start, decide_commits};
+pub(crate) use self::error::BackupError;
+pub(crate) use self::restore::{RestoreOrder, restore};
 use crate::broker::Broker;
 
 /// How often the URL of the bucket is compared.
@@ -41,9 +49,17 @@ pub(crate) async fn run(broker: Arc<Broker>) {
             () = is_replaced => {}
             () = tier.run(uploads::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
             () = tier.run(backups::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
+            () = tier.run(downloads::repair_logs(Arc::clone(&broker), Arc::clone(&tier))) => {}
         }
-        [uploads::ACTIVITY, backups::BACKUP, backups::COLLECTION, audits::ACTIVITY]
-            .into_iter()
-            .for_each(|it| broker.remote.end(it));
+        [
+            uploads::ACTIVITY,
+            backups::BACKUP,
+            backups::COLLECTION,
+            audits::ACTIVITY,
+            downloads::LOAD,
+            downloads::REPAIR,
+        ]
+        .into_iter()
+        .for_each(|it| broker.remote.end(it));
     }
 }

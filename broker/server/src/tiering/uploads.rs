@@ -5,8 +5,10 @@
 //! ```
 //!
 //! A partition has one job at a time. It remembers nothing that matters: each job starts from the pointer.
+//! A leader that lacks uploaded records has a job that loads them instead.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,19 +16,26 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 use tokio::time::MissedTickBehavior;
-use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_COPY_DISABLE, REMOTE_UPLOAD_INTERVAL};
+use varve_metadata::topic_config::{
+    CLEANUP_PAUSED, REMOTE_COPY_DISABLE, REMOTE_DOWNLOAD_RATE, REMOTE_UPLOAD_INTERVAL,
+    REMOTE_UPLOAD_RATE,
+};
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_partition::shard::PartitionHandle;
+use varve_protocol::ErrorCode;
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
-use varve_protocol::vocabulary::{MonotonicMs, Offset, TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::{clock, spawn};
 use varve_storage::ReadError;
 use varve_tier::backups::OwnerError;
-use varve_tier::{NewSegment, RemoteError, RemotePartition, Retention, RetentionPlan};
+use varve_tier::{
+    DOWNLOAD_BLOCKS_MAX, NewSegment, RemoteError, RemotePartition, Retention, RetentionPlan, Upload,
+};
 
 use super::commits::commit;
+use super::downloads::{LOAD, load, waits_for_load};
 use crate::broker::Broker;
 use crate::remote::Tier;
 
@@ -38,6 +47,8 @@ const JOBS_MAX: usize = 32;
 const SEGMENTS_MAX: usize = 4;
 /// A short `local.retention.ms` makes uploads due earlier, but not more often than this.
 const LOCAL_RETENTION_WAIT_MS_MIN: i64 = 5_000;
+/// A record that compaction has removed leaves the copy after this time.
+const COPY_AGE_MS_MAX: i64 = 24 * 3_600_000;
 
 /// What the settings of a topic demand now.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +57,18 @@ struct Rules {
     wait_ms_max: Option<i64>,
     /// `None` while cleanup is paused.
     retention: Option<Retention>,
+    /// Whether the topic is compacted. Its replicas then apply retention, and the copy follows their start.
+    is_copied: bool,
+    /// `unclean.leader.election.enable`
+    may_lose_records: bool,
+}
+
+/// What one job does.
+#[derive(Clone, Copy, Debug)]
+struct Job {
+    at: RemotePartition,
+    rules: Rules,
+    uploads: bool,
 }
 
 /// What this broker knows about one of its tiered replicas.
@@ -55,6 +78,10 @@ struct Progress {
     /// too, so that changes of the leader do not delay an upload.
     waiting_since: Option<(Offset, MonotonicMs)>,
     due_since: Option<MonotonicMs>,
+    /// The last request for uploads that this broker has seen as the leader, and the log end at that time.
+    requested: (u64, Offset),
+    /// The leader epoch for which a load has replaced the log.
+    loading: Option<LeaderEpoch>,
     /// The result of the last job. It stays valid until the pointer moves.
     planned: Option<RetentionPlan>,
     is_busy: bool,
@@ -73,6 +100,8 @@ enum JobError {
     Read(#[from] ReadError),
     #[error("{0}")]
     NotOwned(String),
+    #[error("compaction has overtaken the upload of {0}")]
+    Overtaken(TopicIdPartition),
 }
 
 #[expect(clippy::large_enum_variant, reason = "each is handled at once")]
@@ -80,6 +109,8 @@ enum Event {
     /// A job has ended with the pointer that it started from, and the next one.
     Job(RemotePartition, Result<RetentionPlan, JobError>),
     Committed(Vec<(TopicIdPartition, Option<String>)>),
+    /// A load has ended, with the next value of [`Progress::loading`].
+    Loaded(TopicIdPartition, Option<LeaderEpoch>, Option<String>),
 }
 
 /// What the jobs share.
@@ -117,6 +148,10 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
             }
             Some(event) = running.next() => match event {
                 Event::Committed(results) => results,
+                Event::Loaded(name, loading, error) => {
+                    partitions.entry(name).or_default().loading = loading;
+                    vec![(name, error)]
+                }
                 Event::Job(at, Err(error)) => vec![(at.name, Some(error.to_string()))],
                 Event::Job(at, Ok(plan)) => {
                     partitions.entry(at.name).or_default().planned = Some(plan);
@@ -151,61 +186,56 @@ impl Uploader {
         let (broker, image, now) = (&self.broker, self.broker.metadata.image(), clock::monotonic());
         let is_space_low = broker.metrics.storage.disk_space_alert.value() > 0;
         let (mut jobs, mut lag_bytes, mut before) = (Vec::new(), 0, std::mem::take(partitions));
+        let (layers, mut load_error) = (broker.metadata.layers(&image), None);
+        self.tier.store.upload_rate.set(layers.broker_integer(REMOTE_UPLOAD_RATE).unsigned_abs());
+        self.tier
+            .store
+            .download_rate
+            .set(layers.broker_integer(REMOTE_DOWNLOAD_RATE).unsigned_abs());
+        let mut upload_error = None;
         for topic in image.topics().filter(|it| it.is_tiered()) {
             let rules = self.rules(&image, topic, is_space_low);
             for handle in
                 topic.topic_id_partitions().filter_map(|name| broker.partitions.get(&name))
             {
-                let at = handle.remote();
+                let at = handle.pointer();
                 let it = partitions
                     .entry(at.name)
                     .or_insert(before.remove(&at.name).unwrap_or_default());
-                let local_start = if is_space_low && at.log.has_records() {
-                    at.log.deletable_end(handle.log_start())
-                } else {
-                    at.log.log_start
-                };
-                if local_start > handle.log_start() {
-                    handle.delete_locally(local_start);
+                free_disk(&handle, &at.log.served(), is_space_low);
+                let waiting_bytes = it.note_waiting(&handle, &at.log, now);
+                let may_start = !it.is_busy && it.retry_at <= now;
+                if waits_for_load(&image, &handle, broker.metadata.broker_id()) {
+                    load_error = load_error.or(it
+                        .error
+                        .as_ref()
+                        .map(|error| format!("{}/{}: {error}", topic.name, at.name.partition)));
+                    it.is_busy |= may_start;
+                    jobs.extend(may_start.then(|| {
+                        self.load(handle, at, it.loading == Some(at.leader_epoch), rules)
+                    }));
+                    continue;
                 }
-                let (from, end) = (at.log.end.max(handle.log_start()), stable_end(&handle));
-                it.waiting_since = it
-                    .waiting_since
-                    .filter(|it| it.0 == at.log.end)
-                    .or(Some((at.log.end, now)))
-                    .filter(|_| from < end);
                 if !handle.is_leader() {
                     (it.due_since, it.error) = (None, None);
                     continue;
                 }
-                let waiting_bytes = bytes_between(&handle, from, end);
-                let is_full = waiting_bytes >= broker.remote.limits.segment_bytes_max;
-                let is_due = rules
-                    .wait_ms_max
-                    .zip(it.waiting_since)
-                    .is_some_and(|(wait_ms, (_, since))| is_full || now - since >= wait_ms);
-                it.due_since = it
-                    .due_since
-                    .filter(|_| it.failures > 0 || it.is_busy)
-                    .or(Some(now))
-                    .filter(|_| is_due);
+                if it.requested.0 != image.bucket().upload_requests {
+                    it.requested = (image.bucket().upload_requests, handle.log_end());
+                }
                 lag_bytes += rules.wait_ms_max.map_or(0, |_| waiting_bytes as u64);
-                // An estimate could be too high, and would then delete too much.
-                let local_bytes = handle.reader().segment_bytes_from(at.log.end);
-                let retention = rules.retention.map(|it| Retention {
-                    remote_bytes_max: it
-                        .remote_bytes_max
-                        .map(|all| all.saturating_sub(local_bytes)),
-                    ..it
-                });
-                if !is_due && !it.needs_retention(&at.log, retention, from) {
+                let is_full = waiting_bytes >= broker.remote.limits.segment_bytes_max;
+                let Some(job) = it.choose_job(&handle, Job { at, rules, uploads: is_full }, now)
+                else {
                     it.error = None;
-                } else if !it.is_busy && it.retry_at <= now {
+                    continue;
+                };
+                upload_error = upload_error.or_else(|| it.error.clone());
+                if may_start {
                     it.is_busy = true;
-                    let job = async move {
-                        Event::Job(at, self.run_job(&handle, at, retention, is_due).await)
-                    };
-                    jobs.push(Box::pin(job) as BoxFuture<'_, Event>);
+                    jobs.push(Box::pin(
+                        async move { Event::Job(at, self.run_job(&handle, job).await) },
+                    ));
                 }
             }
         }
@@ -213,10 +243,8 @@ impl Uploader {
             partitions.values().filter_map(|it| it.due_since).min().map_or(0, |since| now - since);
         broker.remote.lag_bytes.set(lag_bytes);
         broker.remote.overdue_ms.set(overdue_ms.unsigned_abs());
-        broker.remote.note(
-            ACTIVITY,
-            partitions.values().find_map(|it| it.error.as_ref()).map_or(Ok(()), Err),
-        );
+        broker.remote.note(ACTIVITY, upload_error.map_or(Ok(()), Err));
+        broker.remote.note(LOAD, load_error.map_or(Ok(()), Err));
         // Their topics may become tiered again before their jobs end.
         partitions.extend(before.into_iter().filter(|(_, it)| it.is_busy));
         jobs
@@ -225,14 +253,18 @@ impl Uploader {
     fn rules(&self, image: &MetadataImage, topic: &TopicImage, is_space_low: bool) -> Rules {
         let (layers, now) = (self.broker.metadata.layers(image), clock::both());
         let values = layers.topic_values(&topic.configs);
+        let is_copied = values.has_policy("compact");
         let limit = |name: &str| {
-            u64::try_from(values.integer(name)).ok().filter(|_| values.has_policy("delete"))
+            u64::try_from(values.integer(name))
+                .ok()
+                .filter(|_| values.has_policy("delete") && !is_copied)
         };
         let local_ms =
             [limit("local.retention.ms"), limit("retention.ms")].into_iter().flatten().min();
         let local_ms =
             local_ms.map_or(i64::MAX, |ms| ms.cast_signed().max(LOCAL_RETENTION_WAIT_MS_MIN));
-        let local_ms = if is_space_low { LOCAL_RETENTION_WAIT_MS_MIN } else { local_ms };
+        let local_ms =
+            if is_space_low && !is_copied { LOCAL_RETENTION_WAIT_MS_MIN } else { local_ms };
         let retention_ms =
             limit("retention.ms").filter(|_| self.broker.metadata.clock().is_trusted(now));
         let retention = Retention {
@@ -240,6 +272,8 @@ impl Uploader {
             remote_bytes_max: limit("retention.bytes"),
         };
         Rules {
+            is_copied,
+            may_lose_records: values.boolean("unclean.leader.election.enable"),
             wait_ms_max: (!values.boolean(REMOTE_COPY_DISABLE))
                 .then(|| layers.broker_integer(REMOTE_UPLOAD_INTERVAL).min(local_ms)),
             retention: (!self.broker.is_cleanup_paused && !layers.broker_boolean(CLEANUP_PAUSED))
@@ -247,38 +281,117 @@ impl Uploader {
         }
     }
 
+    fn load(
+        &self,
+        handle: PartitionHandle,
+        at: RemotePartition,
+        mut is_begun: bool,
+        rules: Rules,
+    ) -> BoxFuture<'_, Event> {
+        let limits = self.broker.remote.limits;
+        Box::pin(async move {
+            let _turn = self.jobs.acquire().await;
+            // The blocks, and the batches that are made of them.
+            let size =
+                if at.log.is_copy { 2 * DOWNLOAD_BLOCKS_MAX * limits.block_bytes_max } else { 0 };
+            let _memory =
+                self.memory.acquire_many(permits(size.min(limits.upload_bytes_max))).await;
+            // With a wrong endpoint, all objects are missing.
+            let skips_damage = rules.may_lose_records && self.check_owner().await.is_ok();
+            let error = load(&self.tier.store, &handle, &at, &mut is_begun, skips_damage)
+                .await
+                .err()
+                .map(|it| it.to_string());
+            Event::Loaded(at.name, (is_begun && error.is_some()).then_some(at.leader_epoch), error)
+        })
+    }
+
     async fn run_job(
         &self,
         handle: &PartitionHandle,
-        mut at: RemotePartition,
-        retention: Option<Retention>,
-        uploads: bool,
+        Job { mut at, rules, uploads }: Job,
     ) -> Result<RetentionPlan, JobError> {
         let _turn = self.jobs.acquire().await;
         self.check_owner().await?;
         // Records below the local start were uploaded, unless retention or a user has deleted them before.
         // Earlier ones are deleted too, then. Old metadata also looks like this, and pauses the cleanup.
         let local_start = handle.log_start();
-        if local_start > at.log.end {
-            if at.log.has_records() && retention.is_none() {
-                return Err(JobError::NotOwned(format!(
-                    "the log of {} starts after its uploaded records, and cleanup is paused",
-                    at.name
-                )));
-            }
+        if local_start > at.log.end && at.log.has_records() && rules.retention.is_none() {
+            return Err(JobError::NotOwned(format!(
+                "the log of {} starts after its uploaded records, and cleanup is paused",
+                at.name
+            )));
+        }
+        if local_start > at.log.end || rules.is_copied {
             at.log = at.log.starting_at(local_start);
         }
-        let plan = self.tier.store.plan_retention(&at, retention.unwrap_or_default()).await?;
+        let store = &self.tier.store;
+        if uploads && must_replace(handle, &at.log, rules) {
+            let (upload, intact_end) =
+                (store.replace_log(&at, clock::wall()), handle.reader().compacted_end());
+            let log =
+                self.upload_all(handle, upload, rules.is_copied.then_some(intact_end)).await?;
+            return Ok(RetentionPlan { log: log.unwrap_or(at.log), first: None });
+        }
+        let plan = store.plan_retention(&at, rules.retention.unwrap_or_default()).await?;
         at.log = plan.log;
-        let (segments, _memory) = if uploads {
-            self.read_segments(handle, at.log.end).await?
-        } else {
-            Default::default()
-        };
-        if segments.is_empty() || handle.leader_epoch() != at.leader_epoch {
+        if !uploads {
             return Ok(plan);
         }
-        Ok(RetentionPlan { log: self.tier.store.upload(&at, segments).await?, ..plan })
+        let mut upload = store.continue_log(&at).await?;
+        let log = if rules.is_copied {
+            self.upload_all(handle, upload, Some(at.log.end)).await?
+        } else {
+            let (segments, _memory) =
+                self.read_segments(handle, at.log.end..stable_end(handle)).await?;
+            if segments.is_empty() || handle.leader_epoch() != at.leader_epoch {
+                return Ok(plan);
+            }
+            upload.add(segments).await?;
+            Some(upload.finish(handle.high_watermark()).await?)
+        };
+        Ok(RetentionPlan { log: log.unwrap_or(plan.log), ..plan })
+    }
+
+    /// Uploads up to the last stable offset, for one commit. `None` if there is nothing to upload.
+    ///
+    /// For a compacted log, the upload needs no tombstones below `intact_end`. Compaction continues meanwhile,
+    /// and removes a record only for a stable successor. So the last pass must begin after the compacted part.
+    async fn upload_all(
+        &self,
+        handle: &PartitionHandle,
+        mut upload: Upload<'_>,
+        intact_end: Option<Offset>,
+    ) -> Result<Option<RemoteLog>, JobError> {
+        let (start, reader, epoch) = (upload.end(), handle.reader(), handle.leader_epoch());
+        let overtaken = JobError::Overtaken(handle.partition());
+        loop {
+            let pass = upload.end()..stable_end(handle);
+            while upload.end() < pass.end {
+                let (segments, _memory) =
+                    self.read_segments(handle, upload.end()..pass.end).await?;
+                if segments.is_empty() || handle.leader_epoch() != epoch {
+                    return Ok(None);
+                }
+                upload.add(segments).await?;
+            }
+            match intact_end.is_some() && reader.compacted_end() > pass.start {
+                true if pass.is_empty() => return Err(overtaken),
+                true => {}
+                false => break,
+            }
+        }
+        if let Some(intact_end) = intact_end {
+            let cleaned_end = reader.cleaned_end();
+            if cleaned_end > intact_end && !sabotage::is_on(Sabotage::CopyWithoutTombstones) {
+                return Err(overtaken);
+            }
+            upload.mark_as_copy(cleaned_end);
+        }
+        match upload.end() > start {
+            true => Ok(Some(upload.finish(handle.high_watermark()).await?)),
+            false => Ok(None),
+        }
     }
 
     /// A broker with another endpoint or an unshared directory would upload records that no other one can read.
@@ -306,16 +419,16 @@ impl Uploader {
     async fn read_segments(
         &self,
         handle: &PartitionHandle,
-        mut from: Offset,
+        Range { start: mut from, end }: Range<Offset>,
     ) -> Result<(Vec<NewSegment>, Vec<SemaphorePermit<'_>>), ReadError> {
-        let (limits, end) = (self.broker.remote.limits, stable_end(handle));
+        let limits = self.broker.remote.limits;
         let (mut segments, mut permits) = (Vec::new(), Vec::new());
         while segments.len() < SEGMENTS_MAX && from < end {
             // The size is an estimate, so the read gets some more room.
             let waiting = bytes_between(handle, from, end);
             let size =
                 (waiting + waiting / 4 + limits.block_bytes_max).min(limits.segment_bytes_max);
-            let count = u32::try_from(size.div_ceil(1_024)).expect("a segment fits into memory");
+            let count = self::permits(size);
             let permit = match segments.is_empty() {
                 true => self.memory.acquire_many(count).await.ok(),
                 false => self
@@ -344,8 +457,14 @@ impl Uploader {
     fn commit(&self, pointers: Vec<RemotePartition>) -> BoxFuture<'_, Event> {
         Box::pin(async move {
             let results = commit(&self.broker, &pointers).await;
-            let explain = |code: varve_protocol::ErrorCode| {
-                format!("the controller has not confirmed an upload: {}", code.message())
+            let explain = |code: ErrorCode| {
+                let reason = match code {
+                    ErrorCode::InvalidUpdateVersion => {
+                        "its settings or the owner of the bucket have changed"
+                    }
+                    _ => code.message(),
+                };
+                format!("the controller has not confirmed an upload: {reason}")
             };
             Event::Committed(
                 pointers
@@ -359,19 +478,98 @@ impl Uploader {
 }
 
 impl Progress {
+    /// Returns the size of the records that wait for their upload.
+    fn note_waiting(
+        &mut self,
+        handle: &PartitionHandle,
+        log: &RemoteLog,
+        now: MonotonicMs,
+    ) -> usize {
+        let (from, end) = (log.end.max(handle.log_start()), stable_end(handle));
+        self.waiting_since = self
+            .waiting_since
+            .filter(|it| it.0 == log.end)
+            .or(Some((log.end, now)))
+            .filter(|_| from < end);
+        if handle.is_leader() { bytes_between(handle, from, end) } else { 0 }
+    }
+
+    /// The job that a leader needs now. `job` uploads if a full segment is waiting.
+    fn choose_job(&mut self, handle: &PartitionHandle, job: Job, now: MonotonicMs) -> Option<Job> {
+        let (log, rules) = (&job.at.log, job.rules);
+        let is_due = |wait_ms| {
+            self.waiting_since.is_some_and(|(_, since)| job.uploads || now - since >= wait_ms)
+                || log.end < self.requested.1.min(stable_end(handle))
+                || (log.has_records() && must_replace(handle, log, rules))
+        };
+        // Before that, the last stable offset can be below the uploaded or the compacted records.
+        let uploads = rules.wait_ms_max.is_some_and(is_due) && handle.is_high_watermark_current();
+        self.due_since = self
+            .due_since
+            .filter(|_| self.failures > 0 || self.is_busy)
+            .or(Some(now))
+            .filter(|_| uploads);
+        // An estimate could be too high, and would then delete too much.
+        let local_bytes = handle.reader().segment_bytes_from(log.end);
+        let retention = rules.retention.map(|it| Retention {
+            remote_bytes_max: it.remote_bytes_max.map(|all| all.saturating_sub(local_bytes)),
+            ..it
+        });
+        let moves_start = match rules.is_copied {
+            true => log.has_records() && retention.is_some() && handle.log_start() > log.log_start,
+            false => self.needs_retention(log, retention, handle.log_start()),
+        };
+        (uploads || moves_start).then_some(Job {
+            at: job.at,
+            rules: Rules { retention, ..rules },
+            uploads,
+        })
+    }
+
     /// Whether retention may move the start. Only a job can tell, unless the last one has seen this pointer.
     fn needs_retention(
         &self,
         log: &RemoteLog,
         retention: Option<Retention>,
-        upload_start: Offset,
+        local_start: Offset,
     ) -> bool {
         let first = self.planned.filter(|it| it.log == *log).and_then(|it| it.first);
         let may_remove = |it: Retention| {
-            upload_start > log.end || first.is_none_or(|first| it.removes(&first, log.size_bytes))
+            local_start > log.end || first.is_none_or(|first| it.removes(&first, log.size_bytes))
         };
         log.has_records() && retention.is_some_and(may_remove)
     }
+}
+
+/// Deletes the local records that are deleted in the bucket. A nearly full disk also frees the uploaded ones.
+fn free_disk(handle: &PartitionHandle, log: &RemoteLog, is_space_low: bool) {
+    let start = if is_space_low && log.has_records() {
+        log.deletable_end(handle.log_start())
+    } else {
+        log.log_start
+    };
+    if start > handle.log_start() {
+        handle.delete_locally(start);
+    }
+}
+
+/// Whether the next upload starts again at the start of the log: to replace lost objects, or an outdated copy.
+fn must_replace(handle: &PartitionHandle, log: &RemoteLog, rules: Rules) -> bool {
+    let (reader, has_losses) = (handle.reader(), !log.lost().is_empty());
+    if !rules.is_copied {
+        return has_losses && handle.log_start() <= log.log_start;
+    }
+    let is_old = || clock::wall().0.saturating_sub(log.replaced_at.0) >= COPY_AGE_MS_MAX;
+    let local_bytes = reader.size_bytes();
+    has_losses
+        || !log.is_copy
+        || (reader.cleaned_end() > log.end && !sabotage::is_on(Sabotage::CopyWithoutTombstones))
+        || (log.size_bytes > local_bytes && (log.size_bytes / 2 > local_bytes || is_old()))
+}
+
+/// Of [`Uploader::memory`].
+fn permits(bytes: usize) -> u32 {
+    u32::try_from(bytes.div_ceil(1_024)).expect("it fits into memory")
 }
 
 /// The outcome of every transaction below it is known, and committed.

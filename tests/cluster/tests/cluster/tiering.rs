@@ -1,22 +1,31 @@
 //! Tiered topics (KIP-405). The comments name the public bugs that each test rules out: K is Apache Kafka, R is
 //! Redpanda, and A is Aiven's plugin. The simulator covers their combinations with faults.
 
+mod restore;
+
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 use varve_client::{
     Admin, Client, ConfigChange, ConfigResource, ErrorCode, IsolationLevel, NewTopic, OffsetReset,
-    OffsetSpec, ProducerRecord, TopicPartition,
+    OffsetSpec, PlacementChange, ProducerRecord, TopicPartition,
 };
 use varve_protocol::messages::fetch::{FetchPartition, FetchTopic, PartitionData};
 use varve_protocol::messages::offset_for_leader_epoch::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use varve_protocol::messages::{FetchRequest, OffsetForLeaderEpochRequest};
+use varve_protocol::records::{
+    BatchBuilder, BatchHeader, Batches, Compression, NewRecord, patch_base_offset_and_epoch,
+};
+use varve_protocol::vocabulary::{
+    LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
+};
 use varve_test::simulation::call;
-use varve_test::{BrokerId, BucketFaults, TestCluster, TestClusterBuilder};
-use varve_tier::TierLimits;
+use varve_test::{BrokerId, BucketFaults, SimBucket, TestCluster, TestClusterBuilder};
+use varve_tier::{NewSegment, RemotePartition, Store, TierLimits};
 
 const SECOND: Duration = Duration::from_secs(1);
 const TOPIC: &str = "orders";
@@ -181,8 +190,25 @@ impl Scene {
         call(&mut stream, 11, &request).await.unwrap().responses.remove(0).partitions.remove(0)
     }
 
+    /// The topic must not be tiered.
+    async fn compact(&self) {
+        self.set(ConfigResource::Cluster, &[("log.cleaner.backoff.ms", "100")]).await.unwrap();
+        let settings = [
+            ("cleanup.policy", "compact"),
+            ("min.cleanable.dirty.ratio", "0.01"),
+            ("delete.retention.ms", "0"),
+            ("internal.segment.bytes", "1500"),
+        ];
+        self.set_topic(&settings).await.unwrap();
+    }
+
+    /// Without the offsets of groups.
     fn objects(&self, part: &str) -> Vec<String> {
-        self.cluster.bucket().objects().into_keys().filter(|it| it.contains(part)).collect()
+        let offsets = self.cluster.newest_image().unwrap().topic_id("__consumer_offsets");
+        let is_wanted = |it: &String| {
+            it.contains(part) && offsets.is_none_or(|id| !it.contains(&format!("{:032x}", id.0)))
+        };
+        self.cluster.bucket().objects().into_keys().filter(is_wanted).collect()
     }
 }
 
@@ -458,7 +484,10 @@ fn replicas_keep_the_records_that_the_bucket_has_lost() {
             sleep(10 * SECOND).await;
             assert_eq!(it.read().await, numbers(0..31), "{part}");
 
-            lost.iter().for_each(|path| bucket.tamper(path, Some(before[path].clone())));
+            // Unless the whole bucket is empty, the leader has uploaded them again.
+            lost.iter()
+                .filter(|_| part.is_empty())
+                .for_each(|path| bucket.tamper(path, Some(before[path].clone())));
             it.until_remote().await;
             assert_eq!(it.read().await, numbers(0..31), "{part}");
         });
@@ -580,7 +609,7 @@ fn tiering_ends_only_with_a_confirmation() {
             (
                 ConfigResource::Topic(TOPIC.to_owned()),
                 ("cleanup.policy", "compact"),
-                "cannot be tiered",
+                "while a topic is tiered",
             ),
             (
                 ConfigResource::Cluster,
@@ -635,6 +664,164 @@ fn a_single_failed_request_does_not_reject_a_bucket() {
         for number in 0..20 {
             let url = format!("{URL}/{number}");
             it.set(ConfigResource::Cluster, &[("remote.storage.url", &url)]).await.unwrap();
+        }
+    });
+}
+
+/// Without the marker, a consumer would also hide the next transaction of that producer.
+#[test]
+fn an_unclean_leader_ends_the_transactions_that_are_open_in_the_bucket() {
+    check(
+        &[("unclean.leader.election.enable", "true"), ("min.insync.replicas", "1")],
+        async |it| {
+            it.move_to(&[4, 3]).await;
+            let start = async |id| it.client.producer().transactional_id(id).build().await.unwrap();
+            let (first, second) = (start("first").await, start("second").await);
+            it.cluster.crash(BrokerId(3));
+            let (aborted, open) = (first.begin().await.unwrap(), second.begin().await.unwrap());
+            aborted.send(record(-1)).await.unwrap();
+            open.send(record(-2)).await.unwrap();
+            aborted.abort().await.unwrap();
+            sleep(5 * SECOND).await;
+            assert_eq!(it.offset(OffsetSpec::LatestTiered).await, 0);
+            it.cluster.crash(BrokerId(4));
+            it.cluster.restart(BrokerId(3));
+            sleep(20 * SECOND).await;
+            let committed = first.begin().await.unwrap();
+            committed.send(record(7)).await.unwrap();
+            committed.commit().await.unwrap();
+            assert_eq!(it.read().await, [7]);
+        },
+    );
+}
+
+/// K-15388.
+#[test]
+fn a_formerly_compacted_topic_is_readable_from_every_offset() {
+    let off = [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")];
+    check(&off, async |it| {
+        it.compact().await;
+        let producer = it.client.producer().build().await.unwrap();
+        for number in 0..100 {
+            let key = if number % 17 == 0 { number } else { -1 };
+            producer.send(record(number).key(key.to_string())).await.unwrap();
+        }
+        sleep(10 * SECOND).await;
+        let kept = it.read().await;
+        assert!(kept.len() < 30, "{kept:?}");
+        it.set_topic(&[("cleanup.policy", "delete"), ("remote.storage.enable", "true")])
+            .await
+            .unwrap();
+        it.until_remote().await;
+        assert_eq!(it.read().await, kept);
+        for offset in 0..100 {
+            let batches = Batches::new(it.fetch(offset).await.records.to_bytes().unwrap());
+            let first = *batches.flatten().next().unwrap().header();
+            assert!(
+                first.last_offset().0 >= offset
+                    && Some(&first.base_offset.0) <= kept.iter().find(|it| **it >= offset)
+            );
+        }
+    });
+}
+
+#[test]
+fn the_only_replica_repairs_corrupt_records_from_the_bucket() {
+    check(&[("local.retention.ms", "-2"), ("min.insync.replicas", "1")], async |it| {
+        it.move_to(&[4]).await;
+        it.send(0..30).await;
+        sleep(5 * SECOND).await;
+        let disk = it.cluster.disk(BrokerId(4));
+        let file = disk
+            .files()
+            .into_iter()
+            .find(|it| it.starts_with("p/") && it.ends_with(".log"))
+            .unwrap();
+        disk.flip_bit(&file, 4_096 + 4_200, 1);
+        disk.evict_all();
+        assert_ne!(it.fetch(15).await.error_code, 0);
+        sleep(10 * SECOND).await;
+        it.cluster.bucket().set_faults(DOWN);
+        assert_eq!(it.read().await, numbers(0..30));
+    });
+}
+
+/// KIP-956.
+#[test]
+fn uploads_and_downloads_keep_their_rates() {
+    check(&[], async |it| {
+        let limit = async |key| it.set(ConfigResource::Cluster, &[(key, "1000")]).await.unwrap();
+        limit("remote.log.manager.copy.max.bytes.per.second").await;
+        let began = it.cluster.now();
+        it.send(0..100).await;
+        it.until_remote().await;
+        assert!(
+            (22..35).contains(&(it.cluster.now() - began).as_secs()),
+            "{:?}",
+            it.cluster.now() - began
+        );
+        limit("remote.log.manager.fetch.max.bytes.per.second").await;
+        sleep(SECOND).await;
+        let began = it.cluster.now() + 8 * SECOND;
+        assert_eq!(it.read().await, numbers(0..100));
+        assert!(
+            (22..40).contains(&(it.cluster.now() - began).as_secs()),
+            "{:?}",
+            it.cluster.now() - began
+        );
+    });
+}
+
+#[test]
+fn the_balancer_counts_only_the_records_that_a_move_copies() {
+    check(&[("local.retention.ms", "-2")], async |it| {
+        it.send(0..100).await;
+        sleep(5 * SECOND).await;
+        it.cluster.bucket().set_faults(DOWN);
+        it.send(100..110).await;
+        sleep(5 * SECOND).await;
+        let change = PlacementChange::Drain { broker: 1, allow_fewer_racks: false };
+        let plan = it.admin.alter_placement(change, true).await.unwrap();
+        let planned = plan.moves.iter().find(|it| it.partition == at()).unwrap();
+        assert!((2_000..4_000).contains(&planned.bytes), "{planned:?}");
+    });
+}
+
+/// The bucket has a million segments. A lookup needs the manifest, a page and an index.
+#[test]
+fn a_lookup_among_a_million_segments_needs_three_requests() {
+    const SEGMENTS: i64 = 1_000_000;
+    varve_test::run(async {
+        let bucket = SimBucket::new(1);
+        let open = || Store::new(Arc::new(bucket.clone()), TierLimits::default(), Arc::default());
+        let name = TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(0) };
+        let (store, mut at) = (
+            open(),
+            RemotePartition { name, leader_epoch: LeaderEpoch(0), log: Default::default() },
+        );
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.push(NewRecord::default()).unwrap();
+        let batch = builder.build().unwrap();
+        for first in (0..SEGMENTS).step_by(1_000) {
+            let segment = |offset| {
+                let mut batch = batch.to_vec();
+                patch_base_offset_and_epoch(&mut batch, Offset(offset), LeaderEpoch(0)).unwrap();
+                NewSegment::build(batch.into(), Offset(offset), &[], 1 << 20, TimestampMs(0))
+                    .unwrap()
+                    .unwrap()
+            };
+            let mut upload = store.continue_log(&at).await.unwrap();
+            upload.add((first..first + 1_000).map(segment).collect()).await.unwrap();
+            at.log = upload.finish(Offset(SEGMENTS)).await.unwrap();
+        }
+        for offset in [0, 1_023, 1_024, 654_321, SEGMENTS - 1].map(Offset) {
+            let before = bucket.request_count("get");
+            let (batches, _) = open().download(&at, offset).await.unwrap();
+            assert_eq!(BatchHeader::parse(&batches).unwrap().base_offset, offset);
+            assert!(
+                bucket.request_count("get") - before <= 3 + 1,
+                "the last request is for the records"
+            );
         }
     });
 }

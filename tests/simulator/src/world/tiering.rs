@@ -1,40 +1,31 @@
 //! A second cluster with tiered topics, while brokers and the bucket fail, replicas move, and operators delete
-//! records and topics. Segments, blocks and pages are tiny.
+//! records and topics. Segments, blocks and pages are tiny. A third of the runs end with a restore.
 
 mod bucket;
 mod records;
+mod restore;
+mod table;
 mod topics;
 
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use varve_client::{Admin, ConfigChange, ConfigResource, NewTopic, TopicPartition};
-use varve_config::BrokerConfig;
-use varve_server::lifecycle::Setup;
 use varve_test::simulation::Random;
 use varve_test::{BucketFaults, TestCluster};
 
 use self::bucket::Inspector;
 use self::records::Ledger;
-use self::topics::{BOUNDED, GONE, KEPT, LIMITS, RETENTION_BYTES, SINGLE, UNCLEAN};
+use self::restore::{Commits, History};
+use self::table::Table;
+pub(super) use self::topics::configure;
+use self::topics::{BOUNDED, GONE, HEALTHY, KEPT, RETENTION_BYTES, SINGLE, TABLE, UNCLEAN};
 use super::link::{Link, NO_FAULT, Run, SECOND, inject_fault};
 use crate::invariants::{CheckResult, violated};
 use crate::spawn;
 
 const FAULTS: u64 = 5;
 const CONVERGENCE_S_MAX: u64 = 120;
-const HEALTHY: BucketFaults = BucketFaults {
-    latency: Duration::from_millis(30),
-    one_in: None,
-    only_for: None,
-    ignores_conditions: false,
-};
-
-pub(super) fn configure(config: &mut BrokerConfig, setup: &mut Setup) {
-    config.remote_storage_url = Some("s3://simulated".to_owned());
-    config.transactions.state_partitions = 1;
-    (setup.tier, setup.storage.checkpoint_interval_ms) = (LIMITS, 1_000);
-}
 
 pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResult {
     let (run, admin) = (Run::new(cluster), cluster.client().await.admin());
@@ -42,23 +33,30 @@ pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResu
     let intervals = [
         ("remote.upload.interval.ms", ["200", "1500"][random.index(2)]),
         ("remote.backup.interval.ms", "500"),
+        ("log.cleaner.backoff.ms", "100"),
     ];
     run.configure(ConfigResource::Cluster, &intervals).await;
     create_topics(&admin).await;
     let (ledger, mut inspector) = (Ledger::start(&run, random).await, Inspector::default());
     spawn::task(operate(Link::new(&run, random), ledger.clone()));
+    let table = Table::start(&run, random);
+    let commits = Commits::start(Link::new(&run, random), ledger.clone());
     for _ in 0..FAULTS {
         sleep(Duration::from_millis(200 + random.below(2_000))).await;
         let one_in = [None, None, Some(1), Some(4), Some(20)][random.index(5)];
         let only_for = cluster.leader_of(KEPT, 0).filter(|_| random.one_in(3));
         cluster.bucket().set_faults(BucketFaults { one_in, only_for, ..HEALTHY });
         let leaders =
-            [KEPT, KEPT, BOUNDED, SINGLE, UNCLEAN].map(|topic| cluster.leader_of(topic, 0));
+            [KEPT, KEPT, BOUNDED, SINGLE, UNCLEAN, TABLE].map(|topic| cluster.leader_of(topic, 0));
         inject_fault(cluster, &[&leaders[..], &[cluster.controller()]].concat(), random).await;
         inspector.check(&run).await;
         run.result()?;
     }
     cluster.bucket().set_faults(HEALTHY);
+    if random.one_in(3) {
+        return restore::run(&run, &History { ledger, table, commits }, random.one_in(2), random)
+            .await;
+    }
     run.end_faults();
     let mut why_not_converged = None;
     for second in 0..CONVERGENCE_S_MAX {
@@ -69,12 +67,14 @@ pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResu
             run.configure(bounded, &[("remote.log.copy.disable", "false")]).await;
         }
         why_not_converged = match ledger.why_not_converged(&run, &admin).await {
+            None if table.has_writers() => Some("the writers have not ended".to_owned()),
             None => inspector.why_not_clean(&run).await,
             reason => reason,
         };
         run.result()?;
         if why_not_converged.is_none() {
             inspector.check(&run).await;
+            table.check_copies(&run);
             ledger.check_outcomes(Link::new(&run, random)).await;
             return run.result();
         }
@@ -102,6 +102,10 @@ async fn create_topics(admin: &Admin) {
         topic(SINGLE, 1),
         unclean.config("remote.log.delete.on.disable", "true"),
         topic(GONE, 2),
+        topic(TABLE, 3)
+            .config("cleanup.policy", "compact")
+            .config("min.cleanable.dirty.ratio", "0.01")
+            .config("delete.retention.ms", "0"),
     ] {
         admin.create_topic(topic).await.expect(NO_FAULT);
     }
@@ -120,8 +124,9 @@ async fn operate(mut link: Link, ledger: Ledger) {
         let mut brokers = link.run.cluster.brokers();
         brokers.remove(link.random.index(brokers.len()));
         brokers.rotate_left(link.random.index(3));
+        let (topic, partition) = [(KEPT, 0), (KEPT, 1), (TABLE, 0)][link.random.index(3)];
         let (moved, before) = (
-            TopicPartition::new(KEPT, link.random.index(2) as i32),
+            TopicPartition::new(topic, partition),
             ledger.choose_deletion(&mut link.random, choice == 0),
         );
         let request = async {

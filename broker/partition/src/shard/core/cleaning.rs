@@ -6,13 +6,14 @@
 //!
 //! No replica holds a record that a tombstone or marker below the cleaned end applies to. So a new
 //! replica can copy that part from any of them, and does not miss those tombstones and markers. A
-//! replica that is absent keeps the cleaned end where it is.
+//! replica that is absent keeps the cleaned end where it is. So does a copy in the bucket.
 //!
 //! A log can still be older than the cleaned end, for example one from a backup. Such a follower
 //! detects this from the leader's response, and copies the log again.
 
 use varve_protocol::vocabulary::{BrokerId, Now, Offset, TopicIdPartition};
 use varve_replication::FollowerReplica;
+use varve_replication::sabotage::{self, Sabotage};
 use varve_storage::{Disk, Doubt, Log, SetAsideReason};
 
 use super::ShardCore;
@@ -25,7 +26,12 @@ impl<D: Disk, A> ShardCore<D, A> {
     pub(super) fn advance_cleaned_end(&mut self, tp: &TopicIdPartition) {
         let leader = self.partitions.get(tp).and_then(Partition::leader);
         let (Some(leader), Some(log)) = (leader, self.logs.log(tp)) else { return };
-        let cleaned_end = leader.compacted_end_of_all(log.compacted_end());
+        let is_copied = log.config().is_some_and(|it| it.is_copied)
+            && !sabotage::is_on(Sabotage::CopyWithoutTombstones);
+        let copied_end = self.partitions.get(tp).filter(|_| is_copied).map(|it| it.remote().end);
+        let cleaned_end = leader
+            .compacted_end_of_all(log.compacted_end())
+            .min(copied_end.unwrap_or(Offset(i64::MAX)));
         // After an error, the tombstones stay until the partition changes again.
         if cleaned_end > log.cleaned_end()
             && self.logs.log_mut(tp).is_some_and(|log| log.set_cleaned_end(cleaned_end).is_ok())

@@ -43,6 +43,12 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.logs.damaged_logs().count()
     }
 
+    pub(super) fn wanted_copies(&self) -> Vec<(TopicIdPartition, Offset)> {
+        let logs = self.logs.damaged_logs().filter_map(|tp| self.logs.log(tp));
+        logs.flat_map(|log| log.wanted_copies().into_iter().map(|it| (log.partition(), it)))
+            .collect()
+    }
+
     pub(super) fn repair_all(&mut self, unsettled: &[TopicIdPartition], now: Now) {
         let is_repairing =
             |tp: &&TopicIdPartition| self.partitions.get(tp).is_some_and(|it| it.repair.is_some());

@@ -1,6 +1,7 @@
 //! Replication in a shard: roles, appends from leaders, and the progress of followers.
 
 use bytes::Bytes;
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::{BatchError, BatchHeader};
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, LeaderEpoch, Now, Offset, TopicIdPartition,
@@ -14,6 +15,7 @@ use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, TruncateError};
 
 use super::ShardCore;
 use super::position::fetch_position;
+use super::tiering::needs_download;
 use super::truncation::truncate;
 use crate::shard::command::{Effect, FollowerLag, Outcome, ProduceError};
 use crate::shard::partition::Partition;
@@ -30,12 +32,30 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     pub(super) fn set_role(&mut self, role: PartitionRole, now: Now) -> Result<(), LogSetError> {
-        self.postponed_roles.remove(&role.partition);
-        if self.lacks_uploaded(&role) {
+        let (tp, lacks_uploaded) = (role.partition, self.lacks_uploaded(&role));
+        if let Some(waited) = self.postponed_roles.remove(&tp).filter(|_| !lacks_uploaded) {
+            // If tiering was turned off meanwhile, the offsets of the uploaded records must still not be used again.
+            let is_short = self.logs.log(&tp).is_some_and(|log| log.log_end() < waited.remote.end);
+            if is_short
+                && waited.leader_epoch == role.leader_epoch
+                && self.reset_log(&tp, waited.remote.end, now).is_err()
+            {
+                self.postponed_roles.insert(
+                    tp,
+                    PartitionRole {
+                        remote: RemoteLog::default().starting_at(waited.remote.end),
+                        ..role
+                    },
+                );
+                return Ok(());
+            }
+            self.renew_partition(&tp);
+        }
+        if lacks_uploaded {
             self.apply_role(PartitionRole { leader: None, ..role.clone() }, now)?;
-            if self.reset_to_remote_end(&role.partition, role.remote.end, now).is_err() {
-                // The disk is full, or has failed.
-                self.postponed_roles.insert(role.partition, role);
+            // The reset fails if the disk is full, or has failed.
+            if needs_download(&role.remote) || self.reset_log(&tp, role.remote.end, now).is_err() {
+                self.postponed_roles.insert(tp, role);
                 return Ok(());
             }
         }

@@ -1,6 +1,8 @@
 //! The local log of a tiered partition. It starts at or below the end of the uploaded records, so the two tiers
 //! have no gap. The log itself does not know the bucket: its start is the local one.
 
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
+use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_storage::{Disk, Log, LogConfig, SetAsideReason, TruncateError};
@@ -8,7 +10,7 @@ use varve_storage::{Disk, Log, LogConfig, SetAsideReason, TruncateError};
 use super::ShardCore;
 use crate::shard::command::Effect;
 use crate::shard::partition::Partition;
-use crate::shard::replica::PartitionRole;
+use crate::shard::replica::{PartitionRole, ReplicaAppendError, UploadedBatches};
 
 impl<D: Disk, A> ShardCore<D, A> {
     /// Retention and compaction must not touch this offset and later ones.
@@ -17,9 +19,9 @@ impl<D: Disk, A> ShardCore<D, A> {
         let has_ended = |it: &LogConfig| it.is_upload_disabled && !partition.remote().has_records();
         let waits_for_uploads = log.config().is_some_and(|it| it.is_tiered && !has_ended(it));
         match waits_for_uploads && !sabotage::is_on(Sabotage::DeleteBeforeUpload) {
-            true => partition
-                .high_watermark()
-                .min(partition.remote().deletable_end(log.log_start()).max(log.log_start())),
+            true => partition.high_watermark().min(
+                partition.remote().served().deletable_end(log.log_start()).max(log.log_start()),
+            ),
             false => partition.high_watermark(),
         }
     }
@@ -30,7 +32,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             return;
         };
         let before = before
-            .min(partition.remote().deletable_end(log.log_start()))
+            .min(partition.remote().served().deletable_end(log.log_start()))
             .min(partition.high_watermark())
             .min(log.durable_end());
         // After an error, the caller asks again.
@@ -43,8 +45,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
     }
 
-    /// Whether this broker is to lead with a log that does not reach the last uploaded record. That happens
-    /// after an unclean election, or with `write.caching`.
+    /// Whether this broker is to lead with a log that does not reach the last uploaded record, or the markers of
+    /// its transactions. That happens after a restore, after an unclean election, or with `write.caching`.
     pub(super) fn lacks_uploaded(&self, role: &PartitionRole) -> bool {
         let (Some(partition), Some(log)) =
             (self.partitions.get(&role.partition), self.logs.log(&role.partition))
@@ -54,36 +56,87 @@ impl<D: Disk, A> ShardCore<D, A> {
         let (end, epoch) = (role.remote.end, role.remote.end_epoch);
         let is_new = partition.view().leader_epoch <= role.leader_epoch
             && partition.leader().is_none_or(|it| it.epoch() < role.leader_epoch);
-        let has_diverged =
-            || epoch.0 >= 0 && log.reader().epoch_at(Offset(end.0 - 1)) != Some(epoch);
+        let has_diverged = || match log.reader().epoch_at(Offset(end.0 - 1)) {
+            _ if log.log_start() == end || epoch.0 < 0 => false,
+            Some(own) => own != epoch,
+            // A replica that has copied a compacted log has no epoch before its first batch.
+            None => log.reader().epochs().first().is_none_or(|first| first.epoch < epoch),
+        };
+        let committed_end = if sabotage::is_on(Sabotage::LeadWithoutMarkers) {
+            end
+        } else {
+            role.remote.committed_end()
+        };
         role.leader == Some(self.settings.broker)
-            && log.log_start() < end
+            && log.log_start() <= end
             && is_new
-            && (log.log_end() < end || has_diverged())
+            && (log.log_end() < committed_end || has_diverged())
             && !sabotage::is_on(Sabotage::IgnoreRemoteEnd)
     }
 
     /// The bucket wins: consumers have read its records, so their offsets must not be used again. The
     /// partition must have no leader.
-    pub(super) fn reset_to_remote_end(
+    pub(super) fn reset_log(
         &mut self,
         tp: &TopicIdPartition,
-        end: Offset,
+        start: Offset,
         now: Now,
     ) -> Result<(), TruncateError> {
         let Some(log) = self.logs.log_mut(tp) else { return Ok(()) };
-        let log_end = log.log_end();
-        log.set_aside_from(log.log_start(), SetAsideReason::UncleanElection, now.wall)?;
-        log.reset_to(end, now.wall)?;
-        tracing::warn!(partition = %tp, %log_end, remote_end = %end, "set aside log that lacks uploaded records, continuing after them");
-        let partition = self.take_over(self.logs.log(tp).expect("it was just reset"));
-        self.partitions.insert(*tp, partition);
-        self.effects.push(Effect::HighWatermark {
-            partition: *tp,
-            high_watermark: end,
-            last_stable: end,
-        });
+        let (log_start, log_end) = (log.log_start(), log.log_end());
+        if log_start < log_end {
+            log.set_aside_from(log_start, SetAsideReason::UncleanElection, now.wall)?;
+            tracing::warn!(partition = %tp, %log_end, "set aside log that lacks uploaded records, continuing with the bucket");
+        }
+        log.reset_to(start, now.wall)?;
+        self.renew_partition(tp);
         Ok(())
+    }
+
+    /// Gives a partition without a leader the positions of its log, and no role.
+    pub(super) fn renew_partition(&mut self, tp: &TopicIdPartition) {
+        let Some(partition) = self.logs.log(tp).map(|log| self.take_over(log)) else { return };
+        let (high_watermark, last_stable) =
+            (partition.high_watermark(), partition.positions().last_stable);
+        self.partitions.insert(*tp, partition);
+        self.effects.push(Effect::HighWatermark { partition: *tp, high_watermark, last_stable });
+    }
+
+    /// The replica leads as soon as its log lacks nothing. After a crash before that, it starts again.
+    pub(super) fn on_append_uploaded(
+        &mut self,
+        uploaded: &UploadedBatches,
+        now: Now,
+    ) -> Result<(), ReplicaAppendError> {
+        let role = self
+            .postponed_roles
+            .get(&uploaded.partition)
+            .filter(|it| it.leader_epoch == uploaded.leader_epoch);
+        let role = role.cloned().ok_or(ReplicaAppendError::NotFollower)?;
+        let result = self.append_uploaded(uploaded, &role.remote, now);
+        self.renew_partition(&role.partition);
+        // It fails only for a deleted log.
+        let _ = self.set_role(role, now);
+        result
+    }
+
+    fn append_uploaded(
+        &mut self,
+        UploadedBatches { partition: tp, cleaned_end, batches, .. }: &UploadedBatches,
+        remote: &RemoteLog,
+        now: Now,
+    ) -> Result<(), ReplicaAppendError> {
+        let start = remote.first_loaded();
+        if let Some(cleaned_end) = cleaned_end {
+            // DeleteRecords can move the start into a batch.
+            let first = BatchHeader::parse(batches).map_or(start, |it| it.base_offset);
+            self.reset_log(tp, start.min(first), now)?;
+            self.logs
+                .log_mut(tp)
+                .ok_or(ReplicaAppendError::NotFollower)?
+                .set_cleaned_end(*cleaned_end)?;
+        }
+        Ok(self.logs.append_batches(tp, batches, now.wall).map(drop)?)
     }
 
     pub(super) fn retry_roles(&mut self, now: Now) {
@@ -92,4 +145,10 @@ impl<D: Disk, A> ShardCore<D, A> {
             let _ = self.set_role(role, now);
         }
     }
+}
+
+/// Whether a log that continues the uploaded records needs more than their end.
+pub(super) fn needs_download(remote: &RemoteLog) -> bool {
+    remote.first_loaded() < remote.committed_end()
+        && !(sabotage::is_on(Sabotage::LeadWithoutMarkers) && !remote.is_copy)
 }

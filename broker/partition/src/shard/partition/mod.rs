@@ -124,7 +124,7 @@ impl Partition {
             partition_epoch: self.replica.partition_epoch(),
             isr: self.isr.clone(),
             epoch_start,
-            remote: self.remote,
+            pointer: self.remote,
         }
     }
 

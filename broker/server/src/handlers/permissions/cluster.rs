@@ -29,6 +29,8 @@ whole_requests! {
     DescribeClientQuotasRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER, error_message;
     ListConfigResourcesRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER;
     DescribeEventsRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER, error_message;
+    DescribeTieringRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER, error_message;
+    ManageBackupsRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
     UpdateFeaturesRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
     UnregisterBrokerRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
     AddRaftVoterRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use varve_metadata::MetadataImage;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::TopicIdPartition;
-use varve_tier::{RemotePartition, Store, TierLimits, directory_of};
+use varve_tier::{RemoteError, RemotePartition, Store, TierLimits, directory_of};
 
 use super::topics::{LIMITS, UNCLEAN};
 use crate::world::link::Run;
@@ -24,12 +24,12 @@ pub(super) struct Inspector {
 }
 
 /// The bucket as it is now, without faults.
-fn frozen(run: &Run) -> Store {
+pub(super) fn frozen(run: &Run) -> Store {
     let limits = TierLimits { list_bytes_max: usize::MAX, ..LIMITS };
     Store::new(Arc::new(run.cluster.bucket().copy()), limits, Arc::default())
 }
 
-fn partitions(image: &MetadataImage) -> impl Iterator<Item = RemotePartition> {
+pub(super) fn partitions(image: &MetadataImage) -> impl Iterator<Item = RemotePartition> {
     let all = image.topics().flat_map(|topic| topic.topic_id_partitions().zip(&topic.partitions));
     all.map(|(name, it)| RemotePartition { name, leader_epoch: it.leader_epoch, log: it.remote })
 }
@@ -43,17 +43,17 @@ impl Inspector {
         for number in
             numbers.iter().filter(|it| Some(&(**it + LIMITS.backups_kept as u64)) > numbers.last())
         {
-            let image =
-                store.backup(*number).await.expect("it is intact").image().expect("it is valid");
+            let backup = store.backup(*number).await.expect("it is intact");
+            let image = backup.image().expect("it is valid");
             if *number > self.newest {
-                self.check_order(run, *number, &image);
+                self.check_order(run, *number, &image, backup.copy_of > 0);
             }
             images.push(Arc::new(image));
         }
         let sequence = images.last().map_or(0, |it| it.bucket().sequence);
         images.extend(current.filter(|it| it.bucket().sequence >= sequence));
         for at in images.iter().flat_map(|it| partitions(it)).collect::<Vec<_>>() {
-            let verified = store.verify(&at, drop).await;
+            let verified = download_all(&store, &at).await.map(drop);
             run.check(
                 verified.is_ok(),
                 "the objects of pointers and backups exist, without gaps",
@@ -62,8 +62,12 @@ impl Inspector {
         }
     }
 
-    fn check_order(&mut self, run: &Run, number: u64, image: &MetadataImage) {
+    fn check_order(&mut self, run: &Run, number: u64, image: &MetadataImage, is_takeover: bool) {
         self.newest = number;
+        // A restore can go back to an older backup.
+        if is_takeover {
+            self.pointers.clear();
+        }
         for RemotePartition { name, log: new, .. } in partitions(image) {
             let old = self.pointers.insert(name, new).unwrap_or_default();
             let may_be_turned_off = image.topic_id(UNCLEAN) == Some(name.topic_id);
@@ -96,4 +100,19 @@ impl Inspector {
             .find(|path| path.starts_with("p/"))
             .map(|path| format!("{path} is garbage"))
     }
+}
+
+/// All batches of a pointer.
+pub(super) async fn download_all(
+    store: &Store,
+    at: &RemotePartition,
+) -> Result<Vec<u8>, RemoteError> {
+    let (mut all, mut from) = (Vec::new(), at.log.log_start);
+    while from < at.log.end {
+        let (batches, next) = store.download(at, from).await?;
+        all.extend(batches);
+        from = next;
+    }
+    assert_eq!(from, at.log.end, "the last segment ends where the pointer does");
+    Ok(all)
 }

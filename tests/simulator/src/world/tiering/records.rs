@@ -35,7 +35,7 @@ use crate::spawn;
 use crate::world::link::{Link, NO_FAULT, Run, SECOND};
 
 /// The values of records that are never committed begin with it.
-const ABORTED: u8 = b'a';
+pub(super) const ABORTED: u8 = b'a';
 /// For a request after the faults.
 const ATTEMPTS_MAX: u32 = 4;
 const PARTITIONS: [(&str, i32); 5] =
@@ -85,6 +85,37 @@ impl Ledger {
         self.0.lock().clients -= 1;
     }
 
+    pub(super) fn has_clients(&self) -> bool {
+        self.0.lock().clients > 0
+    }
+
+    /// The offset after the last acknowledged record in a partition of [`KEPT`].
+    pub(super) fn end(&self, partition: i32) -> i64 {
+        let state = self.0.lock();
+        state
+            .written
+            .range((partition, 0)..(partition + 1, 0))
+            .next_back()
+            .map_or(0, |((_, offset), _)| offset + 1)
+    }
+
+    /// `rows` has the key and the value at each offset of a `read_committed` read.
+    pub(super) fn compare(
+        &self,
+        run: &Run,
+        partition: i32,
+        offsets: std::ops::Range<i64>,
+        rows: &BTreeMap<i64, (Bytes, Option<Bytes>)>,
+    ) {
+        let seen = rows.iter().map(|(offset, (_, value))| Seen {
+            offset: *offset,
+            epoch: 0,
+            timestamp: 0,
+            value: value.clone(),
+        });
+        self.0.lock().compare(run, partition, offsets, &Vec::from_iter(seen));
+    }
+
     /// An offset of the second partition, which may be inside a batch or beyond the uploaded records.
     pub(super) fn choose_deletion(&self, random: &mut Random, is_sent: bool) -> i64 {
         let state = &mut *self.0.lock();
@@ -100,7 +131,7 @@ impl Ledger {
     }
 
     pub(super) async fn why_not_converged(&self, run: &Run, admin: &Admin) -> Option<String> {
-        if self.0.lock().clients > 0 {
+        if self.has_clients() {
             return Some("the clients have not ended".to_owned());
         }
         let image = run.cluster.newest_image()?;

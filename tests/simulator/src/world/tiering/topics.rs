@@ -1,5 +1,10 @@
-//! The tiered topics, and their sizes.
+//! The tiered topics, and the settings of their clusters.
 
+use std::time::Duration;
+
+use varve_config::BrokerConfig;
+use varve_server::lifecycle::Setup;
+use varve_test::BucketFaults;
 use varve_tier::TierLimits;
 
 use crate::world::link::SECOND;
@@ -15,6 +20,8 @@ pub(super) const SINGLE: &str = "single";
 pub(super) const UNCLEAN: &str = "unclean";
 /// The operator deletes this topic during the faults.
 pub(super) const GONE: &str = "gone";
+/// Is compacted, so the bucket has only a copy.
+pub(super) const TABLE: &str = "table";
 pub(super) const LIMITS: TierLimits = TierLimits {
     segment_bytes_max: 2_048,
     block_bytes_max: 512,
@@ -26,3 +33,15 @@ pub(super) const LIMITS: TierLimits = TierLimits {
     request_timeout: SECOND,
     backups_kept: 3,
 };
+pub(super) const HEALTHY: BucketFaults = BucketFaults {
+    latency: Duration::from_millis(30),
+    one_in: None,
+    only_for: None,
+    ignores_conditions: false,
+};
+
+pub(in crate::world) fn configure(config: &mut BrokerConfig, setup: &mut Setup) {
+    config.remote_storage_url = Some("s3://simulated".to_owned());
+    config.transactions.state_partitions = 1;
+    (setup.tier, setup.storage.checkpoint_interval_ms) = (LIMITS, 1_000);
+}

@@ -1,0 +1,175 @@
+//! Gives a new cluster the metadata of a backup, in one entry.
+
+use varve_metadata::record::{
+    BucketRecord, ConfigRecord, ConfigTarget, MetadataRecord, PartitionRecord,
+    ProducerIdBlockRecord, RemoteLogRecord, RemoveTopicRecord, TopicRecord,
+};
+use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_URL};
+use varve_metadata::{CONSUMER_OFFSETS, MetadataImage, TRANSACTION_STATE, TopicImage};
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
+use varve_protocol::release::ClusterVersion;
+use varve_protocol::vocabulary::LeaderEpoch;
+use varve_replication::choose_replicas;
+
+use super::tiering::require_version;
+use crate::change::{Change, ChangeError};
+use crate::placement::candidates;
+use crate::plan::partition_record;
+use crate::planning::Planning;
+
+/// Clients remember leader epochs and producer IDs from after the backup. Each restore skips this many.
+const SKIPPED_EPOCHS: i32 = 1 << 20;
+const SKIPPED_PRODUCER_IDS: i64 = 1 << 32;
+
+/// The cluster must have taken over the bucket.
+#[derive(Debug, Clone)]
+pub struct Restore {
+    /// The image in the backup.
+    pub source: MetadataImage,
+    /// The state of the bucket after the takeover.
+    pub bucket: BucketRecord,
+    /// Replaces the pointers of the offsets topic.
+    pub offsets: Vec<RemoteLog>,
+}
+
+/// Why a cluster does not restore a backup. Nothing has changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RestoreError {
+    #[error(
+        "a restore needs an empty cluster, but this one has the topic {0}; stop the clients and delete all topics, or \
+         start a new cluster"
+    )]
+    HasTopic(String),
+    /// It may have had the topics of the backup, and IDs are never used twice.
+    #[error("this cluster has already used a bucket; restore into a new cluster with empty disks")]
+    HasBackups,
+    #[error(
+        "the backup needs cluster version {0}; upgrade all brokers, then run varve cluster upgrade finalize"
+    )]
+    NeedsVersion(ClusterVersion),
+    #[error("no broker can get replicas; recommission the drained ones")]
+    NoBrokers,
+}
+
+/// Returns the number of brokers that can get replicas.
+///
+/// # Errors
+/// Why the cluster with `image` cannot restore `source`.
+pub fn check_restore(image: &MetadataImage, source: &MetadataImage) -> Result<usize, RestoreError> {
+    if image.bucket().sequence > 0 {
+        return Err(RestoreError::HasBackups);
+    }
+    if let Some(topic) = image.topics().find(|it| !it.is_internal) {
+        return Err(RestoreError::HasTopic(topic.name.to_string()));
+    }
+    if image.cluster_version() < source.cluster_version() {
+        return Err(RestoreError::NeedsVersion(source.cluster_version()));
+    }
+    Some(candidates(image, usize::MAX).len()).filter(|it| *it > 0).ok_or(RestoreError::NoBrokers)
+}
+
+impl Change for Restore {
+    type Outcome = Result<(), RestoreError>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        require_version(planning.image)?;
+        if let Err(error) = check_restore(planning.image, &self.source) {
+            return Ok(Err(error));
+        }
+        planning.reason = format!("backup {} is restored", self.bucket.restored_from);
+        // Clients that have come too early create the internal topics.
+        planning.apply(
+            planning.image.topics().map(|it| RemoveTopicRecord { id: it.id }.into()).collect(),
+        );
+        planning.apply(self.plan_settings(planning.image));
+        // Its transactions would refer to records that the backup may lack.
+        for topic in self.source.topics().filter(|it| &*it.name != TRANSACTION_STATE) {
+            planning.apply(self.plan_topic(planning.image, topic));
+        }
+        let skipped = SKIPPED_PRODUCER_IDS.saturating_mul(self.restore_count().into());
+        let next = self
+            .source
+            .next_producer_id()
+            .saturating_add(skipped)
+            .max(planning.image.next_producer_id());
+        let block = ProducerIdBlockRecord { broker: planning.broker, broker_epoch: None, next };
+        planning.apply(vec![block.into(), self.bucket.into()]);
+        Ok(Ok(()))
+    }
+}
+
+impl Restore {
+    /// The restores since the backup, including this one.
+    fn restore_count(&self) -> i32 {
+        let [after, before] =
+            [&self.bucket, self.source.bucket()].map(|it| BucketRecord::restore_count(it.sequence));
+        i32::try_from(after.saturating_sub(before)).unwrap_or(i32::MAX)
+    }
+
+    /// Everything but topics and brokers. The users of the new cluster keep their passwords, and a paused
+    /// cleanup stays paused.
+    fn plan_settings(&self, image: &MetadataImage) -> Vec<MetadataRecord> {
+        let setting = |name: &str, value| ConfigRecord {
+            target: ConfigTarget::Cluster,
+            name: name.to_owned(),
+            value,
+        };
+        let own = image.cluster_configs().keys().filter(|it| *it != CLEANUP_PAUSED);
+        let mut records: Vec<_> = own.map(|name| setting(name, None).into()).collect();
+        let is_restored = |record: &MetadataRecord| match record {
+            MetadataRecord::Config(it) => {
+                it.target == ConfigTarget::Cluster
+                    && (it.name != CLEANUP_PAUSED
+                        || !image.cluster_configs().contains_key(&it.name))
+            }
+            MetadataRecord::User(it) => !image.security().users.contains_key(&it.name),
+            MetadataRecord::ClusterSettings(_)
+            | MetadataRecord::GroupConfig(_)
+            | MetadataRecord::Secret(_)
+            | MetadataRecord::RoleMember(_)
+            | MetadataRecord::Acl(_)
+            | MetadataRecord::Quota(_) => true,
+            _ => false,
+        };
+        records.extend(self.source.to_records().into_iter().filter(is_restored));
+        records.push(setting(REMOTE_URL, Some(self.bucket.owned_url.clone())).into());
+        records
+    }
+
+    fn plan_topic(&self, image: &MetadataImage, topic: &TopicImage) -> Vec<MetadataRecord> {
+        let (id, name) = (topic.id, topic.name.to_string());
+        let mut records = vec![TopicRecord { id, name, is_internal: topic.is_internal }.into()];
+        let brokers = candidates(image, topic.replication_factor().max(1));
+        let replication_factor = topic.replication_factor().clamp(1, brokers.len());
+        let placed = choose_replicas(
+            &brokers,
+            topic.partitions.len(),
+            replication_factor,
+            image.partition_count(),
+        );
+        let skipped = SKIPPED_EPOCHS.saturating_mul(self.restore_count());
+        for (index, (old, replicas)) in topic.partitions.iter().zip(placed).enumerate() {
+            let leader_epoch = LeaderEpoch(old.leader_epoch.0.saturating_add(skipped));
+            let new = PartitionRecord {
+                leader_epoch,
+                ..partition_record(image, id, index, replicas, false)
+            };
+            let log = self
+                .offsets
+                .get(index)
+                .filter(|_| &*topic.name == CONSUMER_OFFSETS)
+                .unwrap_or(&old.remote);
+            let pointer = RemoteLogRecord { topic_id: id, partition: new.partition, log: *log };
+            records.extend([new.into(), pointer.into()]);
+        }
+        records.extend(topic.configs.iter().map(|(name, value)| {
+            ConfigRecord {
+                target: ConfigTarget::Topic(id),
+                name: name.clone(),
+                value: Some(value.clone()),
+            }
+            .into()
+        }));
+        records
+    }
+}

@@ -1,0 +1,27 @@
+//! DescribeTiering (varve's own API): this broker's use of the bucket.
+
+use std::sync::Arc;
+
+use varve_protocol::messages::{DescribeTieringRequest, DescribeTieringResponse};
+
+use crate::broker::Broker;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::tiering::check_bucket;
+
+impl Handler for DescribeTieringRequest {
+    /// Each broker has its own credentials.
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let (url, image) = (broker.remote.url(), broker.metadata.image());
+        let test_failure = match url.as_ref().filter(|_| self.tests_bucket) {
+            Some(url) => context.remotely(check_bucket(broker, url)).await.err(),
+            None => None,
+        };
+        let topic = self.topic.and_then(|name| image.topic(&name)).filter(|it| it.is_tiered());
+        let partitions =
+            topic.into_iter().flat_map(|it| &it.partitions).map(|it| it.remote).collect();
+        let failures = broker.remote.failures();
+        DescribeTieringResponse { url, test_failure, failures, partitions, ..Default::default() }
+    }
+}

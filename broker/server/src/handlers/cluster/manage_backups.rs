@@ -1,0 +1,178 @@
+//! ManageBackups (varve's own API): describes, writes, verifies and restores backups.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use varve_controller::{ChangeError, RequestUploads, check_restore};
+use varve_metadata::topic_config::{
+    REMOTE_BACKUP_INTERVAL, REMOTE_COPY_DISABLE, REMOTE_UPLOAD_INTERVAL, REMOTE_URL, broker_config,
+};
+use varve_metadata::{BrokerIntent, MetadataImage, TopicImage};
+use varve_protocol::acl::{Operation, Resource};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::manage_backups::{BackupDescription, BackupTopic, action};
+use varve_protocol::messages::{ManageBackupsRequest, ManageBackupsResponse};
+use varve_protocol::release::ClusterVersion;
+use varve_protocol::vocabulary::{LeaderEpoch, PartitionIndex, TopicIdPartition};
+use varve_runtime::clock;
+use varve_tier::RemotePartition;
+
+use crate::broker::Broker;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::remote::Tier;
+use crate::security::{Caller, Principal};
+use crate::tiering::{BackupError, RestoreOrder, back_up_now, restore, verify};
+
+/// Below the timeouts of clients, and of forwarded requests.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl Handler for ManageBackupsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
+
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let performing =
+            tokio::time::timeout(RESPONSE_TIMEOUT, perform(broker, &context.gate.caller, self));
+        let result = context.remotely(performing).await.unwrap_or(Err(BackupError::TimedOut));
+        context
+            .note_error_or_none(result.as_ref().err().map_or(ErrorCode::None, BackupError::code));
+        result.unwrap_or_else(|error| ManageBackupsResponse {
+            error_code: error.code().code(),
+            error_message: Some(error.to_string()),
+            ..Default::default()
+        })
+    }
+}
+
+async fn perform(
+    broker: &Arc<Broker>,
+    caller: &Caller,
+    request: ManageBackupsRequest,
+) -> Result<ManageBackupsResponse, BackupError> {
+    let image = broker.metadata.committed();
+    if !broker.metadata.is_controller() {
+        return Err(ChangeError::NotController.into());
+    }
+    if image.cluster_version() < ClusterVersion::TIERING {
+        return Err(ChangeError::NeedsVersion(ClusterVersion::TIERING).into());
+    }
+    let writes = [action::PREVIEW, action::UPLOAD, action::WRITE].contains(&request.action);
+    let url = request
+        .url
+        .filter(|_| !writes)
+        .or_else(|| broker.remote.url())
+        .ok_or(BackupError::NoBucket)?;
+    let definition = broker_config(REMOTE_URL).expect("it is a setting");
+    let url = definition.normalise(&url).map_err(|it| BackupError::Refused(it.to_string()))?;
+    if writes && !image.bucket().problem.is_empty() {
+        return Err(BackupError::Refused(image.bucket().problem.clone()));
+    }
+
+    let open = || {
+        broker
+            .remote
+            .open_again(&url)
+            .map_err(|it| BackupError::Refused(format!("cannot use the URL: {it}")))
+    };
+    let backup = match request.action {
+        action::PREVIEW => describe_image(broker, &image),
+        action::UPLOAD => {
+            if image.bucket().owned_url != url {
+                back_up_now(broker).await?;
+            }
+            describe_image(broker, &broker.metadata.submit(RequestUploads).await?)
+        }
+        action::WRITE => {
+            back_up_now(broker).await?;
+            describe(broker, &*open()?, 0).await?.0
+        }
+        action::DESCRIBE => describe(broker, &*open()?, request.number).await?.0,
+        action::CHECK_RESTORE => {
+            let (backup, source) = describe(broker, &*open()?, request.number).await?;
+            check_restore(&image, &source)?;
+            let is_allowed =
+                |image| caller.decide(image, Operation::Alter, Resource::CLUSTER).is_allowed();
+            if caller.principal == Principal::Anonymous
+                && !source.security().acls.is_empty()
+                && !is_allowed(&source)
+                && !is_allowed(&image)
+            {
+                return Err(BackupError::LocksOut);
+            }
+            backup
+        }
+        action::RESTORE if request.number > 0 => {
+            let order =
+                RestoreOrder { number: request.number, ignores_damage: request.ignores_damage };
+            restore(broker, open()?, order).await?;
+            describe_image(broker, &broker.metadata.committed())
+        }
+        action::VERIFY => {
+            let name = TopicIdPartition {
+                topic_id: request.topic_id,
+                partition: PartitionIndex(request.partition),
+            };
+            let at = RemotePartition { name, leader_epoch: LeaderEpoch(-1), log: request.log };
+            let (broker, tier) = (Arc::clone(broker), open()?);
+            return Arc::clone(&tier).run(async move { verify(&broker, &tier, at).await }).await;
+        }
+        other => {
+            return Err(BackupError::Refused(format!(
+                "action {other} is unknown, or needs a number"
+            )));
+        }
+    };
+    Ok(ManageBackupsResponse { backup: BackupDescription { url, ..backup }, ..Default::default() })
+}
+
+async fn describe(
+    broker: &Broker,
+    tier: &Tier,
+    number: u64,
+) -> Result<(BackupDescription, MetadataImage), BackupError> {
+    let store = Arc::clone(&tier.store);
+    let reading = tier.run(async move {
+        let kept = store.kept_backups().await?;
+        let backup = store.choose_backup(number, &kept).await?;
+        let owner_id = match backup.number == *kept.end() {
+            true => backup.cluster_id.clone(),
+            false => store.choose_backup(0, &kept).await.unwrap_or_default().cluster_id,
+        };
+        Ok::<_, BackupError>((kept, backup.image()?, backup, owner_id))
+    });
+    let (kept, image, backup, owner_id) = reading.await?;
+    let description = BackupDescription {
+        number: backup.number,
+        owner_id,
+        copy_of: backup.copy_of,
+        oldest_number: *kept.start(),
+        newest_number: *kept.end(),
+        written_at_ms: backup.written_at.0,
+        age_ms: clock::wall().0.saturating_sub(backup.written_at.0),
+        ..describe_image(broker, &image)
+    };
+    Ok((description, image))
+}
+
+fn describe_image(broker: &Broker, image: &MetadataImage) -> BackupDescription {
+    let (layers, own) = (broker.metadata.layers(image), broker.metadata.committed());
+    let topic = |it: &Arc<TopicImage>| BackupTopic {
+        name: it.name.to_string(),
+        topic_id: it.id,
+        is_internal: it.is_internal,
+        is_tiered: it.is_tiered(),
+        is_upload_disabled: layers.topic_values(&it.configs).boolean(REMOTE_COPY_DISABLE),
+        replication_factor: i16::try_from(it.replication_factor()).unwrap_or(i16::MAX),
+        partitions: it.partitions.iter().map(|it| it.remote).collect(),
+    };
+    let count = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
+    BackupDescription {
+        cluster_id: image.cluster_id().to_owned(),
+        upload_interval_ms: layers.broker_integer(REMOTE_UPLOAD_INTERVAL),
+        backup_interval_ms: layers.broker_integer(REMOTE_BACKUP_INTERVAL),
+        user_count: count(image.security().users.len()),
+        acl_count: count(image.security().acls.len()),
+        broker_count: count(own.brokers().filter(|it| it.intent == BrokerIntent::Serve).count()),
+        topics: image.topics_by_name().into_iter().map(topic).collect(),
+        ..BackupDescription::default()
+    }
+}

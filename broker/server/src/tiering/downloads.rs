@@ -1,0 +1,122 @@
+//! Writes records from the bucket to local logs: for a leader that lacks them, and for a repair.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use varve_metadata::MetadataImage;
+use varve_partition::shard::{PartitionHandle, ReplicaAppendError, UploadedBatches};
+use varve_protocol::vocabulary::BrokerId;
+use varve_runtime::clock;
+use varve_tier::{Continuation, RemoteError, RemotePartition, Store};
+
+use crate::broker::Broker;
+use crate::remote::Tier;
+
+pub(super) const LOAD: &str = "load a partition from the bucket, which has no leader until then";
+pub(super) const REPAIR: &str = "repair corrupt records from the bucket";
+const REPAIR_INTERVAL: Duration = Duration::from_millis(250);
+const SYNC_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LoadError {
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
+    #[error(
+        "{0}; put the object back, or set unclean.leader.election.enable=true for the topic to continue without its records"
+    )]
+    Damaged(RemoteError),
+    #[error(transparent)]
+    Append(#[from] ReplicaAppendError),
+}
+
+/// Whether the metadata names this broker as the leader, but its log lacks uploaded records.
+pub(super) fn waits_for_load(
+    image: &MetadataImage,
+    handle: &PartitionHandle,
+    broker: BrokerId,
+) -> bool {
+    let (role, known) = (handle.role(), image.partition(&handle.partition()));
+    role.leader.is_none()
+        && known.is_some_and(|it| it.leader == Some(broker) && it.leader_epoch == role.leader_epoch)
+}
+
+/// Replaces the log by one that continues the uploaded records. `is_begun` says whether an earlier call for the
+/// same leader epoch has already replaced it. With `skips_damage`, it leaves out missing and corrupt objects.
+pub(super) async fn load(
+    store: &Store,
+    handle: &PartitionHandle,
+    at: &RemotePartition,
+    is_begun: &mut bool,
+    skips_damage: bool,
+) -> Result<(), LoadError> {
+    let skip = |error: RemoteError| match error.is_damage() {
+        true if skips_damage => {
+            tracing::error!(partition = %at.name, %error, "skipped damaged object, its records are lost");
+            Ok(())
+        }
+        true => Err(LoadError::Damaged(error)),
+        false => Err(error.into()),
+    };
+    let continuation = match store.continuation(at, clock::wall()).await {
+        Ok(continuation) => continuation,
+        Err(error) => skip(error).map(|()| Continuation::without_manifest(at))?,
+    };
+    loop {
+        let from = if *is_begun { handle.log_end() } else { at.log.first_loaded() };
+        let is_last = from >= at.log.end;
+        let downloaded = if is_last {
+            Ok((continuation.markers.clone(), from))
+        } else {
+            store.download(at, from).await
+        };
+        let batches = match downloaded {
+            Ok((batches, _)) => batches,
+            Err(error) => {
+                skip(error)?;
+                store.skip_segment(at, from).await?
+            }
+        };
+        // The shard keeps the batches in memory until their sync.
+        while *is_begun && handle.durable_end() < from && handle.leader_epoch() == at.leader_epoch {
+            tokio::time::sleep(SYNC_CHECK_INTERVAL).await;
+        }
+        let cleaned_end = (!*is_begun).then_some(continuation.cleaned_end);
+        let uploaded = UploadedBatches {
+            partition: at.name,
+            leader_epoch: at.leader_epoch,
+            cleaned_end,
+            batches,
+        };
+        let result = handle.append_uploaded(uploaded).await;
+        // A full disk may have taken only some of the markers.
+        *is_begun = result.is_ok() || (*is_begun && !is_last);
+        match result {
+            Ok(()) if !is_last => {}
+            Ok(()) | Err(ReplicaAppendError::NotFollower) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Offers the uploaded records to the repairs of this broker's logs, which also ask the other replicas. A copy is
+/// no source, because it has values that compaction has removed.
+pub(super) async fn repair_logs(broker: Arc<Broker>, tier: Arc<Tier>) {
+    loop {
+        tokio::time::sleep(REPAIR_INTERVAL).await;
+        if broker.metrics.storage.unreadable_logs.value() == 0 {
+            broker.remote.end(REPAIR);
+            continue;
+        }
+        for (name, offset) in broker.partitions.wanted_copies().await {
+            let Some(handle) = broker.partitions.get(&name) else { continue };
+            let at = handle.remote();
+            if at.log.contains(offset) && !at.log.lost().contains(&offset) {
+                let downloaded = tier.store.download(&at, offset).await;
+                broker.remote.note(REPAIR, downloaded.as_ref().map(drop));
+                if let Ok((batches, _)) = downloaded {
+                    handle.add_copies(offset, batches).await;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Restores a backup, on the controller of a new cluster.
+//!
+//! 1. It writes a new copy of the offsets topic, without members and without offsets beyond the restored ends. No
+//!    cluster deletes these objects while the backup is kept, because their version is higher than that in it.
+//! 2. It takes over the bucket, if the backup is still kept. It writes no backup of its own until the third step.
+//! 3. It commits the metadata in one entry. Each leader then continues the uploaded records (`downloads`).
+//!
+//! A failure in the first step leaves the bucket to its owner. All steps can be repeated.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use varve_controller::{Restore, check_restore};
+use varve_coordinator::LogRecord;
+use varve_coordinator::groups::Replay;
+use varve_coordinator::groups::records::CoordinatorRecord;
+use varve_metadata::CONSUMER_OFFSETS;
+use varve_metadata::record::BucketRecord;
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
+use varve_protocol::records::{BatchBuilder, Batches, Compression, NewRecord};
+use varve_protocol::vocabulary::{Offset, TimestampMs};
+use varve_runtime::clock;
+use varve_tier::{NewSegment, RemotePartition, Store, TierLimits};
+
+use super::error::BackupError;
+use crate::broker::Broker;
+use crate::coordinator::LoadedLog;
+use crate::metadata_log::MetadataHandle;
+use crate::remote::Tier;
+
+/// The partitions of the offsets topic that are in memory at once.
+const PARTITIONS_MAX: usize = 4;
+/// A batch ends after this many bytes, or those of a block.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RestoreOrder {
+    /// Of the backup.
+    pub(crate) number: u64,
+    /// Whether a partition of the offsets topic ends at its first damaged object.
+    pub(crate) ignores_damage: bool,
+}
+
+/// Succeeds at once if the cluster was restored from this backup. A restore continues if the result is dropped,
+/// and the next call waits for it.
+pub(crate) async fn restore(
+    broker: &Broker,
+    tier: Arc<Tier>,
+    order: RestoreOrder,
+) -> Result<(), BackupError> {
+    let is_restored = || {
+        let image = broker.metadata.committed();
+        image.bucket().restored_from == order.number && image.bucket().owned_url == tier.url
+    };
+    while !is_restored() {
+        let start = || {
+            let (metadata, own) = (broker.metadata.clone(), Arc::clone(&tier));
+            let limits = broker.remote.limits;
+            let running = tier.run(async move { run(&metadata, &own, &limits, order).await });
+            running.map(|it| it.map_err(|error| (error.code(), error.to_string()))).boxed().shared()
+        };
+        let running = broker.remote.restoring.lock().get_or_insert_with(start).clone();
+        let result = running.clone().await;
+        broker.remote.restoring.lock().take_if(|it| it.ptr_eq(&running));
+        result.map_err(|(code, message)| BackupError::Failed(code, message))?;
+    }
+    Ok(())
+}
+
+async fn run(
+    metadata: &MetadataHandle,
+    tier: &Tier,
+    limits: &TierLimits,
+    order: RestoreOrder,
+) -> Result<(), BackupError> {
+    let (store, image) = (&*tier.store, metadata.committed());
+    let source = store.choose_backup(order.number, &store.kept_backups().await?).await?.image()?;
+    check_restore(&image, &source)?;
+    store.probe().await?;
+
+    let topic = source.topic(CONSUMER_OFFSETS).into_iter();
+    let partitions = topic.flat_map(|it| it.topic_id_partitions().zip(&it.partitions));
+    let partitions: Vec<_> = partitions
+        .map(|(name, it)| RemotePartition { name, leader_epoch: it.leader_epoch, log: it.remote })
+        .collect();
+    let restored = &source;
+    let rewrites = stream::iter(partitions).map(|at| async move {
+        let records = read_offsets(store, &at, order).await?.into_restored(clock::wall(), restored);
+        write_offsets(store, &at, records, limits).await
+    });
+    let offsets = rewrites.buffered(PARTITIONS_MAX).try_collect().await?;
+
+    check_restore(&metadata.committed(), &source)?;
+    let backup = store.take_over(order.number, image.cluster_id()).await?;
+    tracing::info!(
+        backup = order.number,
+        former_cluster = source.cluster_id(),
+        "took over the bucket for a restore"
+    );
+    let bucket = BucketRecord {
+        sequence: backup.sequence,
+        owned_url: tier.url.clone(),
+        restored_from: order.number,
+        ..BucketRecord::default()
+    };
+    metadata.submit(Restore { source, bucket, offsets }).await??;
+    tracing::info!(backup = order.number, "restored the metadata of a backup");
+    Ok(())
+}
+
+async fn read_offsets(
+    store: &Store,
+    at: &RemotePartition,
+    order: RestoreOrder,
+) -> Result<Replay, BackupError> {
+    let (mut log, mut from) = (LoadedLog::<Replay>::default(), at.log.log_start);
+    while from < at.log.end {
+        let damage = match store.download(at, from).await {
+            Ok((batches, next)) => {
+                from = next;
+                let mut batches = Batches::new(batches).map(|it| it.map_err(|it| it.to_string()));
+                batches
+                    .try_for_each(|it| {
+                        log.apply(&it?, at.log.log_start).map_err(|it| it.to_string())
+                    })
+                    .err()
+            }
+            Err(error) if error.is_damage() => Some(error.to_string()),
+            Err(error) => return Err(error.into()),
+        };
+        match damage {
+            None => {}
+            Some(error) if order.ignores_damage => {
+                tracing::warn!(partition = %at.name, error, "skipped damaged offsets of groups");
+                break;
+            }
+            Some(error) => return Err(BackupError::DamagedOffsets(error)),
+        }
+    }
+    Ok(log.replay)
+}
+
+/// The records follow those of the old pointer, so that no offset is used twice.
+async fn write_offsets(
+    store: &Store,
+    old: &RemotePartition,
+    records: Vec<CoordinatorRecord>,
+    limits: &TierLimits,
+) -> Result<RemoteLog, BackupError> {
+    let (at, now) =
+        (RemotePartition { log: old.log.starting_at(old.log.end), ..*old }, clock::wall());
+    let mut records = records.into_iter().peekable();
+    if records.peek().is_none() {
+        return Ok(at.log);
+    }
+    let mut upload = store.replace_log(&at, now);
+    upload.mark_as_copy(Offset(0));
+    while records.peek().is_some() {
+        let (mut batches, mut end) = (Vec::new(), upload.end());
+        while batches.len() + BATCH_BYTES_MAX.min(limits.block_bytes_max)
+            <= limits.segment_bytes_max
+            && records.peek().is_some()
+        {
+            let mut builder = BatchBuilder::new(Compression::None);
+            builder.set_base_offset(end).set_leader_epoch(at.leader_epoch);
+            end = end
+                + fill(
+                    &mut builder,
+                    &mut records,
+                    BATCH_BYTES_MAX.min(limits.block_bytes_max),
+                    now,
+                );
+            batches.extend(builder.build().expect("it has a record"));
+        }
+        let segment =
+            NewSegment::build(Bytes::from(batches), upload.end(), &[], limits.block_bytes_max, now);
+        upload.add(Vec::from_iter(segment.expect("the batches are new"))).await?;
+    }
+    let end = upload.end();
+    Ok(upload.finish(end).await?)
+}
+
+/// Returns the number of records that it has added.
+fn fill(
+    builder: &mut BatchBuilder,
+    records: &mut impl Iterator<Item = CoordinatorRecord>,
+    bytes_max: usize,
+    timestamp: TimestampMs,
+) -> i64 {
+    let (mut count, mut size) = (0, 0);
+    while size < bytes_max
+        && let Some(record) = records.next()
+    {
+        let (key, value) = (record.encode_key(), record.encode_value());
+        let new = NewRecord { timestamp, key: Some(&key), value: value.as_deref(), headers: &[] };
+        builder.push(new).expect("it was in a batch before");
+        (count, size) = (count + 1, size + key.len() + value.map_or(0, |it| it.len()));
+    }
+    count
+}

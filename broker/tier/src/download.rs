@@ -1,0 +1,149 @@
+//! Reads remote logs from start to end, without the cache of blocks: for restores, repairs and verifications.
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::try_join_all;
+use varve_protocol::records::{
+    BatchBuilder, BatchHeader, Compression, EndTransactionMarker, NewRecord,
+    patch_base_offset_and_epoch,
+};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
+
+use crate::format::{SEGMENT, object_path};
+use crate::store::{RemoteError, RemotePartition, Store, retry};
+
+/// The blocks that one download requests in parallel.
+pub const DOWNLOAD_BLOCKS_MAX: usize = 8;
+
+/// What a leader needs to continue a remote log.
+#[derive(Debug)]
+pub struct Continuation {
+    /// The markers of the transactions that are open at the end, with the next offsets.
+    pub markers: Bytes,
+    /// See [`varve_storage::Log::cleaned_end`].
+    pub cleaned_end: Offset,
+}
+
+impl Continuation {
+    /// For a pointer whose manifest is lost. A batch without records takes the place of the markers.
+    #[must_use]
+    pub fn without_manifest(at: &RemotePartition) -> Self {
+        let markers =
+            (at.log.marker_count > 0).then(|| empty_batch(at.log.committed_end(), at.leader_epoch));
+        Self { markers: markers.unwrap_or_default(), cleaned_end: Offset(0) }
+    }
+}
+
+/// The result of checking one segment.
+#[derive(Debug)]
+pub struct Verified {
+    /// The end of the segment. That of the log if the list of segments is damaged.
+    pub end: Offset,
+    pub size_bytes: u64,
+    pub damage: Option<RemoteError>,
+}
+
+impl Store {
+    /// Returns the verified batches of the next blocks, from the one with `from` on, and the offset after them.
+    ///
+    /// # Errors
+    /// If an object is missing or corrupt, or a request fails, several times.
+    pub async fn download(
+        &self,
+        at: &RemotePartition,
+        from: Offset,
+    ) -> Result<(Bytes, Offset), RemoteError> {
+        let segment = retry(|| self.segments_from(at, from)).await?[0];
+        let index = retry(|| self.index(&at.name, &segment)).await?;
+        let blocks = &index.blocks[index.blocks.partition_point(|it| it.end <= from)..];
+        let blocks = &blocks[..blocks.len().min(DOWNLOAD_BLOCKS_MAX)];
+        let Some(last) = blocks.last().filter(|_| blocks[0].start <= from) else {
+            let path = object_path(&at.name, segment.id, SEGMENT);
+            return Err(RemoteError::corrupt(&path, format!("no block has offset {from}")));
+        };
+        let requests = blocks.iter().map(|it| retry(move || self.block(&at.name, segment.id, it)));
+        let mut batches = Bytes::from(try_join_all(requests.collect::<Vec<_>>()).await?.concat());
+        while let Ok(first) = BatchHeader::parse(&batches)
+            && first.next_offset() <= from
+        {
+            batches = batches.slice(first.size().min(batches.len())..);
+        }
+        Ok((batches, last.end))
+    }
+
+    /// The markers have the leader epoch of `at`.
+    ///
+    /// # Errors
+    /// If the manifest cannot be read.
+    pub async fn continuation(
+        &self,
+        at: &RemotePartition,
+        now: TimestampMs,
+    ) -> Result<Continuation, RemoteError> {
+        let (manifest, mut markers) = (self.manifest(at).await?, BytesMut::new());
+        for (it, offset) in manifest.open.iter().zip(at.log.end.0..) {
+            let marker = EndTransactionMarker { is_commit: it.is_commit, coordinator_epoch: 0 };
+            let batch = marker.to_batch(it.producer_id, it.producer_epoch, now);
+            let position = markers.len();
+            markers.extend_from_slice(&batch.expect("a marker is small"));
+            patch_base_offset_and_epoch(&mut markers[position..], Offset(offset), at.leader_epoch)
+                .expect("it is a whole batch");
+        }
+        Ok(Continuation { markers: markers.freeze(), cleaned_end: manifest.cleaned_end })
+    }
+
+    /// A batch without records that stands for the damaged segment with the offset `from`. If the list of segments
+    /// is damaged, it stands for all later ones too.
+    ///
+    /// # Errors
+    /// If a request fails several times.
+    pub async fn skip_segment(
+        &self,
+        at: &RemotePartition,
+        from: Offset,
+    ) -> Result<Bytes, RemoteError> {
+        let end = match retry(|| self.segments_from(at, from)).await {
+            Err(error) if error.is_damage() => at.log.end,
+            segments => segments?[0].end,
+        };
+        let epochs =
+            if end < at.log.end { self.manifest(at).await?.epochs.clone() } else { Vec::new() };
+        Ok(empty_batch(
+            end,
+            epochs.iter().rfind(|it| it.start < end).map_or(at.log.end_epoch, |it| it.epoch),
+        ))
+    }
+
+    /// Downloads and checks the whole segment with the offset `from`.
+    ///
+    /// # Errors
+    /// If a request fails several times. A missing or corrupt object is part of the result.
+    pub async fn verify_segment(
+        &self,
+        at: &RemotePartition,
+        mut from: Offset,
+    ) -> Result<Verified, RemoteError> {
+        let (mut end, mut size_bytes) = (at.log.end, 0);
+        let checking = async {
+            let segment = retry(|| self.segments_from(at, from)).await?[0];
+            (from, end) = (segment.start.max(at.log.log_start), segment.end);
+            while from < end {
+                let (batches, next) = self.download(at, from).await?;
+                (from, size_bytes) = (next, size_bytes + batches.len() as u64);
+            }
+            Ok::<(), RemoteError>(())
+        };
+        match checking.await.err() {
+            Some(error) if !error.is_damage() => Err(error),
+            damage => Ok(Verified { end, size_bytes, damage }),
+        }
+    }
+}
+
+/// A batch such as compaction leaves, with the offset before `end`.
+fn empty_batch(end: Offset, epoch: LeaderEpoch) -> Bytes {
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.set_base_offset(Offset(end.0 - 1)).set_leader_epoch(epoch);
+    builder.push(NewRecord::default()).expect("it is small");
+    let header = BatchHeader::parse(&builder.build().expect("it has a record")).expect("it is new");
+    Bytes::copy_from_slice(&header.without_records())
+}

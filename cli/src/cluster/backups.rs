@@ -1,0 +1,420 @@
+//! `varve cluster backup` and `varve cluster restore`.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use futures_util::stream::{self, StreamExt};
+use serde_json::{Value, json};
+use varve_client::backups::{BackupDamage, BackupDescription, BackupTopic};
+use varve_client::{Admin, BackupSource, ErrorCode, IsolationLevel, OffsetSpec, TopicPartition};
+use varve_inspect::ask_each;
+use varve_inspect::timestamp::readable;
+use varve_inspect::units::{plural, size, span};
+use varve_metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
+
+use crate::connection::ConnectionArgs;
+use crate::exit::CliError;
+use crate::output::{OutputArgs, confirm, print_json, print_note, print_text};
+use crate::progress::Progress;
+use crate::style::Style;
+use crate::table::Table;
+
+/// The partitions that are verified at once.
+const VERIFICATIONS_MAX: usize = 4;
+/// A restore is requested again so often while the controller is still at work.
+const TIMEOUTS_MAX: u32 = 90;
+/// After this time, a command says what it waits for.
+const NOTICE_DELAY: Duration = Duration::from_secs(4);
+/// A restore stops waiting for partitions after so many notices about a failure.
+const FAILURES_MAX: u32 = 3;
+/// The topics that a warning names.
+const NAMED_MAX: usize = 5;
+/// The exit code for a damaged backup, as for an unhealthy cluster.
+const DAMAGED: u8 = 10;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Upload everything that is acknowledged so far, and write a backup
+    Now {
+        /// How long to wait for the uploads, in seconds; an open transaction can delay them for 900
+        #[arg(long, value_name = "SECONDS", default_value_t = 1_000)]
+        wait: u32,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Show what a backup contains, and how old it is
+    Describe {
+        #[command(flatten)]
+        source: SourceArgs,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Download and check all objects of a backup; exit with 10 if one is missing or corrupt
+    Verify {
+        #[command(flatten)]
+        source: SourceArgs,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct SourceArgs {
+    /// Bucket, if it is not remote.storage.url of the cluster; the brokers need its credentials
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// Number of the backup [default: the newest]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
+    backup: Option<u64>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RestoreArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// Only print what would be restored
+    #[arg(long)]
+    dry_run: bool,
+    /// Continue if offsets of groups cannot be read; those groups get older offsets, or none
+    #[arg(long)]
+    ignore_damaged_offsets: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+}
+
+impl SourceArgs {
+    fn parse(&self) -> BackupSource {
+        BackupSource { url: self.url.clone(), number: self.backup }
+    }
+}
+
+pub(super) async fn run(
+    connection: &ConnectionArgs,
+    command: &BackupCommand,
+) -> Result<(), CliError> {
+    let admin = connection.admin().await?;
+    let (backup, output) = match command {
+        BackupCommand::Now { wait, output } => {
+            (back_up(&admin, Duration::from_secs((*wait).into())).await?, output)
+        }
+        BackupCommand::Describe { source, output } => {
+            (admin.describe_backup(&source.parse()).await?, output)
+        }
+        BackupCommand::Verify { source, output } => {
+            return verify(&admin, &source.parse(), output).await;
+        }
+    };
+    if output.is_json() {
+        return print_json(&to_json(&backup));
+    }
+    print_text(&describe(&backup, None))?;
+    left_out(&backup).iter().for_each(|it| print_note(&format!("warning: {it}")));
+    Ok(())
+}
+
+async fn back_up(admin: &Admin, timeout: Duration) -> Result<BackupDescription, CliError> {
+    let mut writing = std::pin::pin!(admin.back_up(timeout));
+    let written = match tokio::time::timeout(NOTICE_DELAY, &mut writing).await {
+        Ok(written) => written,
+        Err(_) => {
+            let cause = first_failure(admin).await;
+            print_note(&format!(
+                "still waiting: {}",
+                cause
+                    .as_deref()
+                    .unwrap_or("for uploads, or for the transactions in varve txn list")
+            ));
+            writing.await
+        }
+    };
+    written.map_err(|error| {
+        match (error.code(), error.context().and_then(|it| it.topic.clone().zip(it.partition))) {
+            (Some(ErrorCode::TopicAuthorizationFailed), _) => {
+                CliError::from(error).help("this command needs the right Describe on all topics")
+            }
+            (_, Some((topic, partition))) => CliError::from(error)
+                .help(format!("varve why partition {topic}/{partition} names the cause")),
+            _ => error.into(),
+        }
+    })
+}
+
+/// What some broker fails to do with the bucket.
+async fn first_failure(admin: &Admin) -> Option<String> {
+    let brokers: Vec<_> =
+        admin.describe_cluster().await.ok()?.brokers.iter().map(|it| it.id).collect();
+    let described = ask_each(&brokers, |id| admin.describe_tiering(Some(id), None, false)).await;
+    described.iter().find_map(|(id, it)| Some(format!("broker {id} {}", it.failures.first()?)))
+}
+
+fn topics(backup: &BackupDescription, broker_count: Option<i32>) -> Table {
+    let mut table = Table::new(["TOPIC", "PARTITIONS", "REPLICAS", "TIERED", "OFFSETS", "BYTES"]);
+    for topic in backup.topics.iter().filter(|it| it.name != TRANSACTION_STATE) {
+        let replicas = i32::from(topic.replication_factor).min(broker_count.unwrap_or(i32::MAX));
+        let offsets: i64 = topic.partitions.iter().map(|it| it.end.0 - it.log_start.0).sum();
+        table.row([
+            topic.name.clone().into(),
+            topic.partitions.len().into(),
+            replicas.into(),
+            if topic.is_tiered { "yes" } else { "no" }.into(),
+            offsets.into(),
+            size_of(topic).cast_signed().into(),
+        ]);
+    }
+    table
+}
+
+fn size_of(topic: &BackupTopic) -> u64 {
+    topic.partitions.iter().map(|it| it.size_bytes).sum()
+}
+
+fn to_json(backup: &BackupDescription) -> Value {
+    json!({
+        "backup": backup.number,
+        "oldest_backup": backup.oldest_number,
+        "newest_backup": backup.newest_number,
+        "url": backup.url,
+        "cluster_id": backup.cluster_id,
+        "written_at_ms": backup.written_at_ms,
+        "users": backup.user_count,
+        "acls": backup.acl_count,
+        "topics": topics(backup, None).json(),
+    })
+}
+
+fn describe(backup: &BackupDescription, broker_count: Option<i32>) -> String {
+    let BackupDescription {
+        number,
+        oldest_number,
+        newest_number,
+        url,
+        cluster_id,
+        user_count,
+        acl_count,
+        ..
+    } = backup;
+    let origin = if backup.copy_of > 0 {
+        format!(", a copy of {} that a restore has made", backup.copy_of)
+    } else {
+        String::new()
+    };
+    format!(
+        "BACKUP   {number}{origin} (kept: {oldest_number} to {newest_number})\nBUCKET   {url}\nCLUSTER  {cluster_id}\n\
+         WRITTEN  {}, {} ago\nUSERS    {user_count}\nACLS     {acl_count}\n\n{}",
+        readable(backup.written_at_ms),
+        span(backup.age_ms.max(0)),
+        topics(backup, broker_count).text(Style::of_stdout()),
+    )
+}
+
+/// What a restore of this backup lacks.
+fn left_out(backup: &BackupDescription) -> Vec<String> {
+    let about = |text: &str, is_affected: fn(&BackupTopic) -> bool| {
+        let names: Vec<_> =
+            backup.topics.iter().filter(|it| is_affected(it)).map(|it| it.name.as_str()).collect();
+        let more = if names.len() > NAMED_MAX {
+            format!(" and {} more", names.len() - NAMED_MAX)
+        } else {
+            String::new()
+        };
+        (!names.is_empty())
+            .then(|| format!("{text}: {}{more}", names[..names.len().min(NAMED_MAX)].join(", ")))
+    };
+    let warnings = [
+        about("the backup has no records of topics without remote.storage.enable=true", |it| {
+            !it.is_tiered && !it.is_internal
+        }),
+        about("the backup has no offsets of groups, because this topic is not tiered", |it| {
+            !it.is_tiered && it.name == CONSUMER_OFFSETS
+        }),
+        about(
+            "the backup lacks the newer records of topics with remote.log.copy.disable=true",
+            |it| it.is_tiered && it.is_upload_disabled,
+        ),
+        about("objects of these topics are missing or corrupt", |it| {
+            it.partitions.iter().any(|it| !it.lost().is_empty())
+        }),
+    ];
+    warnings.into_iter().flatten().collect()
+}
+
+async fn verify(admin: &Admin, source: &BackupSource, output: &OutputArgs) -> Result<(), CliError> {
+    let backup = admin.describe_backup(source).await?;
+    let (progress, total) =
+        (Progress::of_bytes("verifying"), backup.topics.iter().map(size_of).sum());
+    progress.set_left(total);
+    let partitions = backup
+        .topics
+        .iter()
+        .flat_map(|topic| (0..).zip(&topic.partitions).map(move |(index, _)| (topic, index)));
+    let checks = stream::iter(partitions).map(async |(topic, index)| {
+        (
+            topic,
+            index,
+            admin.verify_backup(&backup, topic, index, |bytes| progress.add(bytes)).await,
+        )
+    });
+    let mut table = Table::new(["TOPIC", "PARTITION", "FIRST-OFFSET", "LAST-OFFSET", "PROBLEM"]);
+    let (checks, mut count) = (checks.buffered(VERIFICATIONS_MAX).collect::<Vec<_>>().await, 0);
+    progress.finish();
+    // The cluster deletes the objects of a backup that has expired during a long check.
+    let newest = admin.describe_backup(&BackupSource { number: None, ..source.clone() }).await;
+    let newest = newest.ok().filter(|it| it.oldest_number > backup.number);
+    for (topic, index, result) in checks {
+        let is_kept = |damage: &BackupDamage| {
+            let old = topic.partitions[index as usize];
+            newest.as_ref().is_none_or(|it| {
+                let now = it
+                    .topics
+                    .iter()
+                    .find(|it| it.topic_id == topic.topic_id)
+                    .and_then(|it| it.partitions.get(index as usize));
+                now.is_some_and(|it| it.replaced_at == old.replaced_at && it.log_start < damage.end)
+            })
+        };
+        for BackupDamage { start, end, reason } in result?.into_iter().filter(is_kept) {
+            table.row([
+                topic.name.clone().into(),
+                index.into(),
+                start.0.into(),
+                (end.0 - 1).into(),
+                reason.into(),
+            ]);
+            count += 1;
+        }
+    }
+    if output.is_json() {
+        print_json(&json!({ "backup": backup.number, "bytes": total, "damage": table.json() }))?;
+    } else if count == 0 {
+        print_text(&format!("backup {} is intact: {} of records", backup.number, size(total)))?;
+    } else {
+        print_text(&table.text(Style::of_stdout()))?;
+        print_note(&format!(
+            "backup {} has {}; the chapter Tiered storage lists the remedies",
+            backup.number,
+            plural(count, "damaged range")
+        ));
+    }
+    if count == 0 { Ok(()) } else { Err(CliError::reported(DAMAGED)) }
+}
+
+pub(super) async fn restore(
+    connection: &ConnectionArgs,
+    arguments: &RestoreArgs,
+) -> Result<(), CliError> {
+    let admin = connection.admin().await?;
+    let backup = admin.plan_restore(&arguments.source.parse()).await?;
+    let notes: String = consequences(&backup).iter().map(|it| format!("\n- {it}")).collect();
+    print_text(&format!(
+        "{}\n\nBefore you restore:{notes}",
+        describe(&backup, Some(backup.broker_count))
+    ))?;
+    if arguments.dry_run {
+        return Ok(());
+    }
+    confirm(
+        &format!("Restore backup {}, and take over its bucket?", backup.number),
+        arguments.yes,
+        true,
+    )?;
+    let mut timeouts = 0;
+    while let Err(error) = admin.restore(&backup, arguments.ignore_damaged_offsets).await {
+        timeouts += 1;
+        if error.code() != Some(ErrorCode::RequestTimedOut) || timeouts == TIMEOUTS_MAX {
+            return Err(CliError::from(error).help(
+                "check with varve topic list whether the topics exist; if not, repeat the command",
+            ));
+        }
+        print_note(&format!("still waiting: {error}"));
+    }
+    if arguments.ignore_damaged_offsets {
+        print_note(
+            "the log of the controller names damaged offsets; check your groups with varve group describe",
+        );
+    }
+    print_note(
+        "the metadata is restored; waiting for the partitions, which continue to load if you interrupt this",
+    );
+    wait_for_leaders(&admin, &backup).await?;
+    print_text(&format!("restored backup {}; all partitions are available", backup.number))
+}
+
+fn consequences(backup: &BackupDescription) -> Vec<String> {
+    let mut notes = vec![
+        format!(
+            "Everything after the backup is lost. Unless varve cluster backup now has written it, so are up to {} of \
+             records before it, and more if uploads were behind.",
+            span(backup.upload_interval_ms)
+        ),
+        "Transactions are not atomic across a restore: one partition can have their records, and another one not.".to_owned(),
+        "Clients must start again. Groups resume at their offsets in the backup, at most at the restored ends.".to_owned(),
+        "Retention applies at once, and deletes records that have become too old. Set log.cleanup.paused=true first to keep them.".to_owned(),
+    ];
+    let content = if backup.copy_of > 0 { backup.copy_of + 1 } else { backup.number };
+    if content < backup.newest_number {
+        notes.push("Other backups have newer data, which is deleted from the bucket later. --backup chooses one.".to_owned());
+    }
+    if backup.age_ms < 2 * backup.backup_interval_ms
+        || backup.number < backup.newest_number
+        || backup.copy_of > 0
+    {
+        notes.push(format!(
+            "Cluster {} owns the bucket. If it still runs, stop it: it loses the bucket, and with it its older records.",
+            if backup.owner_id.is_empty() { &backup.cluster_id } else { &backup.owner_id }
+        ));
+    }
+    if backup.topics.iter().any(|it| i32::from(it.replication_factor) > backup.broker_count) {
+        notes.push(format!(
+            "Topics get fewer replicas than they had, because this cluster has only {}. Lower min.insync.replicas where it is higher, or producers wait.",
+            plural(backup.broker_count, "broker")
+        ));
+    }
+    notes.extend(
+        left_out(backup).iter().map(|it| format!("{}{}.", it[..1].to_uppercase(), &it[1..])),
+    );
+    notes
+}
+
+/// Fails if a broker keeps failing to load a partition.
+async fn wait_for_leaders(admin: &Admin, backup: &BackupDescription) -> Result<(), CliError> {
+    let topics = backup.topics.iter().filter(|it| it.name != TRANSACTION_STATE);
+    let partitions = topics.flat_map(|it| {
+        (0..).zip(&it.partitions).map(|(index, _)| TopicPartition::new(&it.name, index))
+    });
+    let wanted: Vec<_> = partitions.map(|it| (it, OffsetSpec::Latest)).collect();
+    let mut listing = std::pin::pin!(async {
+        loop {
+            let listed = admin.list_offsets(&wanted, IsolationLevel::ReadUncommitted).await?;
+            let mut errors = listed.into_iter().filter_map(|(_, result)| result.err()).peekable();
+            if errors.peek().is_none() {
+                return Ok(());
+            }
+            // The restored ACLs apply to this user too.
+            if let Some(error) =
+                errors.find(|it| it.code() == Some(ErrorCode::TopicAuthorizationFailed))
+            {
+                return Err(CliError::from(error)
+                    .help("the restore is complete, but this user cannot check it"));
+            }
+            tokio::time::sleep(NOTICE_DELAY / 4).await;
+        }
+    });
+    let mut failures = 0;
+    loop {
+        if let Ok(result) = tokio::time::timeout(NOTICE_DELAY, &mut listing).await {
+            return result;
+        }
+        let failure = first_failure(admin).await;
+        failures = if failure.is_some() { failures + 1 } else { 0 };
+        match failure {
+            Some(failure) if failures == FAILURES_MAX => {
+                return Err(CliError::failed(failure).help(
+                    "the metadata is restored, and the partitions load when the cause is gone",
+                ));
+            }
+            Some(failure) if failures == 1 => print_note(&format!("still waiting: {failure}")),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! The backups of a varve cluster, and its use of the bucket.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
+use varve_protocol::messages::manage_backups::{
+    BackupDamage, BackupDescription, BackupTopic, action,
+};
+use varve_protocol::messages::{
+    DescribeTieringRequest, DescribeTieringResponse, ManageBackupsRequest, ManageBackupsResponse,
+};
+use varve_protocol::vocabulary::{Offset, TopicId};
+
+use super::call::{ResponseOutcome, again_or, check, rejected};
+use super::{Admin, OffsetSpec};
+use crate::error::{AdminError, ErrorContext};
+use crate::net::Target;
+use crate::{IsolationLevel, TopicPartition, clock};
+
+const BACK_UP: &str = "writing a backup";
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Names a backup. The default is the newest one in the bucket of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupSource {
+    /// The bucket, as in `remote.storage.url`. The controller opens it with its own credentials.
+    pub url: Option<String>,
+    /// The number of the backup.
+    pub number: Option<u64>,
+}
+
+impl BackupSource {
+    fn request(&self, action: i8) -> ManageBackupsRequest {
+        ManageBackupsRequest {
+            action,
+            url: self.url.clone(),
+            number: self.number.unwrap_or(0),
+            ..Default::default()
+        }
+    }
+}
+
+impl Admin {
+    /// Describes a backup.
+    ///
+    /// # Errors
+    /// The bucket has no such backup or cannot be read, or a failed request. Apache Kafka does not have it.
+    pub async fn describe_backup(
+        &self,
+        source: &BackupSource,
+    ) -> Result<BackupDescription, AdminError> {
+        Ok(self.manage("describing the backup", source.request(action::DESCRIBE)).await?.backup)
+    }
+
+    /// Waits until the bucket has all records of tiered topics and all group offsets that were acknowledged before
+    /// this call. Then writes a backup, and describes it. Topics with `remote.log.copy.disable` do not count.
+    /// It needs `Alter` on the cluster, and `Describe` on all topics.
+    ///
+    /// # Errors
+    /// `REQUEST_TIMED_OUT`, with a partition that is not uploaded within `timeout`; the backup is then written without
+    /// its newer records. The cluster has no bucket, a
+    /// partition has no leader, or a failed request.
+    pub async fn back_up(&self, timeout: Duration) -> Result<BackupDescription, AdminError> {
+        let (source, deadline) = (BackupSource::default(), clock::now() + timeout);
+        // The first request tiers the offsets of groups. The second one follows the listing, so it covers all ends.
+        let ends = self
+            .uploaded_ends(&self.manage(BACK_UP, source.request(action::UPLOAD)).await?.backup)
+            .await?;
+        let mut present = self.manage(BACK_UP, source.request(action::UPLOAD)).await?.backup;
+        while let Some((topic, partition, uploaded, end)) = first_behind(&present, &ends) {
+            if clock::now() >= deadline {
+                let number =
+                    self.manage(BACK_UP, source.request(action::WRITE)).await?.backup.number;
+                let message = format!(
+                    "backup {number} is incomplete: a partition ends at offset {uploaded} instead of {end}; an open transaction, a slow bucket or \
+                     a broker that cannot use it holds up the upload"
+                );
+                let context = ErrorContext {
+                    topic: Some(topic.to_owned()),
+                    partition: Some(partition),
+                    ..Default::default()
+                };
+                return Err(rejected(BACK_UP, ErrorCode::RequestTimedOut, Some(&message), context));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            present = self.manage(BACK_UP, source.request(action::PREVIEW)).await?.backup;
+        }
+        Ok(self.manage(BACK_UP, source.request(action::WRITE)).await?.backup)
+    }
+
+    /// The ends of all partitions that are uploaded.
+    async fn uploaded_ends(&self, present: &BackupDescription) -> Result<Ends, AdminError> {
+        let partitions = || {
+            let topics = present.topics.iter().filter(|it| is_uploaded(it));
+            topics.flat_map(|topic| {
+                (0..).zip(&topic.partitions).map(move |(index, _)| (topic, index))
+            })
+        };
+        let wanted: Vec<_> = partitions()
+            .map(|(topic, index)| (TopicPartition::new(&topic.name, index), OffsetSpec::Latest))
+            .collect();
+        let listed = self.list_offsets(&wanted, IsolationLevel::ReadUncommitted).await?;
+        partitions()
+            .zip(listed)
+            .map(|((topic, index), (_, it))| Ok(((topic.topic_id, index), Offset(it?.offset))))
+            .collect()
+    }
+
+    /// Lets the controller download and check all objects of one partition in `backup`. Returns the damaged
+    /// offsets, and passes the size of each checked part to `on_progress`.
+    ///
+    /// # Errors
+    /// The bucket cannot be read, or a failed request.
+    pub async fn verify_backup(
+        &self,
+        backup: &BackupDescription,
+        topic: &BackupTopic,
+        partition: i32,
+        mut on_progress: impl FnMut(u64),
+    ) -> Result<Vec<BackupDamage>, AdminError> {
+        let known = usize::try_from(partition).ok().and_then(|it| topic.partitions.get(it));
+        let (mut log, mut damage) = (known.copied().unwrap_or_default(), Vec::new());
+        while log.has_records() {
+            let (url, topic_id) = (Some(backup.url.clone()), topic.topic_id);
+            let request = ManageBackupsRequest {
+                action: action::VERIFY,
+                url,
+                topic_id,
+                partition,
+                log,
+                ..Default::default()
+            };
+            let response = self.manage("verifying the backup", request).await?;
+            on_progress(response.verified_bytes);
+            damage.extend(response.damage);
+            log = RemoteLog { log_start: response.next_offset, ..log };
+        }
+        Ok(damage)
+    }
+
+    /// Describes the backup that [`Self::restore`] would restore. Changes nothing.
+    ///
+    /// # Errors
+    /// As for [`Self::describe_backup`], or why this cluster cannot restore it.
+    pub async fn plan_restore(
+        &self,
+        source: &BackupSource,
+    ) -> Result<BackupDescription, AdminError> {
+        Ok(self.manage("planning the restore", source.request(action::CHECK_RESTORE)).await?.backup)
+    }
+
+    /// Takes over the bucket, and gives this empty cluster the topics, settings, users, ACLs and group offsets of a
+    /// backup. The metadata is durable on return. A partition serves once its leader has loaded what it needs.
+    /// With `ignores_damaged_offsets`, group offsets that cannot be read are older or missing afterwards.
+    ///
+    /// # Errors
+    /// As for [`Self::plan_restore`]. The call can be repeated. After `REQUEST_TIMED_OUT`, the restore continues.
+    pub async fn restore(
+        &self,
+        backup: &BackupDescription,
+        ignores_damaged_offsets: bool,
+    ) -> Result<(), AdminError> {
+        let source = BackupSource { url: Some(backup.url.clone()), number: Some(backup.number) };
+        let request = ManageBackupsRequest {
+            ignores_damage: ignores_damaged_offsets,
+            ..source.request(action::RESTORE)
+        };
+        self.manage("restoring the backup", request).await.map(drop)
+    }
+
+    /// A broker's use of the bucket, and what the bucket has of a `topic`. With `tests_bucket`, the broker first
+    /// writes, reads and deletes an object.
+    ///
+    /// # Errors
+    /// The broker's rejection, or a failed request. Apache Kafka does not have this request.
+    pub async fn describe_tiering(
+        &self,
+        broker: Option<i32>,
+        topic: Option<&str>,
+        tests_bucket: bool,
+    ) -> Result<DescribeTieringResponse, AdminError> {
+        const WHAT: &str = "describing the use of the bucket";
+        let request =
+            |_version| DescribeTieringRequest { topic: topic.map(str::to_owned), tests_bucket };
+        self.call(WHAT, broker.map_or(Target::Any, Target::Broker), request, |response, _| {
+            check(
+                WHAT,
+                response.error_code,
+                response.error_message.as_deref(),
+                ErrorContext::default(),
+            )?;
+            Ok(ResponseOutcome::Done(response))
+        })
+        .await
+    }
+
+    async fn manage(
+        &self,
+        what: &'static str,
+        request: ManageBackupsRequest,
+    ) -> Result<ManageBackupsResponse, AdminError> {
+        self.call(
+            what,
+            Target::Controller,
+            |_version| request.clone(),
+            |response, _| match check(
+                what,
+                response.error_code,
+                response.error_message.as_deref(),
+                ErrorContext::default(),
+            ) {
+                Ok(()) => Ok(ResponseOutcome::Done(response)),
+                Err(error) => again_or(error, response.error_code),
+            },
+        )
+        .await
+    }
+}
+
+type Ends = BTreeMap<(TopicId, i32), Offset>;
+
+fn is_uploaded(topic: &BackupTopic) -> bool {
+    topic.is_tiered && !topic.is_upload_disabled
+}
+
+/// The topic, the partition, the end in the bucket, and the wanted end.
+fn first_behind<'a>(
+    present: &'a BackupDescription,
+    ends: &Ends,
+) -> Option<(&'a str, i32, Offset, Offset)> {
+    present.topics.iter().filter(|it| is_uploaded(it)).find_map(|topic| {
+        (0..).zip(&topic.partitions).find_map(|(index, log)| {
+            let end = *ends.get(&(topic.topic_id, index))?;
+            (log.end < end).then_some((topic.name.as_str(), index, log.end, end))
+        })
+    })
+}

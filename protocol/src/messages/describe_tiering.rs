@@ -1,0 +1,29 @@
+//! DescribeTiering (API key 31008, varve's own). Describes one broker's use of the bucket.
+
+use super::commit_remote_logs::RemoteLog;
+use crate::codec::message;
+
+message! {
+    /// The broker that receives it responds.
+    pub struct DescribeTieringRequest, versions 0..=0, flexible 0 {
+        /// The topic whose pointers are wanted.
+        topic: Option<String> = None, 0..;
+        /// Whether the broker writes, reads, lists and deletes an object first.
+        tests_bucket: bool = false, 0..;
+    }
+
+    /// The response to [`DescribeTieringRequest`].
+    pub struct DescribeTieringResponse, versions 0..=0, flexible 0 {
+        throttle_time_ms: i32 = 0, 0..;
+        error_code: i16 = 0, 0..;
+        error_message: Option<String> = None, 0..;
+        /// `None` if the cluster has no bucket.
+        url: Option<String> = None, 0..;
+        /// Why the test has failed.
+        test_failure: Option<String> = None, 0..;
+        /// What this broker fails to do with the bucket, and why.
+        failures: Vec<String> = Vec::new(), 0..;
+        /// One for each partition of the topic. Empty unless it is tiered.
+        partitions: Vec<RemoteLog> = Vec::new(), 0..;
+    }
+}

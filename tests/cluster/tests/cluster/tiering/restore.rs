@@ -1,0 +1,340 @@
+//! Backups, compacted topics and restores. The simulator covers their combinations with faults.
+
+use varve_client::acl::{Acl, AclFilter, Operation, Permission, Resource};
+use varve_client::{BackupSource, CommittedOffset, Secret};
+
+use super::*;
+
+const GROUP: &str = "billing";
+const OFF: [(&str, &str); 2] =
+    [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")];
+
+impl Scene {
+    /// A new cluster with the present objects of this one's bucket, and without its URL.
+    async fn successor(&self, brokers: i32) -> Self {
+        Self::start(builder().brokers(brokers).seed(2).bucket(self.cluster.bucket().copy())).await
+    }
+
+    async fn restore(&self, number: Option<u64>, ignores_damage: bool) -> Result<(), String> {
+        let plan =
+            self.admin.plan_restore(&BackupSource { url: Some(URL.to_owned()), number }).await;
+        self.admin
+            .restore(&plan.map_err(|it| it.to_string())?, ignores_damage)
+            .await
+            .map_err(|it| it.to_string())
+    }
+
+    async fn commit(&self, at: TopicPartition, offset: i64) {
+        self.admin
+            .alter_group_offsets(GROUP, &[(at, CommittedOffset::new(offset))])
+            .await
+            .unwrap()
+            .remove(0)
+            .1
+            .unwrap();
+    }
+
+    async fn committed(&self, at: TopicPartition) -> Option<i64> {
+        self.admin
+            .list_group_offsets(GROUP, Some(&[at]))
+            .await
+            .unwrap()
+            .remove(0)
+            .1
+            .unwrap()
+            .map(|it| it.offset)
+    }
+
+    /// Only requested uploads and backups take place afterwards.
+    async fn slow_down(&self) {
+        let intervals =
+            [("remote.upload.interval.ms", "3600000"), ("remote.backup.interval.ms", "3600000")];
+        self.set(ConfigResource::Cluster, &intervals).await.unwrap();
+    }
+
+    async fn back_up(&self) -> u64 {
+        self.admin.back_up(60 * SECOND).await.unwrap().number
+    }
+
+    async fn send_keyed(&self, numbers: std::ops::Range<i64>) {
+        let producer = self.client.producer().build().await.unwrap();
+        for number in numbers {
+            producer.send(record(number).key((number % 5).to_string())).await.unwrap();
+        }
+    }
+
+    async fn damaged_offsets(&self) -> Vec<(i64, i64)> {
+        let backup = self.admin.describe_backup(&BackupSource::default()).await.unwrap();
+        let topic = backup.topics.iter().find(|it| it.name == TOPIC).unwrap();
+        let damage = self.admin.verify_backup(&backup, topic, 0, drop).await.unwrap();
+        damage.iter().map(|it| (it.start.0, it.end.0)).collect()
+    }
+}
+
+#[test]
+fn a_restore_has_all_that_was_acknowledged_before_the_backup() {
+    check(&[("local.retention.ms", "-2"), ("retention.ms", "123456789")], async |old| {
+        old.slow_down().await;
+        old.admin.set_password("alice", &Secret::new("wonderland")).await.unwrap();
+        old.admin.create_topic(NewTopic::new("plain").partitions(1)).await.unwrap();
+        old.send(0..60).await;
+        old.commit(at(), 42).await;
+        old.commit(TopicPartition::new("plain", 0), 9).await;
+        old.back_up().await;
+        old.send(60..70).await;
+        for brokers in [1, 2, 5] {
+            let new = old.successor(brokers).await;
+            // A client that comes too early creates the offsets topic.
+            assert_eq!(new.admin.list_group_offsets(GROUP, None).await.unwrap().len(), 0);
+            new.restore(None, false).await.unwrap();
+            new.send(70..75).await;
+            assert_eq!(new.read().await, [numbers(0..60), numbers(70..75)].concat());
+            assert_eq!(new.committed(at()).await, Some(42));
+            assert_eq!(new.committed(TopicPartition::new("plain", 0)).await, Some(0));
+            assert_eq!(new.admin.list_users().await.unwrap()[0].name, "alice");
+            let image = new.cluster.newest_image().unwrap();
+            let topic = image.topic(TOPIC).unwrap();
+            assert_eq!(
+                (topic.replication_factor(), &*topic.configs["retention.ms"]),
+                (brokers.min(3) as usize, "123456789")
+            );
+            assert!(new.restore(None, false).await.unwrap_err().contains("already used a bucket"));
+
+            new.commit(at(), 63).await;
+            new.back_up().await;
+            let third = new.successor(3).await;
+            third.restore(None, false).await.unwrap();
+            assert_eq!((third.read().await.len(), third.committed(at()).await), (65, Some(63)));
+        }
+    });
+}
+
+#[test]
+fn a_share_group_continues_after_a_restore() {
+    check(&[], async |old| {
+        crate::configure_group(&old.client, "mailers", &[("share.auto.offset.reset", "earliest")])
+            .await;
+        old.send(0..10).await;
+        let queue = old.client.share_consumer("mailers").subscribe([TOPIC]).build().await.unwrap();
+        for _ in 0..4 {
+            queue.recv().await.unwrap().unwrap().accept().await.unwrap();
+        }
+        old.back_up().await;
+        let new = old.successor(3).await;
+        new.restore(None, false).await.unwrap();
+        let queue = new.client.share_consumer("mailers").subscribe([TOPIC]).build().await.unwrap();
+        assert_eq!(timeout(20 * SECOND, queue.recv()).await.unwrap().unwrap().unwrap().offset, 4);
+    });
+}
+
+#[test]
+fn a_compacted_topic_stays_on_its_replicas_and_its_copy_stays_small() {
+    check(&OFF, async |old| {
+        old.compact().await;
+        old.set_topic(&[("remote.storage.enable", "true")]).await.unwrap();
+        for round in 0..20 {
+            old.send_keyed(round * 20..round * 20 + 20).await;
+            sleep(2 * SECOND).await;
+        }
+        let backup = old.admin.back_up(60 * SECOND).await.unwrap();
+        let size_bytes =
+            backup.topics.iter().find(|it| it.name == TOPIC).unwrap().partitions[0].size_bytes;
+        assert!(size_bytes < 12_000, "{size_bytes} of 108000 bytes");
+        let new = old.successor(3).await;
+        new.restore(None, false).await.unwrap();
+        assert!(new.read().await.ends_with(&numbers(395..400)));
+        for it in [old, &new] {
+            it.cluster.bucket().set_faults(DOWN);
+            it.fail_over().await;
+            assert!(it.read().await.ends_with(&numbers(395..400)));
+        }
+    });
+}
+
+#[test]
+fn an_unclean_leader_of_a_compacted_partition_loads_the_copy() {
+    check(&OFF, async |it| {
+        it.compact().await;
+        it.set_topic(&[
+            ("remote.storage.enable", "true"),
+            ("unclean.leader.election.enable", "true"),
+            ("min.insync.replicas", "1"),
+        ])
+        .await
+        .unwrap();
+        it.move_to(&[4, 3]).await;
+        it.send_keyed(0..10).await;
+        it.cluster.crash(BrokerId(3));
+        it.send_keyed(10..60).await;
+        sleep(5 * SECOND).await;
+        it.cluster.crash(BrokerId(4));
+        it.cluster.restart(BrokerId(3));
+        sleep(20 * SECOND).await;
+        assert!(it.read().await.ends_with(&numbers(55..60)));
+    });
+}
+
+#[test]
+fn an_older_backup_brings_a_deleted_topic_back_and_ends_the_former_cluster() {
+    check(&[], async |old| {
+        old.slow_down().await;
+        old.send(0..20).await;
+        let number = old.back_up().await;
+        old.admin.delete_topic(TOPIC).await.unwrap();
+        old.back_up().await;
+        let new = Scene::start(builder().seed(2).bucket(old.cluster.bucket().clone())).await;
+        assert!(new.restore(Some(number + 9), false).await.unwrap_err().contains("is not kept"));
+        new.restore(Some(number), false).await.unwrap();
+        for _ in 0..9 {
+            new.back_up().await;
+            assert!(old.admin.back_up(SECOND).await.is_err());
+        }
+        assert_eq!(new.read().await, numbers(0..20));
+    });
+}
+
+#[test]
+fn a_rejected_restore_changes_nothing() {
+    check(&[], async |old| {
+        old.send(0..5).await;
+        old.back_up().await;
+        let new = old.successor(3).await;
+        let before = new.cluster.bucket().objects();
+        new.admin.create_topic(NewTopic::new("early")).await.unwrap();
+        assert!(new.restore(None, false).await.unwrap_err().contains("has the topic early"));
+        assert!(
+            new.admin
+                .plan_restore(&BackupSource::default())
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("no bucket")
+        );
+        assert_eq!(new.cluster.bucket().objects(), before);
+        before.keys().for_each(|path| new.cluster.bucket().tamper(path, None));
+        assert!(new.restore(None, false).await.unwrap_err().contains("has no backup"));
+    });
+}
+
+#[test]
+fn damaged_offsets_stop_a_restore_unless_the_operator_gives_them_up() {
+    check(&[], async |old| {
+        old.send(0..5).await;
+        old.commit(at(), 3).await;
+        old.back_up().await;
+        let (new, id) = (
+            old.successor(3).await,
+            old.cluster.newest_image().unwrap().topic_id("__consumer_offsets").unwrap(),
+        );
+        new.cluster
+            .bucket()
+            .objects()
+            .keys()
+            .filter(|it| it.contains(&format!("{:032x}", id.0)))
+            .for_each(|path| new.cluster.bucket().tamper(path, None));
+        let backups = new.objects("backup/");
+        assert!(new.restore(None, false).await.unwrap_err().contains("--ignore-damaged-offsets"));
+        assert_eq!(new.objects("backup/"), backups, "the bucket stays with its owner");
+        new.restore(None, true).await.unwrap();
+        assert_eq!((new.read().await, new.committed(at()).await), (numbers(0..5), None));
+    });
+}
+
+#[test]
+fn a_backup_names_the_partition_that_it_waits_for() {
+    check(&[], async |it| {
+        let producer = it.client.producer().transactional_id("writer").build().await.unwrap();
+        let transaction = producer.begin().await.unwrap();
+        transaction.send(record(0)).await.unwrap();
+        let error = it.admin.back_up(5 * SECOND).await.unwrap_err().to_string();
+        assert!(error.contains(TOPIC) && error.contains("open transaction"), "{error}");
+        transaction.commit().await.unwrap();
+        it.back_up().await;
+    });
+}
+
+#[test]
+fn a_verification_finds_a_corrupt_object_and_the_leader_replaces_it() {
+    check(&[("local.retention.ms", "-2")], async |it| {
+        it.slow_down().await;
+        for part in 0..3 {
+            it.send(part * 5..part * 5 + 5).await;
+            it.back_up().await;
+        }
+        assert_eq!(it.damaged_offsets().await, []);
+        let (bucket, path) = (it.cluster.bucket(), &it.objects(".segment")[1]);
+        let mut bytes = bucket.objects()[path].to_vec();
+        bytes[100] ^= 1;
+        bucket.tamper(path, Some(bytes.into()));
+        assert_eq!(it.damaged_offsets().await, [(5, 10)]);
+        sleep(5 * SECOND).await;
+        it.back_up().await;
+        assert_eq!(it.damaged_offsets().await, []);
+    });
+}
+
+/// Turning tiering off once let the log continue in the middle, so groups skipped the new records.
+#[test]
+fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
+    let skip = [("unclean.leader.election.enable", "true")];
+    for (part, lost, remedy, kept) in [
+        (".segment", 1, &skip[..], vec![0, 1, 4, 5]),
+        (".segment", 2, &skip, numbers(0..4)),
+        (".manifest", 2, &skip, Vec::new()),
+        (".segment", 1, &OFF, Vec::new()),
+    ] {
+        check(&OFF, async |old| {
+            old.slow_down().await;
+            old.set_topic(&[("cleanup.policy", "compact"), ("remote.storage.enable", "true")])
+                .await
+                .unwrap();
+            for round in 0..3 {
+                old.send_keyed(2 * round..2 * round + 2).await;
+                old.back_up().await;
+            }
+            let new = old.successor(3).await;
+            let path = old
+                .objects(part)
+                .into_iter()
+                .find(|it| it.contains(&format!("/{:020}-", lost + 2)));
+            new.cluster.bucket().tamper(&path.unwrap(), None);
+            new.restore(None, false).await.unwrap();
+            sleep(3 * SECOND).await;
+            let described =
+                new.admin.describe_tiering(Some(new.leader().0), None, false).await.unwrap();
+            assert!(
+                described.failures[0].contains("unclean.leader.election.enable"),
+                "{described:?}"
+            );
+            new.set_topic(remedy).await.unwrap();
+            new.send_keyed(6..7).await;
+            assert_eq!(
+                (new.read().await, new.offset(OffsetSpec::Latest).await),
+                ([&kept[..], &[6]].concat(), 7)
+            );
+        });
+    }
+}
+
+#[test]
+fn a_restore_does_not_lock_its_operator_out() {
+    check(&[], async |old| {
+        let everything = |resource| Acl::allow("User:ANONYMOUS", Operation::All, resource);
+        let acls = [everything(Resource::CLUSTER), everything(Resource::topic("*"))];
+        old.admin.create_acls(&acls).await.unwrap();
+        old.back_up().await;
+        let new = old.successor(1).await;
+        new.restore(None, false).await.unwrap();
+        assert_eq!(new.admin.describe_acls(&AclFilter::default()).await.unwrap().len(), 2);
+
+        let deny = Acl {
+            permission: Permission::Deny,
+            ..Acl::allow("User:ANONYMOUS", Operation::Alter, Resource::CLUSTER)
+        };
+        old.admin.create_acls(&[deny]).await.unwrap();
+        sleep(5 * SECOND).await;
+        assert!(
+            old.successor(1).await.restore(None, false).await.unwrap_err().contains("lock out")
+        );
+    });
+}

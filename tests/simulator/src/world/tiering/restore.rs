@@ -1,0 +1,253 @@
+//! A new cluster restores a backup, while its brokers and the bucket fail. The invariants:
+//!
+//! - Each partition has the committed records of the former cluster, up to the end in the backup.
+//! - No transaction stays open, and aborted records stay hidden.
+//! - A group resumes at an offset that it has committed, and never beyond the end.
+//! - After `backup now`, the backup has every record and offset that was acknowledged before.
+//! - The new cluster deletes no object of its own, while the former one may still run.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+use varve_client::backups::BackupDescription;
+use varve_client::{
+    Admin, BackupSource, Client, CommitPolicy, CommittedOffset, ConfigChange, ConfigResource,
+    ErrorCode, IsolationLevel, OffsetReset, ProducerRecord, TopicPartition,
+};
+use varve_test::simulation::Random;
+use varve_test::{BucketFaults, TestCluster};
+
+use super::bucket::Inspector;
+use super::records::Ledger;
+use super::table::{Rows, Table};
+use super::topics::{BOUNDED, HEALTHY, KEPT, TABLE, configure};
+use crate::invariants::{CheckResult, Violation};
+use crate::spawn;
+use crate::world::link::{Link, Run, SECOND};
+
+const GROUP: &str = "readers";
+const PATIENCE: Duration = Duration::from_secs(120);
+const PROMISE: &str = "a backup restores as promised";
+
+/// The offsets that a group has committed for the first partition of [`KEPT`], and whether that was confirmed. Held for
+/// one change.
+#[derive(Clone, Default)]
+pub(super) struct Commits(Arc<Mutex<BTreeMap<i64, bool>>>);
+
+impl Commits {
+    pub(super) fn start(mut link: Link, ledger: Ledger) -> Self {
+        let commits = Self::default();
+        let known = commits.clone();
+        spawn::task(async move {
+            let admin = link.run.cluster.client().await.admin();
+            while !link.run.is_healed() {
+                link.pause(400).await;
+                let offset = ledger.end(0);
+                known.0.lock().entry(offset).or_default();
+                let commit = [(TopicPartition::new(KEPT, 0), CommittedOffset::new(offset))];
+                if admin.alter_group_offsets(GROUP, &commit).await.is_ok_and(|it| it[0].1.is_ok()) {
+                    known.0.lock().insert(offset, true);
+                }
+            }
+        });
+        commits
+    }
+
+    fn last_confirmed(&self) -> Option<i64> {
+        self.0.lock().iter().rfind(|(_, is_confirmed)| **is_confirmed).map(|(offset, _)| *offset)
+    }
+}
+
+/// What the clients of the former cluster have seen.
+pub(super) struct History {
+    pub(super) ledger: Ledger,
+    pub(super) table: Table,
+    pub(super) commits: Commits,
+}
+
+/// The clients of `old` are still running, and so is that cluster unless it `is_destroyed` after a backup.
+pub(super) async fn run(
+    old: &Run,
+    history: &History,
+    is_destroyed: bool,
+    random: &mut Random,
+) -> CheckResult {
+    let ends = [history.ledger.end(0), history.ledger.end(1), history.table.end()];
+    let committed = history.commits.last_confirmed();
+    let mut bucket = old.cluster.bucket().clone();
+    if is_destroyed {
+        let admin = old.cluster.client().await.admin();
+        within("a backup is written", async {
+            while admin.back_up(10 * SECOND).await.is_err() {
+                sleep(SECOND).await
+            }
+        })
+        .await?;
+        // The former cluster continues with its own bucket, so that its clients learn all outcomes.
+        bucket = bucket.copy();
+    } else {
+        // The backup must be kept while the restore reads it.
+        let (admin, change) = (
+            old.cluster.client().await.admin(),
+            [ConfigChange::set("remote.backup.interval.ms", "8000")],
+        );
+        while admin.alter_config(&ConfigResource::Cluster, &change, false).await.is_err() {}
+    }
+    let builder = TestCluster::builder().seed(random.draw()).brokers(random.between(1, 4) as i32);
+    let new = Run::new(&builder.bucket(bucket.clone()).configure(configure).start().await);
+    let client = new.cluster.client().await;
+    bucket
+        .set_faults(BucketFaults { one_in: [None, Some(8), Some(30)][random.index(3)], ..HEALTHY });
+    let mut faults = random.fork();
+    let restoring = within("a restore ends", restore(&new, !is_destroyed, random));
+    let (backup, ()) = tokio::join!(restoring, crash_brokers(&new.cluster, &mut faults));
+    let backup = backup?;
+    bucket.set_faults(HEALTHY);
+    old.end_faults();
+    within("the clients end", async {
+        while history.ledger.has_clients() || history.table.has_writers() {
+            sleep(SECOND).await
+        }
+    })
+    .await?;
+
+    for ((topic, partition), acknowledged_end) in
+        [(KEPT, 0), (KEPT, 1), (TABLE, 0)].into_iter().zip(ends)
+    {
+        let log = backup
+            .topics
+            .iter()
+            .find(|it| it.name == topic)
+            .map(|it| it.partitions[partition as usize]);
+        let Some(log) = log else {
+            old.check(!is_destroyed, PROMISE, || format!("the backup lacks {topic}"));
+            return old.result();
+        };
+        let name = format!("{topic}/{partition}, {log:?}");
+        old.check(!is_destroyed || log.end.0 >= acknowledged_end, PROMISE, || {
+            format!("{name} lacks {acknowledged_end}")
+        });
+        let rows = within(
+            "a restored partition is readable",
+            read_to_new_record(&client, topic, partition),
+        )
+        .await?;
+        let is_after = rows.range(log.end.0..).all(|(_, (key, _))| key == "new");
+        old.check(is_after, PROMISE, || format!("{name} has later records"));
+        match topic {
+            TABLE => history.table.compare(old, log.end.0, &rows),
+            _ => history.ledger.compare(old, partition, log.log_start.0..log.end.0, &rows),
+        }
+        if (topic, partition) == (KEPT, 0) {
+            let found =
+                within("a restored group is loaded", resumed_offset(&client.admin())).await?;
+            let is_known = found.is_none_or(|it| {
+                it == log.end.0 || (it < log.end.0 && history.commits.0.lock().contains_key(&it))
+            });
+            old.check(is_known && (!is_destroyed || found >= committed), PROMISE, || {
+                format!("{name}: group at {found:?}, {committed:?}")
+            });
+        }
+    }
+    history.table.check_copies(old);
+    new.configure(ConfigResource::Cluster, &[("remote.backup.interval.ms", "500")]).await;
+    let mut inspector = Inspector::default();
+    for _ in 0..6 {
+        within("a restored partition is readable", append(&client, BOUNDED, 0)).await?;
+        sleep(SECOND).await;
+        inspector.check(&new).await;
+    }
+    old.result().and(new.result())
+}
+
+async fn within<T>(invariant: &'static str, task: impl Future<Output = T>) -> Result<T, Violation> {
+    timeout(PATIENCE, task)
+        .await
+        .map_err(|_| Violation { invariant, what: format!("not within {PATIENCE:?}") })
+}
+
+/// As an operator who repeats the command. Returns the backup that the cluster has restored.
+async fn restore(new: &Run, takes_any: bool, random: &mut Random) -> BackupDescription {
+    let mut plans = BTreeMap::new();
+    loop {
+        let restored = new.cluster.newest_image().map(|it| it.bucket().restored_from);
+        if let Some(plan) = restored.and_then(|number| plans.remove(&number)) {
+            return plan;
+        }
+        sleep(SECOND / 10).await;
+        let Ok(admin) = new.cluster.try_client().await.map(|it| it.admin()) else { continue };
+        let Ok(newest) = admin.plan_restore(&BackupSource::default()).await else { continue };
+        let older = newest.number.saturating_sub(random.below(2)).max(1);
+        let Ok(plan) = admin
+            .plan_restore(&BackupSource { url: None, number: takes_any.then_some(older) })
+            .await
+        else {
+            continue;
+        };
+        plans.insert(plan.number, plan.clone());
+        let _ = admin.restore(&plan, false).await;
+    }
+}
+
+async fn crash_brokers(cluster: &TestCluster, random: &mut Random) {
+    for _ in 0..random.below(4) {
+        sleep(Duration::from_millis(random.below(2_000))).await;
+        let broker = cluster.brokers()[random.index(cluster.brokers().len())];
+        let broker = cluster.leader_of(TABLE, 0).filter(|_| random.one_in(2)).unwrap_or(broker);
+        if random.one_in(2) {
+            cluster.crash(broker)
+        } else {
+            cluster.power_cut(broker)
+        }
+        sleep(Duration::from_millis(random.below(3_000))).await;
+        cluster.restart(broker);
+    }
+}
+
+async fn append(client: &Client, topic: &'static str, partition: i32) -> i64 {
+    loop {
+        if let Ok(producer) = client.producer().build().await
+            && let Ok(written) = producer
+                .send(ProducerRecord::new(topic, vec![b'n'; 1_000]).key("new").partition(partition))
+                .await
+        {
+            return written.offset;
+        }
+        sleep(SECOND).await;
+    }
+}
+
+/// Writes a record, and reads the committed records up to it. An open transaction would block that.
+async fn read_to_new_record(client: &Client, topic: &'static str, partition: i32) -> Rows {
+    let (last, mut rows) = (append(client, topic, partition).await, Rows::new());
+    let consumer = client
+        .consumer("audit")
+        .assign([(topic, partition)])
+        .auto_offset_reset(OffsetReset::Earliest);
+    let consumer =
+        consumer.isolation_level(IsolationLevel::ReadCommitted).commit(CommitPolicy::Manual);
+    let mut consumer = consumer.build().await.expect("the faults have ended");
+    while !rows.contains_key(&last) {
+        let record =
+            consumer.recv().await.expect("all records are intact").expect("nobody closes it");
+        rows.insert(record.offset, (record.key.clone().unwrap_or_default(), record.value.clone()));
+    }
+    rows
+}
+
+async fn resumed_offset(admin: &Admin) -> Option<i64> {
+    loop {
+        match admin
+            .list_group_offsets(GROUP, Some(&[TopicPartition::new(KEPT, 0)]))
+            .await
+            .and_then(|mut it| it.remove(0).1)
+        {
+            Ok(found) => return found.map(|it| it.offset),
+            Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => return None,
+            Err(_) => sleep(SECOND).await,
+        }
+    }
+}
