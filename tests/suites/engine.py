@@ -202,8 +202,8 @@ class Varve(Cluster):
         self.data = self.folder / "varve"
         self.killed = set()
 
-    def start(self, *options, env=None):
-        self.process = self.program([self.binary, "dev", "--nodes", len(BROKERS), "--no-profile", "--port", self.port,
+    def start(self, *options, env=None, nodes=len(BROKERS)):
+        self.process = self.program([self.binary, "dev", "--nodes", nodes, "--no-profile", "--port", self.port,
                                      "--persist", self.data, *["--secure"] * self.is_secure, *options], "varve-dev", env=env)
         self.programs.remove(self.process)
         deadline = time.monotonic() + 60

@@ -20,6 +20,7 @@ pub mod connection;
 pub mod generated;
 pub mod http;
 pub mod lossy;
+pub mod minio;
 pub mod peers;
 pub mod ports;
 pub mod process;

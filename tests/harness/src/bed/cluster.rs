@@ -10,6 +10,7 @@ use crate::bed::host::Host;
 use crate::bed::network::Network;
 use crate::clock::{now, sleep};
 use crate::connection::Connection;
+use crate::minio::Minio;
 
 /// How long a cluster may take to start.
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -23,6 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub struct Cluster {
     hosts: Vec<Host>,
+    store: Option<Minio>,
 }
 
 /// The leader and the ISR of a partition, according to a broker.
@@ -52,8 +54,21 @@ impl Cluster {
         for host in &mut hosts {
             host.wait_serving(START_LIMIT)?;
         }
-        Ok(Self { hosts })
+        Ok(Self { hosts, store: None })
     }
+
+    pub(super) fn set_store(&mut self, store: Minio) {
+        self.store = Some(store);
+    }
+
+    pub(super) fn has_store(&self) -> bool {
+        self.store.is_some()
+    }
+
+    pub(super) fn store(&mut self) -> &mut Minio {
+        self.store.as_mut().expect("the cluster is tiered")
+    }
+
     pub fn hosts(&mut self) -> &mut [Host] {
         &mut self.hosts
     }

@@ -16,12 +16,14 @@ use crate::bed::network::Network;
 use crate::bed::operations::Operator;
 use crate::bed::plan::Plan;
 use crate::bed::round::{Round, silences};
+use crate::bed::tiering;
 use crate::bed::workload::Workload;
 use crate::checker::{CheckReport, Event, PartitionName, Progress, check_file, check_history};
 use crate::clients::{
     ClientContext, TRANSACTION_TIMEOUT, TestTopic, read_everything, write_end_records,
 };
 use crate::clock::{monotonic_ns, retry, sleep};
+use crate::minio::Minio;
 use crate::recorder::READER;
 use crate::replicas::{compare, read_logs};
 use crate::runtime::block_on;
@@ -84,6 +86,10 @@ impl<'a> ClusterRun<'a> {
         let bed = context.recorder.open("bed");
         let operator =
             Operator::start(&context.bootstrap, TOPIC, seed.wrapping_add(number.into()))?;
+        if plan.tiered {
+            cluster.set_store(Minio::start(&folder.join("store"), tiering::store_address()));
+            tiering::enable(&context.bootstrap, &[TOPIC, TRANSACTIONAL_TOPIC])?;
+        }
         let workload = Workload::start(&context, plan.rate, plan.with_librdkafka);
         let cluster_run = Self {
             seed,
@@ -267,6 +273,12 @@ impl<'a> ClusterRun<'a> {
         workload.clients.stop();
         let mut violations = Vec::new();
         match ready {
+            // The replicas have deleted most records, each at its own time.
+            Ok(_) if !is_broken && cluster.has_store() => {
+                violations.extend(
+                    tiering::check_bucket(&context.bootstrap, TOPIC).unwrap_or_else(|it| vec![it]),
+                );
+            }
             Ok(ends) if !is_broken => violations.extend(compare_replicas(&mut cluster, &ends)),
             Ok(_) => {}
             Err(message) => violations.push(message),

@@ -67,6 +67,12 @@ pub enum Fault {
     NewSettings,
     /// All brokers end and start again with other addresses.
     NewAddresses,
+    /// The object store does not respond. Needs --tiered, as the next two do.
+    StopStore,
+    /// The object store runs only for a twentieth of the time.
+    SlowStore,
+    /// The object store is killed, and starts again.
+    RestartStore,
 }
 
 impl Fault {
@@ -98,6 +104,10 @@ impl Fault {
     /// down, so that another one leads.
     pub const fn may_end_broker(self) -> bool {
         matches!(self, Self::PowerCut | Self::PowerCutAll | Self::WritebackError)
+    }
+
+    pub const fn needs_store(self) -> bool {
+        matches!(self, Self::StopStore | Self::SlowStore | Self::RestartStore)
     }
 
     /// Whether the fault damages a disk. All brokers may lose power at the same time.

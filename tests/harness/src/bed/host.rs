@@ -14,8 +14,9 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::bed::disk::Disk;
-use crate::bed::network;
+use crate::bed::{network, tiering};
 use crate::clock::{now, sleep, wait_for};
+use crate::minio;
 use crate::process::binary;
 use crate::spawn;
 
@@ -183,6 +184,7 @@ impl Host {
             .arg(binary())
             .args(["broker", "--supervised", "-c"])
             .arg(self.folder.join("varve.toml"))
+            .envs(minio::environment(tiering::store_address()))
             .envs(environment.iter().map(|(name, value)| (*name, value)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -30,6 +30,7 @@ mod round;
 mod run;
 pub mod sandbox;
 mod table;
+mod tiering;
 pub mod tool;
 mod workload;
 

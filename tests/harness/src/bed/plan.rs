@@ -31,6 +31,9 @@ pub struct Plan {
     /// Records per second of each producer.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) rate: u64,
+    /// Tiers the topics to MinIO, which must be installed, and adds its faults.
+    #[arg(long)]
+    pub(super) tiered: bool,
     /// Appends each round to this file as a line of JSON.
     #[arg(long)]
     pub(super) log: Option<PathBuf>,
@@ -42,11 +45,12 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub(super) fn faults(&self) -> &[Fault] {
-        match &self.faults[..] {
+    pub(super) fn faults(&self) -> Vec<Fault> {
+        let faults = match &self.faults[..] {
             [] if self.short => &Fault::SHORT,
             [] => Fault::value_variants(),
             named => named,
-        }
+        };
+        faults.iter().copied().filter(|it| self.tiered || !it.needs_store()).collect()
     }
 }

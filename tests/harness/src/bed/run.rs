@@ -54,7 +54,7 @@ fn run_rounds(
     let network = Network::create(plan.brokers);
     let until = now() + Duration::from_mins(plan.minutes);
     let mut random = StdRng::seed_from_u64(seed);
-    let mut faults = Faults { all: supported_faults(plan.faults()), left: Vec::new() };
+    let mut faults = Faults { all: supported_faults(&plan.faults()), left: Vec::new() };
     let mut rounds: Vec<Round> = Vec::new();
     let mut number = 0;
     let is_over = |rounds: &[Round]| rounds.len() >= plan.rounds as usize || now() >= until;

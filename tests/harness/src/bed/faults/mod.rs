@@ -9,6 +9,7 @@ mod links;
 mod processes;
 mod restarts;
 mod storage;
+mod store;
 
 pub(super) use context::FaultContext;
 
@@ -75,6 +76,9 @@ pub(super) fn inject(
         Fault::Corruption | Fault::ReadError | Fault::NewDisk | Fault::OldCopy => {
             damage::inject(fault, fault_context)
         }
+        Fault::StopStore | Fault::SlowStore | Fault::RestartStore => {
+            store::inject(fault, fault_context)
+        }
         Fault::ClockJump => clock::inject(fault_context),
         Fault::NewSettings => restarts::change_settings(fault_context),
         Fault::NewAddresses => restarts::change_addresses(fault_context),
@@ -95,6 +99,9 @@ pub(super) fn heal(fault: Fault, fault_context: &mut FaultContext<'_>) -> Result
         | Fault::PowerCut
         | Fault::PowerCutAll
         | Fault::WritebackError => storage::heal(fault, fault_context),
+        Fault::StopStore | Fault::SlowStore | Fault::RestartStore => {
+            store::heal(fault, fault_context)
+        }
         Fault::ClockJump => clock::heal(fault_context).map(|()| String::new()),
         Fault::NewSettings | Fault::NewAddresses => restarts::heal(fault_context),
         _ => {
