@@ -110,6 +110,11 @@ mixed *options:
 many-partitions *options:
     cargo run --release -p varve-benches -- many-partitions {{options}}
 
+# Tiered topics with MinIO and 30 ms for each request: producers, consumers, new replicas, requests, memory
+tiering *options:
+    cargo build --release -p varve-cli
+    cargo run --release -p varve-benches -- tiering {{options}}
+
 # Three brokers with 5,000 idle connections, 1,000 groups, and 1,000 members of one group: the cost of each client
 many-clients *options:
     cargo run --release -p varve-benches -- many-clients {{options}}

@@ -17,6 +17,7 @@ pub mod restart_time;
 #[cfg(feature = "compare")]
 mod spread;
 pub mod tenants;
+pub mod tiering;
 pub mod transports;
 
 /// An error that ends a measurement.

@@ -4,7 +4,9 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use varve_benches::{many_clients, many_partitions, monitoring, restart_time, tenants, transports};
+use varve_benches::{
+    many_clients, many_partitions, monitoring, restart_time, tenants, tiering, transports,
+};
 
 /// Measurements of real brokers.
 ///
@@ -28,6 +30,7 @@ enum Measurement {
     Monitoring(monitoring::Options),
     RestartTime(restart_time::Options),
     Tenants(tenants::Options),
+    Tiering(tiering::Options),
     Transports(transports::Options),
 }
 
@@ -46,6 +49,7 @@ fn main() -> ExitCode {
         Measurement::Monitoring(options) => monitoring::run(&options),
         Measurement::RestartTime(options) => restart_time::run(&options),
         Measurement::Tenants(options) => tenants::run(&options),
+        Measurement::Tiering(options) => tiering::run(&options),
         Measurement::Transports(options) => transports::run(&options),
     };
     if let Err(failure) = result {
