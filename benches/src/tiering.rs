@@ -36,7 +36,7 @@ const WIDE_PARTITIONS: i32 = 1_000;
 const WIDE_RECORDS: u64 = 100;
 const PUTS: &str = "varve_remote_requests_total{operation=\"put\"}";
 
-/// Measures three brokers with tiered topics. Needs `minio`, and 8 GB of disk.
+/// Measures three brokers with tiered topics. Needs `minio`, and 8 GB of memory for its objects.
 #[derive(clap::Args)]
 pub struct Options {
     /// How often each comparison is repeated.
@@ -63,7 +63,7 @@ type Figure = (&'static str, f64, bool);
 /// A figure is beyond its limit.
 pub fn run(options: &Options) -> Result<(), Failure> {
     let Some(url) = &options.url else { return run_with_minio() };
-    let cluster = Cluster::temporary(3, &[DEFAULT_JOURNAL, ("storage.maintenance_ms", "2s")]);
+    let cluster = Cluster::temporary(3, &[DEFAULT_JOURNAL, ("storage.maintenance_ms", "2000")]);
     let is_wanted = |name| options.only.as_ref().is_none_or(|it| it == name);
     let figures = block_on(async {
         let client = Client::builder(&cluster.bootstrap()).api_timeout(STEP_LIMIT).build().await?;
@@ -94,7 +94,8 @@ pub fn run(options: &Options) -> Result<(), Failure> {
 
 /// Runs this program again, because the brokers and the plain requests take the endpoint from the environment.
 fn run_with_minio() -> Result<(), Failure> {
-    let (folder, server) = (tempfile::tempdir()?, free_addresses(1)[0]);
+    // A real store does not share the disk of the brokers.
+    let (folder, server) = (tempfile::tempdir_in("/dev/shm")?, free_addresses(1)[0]);
     let (_minio, proxy) = (Minio::start(folder.path(), server), TcpListener::bind("127.0.0.1:0")?);
     let mut command = Command::new(std::env::current_exe()?);
     command

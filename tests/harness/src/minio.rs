@@ -1,6 +1,7 @@
 //! A MinIO server with one bucket.
 
 use std::fs::{self, File};
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -68,8 +69,11 @@ impl Minio {
                 child.try_wait().is_ok_and(|it| it.is_none()),
                 "minio has ended, or is not installed"
             );
-            TcpStream::connect(address).ok()?;
-            (crate::http::get(address, "/minio/health/cluster").0 == 200).then_some(())
+            // A server that is starting resets connections.
+            let (mut stream, mut status) = (TcpStream::connect(address).ok()?, [0; 12]);
+            stream.set_read_timeout(Some(START_LIMIT)).ok()?;
+            stream.write_all(b"GET /minio/health/cluster HTTP/1.1\r\nHost: store\r\n\r\n").ok()?;
+            stream.read_exact(&mut status).ok().filter(|()| status.ends_with(b"200"))
         });
         Self { folder: folder.to_owned(), address, child }
     }
