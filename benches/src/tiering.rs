@@ -229,8 +229,7 @@ async fn consume(
     records: u64,
     mut on_record: impl FnMut(i32),
 ) -> Result<Duration, Failure> {
-    let consumer =
-        client.consumer(&format!("{topic}-{}", rand::random::<u32>())).subscribe([topic]);
+    let consumer = client.consumer(format!("{topic}-{}", rand::random::<u32>())).subscribe([topic]);
     let mut consumer = consumer
         .auto_offset_reset(OffsetReset::Earliest)
         .commit(CommitPolicy::Manual)

@@ -17,7 +17,7 @@ use super::call::{ResponseOutcome, again_or, check, rejected};
 use super::{Admin, OffsetSpec};
 use crate::error::{AdminError, ErrorContext};
 use crate::net::Target;
-use crate::{IsolationLevel, TopicPartition, clock};
+use crate::{IsolationLevel, TopicPartition};
 
 const BACK_UP: &str = "writing a backup";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -63,31 +63,43 @@ impl Admin {
     /// its newer records. The cluster has no bucket, a
     /// partition has no leader, or a failed request.
     pub async fn back_up(&self, timeout: Duration) -> Result<BackupDescription, AdminError> {
-        let (source, deadline) = (BackupSource::default(), clock::now() + timeout);
-        // The first request tiers the offsets of groups. The second one follows the listing, so it covers all ends.
-        let ends = self
-            .uploaded_ends(&self.manage(BACK_UP, source.request(action::UPLOAD)).await?.backup)
-            .await?;
-        let mut present = self.manage(BACK_UP, source.request(action::UPLOAD)).await?.backup;
-        while let Some((topic, partition, uploaded, end)) = first_behind(&present, &ends) {
-            if clock::now() >= deadline {
-                let number =
-                    self.manage(BACK_UP, source.request(action::WRITE)).await?.backup.number;
-                let message = format!(
-                    "backup {number} is incomplete: a partition ends at offset {uploaded} instead of {end}; an open transaction, a slow bucket or \
-                     a broker that cannot use it holds up the upload"
-                );
-                let context = ErrorContext {
-                    topic: Some(topic.to_owned()),
-                    partition: Some(partition),
-                    ..Default::default()
-                };
-                return Err(rejected(BACK_UP, ErrorCode::RequestTimedOut, Some(&message), context));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-            present = self.manage(BACK_UP, source.request(action::PREVIEW)).await?.backup;
+        let mut behind = None;
+        let uploaded = tokio::time::timeout(timeout, self.wait_for_uploads(&mut behind)).await;
+        let is_complete = uploaded.map_or(Ok(false), |it| it.map(|()| true))?;
+        let backup =
+            self.manage(BACK_UP, BackupSource::default().request(action::WRITE)).await?.backup;
+        if is_complete {
+            return Ok(backup);
         }
-        Ok(self.manage(BACK_UP, source.request(action::WRITE)).await?.backup)
+        let (topic, partition) = behind.map(|it| (it.topic.to_string(), it.partition)).unzip();
+        let message = format!(
+            "backup {} is incomplete: a partition has no leader, has an open transaction, or is uploaded slowly",
+            backup.number
+        );
+        Err(rejected(
+            BACK_UP,
+            ErrorCode::RequestTimedOut,
+            Some(&message),
+            ErrorContext { topic, partition, ..Default::default() },
+        ))
+    }
+
+    /// `behind` is the partition that it waits for.
+    async fn wait_for_uploads(
+        &self,
+        behind: &mut Option<TopicPartition>,
+    ) -> Result<(), AdminError> {
+        let ask = |action| async move {
+            self.manage(BACK_UP, BackupSource::default().request(action)).await.map(|it| it.backup)
+        };
+        // The first request tiers the offsets of groups. The second one follows the listing, so it covers all ends.
+        let ends = self.uploaded_ends(&ask(action::UPLOAD).await?).await?;
+        *behind = first_behind(&ask(action::UPLOAD).await?, &ends);
+        while behind.is_some() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            *behind = first_behind(&ask(action::PREVIEW).await?, &ends);
+        }
+        Ok(())
     }
 
     /// The ends of all partitions that are uploaded.
@@ -225,15 +237,14 @@ fn is_uploaded(topic: &BackupTopic) -> bool {
     topic.is_tiered && !topic.is_upload_disabled
 }
 
-/// The topic, the partition, the end in the bucket, and the wanted end.
-fn first_behind<'a>(
-    present: &'a BackupDescription,
-    ends: &Ends,
-) -> Option<(&'a str, i32, Offset, Offset)> {
+fn first_behind(present: &BackupDescription, ends: &Ends) -> Option<TopicPartition> {
     present.topics.iter().filter(|it| is_uploaded(it)).find_map(|topic| {
-        (0..).zip(&topic.partitions).find_map(|(index, log)| {
-            let end = *ends.get(&(topic.topic_id, index))?;
-            (log.end < end).then_some((topic.name.as_str(), index, log.end, end))
-        })
+        let is_behind = |(index, log): &(i32, &RemoteLog)| {
+            ends.get(&(topic.topic_id, *index)).is_some_and(|end| log.end < *end)
+        };
+        (0..)
+            .zip(&topic.partitions)
+            .find(is_behind)
+            .map(|(index, _)| TopicPartition::new(&topic.name, index))
     })
 }

@@ -36,10 +36,15 @@ pub struct Restore {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
     #[error(
-        "a restore needs an empty cluster, but this one has the topic {0}; stop the clients and delete all topics, or \
-         start a new cluster"
+        "a restore needs an empty cluster, but this one has the topic {0}; stop all clients, and \
+         start a new cluster with empty disks"
     )]
     HasTopic(String),
+    /// The restored logs know the same IDs, and would take new batches for duplicates.
+    #[error(
+        "a producer has already connected to this cluster; stop all clients, and start a new cluster with empty disks"
+    )]
+    HasProducers,
     /// It may have had the topics of the backup, and IDs are never used twice.
     #[error("this cluster has already used a bucket; restore into a new cluster with empty disks")]
     HasBackups,
@@ -61,6 +66,9 @@ pub fn check_restore(image: &MetadataImage, source: &MetadataImage) -> Result<us
     }
     if let Some(topic) = image.topics().find(|it| !it.is_internal) {
         return Err(RestoreError::HasTopic(topic.name.to_string()));
+    }
+    if image.next_producer_id() > 0 {
+        return Err(RestoreError::HasProducers);
     }
     if image.cluster_version() < source.cluster_version() {
         return Err(RestoreError::NeedsVersion(source.cluster_version()));
@@ -87,11 +95,7 @@ impl Change for Restore {
             planning.apply(self.plan_topic(planning.image, topic));
         }
         let skipped = SKIPPED_PRODUCER_IDS.saturating_mul(self.restore_count().into());
-        let next = self
-            .source
-            .next_producer_id()
-            .saturating_add(skipped)
-            .max(planning.image.next_producer_id());
+        let next = self.source.next_producer_id().saturating_add(skipped);
         let block = ProducerIdBlockRecord { broker: planning.broker, broker_epoch: None, next };
         planning.apply(vec![block.into(), self.bucket.into()]);
         Ok(Ok(()))

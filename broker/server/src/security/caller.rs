@@ -143,7 +143,20 @@ impl Caller {
         Some(Requester { principal, token_roles: &self.roles, host: self.host, super_users })
     }
 
-    pub(crate) fn decide<'a>(
+    /// Whether this client has no login, and could not administer a cluster with the ACLs of `image`.
+    pub(crate) fn is_locked_out_by(&self, image: &MetadataImage) -> bool {
+        let super_users = &self.security.config.security.super_users;
+        let requester =
+            Requester { principal: ANONYMOUS, token_roles: &[], host: self.host, super_users };
+        self.principal == Principal::Anonymous
+            && !image.security().acls.is_empty()
+            && !image
+                .security()
+                .decide(&requester, Operation::Alter, Resource::CLUSTER)
+                .is_allowed()
+    }
+
+    pub(super) fn decide<'a>(
         &self,
         image: &'a MetadataImage,
         operation: Operation,

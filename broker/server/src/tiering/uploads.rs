@@ -82,6 +82,8 @@ struct Progress {
     requested: (u64, Offset),
     /// The leader epoch for which a load has replaced the log.
     loading: Option<LeaderEpoch>,
+    /// `replaced_at` of a copy whose damaged objects a load may have skipped.
+    suspect_copy: Option<TimestampMs>,
     /// The result of the last job. It stays valid until the pointer moves.
     planned: Option<RetentionPlan>,
     is_busy: bool,
@@ -198,7 +200,7 @@ impl Uploader {
             for handle in
                 topic.topic_id_partitions().filter_map(|name| broker.partitions.get(&name))
             {
-                let at = handle.pointer();
+                let mut at = handle.pointer();
                 let it = partitions
                     .entry(at.name)
                     .or_insert(before.remove(&at.name).unwrap_or_default());
@@ -211,6 +213,8 @@ impl Uploader {
                         .as_ref()
                         .map(|error| format!("{}/{}: {error}", topic.name, at.name.partition)));
                     it.is_busy |= may_start;
+                    it.suspect_copy =
+                        (at.log.is_copy && rules.may_lose_records).then_some(at.log.replaced_at);
                     jobs.extend(may_start.then(|| {
                         self.load(handle, at, it.loading == Some(at.leader_epoch), rules)
                     }));
@@ -219,6 +223,9 @@ impl Uploader {
                 if !handle.is_leader() {
                     (it.due_since, it.error) = (None, None);
                     continue;
+                }
+                if at.log.is_copy && it.suspect_copy == Some(at.log.replaced_at) {
+                    (at.log.lost_start, at.log.lost_end) = (at.log.log_start, at.log.end);
                 }
                 if it.requested.0 != image.bucket().upload_requests {
                     it.requested = (image.bucket().upload_requests, handle.log_end());

@@ -150,5 +150,5 @@ impl<D: Disk, A> ShardCore<D, A> {
 /// Whether a log that continues the uploaded records needs more than their end.
 pub(super) fn needs_download(remote: &RemoteLog) -> bool {
     remote.first_loaded() < remote.committed_end()
-        && !(sabotage::is_on(Sabotage::LeadWithoutMarkers) && !remote.is_copy)
+        && (remote.is_copy || !sabotage::is_on(Sabotage::LeadWithoutMarkers))
 }

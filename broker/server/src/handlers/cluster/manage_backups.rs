@@ -8,7 +8,6 @@ use varve_metadata::topic_config::{
     REMOTE_BACKUP_INTERVAL, REMOTE_COPY_DISABLE, REMOTE_UPLOAD_INTERVAL, REMOTE_URL, broker_config,
 };
 use varve_metadata::{BrokerIntent, MetadataImage, TopicImage};
-use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::manage_backups::{BackupDescription, BackupTopic, action};
 use varve_protocol::messages::{ManageBackupsRequest, ManageBackupsResponse};
@@ -20,7 +19,7 @@ use varve_tier::RemotePartition;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::remote::Tier;
-use crate::security::{Caller, Principal};
+use crate::security::Caller;
 use crate::tiering::{BackupError, RestoreOrder, back_up_now, restore, verify};
 
 /// Below the timeouts of clients, and of forwarded requests.
@@ -89,13 +88,7 @@ async fn perform(
         action::CHECK_RESTORE => {
             let (backup, source) = describe(broker, &*open()?, request.number).await?;
             check_restore(&image, &source)?;
-            let is_allowed =
-                |image| caller.decide(image, Operation::Alter, Resource::CLUSTER).is_allowed();
-            if caller.principal == Principal::Anonymous
-                && !source.security().acls.is_empty()
-                && !is_allowed(&source)
-                && !is_allowed(&image)
-            {
+            if caller.is_locked_out_by(&source) {
                 return Err(BackupError::LocksOut);
             }
             backup

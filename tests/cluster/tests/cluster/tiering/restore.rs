@@ -210,6 +210,22 @@ fn a_rejected_restore_changes_nothing() {
                 .to_string()
                 .contains("no bucket")
         );
+        // Its brokers would continue with producer IDs that the restored logs know.
+        new.client
+            .producer()
+            .build()
+            .await
+            .unwrap()
+            .send(ProducerRecord::new("early", "test"))
+            .await
+            .unwrap();
+        new.admin.delete_topic("early").await.unwrap();
+        assert!(
+            new.restore(None, false)
+                .await
+                .unwrap_err()
+                .contains("a producer has already connected")
+        );
         assert_eq!(new.cluster.bucket().objects(), before);
         before.keys().for_each(|path| new.cluster.bucket().tamper(path, None));
         assert!(new.restore(None, false).await.unwrap_err().contains("has no backup"));
@@ -312,13 +328,21 @@ fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
                 (new.read().await, new.offset(OffsetSpec::Latest).await),
                 ([&kept[..], &[6]].concat(), 7)
             );
+            new.back_up().await;
+            assert_eq!(new.damaged_offsets().await, []);
         });
     }
 }
 
 #[test]
 fn a_restore_does_not_lock_its_operator_out() {
-    check(&[], async |old| {
+    varve_test::run(async {
+        let with_acls = builder().brokers(1).configure(|config, _| {
+            (config.security.mode, config.security.super_users) =
+                ("report".to_owned(), vec!["User:ANONYMOUS".to_owned()]);
+        });
+        let old = Scene::start(with_acls).await;
+        old.set(ConfigResource::Cluster, &[("remote.storage.url", URL)]).await.unwrap();
         let everything = |resource| Acl::allow("User:ANONYMOUS", Operation::All, resource);
         let acls = [everything(Resource::CLUSTER), everything(Resource::topic("*"))];
         old.admin.create_acls(&acls).await.unwrap();
@@ -332,7 +356,7 @@ fn a_restore_does_not_lock_its_operator_out() {
             ..Acl::allow("User:ANONYMOUS", Operation::Alter, Resource::CLUSTER)
         };
         old.admin.create_acls(&[deny]).await.unwrap();
-        sleep(5 * SECOND).await;
+        old.back_up().await;
         assert!(
             old.successor(1).await.restore(None, false).await.unwrap_err().contains("lock out")
         );
