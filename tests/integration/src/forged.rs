@@ -125,13 +125,15 @@ impl Scene {
     fn check_closed(&self, broker: i32, address: SocketAddr, frames: &[Bytes], why: &str) {
         let mut stream = open(address);
         let from = format!("\"{}\"", stream.local_addr().unwrap());
+        // An earlier connection may have had the same port.
+        let earlier = self.lines(broker, &from).len();
         for frame in frames {
             // The connection may already be closed.
             let _ = stream.write_all(frame);
         }
         assert!(is_closed(&mut stream), "{why}: it got a response");
         let lines = wait_for("a line about it", PATIENCE, || {
-            Some(self.lines(broker, &from)).filter(|lines| !lines.is_empty())
+            Some(self.lines(broker, &from).split_off(earlier)).filter(|lines| !lines.is_empty())
         });
         let [line] = &lines[..] else { panic!("{why}: {lines:?}") };
         assert!(line.contains(why) && line.contains("WARN"), "{why}: {line}");
