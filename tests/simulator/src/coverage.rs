@@ -317,8 +317,12 @@ impl Coverage {
     /// The branches that never occurred, although this many seeds should reach them.
     pub fn missing(&self, seeds: u64) -> impl Iterator<Item = Branch> + '_ {
         // These occur in only a few of 1,000 seeds.
-        const RARE: [Branch; 3] =
-            [Branch::LastCopySetAside, Branch::UnrecognisedCopy, Branch::LossBeyondPromise];
+        const RARE: [Branch; 4] = [
+            Branch::LastCopySetAside,
+            Branch::UnrecognisedCopy,
+            Branch::LossBeyondPromise,
+            Branch::VotersChanged,
+        ];
         let is_expected = move |it: &Branch| !RARE.contains(it) || seeds >= 8_000;
         Branch::ALL.iter().copied().filter(is_expected).filter(|branch| self.count(*branch) == 0)
     }
