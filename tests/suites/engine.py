@@ -95,6 +95,8 @@ class Cluster:
         self.folder = folder
         self.is_secure = is_secure
         self.programs = []
+        # `read` keeps a whole topic in memory.
+        self.records_heap = "512m"
         self.port = free_ports()
         self.address = ",".join(f"127.0.0.1:{self.port + id - 1}" for id in BROKERS)
         fetched = subprocess.run([KAFKA, "jars"], stdout=subprocess.PIPE, text=True)
@@ -184,7 +186,7 @@ class Cluster:
         if not (self.folder / "classes" / "Records.class").exists():
             self.compile(HERE / "engines" / "Records.java", self.client)
         return self.java(f"{self.client}:{self.folder / 'classes'}", "Records", self.address, *arguments, log="records",
-                         options=[f"-Dlogin={self.login('admin')}"])
+                         heap=self.records_heap, options=[f"-Dlogin={self.login('admin')}"])
 
     def end(self):
         """Kills all programs, and stops the brokers."""
