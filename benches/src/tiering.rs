@@ -363,7 +363,7 @@ async fn many_partitions(cluster: &Cluster, client: &Client) -> Result<[Figure; 
     let budget = TierLimits::default().cache_bytes_max as u64;
     Ok([
         (
-            "partitions that were read to their end at once (1000)",
+            "partitions that returned the right number of records (1000)",
             complete as f64,
             complete == counts.len(),
         ),

@@ -82,7 +82,7 @@ pub enum ChoiceError {
          varve cluster backup now"
     )]
     NoBackup,
-    #[error("backup {number} is not kept; choose one from {oldest} to {newest}")]
+    #[error("backup {number} does not exist or has expired; choose one from {oldest} to {newest}")]
     NotKept { number: u64, oldest: u64, newest: u64 },
     #[error("{source}; choose another backup from {oldest} to {newest} with --backup")]
     Damaged { source: RemoteError, oldest: u64, newest: u64 },

@@ -302,11 +302,12 @@ impl Upload<'_> {
             objects.push((object_path(&self.name, page.id, PAGE), vec![page.seal()]));
         }
         let store = self.store;
-        let put = |(path, parts): (String, Vec<Bytes>)| async move {
+        let put = |path: String, parts: Vec<Bytes>| async move {
             store.upload_rate.take(parts[0].len() as u64).await;
             retry(|| store.put(&path, parts.clone(), PutMode::Overwrite)).await
         };
-        try_join_all(objects.into_iter().map(put).collect::<Vec<_>>()).await.map(drop)
+        let requests: Vec<_> = objects.into_iter().map(|(path, parts)| put(path, parts)).collect();
+        try_join_all(requests).await.map(drop)
     }
 
     /// Writes the manifest, and returns the pointer to commit. The partition has committed records up to

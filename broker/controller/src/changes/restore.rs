@@ -52,7 +52,7 @@ pub enum RestoreError {
         "the backup needs cluster version {0}; upgrade all brokers, then run varve cluster upgrade finalize"
     )]
     NeedsVersion(ClusterVersion),
-    #[error("no broker can get replicas; recommission the drained ones")]
+    #[error("no broker is available for new replicas; recommission a drained broker")]
     NoBrokers,
 }
 

@@ -133,7 +133,7 @@ async fn read_offsets(
         match damage {
             None => {}
             Some(error) if order.ignores_damage => {
-                tracing::warn!(partition = %at.name, error, "skipped damaged offsets of groups");
+                tracing::warn!(partition = %at.name, error, "skipped corrupt or missing committed offsets");
                 break;
             }
             Some(error) => return Err(BackupError::DamagedOffsets(error)),

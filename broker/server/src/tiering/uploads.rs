@@ -102,7 +102,7 @@ enum JobError {
     Read(#[from] ReadError),
     #[error("{0}")]
     NotOwned(String),
-    #[error("compaction has overtaken the upload of {0}")]
+    #[error("{0} was compacted during its upload")]
     Overtaken(TopicIdPartition),
 }
 

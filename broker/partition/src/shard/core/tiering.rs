@@ -86,7 +86,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let (log_start, log_end) = (log.log_start(), log.log_end());
         if log_start < log_end {
             log.set_aside_from(log_start, SetAsideReason::UncleanElection, now.wall)?;
-            tracing::warn!(partition = %tp, %log_end, "set aside log that lacks uploaded records, continuing with the bucket");
+            tracing::warn!(partition = %tp, %log_end, "local log is behind the remote log, moved it aside");
         }
         log.reset_to(start, now.wall)?;
         self.renew_partition(tp);

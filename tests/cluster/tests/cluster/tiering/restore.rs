@@ -183,7 +183,7 @@ fn an_older_backup_brings_a_deleted_topic_back_and_ends_the_former_cluster() {
         old.admin.delete_topic(TOPIC).await.unwrap();
         old.back_up().await;
         let new = Scene::start(builder().seed(2).bucket(old.cluster.bucket().clone())).await;
-        assert!(new.restore(Some(number + 9), false).await.unwrap_err().contains("is not kept"));
+        assert!(new.restore(Some(number + 9), false).await.unwrap_err().contains("does not exist"));
         new.restore(Some(number), false).await.unwrap();
         for _ in 0..9 {
             new.back_up().await;
