@@ -73,13 +73,13 @@ impl Store {
     /// The markers have the leader epoch of `at`.
     ///
     /// # Errors
-    /// If the manifest cannot be read.
+    /// If reading the manifest fails several times.
     pub async fn continuation(
         &self,
         at: &RemotePartition,
         now: TimestampMs,
     ) -> Result<Continuation, RemoteError> {
-        let (manifest, mut markers) = (self.manifest(at).await?, BytesMut::new());
+        let (manifest, mut markers) = (retry(|| self.manifest(at)).await?, BytesMut::new());
         for (it, offset) in manifest.open.iter().zip(at.log.end.0..) {
             let marker = EndTransactionMarker { is_commit: it.is_commit, coordinator_epoch: 0 };
             let batch = marker.to_batch(it.producer_id, it.producer_epoch, now);
@@ -105,8 +105,11 @@ impl Store {
             Err(error) if error.is_damage() => at.log.end,
             segments => segments?[0].end,
         };
-        let epochs =
-            if end < at.log.end { self.manifest(at).await?.epochs.clone() } else { Vec::new() };
+        let epochs = if end < at.log.end {
+            retry(|| self.manifest(at)).await?.epochs.clone()
+        } else {
+            Vec::new()
+        };
         Ok(empty_batch(
             end,
             epochs.iter().rfind(|it| it.start < end).map_or(at.log.end_epoch, |it| it.epoch),
