@@ -39,6 +39,9 @@ pub enum LogState {
     TornEnd,
     /// The log may lack records that the replica has confirmed, or cannot read some of them.
     Damaged,
+    /// The log is damaged, and cannot read the records at its reported end. As a leader, it commits
+    /// nothing until another replica has supplied them.
+    UnreadableEnd,
 }
 
 message! {
@@ -185,6 +188,7 @@ mod tests {
             "running" => LogState::KeptRunning,
             "intact" => LogState::Intact,
             "torn" => LogState::TornEnd,
+            "unreadable" => LogState::UnreadableEnd,
             _ => LogState::Damaged,
         };
         let epoch = epoch.first().map(|epoch| LeaderEpoch(epoch.parse().unwrap()));
@@ -268,6 +272,13 @@ mod tests {
         check(DEFAULT, ["damaged 0", "damaged 1 3", "-"], [0, 0]);
         check(DEFAULT, ["damaged 0", "damaged 1 3", "intact 1 5"], [3, 3]);
         check(DEFAULT, ["damaged 0", "damaged 1 9", "intact 1 5"], [2, 2]);
+    }
+
+    /// Regression: the winner of a tie waited for ever for records that only it had written.
+    #[test]
+    fn among_equal_logs_one_with_an_unreadable_end_comes_last() {
+        check(DEFAULT, ["unreadable 1 9", "damaged 1 9", "intact 1 5"], [2, 2]);
+        check(DEFAULT, ["unreadable 1 9", "damaged 1 8", "intact 1 5"], [1, 1]);
     }
 
     #[test]

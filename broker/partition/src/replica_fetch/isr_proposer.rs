@@ -32,8 +32,13 @@ use crate::shard::{IsrResponse, IsrResult, Partitions, ProposedIsr};
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 /// The states of logs, by their number in a request.
-const LOG_STATES: [LogState; 4] =
-    [LogState::KeptRunning, LogState::Intact, LogState::TornEnd, LogState::Damaged];
+const LOG_STATES: [LogState; 5] = [
+    LogState::KeptRunning,
+    LogState::Intact,
+    LogState::TornEnd,
+    LogState::Damaged,
+    LogState::UnreadableEnd,
+];
 
 /// Proposals that have not been sent yet: at most one for each partition that this broker leads.
 #[derive(Debug, Default)]

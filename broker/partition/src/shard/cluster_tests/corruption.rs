@@ -15,7 +15,7 @@ fn value(letter: &str) -> String {
 
 impl ShardCluster {
     /// All replicas have five records.
-    fn with_records() -> Self {
+    pub(super) fn with_records() -> Self {
         let mut cluster = ShardCluster::new();
         for letter in ["a", "b", "c", "d", "e"] {
             cluster.produce(1, NOBODY, Acks::Leader, &value(letter));
@@ -26,7 +26,7 @@ impl ShardCluster {
     }
 
     /// Flips a bit at byte `at` of a batch in the first segment, and lets the replica find it.
-    fn corrupt(&mut self, id: i32, offset: u8, at: u64) {
+    pub(super) fn corrupt(&mut self, id: i32, offset: u8, at: u64) {
         let (now_ms, node) = (self.now_ms, self.node(id));
         let batch_bytes = batch(&value("a")).bytes.len() as u64;
         let path = format!("p/{}/{:020}.log", node.disk.list("p").unwrap()[0].name, 0);

@@ -59,6 +59,18 @@ impl ShardCluster {
 }
 
 #[test]
+fn a_replica_reports_that_it_cannot_read_its_uncommitted_records() {
+    let mut cluster = ShardCluster::with_records();
+    cluster.corrupt(2, 1, 1_000);
+    cluster.produce(1, NOBODY, Acks::Leader, "f");
+    cluster.node(1).flush();
+    cluster.corrupt(1, 1, 1_000);
+    cluster.lose_leader();
+    assert_eq!(cluster.report(1), Some((LogState::UnreadableEnd, 5, 0)));
+    assert_eq!(cluster.report(2), Some((LogState::Damaged, 5, 0)));
+}
+
+#[test]
 fn replicas_report_their_logs_until_there_is_a_leader() {
     let mut cluster = ShardCluster::with_longer_log();
     cluster.restart(2);

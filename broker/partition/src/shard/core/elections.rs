@@ -36,12 +36,14 @@ impl<D: Disk, A> ShardCore<D, A> {
     fn log_report(&self, tp: &TopicIdPartition, now: Now) -> Option<LogReport> {
         let partition = self.partitions.get(tp).filter(|it| it.candidacy.is_election_due())?;
         let log = self.logs.log(tp)?;
+        // No other replica may have the uncommitted records that this one cannot read.
+        let unreadable = log.first_unreadable(partition.high_watermark());
         let stored = StoredLog {
             epochs: log.reader().epochs(),
             confirmed_epoch: log.confirmed_epoch(),
             start: log.log_start(),
-            // No other replica may have the uncommitted records that this one cannot read.
-            end: log.first_unreadable(partition.high_watermark()).unwrap_or(log.log_end()),
+            end: unreadable.unwrap_or(log.log_end()),
+            is_end_unreadable: unreadable.is_some(),
             doubt: log.doubt(),
         };
         partition.candidacy.report(&stored, now.monotonic)

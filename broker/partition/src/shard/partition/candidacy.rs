@@ -31,6 +31,8 @@ pub(crate) struct StoredLog {
     pub(crate) start: Offset,
     /// The end of the records that this replica could send to followers.
     pub(crate) end: Offset,
+    /// Whether the log has further records, which it may be unable to read.
+    pub(crate) is_end_unreadable: bool,
     pub(crate) doubt: Option<Doubt>,
 }
 
@@ -106,7 +108,11 @@ impl Candidacy {
         let waited_ms = self.leaderless_since.map_or(0, |since| now - since);
         let report = LogReport {
             end: self.end_of(log),
-            state: self.state(log.doubt),
+            state: if log.is_end_unreadable {
+                LogState::UnreadableEnd
+            } else {
+                self.state(log.doubt)
+            },
             newest_epoch: self.newest_epoch,
             waited_ms,
         };
