@@ -1,9 +1,11 @@
-//! The cache of downloaded blocks, as a plain value. Memory is reserved before a download starts.
+//! The cache of downloaded blocks, as a plain value. Memory is reserved before a download starts. A slot has the
+//! adjacent blocks of one download.
 //!
 //! Old records are mostly read once. So a block is evicted as soon as somebody needs its memory, but not
 //! before its reader has had it.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -31,6 +33,9 @@ pub(crate) struct Slot {
     pub(crate) end: Offset,
     /// `None` during the download.
     pub(crate) block: Option<Arc<Block>>,
+    pub(crate) block_count: usize,
+    /// The offset after the last read, and its position. The next read need not search from the start.
+    pub(crate) cursor: (Offset, usize),
     /// How many blocks were requested together with it.
     pub(crate) window: usize,
     pub(crate) progress: Progress,
@@ -83,12 +88,13 @@ impl Blocks {
     pub(crate) fn reserve(
         &mut self,
         log: LogKey,
-        entry: &BlockEntry,
+        entries: &[BlockEntry],
         need: Need,
         window: usize,
         now: MonotonicMs,
     ) -> bool {
-        let bytes = usize::try_from(entry.size_bytes)
+        let offsets = offsets_of(entries);
+        let bytes = usize::try_from(entries.iter().map(|it| it.size_bytes).sum::<u64>())
             .unwrap_or(usize::MAX)
             .max(self.bytes_max / BLOCKS_MAX);
         let (least, kept_max) = match need {
@@ -110,17 +116,19 @@ impl Blocks {
             }
         }
         // After tiering was turned off and on, the same offsets are in other blocks.
-        let covered = self.slots.extract_if((log, entry.start)..(log, entry.end), |_, _| true);
+        let covered = self.slots.extract_if((log, offsets.start)..(log, offsets.end), |_, _| true);
         self.bytes -= covered.map(|(_, it)| it.bytes).sum::<usize>();
         let slot = Slot {
-            end: entry.end,
+            end: offsets.end,
             block: None,
+            block_count: entries.len(),
+            cursor: (offsets.start, 0),
             window,
             progress: Progress::Unread,
             used_at: now,
             bytes,
         };
-        self.slots.insert((log, entry.start), slot);
+        self.slots.insert((log, offsets.start), slot);
         self.bytes += bytes;
         assert!(
             self.bytes <= self.bytes_max || self.slots.len() == 1,
@@ -133,17 +141,18 @@ impl Blocks {
     pub(crate) fn finish(
         &mut self,
         log: LogKey,
-        entry: &BlockEntry,
+        entries: &[BlockEntry],
         block: Option<Block>,
         now: MonotonicMs,
     ) {
+        let offsets = offsets_of(entries);
         let slot = self
             .slots
-            .get_mut(&(log, entry.start))
-            .filter(|it| it.end == entry.end && it.block.is_none());
+            .get_mut(&(log, offsets.start))
+            .filter(|it| it.end == offsets.end && it.block.is_none());
         match (slot, block) {
             (Some(slot), Some(block)) => (slot.block, slot.used_at) = (Some(Arc::new(block)), now),
-            (Some(_), None) => self.remove(log, entry.start),
+            (Some(_), None) => self.remove(log, offsets.start),
             (None, _) => {}
         }
     }
@@ -151,4 +160,8 @@ impl Blocks {
     fn remove(&mut self, log: LogKey, start: Offset) {
         self.bytes -= self.slots.remove(&(log, start)).map_or(0, |it| it.bytes);
     }
+}
+
+pub(crate) fn offsets_of(entries: &[BlockEntry]) -> Range<Offset> {
+    entries[0].start..entries[entries.len() - 1].end
 }

@@ -54,13 +54,14 @@ impl Store {
     ) -> Result<(Bytes, Offset), RemoteError> {
         let segment = retry(|| self.segments_from(at, from)).await?[0];
         let index = retry(|| self.index(&at.name, &segment)).await?;
-        let blocks = &index.blocks[index.blocks.partition_point(|it| it.end <= from)..];
+        let blocks = index.blocks_from(from);
         let blocks = &blocks[..blocks.len().min(DOWNLOAD_BLOCKS_MAX)];
         let Some(last) = blocks.last().filter(|_| blocks[0].start <= from) else {
             let path = object_path(&at.name, segment.id, SEGMENT);
             return Err(RemoteError::corrupt(&path, format!("no block has offset {from}")));
         };
-        let requests = blocks.iter().map(|it| retry(move || self.block(&at.name, segment.id, it)));
+        let requests =
+            blocks.chunks(1).map(|it| retry(move || self.blocks(&at.name, segment.id, it)));
         let mut batches = Bytes::from(try_join_all(requests.collect::<Vec<_>>()).await?.concat());
         while let Ok(first) = BatchHeader::parse(&batches)
             && first.next_offset() <= from

@@ -101,6 +101,13 @@ message! {
     }
 }
 
+impl Index {
+    /// The blocks with records from `offset` on.
+    pub(crate) fn blocks_from(&self, offset: Offset) -> &[BlockEntry] {
+        &self.blocks[self.blocks.partition_point(|it| it.end <= offset)..]
+    }
+}
+
 /// An object, or a part of one, in the envelope of varve's small files.
 pub(crate) trait Sealed: Message {
     const MAGIC: [u8; 8];

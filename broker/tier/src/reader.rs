@@ -17,7 +17,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs};
 use varve_runtime::{Executor, clock};
 use varve_storage::{AbortedTransaction, TimestampOffset, first_record_at};
 
-use crate::blocks::{Block, Blocks, LogKey, Need, Progress};
+use crate::blocks::{Block, Blocks, LogKey, Need, Progress, offsets_of};
 use crate::format::{BlockEntry, Index, directory_of, from_offset};
 use crate::store::{RemoteError, RemotePartition, Store};
 
@@ -25,6 +25,10 @@ use crate::store::{RemoteError, RemotePartition, Store};
 const DEMANDS_MAX: usize = 4_096;
 /// How long a failure waits for its reader.
 const FAILURE_KEPT_MS: i64 = 30_000;
+/// The blocks that a read-ahead gets with one request. Stores charge for each request, in money and in time.
+const REQUEST_BLOCKS_MAX: usize = 8;
+/// A window has at least this many requests, so that some run while the reader consumes another.
+const WINDOW_REQUESTS_MIN: usize = 4;
 /// How often a download checks whether the cache has room.
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The shortest time between two log lines about damaged objects.
@@ -105,8 +109,14 @@ impl RemoteReader {
             && let Some(block) = slot.block.clone()
         {
             let room = bytes_max.saturating_sub(size);
-            let (part, end) =
-                cut(&block.bytes, read.next_offset..offsets.end, room, at_least_one && size == 0);
+            let position = if slot.cursor.0 <= read.next_offset { slot.cursor.1 } else { 0 };
+            let (part, end) = cut(
+                &block.bytes,
+                position,
+                read.next_offset..offsets.end,
+                room,
+                at_least_one && size == 0,
+            );
             (is_found, slot.used_at) = (true, now);
             if part.is_empty() {
                 break;
@@ -116,7 +126,8 @@ impl RemoteReader {
             };
             read.aborted.extend(block.aborted.iter().filter(overlaps));
             (size, read.next_offset) = (size + part.len(), end);
-            parts.push(part);
+            slot.cursor = (end, part.end);
+            parts.push(block.bytes.slice(part));
             let progress = if end < slot.end { Progress::Begun } else { Progress::Finished };
             if std::mem::replace(&mut slot.progress, progress) < progress
                 && progress == Progress::Finished
@@ -224,7 +235,7 @@ impl RemoteReader {
         let lacks = || {
             RemoteError::corrupt(&directory_of(&at.name), format!("no block has offset {offset}"))
         };
-        let entry = *blocks_from(&index, offset).first().ok_or_else(lacks)?;
+        let entries = index.blocks_from(offset).get(..1).ok_or_else(lacks)?;
         let turn = self.turn.lock().await;
         loop {
             {
@@ -232,14 +243,14 @@ impl RemoteReader {
                 if blocks.find(key_of(at), offset).is_some() {
                     return Ok(());
                 }
-                if blocks.reserve(key_of(at), &entry, Need::Demand, 1, clock::monotonic()) {
+                if blocks.reserve(key_of(at), entries, Need::Demand, 1, clock::monotonic()) {
                     break;
                 }
             }
             tokio::time::sleep(ROOM_CHECK_INTERVAL).await;
         }
         drop(turn);
-        self.download(at, segment.id, &index, &entry).await
+        self.download(at, segment.id, &index, entries).await
     }
 
     /// Starts the downloads of the next `window` blocks. After an error, the reader demands them itself.
@@ -247,40 +258,46 @@ impl RemoteReader {
         let (log, mut count) = (key_of(&at), 0);
         while count < window && at.log.contains(from) {
             if let Some(slot) = self.state.lock().blocks.find(log, from) {
-                (from, count, slot.window) = (slot.end, count + 1, slot.window.max(window));
+                (from, count, slot.window) =
+                    (slot.end, count + slot.block_count, slot.window.max(window));
                 continue;
             }
             let Ok(segments) = self.store.segments_from(&at, from).await else { return };
             let Ok(index) = self.store.index(&at.name, &segments[0]).await else { return };
-            let Some(entry) = blocks_from(&index, from).first().copied() else { return };
             let (turn, blocks) = (self.turn.try_lock(), &mut self.state.lock().blocks);
             if blocks.find(log, from).is_some() {
                 continue;
             }
-            if turn.is_err()
-                || !blocks.reserve(log, &entry, Need::Ahead, window, clock::monotonic())
+            let wanted = window.div_ceil(WINDOW_REQUESTS_MIN).min(REQUEST_BLOCKS_MAX);
+            let entries = index.blocks_from(from).iter().take(wanted).copied();
+            let entries: Vec<_> =
+                entries.take_while(|it| blocks.find(log, it.start).is_none()).collect();
+            if entries.is_empty()
+                || turn.is_err()
+                || !blocks.reserve(log, &entries, Need::Ahead, window, clock::monotonic())
             {
                 return;
             }
             let (reader, id) = (Arc::clone(&self), segments[0].id);
-            let download = async move { drop(reader.download(&at, id, &index, &entry).await) };
+            let download = async move { drop(reader.download(&at, id, &index, &entries).await) };
             self.executor.spawn("read-ahead", Box::pin(download));
         }
     }
 
-    /// Fills or frees the reserved slot of a block.
+    /// Fills or frees the reserved slot of adjacent blocks.
     async fn download(
         &self,
         at: &RemotePartition,
         segment: ObjectId,
         index: &Index,
-        entry: &BlockEntry,
+        entries: &[BlockEntry],
     ) -> Result<(), RemoteError> {
-        let result = self.store.block(&at.name, segment, entry).await;
+        let (result, offsets) =
+            (self.store.blocks(&at.name, segment, entries).await, offsets_of(entries));
         let overlapping = index
             .aborted
             .iter()
-            .filter(|it| it.first_offset < entry.end && it.marker_offset >= entry.start);
+            .filter(|it| it.first_offset < offsets.end && it.marker_offset >= offsets.start);
         let aborted = overlapping.map(|it| AbortedTransaction {
             producer_id: it.producer_id,
             first_offset: it.first_offset,
@@ -288,7 +305,7 @@ impl RemoteReader {
         });
         let (log, mut state) = (key_of(at), self.state.lock());
         let block = result.clone().ok().map(|bytes| Block { bytes, aborted: aborted.collect() });
-        state.blocks.finish(log, entry, block, clock::monotonic());
+        state.blocks.finish(log, entries, block, clock::monotonic());
         wake(state, log);
         result.map(drop)
     }
@@ -318,8 +335,7 @@ impl RemoteReader {
                 continue;
             };
             let index = self.store.index(&at.name, segment).await?;
-            for block in blocks_from(&index, from).iter().filter(|it| it.max_timestamp >= timestamp)
-            {
+            for block in index.blocks_from(from).iter().filter(|it| it.max_timestamp >= timestamp) {
                 for (batch, header) in self.batches_of(at, block).await? {
                     let found = match header.max_timestamp >= timestamp {
                         true => first_record_at(batch, timestamp, at.log.log_start, at.log.end.0),
@@ -351,7 +367,7 @@ impl RemoteReader {
         let (manifest, start) = (self.store.manifest(at).await?, at.log.log_start);
         let segments = self.store.segments_from(at, start).await?;
         let index = self.store.index(&at.name, &segments[0]).await?;
-        let Some((block, blocks)) = blocks_from(&index, start).split_first() else {
+        let Some((block, blocks)) = index.blocks_from(start).split_first() else {
             return Ok(None);
         };
         let batches = self.batches_of(at, block).await?;
@@ -414,13 +430,16 @@ fn wake(mut state: parking_lot::MutexGuard<'_, State>, log: LogKey) {
     wakers.into_iter().flatten().for_each(Waker::wake);
 }
 
-fn blocks_from(index: &Index, offset: Offset) -> &[BlockEntry] {
-    &index.blocks[index.blocks.partition_point(|it| it.end <= offset)..]
-}
-
-/// The batches of a block that overlap `offsets` and fit into `room`, and the offset after them.
-fn cut(block: &Bytes, offsets: Range<Offset>, room: usize, at_least_one: bool) -> (Bytes, Offset) {
-    let (mut taken, mut end) = (0..0, offsets.start);
+/// The positions of the batches that overlap `offsets` and fit into `room`, and the offset after them. The search
+/// starts at the batch at `position`.
+fn cut(
+    block: &[u8],
+    position: usize,
+    offsets: Range<Offset>,
+    room: usize,
+    at_least_one: bool,
+) -> (Range<usize>, Offset) {
+    let (mut taken, mut end) = (position..position, offsets.start);
     while let Some(header) = block.get(taken.end..).and_then(|rest| BatchHeader::parse(rest).ok()) {
         let next = taken.end + header.size();
         let fits = next - taken.start <= room || (at_least_one && taken.is_empty());
@@ -436,5 +455,5 @@ fn cut(block: &Bytes, offsets: Range<Offset>, room: usize, at_least_one: bool) -
             break;
         }
     }
-    (if taken.is_empty() { Bytes::new() } else { block.slice(taken) }, end)
+    (taken, end)
 }

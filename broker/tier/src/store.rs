@@ -60,7 +60,7 @@ impl Default for TierLimits {
             upload_bytes_max: 128 << 20,
             cache_bytes_max: 112 << 20,
             list_bytes_max: 16 << 20,
-            read_ahead_blocks_max: 32,
+            read_ahead_blocks_max: 48,
             request_timeout: Duration::from_secs(20),
             backups_kept: 12,
         }
@@ -296,28 +296,32 @@ impl Store {
         T::open(&self.get(path, range).await?).map_err(|reason| RemoteError::corrupt(path, reason))
     }
 
-    pub(crate) async fn block(
+    /// Downloads adjacent blocks with one request, and verifies each.
+    pub(crate) async fn blocks(
         &self,
         name: &TopicIdPartition,
         segment: ObjectId,
-        block: &BlockEntry,
+        blocks: &[BlockEntry],
     ) -> Result<Bytes, RemoteError> {
-        let path = object_path(name, segment, SEGMENT);
-        self.download_rate.take(block.size_bytes).await;
-        let bytes =
-            self.get(&path, Some(block.position..block.position + block.size_bytes)).await?;
-        let is_intact = bytes.len() as u64 == block.size_bytes
-            && crc32c::crc32c(&bytes) == block.crc.cast_unsigned();
-        if !is_intact && !sabotage::is_on(Sabotage::TrustBlocks) {
-            return Err(RemoteError::corrupt(
-                &path,
-                format!(
-                    "wrong checksum for the offsets from {} to before {}",
-                    block.start, block.end
-                ),
-            ));
+        let (path, start) = (object_path(name, segment, SEGMENT), blocks[0].position);
+        let size = blocks.iter().map(|it| it.size_bytes).sum();
+        self.download_rate.take(size).await;
+        let bytes = self.get(&path, Some(start..start + size)).await?;
+        let mut rest = &bytes[..];
+        for block in blocks {
+            let part = usize::try_from(block.size_bytes).ok().and_then(|it| rest.split_off(..it));
+            if part.map(crc32c::crc32c) != Some(block.crc.cast_unsigned())
+                && !sabotage::is_on(Sabotage::TrustBlocks)
+            {
+                let (start, end) = (block.start, block.end);
+                let reason = format!("wrong checksum for the offsets from {start} to before {end}");
+                return Err(RemoteError::corrupt(&path, reason));
+            }
         }
-        Ok(bytes)
+        match rest.len() {
+            0 => Ok(bytes),
+            _ => Err(RemoteError::corrupt(&path, "the store returned another range")),
+        }
     }
 
     /// The segments from the one with `offset` on, up to the end of its page or of the manifest.

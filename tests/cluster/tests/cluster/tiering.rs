@@ -25,7 +25,7 @@ use varve_protocol::vocabulary::{
 };
 use varve_test::simulation::call;
 use varve_test::{BrokerId, BucketFaults, SimBucket, TestCluster, TestClusterBuilder};
-use varve_tier::{NewSegment, RemotePartition, Store, TierLimits};
+use varve_tier::{NewSegment, RemotePartition, RemoteReader, Store, TierLimits};
 
 const SECOND: Duration = Duration::from_secs(1);
 const TOPIC: &str = "orders";
@@ -746,6 +746,62 @@ fn the_only_replica_repairs_corrupt_records_from_the_bucket() {
     });
 }
 
+/// A damaged block fails the request of a read-ahead, but not the reads of the other blocks in it.
+#[test]
+fn a_sequential_reader_gets_several_blocks_with_one_request() {
+    const BATCHES: i64 = 256;
+    varve_test::run(async {
+        let (bucket, name) = (
+            SimBucket::new(1),
+            TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(0) },
+        );
+        let store =
+            Arc::new(Store::new(Arc::new(bucket.clone()), TierLimits::default(), Arc::default()));
+        let mut at =
+            RemotePartition { name, leader_epoch: LeaderEpoch(0), log: Default::default() };
+        let batches = Bytes::from((0..BATCHES).flat_map(batch_at).collect::<Vec<_>>());
+        let size = batches.len() / BATCHES as usize;
+        let segment = NewSegment::build(batches.clone(), Offset(0), &[], 2 * size, TimestampMs(0));
+        let mut upload = store.continue_log(&at).await.unwrap();
+        upload.add(vec![segment.unwrap().unwrap()]).await.unwrap();
+        at.log = upload.finish(Offset(BATCHES)).await.unwrap();
+        let failed_offsets = async || {
+            let reader =
+                Arc::new(RemoteReader::new(Arc::clone(&store), varve_runtime::spawn::executor()));
+            let mut failed = Vec::new();
+            // The last offsets lie before the cursors.
+            for offset in (0..BATCHES).chain([255, 252, 253, 130]) {
+                match reader.read(&at, Offset(offset), 1).await {
+                    Ok(read) => assert_eq!(read.batches, batch_at(offset)),
+                    Err(_) => failed.push(offset),
+                }
+                sleep(SECOND / 1_000).await;
+            }
+            failed
+        };
+        assert!(failed_offsets().await.is_empty());
+        assert!(
+            bucket.request_count("get") <= 32,
+            "{} for 128 blocks",
+            bucket.request_count("get")
+        );
+        let (path, bytes) =
+            bucket.objects().into_iter().find(|it| it.0.ends_with(".segment")).unwrap();
+        let mut bytes = bytes.to_vec();
+        bytes[201 * size] ^= 1;
+        bucket.tamper(&path, Some(bytes.into()));
+        assert_eq!(failed_offsets().await, [200, 201]);
+    });
+}
+
+fn batch_at(offset: i64) -> Vec<u8> {
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.push(NewRecord::default()).unwrap();
+    let mut batch = builder.build().unwrap().to_vec();
+    patch_base_offset_and_epoch(&mut batch, Offset(offset), LeaderEpoch(0)).unwrap();
+    batch
+}
+
 /// KIP-956.
 #[test]
 fn uploads_and_downloads_keep_their_rates() {
@@ -799,16 +855,17 @@ fn a_lookup_among_a_million_segments_needs_three_requests() {
             open(),
             RemotePartition { name, leader_epoch: LeaderEpoch(0), log: Default::default() },
         );
-        let mut builder = BatchBuilder::new(Compression::None);
-        builder.push(NewRecord::default()).unwrap();
-        let batch = builder.build().unwrap();
         for first in (0..SEGMENTS).step_by(1_000) {
             let segment = |offset| {
-                let mut batch = batch.to_vec();
-                patch_base_offset_and_epoch(&mut batch, Offset(offset), LeaderEpoch(0)).unwrap();
-                NewSegment::build(batch.into(), Offset(offset), &[], 1 << 20, TimestampMs(0))
-                    .unwrap()
-                    .unwrap()
+                NewSegment::build(
+                    batch_at(offset).into(),
+                    Offset(offset),
+                    &[],
+                    1 << 20,
+                    TimestampMs(0),
+                )
+                .unwrap()
+                .unwrap()
             };
             let mut upload = store.continue_log(&at).await.unwrap();
             upload.add((first..first + 1_000).map(segment).collect()).await.unwrap();
