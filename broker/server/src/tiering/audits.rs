@@ -89,15 +89,16 @@ async fn audit(
     };
     let at = RemotePartition { name, leader_epoch: partition.leader_epoch, log: partition.remote };
     let mut missing = tier.store.audit(&at).await.map_err(|it| it.to_string())?;
-    // A listing does not show whether corrupt objects have been put right. The ends of the range were damaged.
-    let known = at.log.lost();
-    for offset in [known.start, Offset(known.end.0 - 1)].into_iter().filter(|it| known.contains(it))
-    {
-        if !missing.iter().any(|(_, it)| it.contains(&offset)) {
-            let verified =
-                tier.store.verify_segment(&at, offset).await.map_err(|it| it.to_string())?;
-            missing.extend(verified.damage.map(|error| (error, known.clone())));
+    // A listing does not show whether corrupt objects have been put right. The range keeps all that is not verified.
+    let mut unverified = at.log.lost();
+    while !unverified.is_empty() {
+        let verified =
+            tier.store.verify_segment(&at, unverified.start).await.map_err(|it| it.to_string())?;
+        if let Some(error) = verified.damage {
+            missing.push((error, unverified));
+            break;
         }
+        unverified.start = verified.end;
     }
     // After so many backups, the objects of this pointer may have become garbage.
     let backups = broker.metadata.committed().bucket().sequence - image.bucket().sequence;

@@ -289,6 +289,35 @@ fn a_verification_finds_a_corrupt_object_and_the_leader_replaces_it() {
     });
 }
 
+/// Regression: the audit checked only the first and the last segment of the range, and then ended the warning.
+#[test]
+fn a_corrupt_object_stays_known_until_it_is_put_back() {
+    check(&[], async |it| {
+        it.slow_down().await;
+        for part in 0..3 {
+            it.send(part * 5..part * 5 + 5).await;
+            it.back_up().await;
+        }
+        it.until_remote().await;
+        let (bucket, paths) = (it.cluster.bucket(), it.objects(".segment"));
+        let intact = bucket.objects();
+        for path in &paths {
+            let mut bytes = intact[path].to_vec();
+            bytes[100] ^= 1;
+            bucket.tamper(path, Some(bytes.into()));
+        }
+        assert_eq!(it.damaged_offsets().await.len(), 3);
+        for (repaired, expected) in [(2, 0..15), (0, 5..15), (1, 0..0)] {
+            bucket.tamper(&paths[repaired], Some(intact[&paths[repaired]].clone()));
+            it.back_up().await;
+            sleep(3 * SECOND).await;
+            let described = it.admin.describe_tiering(None, Some(TOPIC), false).await.unwrap();
+            let lost = described.partitions[0].lost();
+            assert_eq!(lost.start.0..lost.end.0, expected);
+        }
+    });
+}
+
 /// Turning tiering off once let the log continue in the middle, so groups skipped the new records.
 #[test]
 fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
