@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use varve_metadata::MetadataImage;
 use varve_partition::shard::{PartitionHandle, ReplicaAppendError, UploadedBatches};
 use varve_protocol::vocabulary::BrokerId;
@@ -41,16 +42,16 @@ pub(super) fn waits_for_load(
 }
 
 /// Replaces the log by one that continues the uploaded records. `is_begun` says whether an earlier call for the
-/// same leader epoch has already replaced it. With `skips_damage`, it leaves out missing and corrupt objects.
-pub(super) async fn load(
+/// same leader epoch has already replaced it. It leaves out a missing or corrupt object if `may_skip` then returns true.
+pub(super) async fn load<'a>(
     store: &Store,
     handle: &PartitionHandle,
     at: &RemotePartition,
     is_begun: &mut bool,
-    skips_damage: bool,
+    may_skip: impl Fn() -> BoxFuture<'a, bool>,
 ) -> Result<(), LoadError> {
-    let skip = |error: RemoteError| match error.is_damage() {
-        true if skips_damage => {
+    let skip = async |error: RemoteError| match error.is_damage() {
+        true if may_skip().await => {
             tracing::error!(partition = %at.name, %error, "skipped damaged object, its records are lost");
             Ok(())
         }
@@ -59,7 +60,7 @@ pub(super) async fn load(
     };
     let continuation = match store.continuation(at, clock::wall()).await {
         Ok(continuation) => continuation,
-        Err(error) => skip(error).map(|()| Continuation::without_manifest(at))?,
+        Err(error) => skip(error).await.map(|()| Continuation::without_manifest(at))?,
     };
     loop {
         let from = if *is_begun { handle.log_end() } else { at.log.first_loaded() };
@@ -72,7 +73,7 @@ pub(super) async fn load(
         let batches = match downloaded {
             Ok((batches, _)) => batches,
             Err(error) => {
-                skip(error)?;
+                skip(error).await?;
                 store.skip_segment(at, from).await?
             }
         };

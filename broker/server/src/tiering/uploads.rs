@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 use tokio::time::MissedTickBehavior;
@@ -303,9 +303,11 @@ impl Uploader {
                 if at.log.is_copy { 2 * DOWNLOAD_BLOCKS_MAX * limits.block_bytes_max } else { 0 };
             let _memory =
                 self.memory.acquire_many(permits(size.min(limits.upload_bytes_max))).await;
-            // With a wrong endpoint, all objects are missing.
-            let skips_damage = rules.may_lose_records && self.check_owner().await.is_ok();
-            let error = load(&self.tier.store, &handle, &at, &mut is_begun, skips_damage)
+            // With a wrong endpoint or a missing mount, all objects are missing.
+            let may_skip = || {
+                async move { rules.may_lose_records && self.verify_owner().await.is_ok() }.boxed()
+            };
+            let error = load(&self.tier.store, &handle, &at, &mut is_begun, may_skip)
                 .await
                 .err()
                 .map(|it| it.to_string());
@@ -410,16 +412,18 @@ impl Uploader {
                 problem.unwrap_or("the controller has not written a backup yet").to_owned(),
             ));
         }
-        let verify = async || {
-            self.tier
-                .store
-                .newest_own_backup(image.cluster_id())
-                .await?
-                .map(drop)
-                .ok_or(OwnerError::Empty)
-        };
-        self.is_verified.get_or_try_init(verify).await?;
+        self.is_verified.get_or_try_init(|| self.verify_owner()).await?;
         Ok(())
+    }
+
+    async fn verify_owner(&self) -> Result<(), OwnerError> {
+        let image = self.broker.metadata.image();
+        self.tier
+            .store
+            .newest_own_backup(image.cluster_id())
+            .await?
+            .map(drop)
+            .ok_or(OwnerError::Empty)
     }
 
     /// Reads the next segment, and further full ones as long as there is memory for them.

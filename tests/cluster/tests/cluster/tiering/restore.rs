@@ -318,6 +318,39 @@ fn a_corrupt_object_stays_known_until_it_is_put_back() {
     });
 }
 
+/// Regression: a broker checked its bucket once, and later took a missing mount for lost objects.
+#[test]
+fn an_unclean_leader_skips_nothing_while_the_whole_bucket_is_missing() {
+    check(&OFF, async |it| {
+        let settings = [
+            ("cleanup.policy", "compact"),
+            ("remote.storage.enable", "true"),
+            ("unclean.leader.election.enable", "true"),
+            ("min.insync.replicas", "1"),
+        ];
+        it.set_topic(&settings).await.unwrap();
+        // With nothing but copies in it, the controller would fill the empty bucket again.
+        it.admin.create_topic(tiered("other").partitions(1)).await.unwrap();
+        let producer = it.client.producer().build().await.unwrap();
+        producer.send(ProducerRecord::new("other", "x")).await.unwrap();
+        it.move_to(&[3]).await;
+        it.send_keyed(0..1).await;
+        it.back_up().await;
+        it.move_to(&[4, 3]).await;
+        it.cluster.stop(BrokerId(3));
+        it.send_keyed(1..5).await;
+        it.back_up().await;
+        let (bucket, objects) = (it.cluster.bucket(), it.cluster.bucket().objects());
+        objects.keys().for_each(|path| bucket.tamper(path, None));
+        it.cluster.crash(BrokerId(4));
+        it.cluster.resume(BrokerId(3));
+        sleep(30 * SECOND).await;
+        objects.into_iter().for_each(|(path, bytes)| bucket.tamper(&path, Some(bytes)));
+        sleep(10 * SECOND).await;
+        assert_eq!(it.read().await, numbers(0..5));
+    });
+}
+
 /// Turning tiering off once let the log continue in the middle, so groups skipped the new records.
 #[test]
 fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
