@@ -261,6 +261,13 @@ impl Store {
         if manifest.id != id {
             return Err(RemoteError::corrupt(&path, "it belongs to another name"));
         }
+        let ranges = || manifest.pages.iter().chain(&manifest.segments);
+        if let Some((_, next)) =
+            ranges().zip(ranges().skip(1)).find(|(it, next)| it.end != next.start)
+        {
+            let reason = format!("it has a gap or an overlap at offset {}", next.start);
+            return Err(RemoteError::corrupt(&path, reason));
+        }
         Ok(self.keep_manifest(name, manifest))
     }
 
