@@ -1,6 +1,7 @@
 //! Transactions on real brokers: their records and offsets become visible together or not at all,
 //! also while brokers are killed (KIP-98, KIP-447).
 
+use std::process::Command;
 use std::time::Duration;
 
 use varve_client::{
@@ -8,7 +9,8 @@ use varve_client::{
     ProducerRecord, Transaction,
 };
 use varve_harness::cluster::{Cluster, PATIENCE};
-use varve_harness::process::BrokerProcess;
+use varve_harness::peers::run_ok;
+use varve_harness::process::{BrokerProcess, binary};
 
 use crate::transports::block_on;
 
@@ -272,4 +274,29 @@ async fn kill_each_broker(cluster: &mut Cluster, client: &Client) {
     // A copy that was written twice would come first.
     source.send(ProducerRecord::new(COPIES, "end")).await.unwrap();
     assert_eq!(receive(&mut copies, 1).await, ["end"]);
+}
+
+#[test]
+fn the_command_line_hides_aborted_records_with_its_flag_or_with_the_property() {
+    let broker = BrokerProcess::temporary(&SETTINGS);
+    let address = broker.address().to_string();
+    block_on(async {
+        let client = connect(&address).await;
+        create(&client, ORDERS, 2).await;
+        let producer = transactional(&client).await;
+        begin_with(&producer, "aborted").await.abort().await.unwrap();
+        begin_with(&producer, "committed").await.commit().await.unwrap();
+    });
+    for (option, first) in [
+        ("", "aborted"),
+        ("--read-committed", "committed"),
+        ("-X isolation.level=read_committed", "committed"),
+    ] {
+        let line = format!("--brokers {address} consume {ORDERS} -n 1 -f %v {option}");
+        assert_eq!(
+            run_ok(Command::new(binary()).args(line.split_whitespace()), b"", PATIENCE),
+            first,
+            "{option}"
+        );
+    }
 }
