@@ -33,10 +33,10 @@ const LARGE: &str = "large";
 /// What the consumer and the plain requests read in each round.
 const READ_BYTES: u64 = 1 << 30;
 const WIDE_PARTITIONS: i32 = 1_000;
-const WIDE_RECORDS: u64 = 100;
+const WIDE_RECORDS: u64 = 300;
 const PUTS: &str = "varve_remote_requests_total{operation=\"put\"}";
 
-/// Measures three brokers with tiered topics. Needs `minio`, and 8 GB of memory for its objects.
+/// Measures three brokers with tiered topics. Needs `minio`, and 10 GB of memory for its objects.
 #[derive(clap::Args)]
 pub struct Options {
     /// How often each comparison is repeated.
@@ -331,8 +331,8 @@ async fn get_all(
     Ok(began.elapsed().mul_f64(READ_BYTES as f64 / bytes as f64))
 }
 
-/// All partitions are on one broker, and have nine times the size of its cache.
-async fn many_partitions(cluster: &Cluster, client: &Client) -> Result<[Figure; 3], Failure> {
+/// All partitions are on one broker, and have 25 times the size of its cache. Each has three blocks.
+async fn many_partitions(cluster: &Cluster, client: &Client) -> Result<[Figure; 4], Failure> {
     let topic = NewTopic::new("wide").config("remote.storage.enable", "true");
     client
         .admin()
@@ -350,15 +350,19 @@ async fn many_partitions(cluster: &Cluster, client: &Client) -> Result<[Figure; 
     let (before, total) = (broker.figures().anonymous_bytes, WIDE_PARTITIONS as u64 * WIDE_RECORDS);
     let (mut counts, mut read, mut cached, mut anonymous) =
         (vec![0; WIDE_PARTITIONS as usize], 0, 0, 0);
+    let mut advanced = 0;
     let time = consume(client, "wide", total, |partition| {
         (counts[partition as usize], read) = (counts[partition as usize] + 1, read + 1);
+        if read == total / 2 {
+            advanced = counts.iter().filter(|it| **it > 0).count();
+        }
         if read % 2_000 == 0 {
             cached = cached.max(broker.metric("varve_remote_cache_bytes"));
             anonymous = anonymous.max(broker.figures().anonymous_bytes.saturating_sub(before));
         }
     })
     .await?;
-    println!("{WIDE_PARTITIONS} partitions with 1 MB each: {time:.2?}");
+    println!("{WIDE_PARTITIONS} partitions with 3 MB each: {time:.2?}");
     let complete = counts.iter().filter(|it| **it == WIDE_RECORDS).count();
     let budget = TierLimits::default().cache_bytes_max as u64;
     Ok([
@@ -366,6 +370,11 @@ async fn many_partitions(cluster: &Cluster, client: &Client) -> Result<[Figure; 
             "partitions that returned the right number of records (1000)",
             complete as f64,
             complete == counts.len(),
+        ),
+        (
+            "partitions that had advanced when half of the records were read (1000)",
+            advanced as f64,
+            advanced == counts.len(),
         ),
         ("largest size of the cache in MiB (at most 112)", (cached / MIB) as f64, cached <= budget),
         (
