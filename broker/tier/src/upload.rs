@@ -265,7 +265,7 @@ impl Upload<'_> {
         self.log.end
     }
 
-    /// The log is compacted, and has no tombstones or markers below `cleaned_end` that it needs.
+    /// Marks the upload as the copy of a compacted log. A new copy needs no tombstones or markers below `cleaned_end`.
     pub fn mark_as_copy(&mut self, cleaned_end: Offset) {
         // The older segments of a continued copy may still need them.
         if !std::mem::replace(&mut self.log.is_copy, true) {

@@ -22,7 +22,7 @@ pub(crate) use self::audits::verify;
 pub(crate) use self::backups::{back_up_now, check_bucket};
 pub(crate) use self::commits::{commit_start, decide_commits};
 pub(crate) use self::error::BackupError;
-pub(crate) use self::restore::{RestoreOrder, restore};
+pub(crate) use self::restore::{RestoreOptions, restore};
 use crate::broker::Broker;
 
 /// How often the URL of the bucket is compared.

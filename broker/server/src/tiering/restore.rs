@@ -36,7 +36,7 @@ const PARTITIONS_MAX: usize = 4;
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RestoreOrder {
+pub(crate) struct RestoreOptions {
     /// Of the backup.
     pub(crate) number: u64,
     /// Whether a partition of the offsets topic ends at its first damaged object.
@@ -48,7 +48,7 @@ pub(crate) struct RestoreOrder {
 pub(crate) async fn restore(
     broker: &Broker,
     tier: Arc<Tier>,
-    order: RestoreOrder,
+    order: RestoreOptions,
 ) -> Result<(), BackupError> {
     let is_restored = || {
         let image = broker.metadata.committed();
@@ -73,7 +73,7 @@ async fn run(
     metadata: &MetadataHandle,
     tier: &Tier,
     limits: &TierLimits,
-    order: RestoreOrder,
+    order: RestoreOptions,
 ) -> Result<(), BackupError> {
     let (store, image) = (&*tier.store, metadata.committed());
     let source = store.choose_backup(order.number, &store.kept_backups().await?).await?.image()?;
@@ -113,7 +113,7 @@ async fn run(
 async fn read_offsets(
     store: &Store,
     at: &RemotePartition,
-    order: RestoreOrder,
+    order: RestoreOptions,
 ) -> Result<Replay, BackupError> {
     let (mut log, mut from) = (LoadedLog::<Replay>::default(), at.log.log_start);
     while from < at.log.end {

@@ -188,13 +188,8 @@ impl Uploader {
         let (broker, image, now) = (&self.broker, self.broker.metadata.image(), clock::monotonic());
         let is_space_low = broker.metrics.storage.disk_space_alert.value() > 0;
         let (mut jobs, mut lag_bytes, mut before) = (Vec::new(), 0, std::mem::take(partitions));
-        let (layers, mut load_error) = (broker.metadata.layers(&image), None);
-        self.tier.store.upload_rate.set(layers.broker_integer(REMOTE_UPLOAD_RATE).unsigned_abs());
-        self.tier
-            .store
-            .download_rate
-            .set(layers.broker_integer(REMOTE_DOWNLOAD_RATE).unsigned_abs());
-        let mut upload_error = None;
+        let (mut load_error, mut upload_error) = (None, None);
+        self.set_rates(&image);
         for topic in image.topics().filter(|it| it.is_tiered()) {
             let rules = self.rules(&image, topic, is_space_low);
             for handle in
@@ -232,8 +227,7 @@ impl Uploader {
                 }
                 lag_bytes += rules.wait_ms_max.map_or(0, |_| waiting_bytes as u64);
                 let is_full = waiting_bytes >= broker.remote.limits.segment_bytes_max;
-                let Some(job) = it.choose_job(&handle, Job { at, rules, uploads: is_full }, now)
-                else {
+                let Some(job) = it.choose_job(&handle, at, rules, is_full, now) else {
                     it.error = None;
                     continue;
                 };
@@ -255,6 +249,12 @@ impl Uploader {
         // Their topics may become tiered again before their jobs end.
         partitions.extend(before.into_iter().filter(|(_, it)| it.is_busy));
         jobs
+    }
+
+    fn set_rates(&self, image: &MetadataImage) {
+        let (layers, store) = (self.broker.metadata.layers(image), &self.tier.store);
+        store.upload_rate.set(layers.broker_integer(REMOTE_UPLOAD_RATE).unsigned_abs());
+        store.download_rate.set(layers.broker_integer(REMOTE_DOWNLOAD_RATE).unsigned_abs());
     }
 
     fn rules(&self, image: &MetadataImage, topic: &TopicImage, is_space_low: bool) -> Rules {
@@ -505,11 +505,18 @@ impl Progress {
         if handle.is_leader() { bytes_between(handle, from, end) } else { 0 }
     }
 
-    /// The job that a leader needs now. `job` uploads if a full segment is waiting.
-    fn choose_job(&mut self, handle: &PartitionHandle, job: Job, now: MonotonicMs) -> Option<Job> {
-        let (log, rules) = (&job.at.log, job.rules);
+    /// The job that a leader needs now. `is_full` says whether a full segment is waiting.
+    fn choose_job(
+        &mut self,
+        handle: &PartitionHandle,
+        at: RemotePartition,
+        rules: Rules,
+        is_full: bool,
+        now: MonotonicMs,
+    ) -> Option<Job> {
+        let log = &at.log;
         let is_due = |wait_ms| {
-            self.waiting_since.is_some_and(|(_, since)| job.uploads || now - since >= wait_ms)
+            self.waiting_since.is_some_and(|(_, since)| is_full || now - since >= wait_ms)
                 || log.end < self.requested.1.min(stable_end(handle))
                 || (log.has_records() && must_replace(handle, log, rules))
         };
@@ -530,11 +537,7 @@ impl Progress {
             true => log.has_records() && retention.is_some() && handle.log_start() > log.log_start,
             false => self.needs_retention(log, retention, handle.log_start()),
         };
-        (uploads || moves_start).then_some(Job {
-            at: job.at,
-            rules: Rules { retention, ..rules },
-            uploads,
-        })
+        (uploads || moves_start).then_some(Job { at, rules: Rules { retention, ..rules }, uploads })
     }
 
     /// Whether retention may move the start. Only a job can tell, unless the last one has seen this pointer.

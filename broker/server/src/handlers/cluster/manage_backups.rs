@@ -20,7 +20,7 @@ use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::remote::Tier;
 use crate::security::Caller;
-use crate::tiering::{BackupError, RestoreOrder, back_up_now, restore, verify};
+use crate::tiering::{BackupError, RestoreOptions, back_up_now, restore, verify};
 
 /// Below the timeouts of clients, and of forwarded requests.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -95,7 +95,7 @@ async fn perform(
         }
         action::RESTORE if request.number > 0 => {
             let order =
-                RestoreOrder { number: request.number, ignores_damage: request.ignores_damage };
+                RestoreOptions { number: request.number, ignores_damage: request.ignores_damage };
             restore(broker, open()?, order).await?;
             describe_image(broker, &broker.metadata.committed())
         }
