@@ -344,7 +344,7 @@ fn consequences(backup: &BackupDescription) -> Vec<String> {
     let mut notes = vec![
         format!(
             "Everything after the backup is lost. Unless varve cluster backup now has written it, so are up to {} of \
-             records before it, and more if uploads were behind.",
+             records and group offsets before it, and more if uploads were behind or a transaction was open.",
             span(backup.upload_interval_ms)
         ),
         "Transactions are not atomic across a restore: one partition can have their records, and another one not.".to_owned(),
