@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 use varve_client::{
-    Admin, Client, ConfigChange, ConfigResource, ErrorCode, IsolationLevel, NewTopic, OffsetReset,
-    OffsetSpec, PlacementChange, ProducerRecord, TopicPartition,
+    Admin, Client, ConfigChange, ConfigResource, ElectionType, ErrorCode, IsolationLevel, NewTopic,
+    OffsetReset, OffsetSpec, PlacementChange, ProducerRecord, TopicPartition,
 };
 use varve_protocol::messages::fetch::{FetchPartition, FetchTopic, PartitionData};
 use varve_protocol::messages::offset_for_leader_epoch::{
@@ -490,6 +490,30 @@ fn replicas_keep_the_records_that_the_bucket_has_lost() {
                 .for_each(|path| bucket.tamper(path, Some(before[path].clone())));
             it.until_remote().await;
             assert_eq!(it.read().await, numbers(0..31), "{part}");
+        });
+    }
+}
+
+/// Regression: followers took the local start of a new replica as theirs, and deleted the last copies.
+#[test]
+fn followers_keep_their_records_when_a_new_replica_leads() {
+    for end in [20, 25] {
+        check(&[("local.retention.ms", "-2")], async |it| {
+            it.send(0..20).await;
+            sleep(5 * SECOND).await;
+            it.move_to(&[1, 4, 2]).await;
+            it.cluster.bucket().set_faults(DOWN);
+            it.send(20..end).await;
+            for (leader, local_start) in [(4, 20), (2, 0)] {
+                it.move_to(&[leader, 6 - leader, 1]).await;
+                it.admin.elect_leaders(ElectionType::Preferred, Some(&[at()])).await.unwrap();
+                sleep(3 * SECOND).await;
+                assert_eq!(
+                    (it.leader().0, it.offset(OffsetSpec::EarliestLocal).await),
+                    (leader, local_start)
+                );
+            }
+            assert_eq!(it.read().await, numbers(0..end));
         });
     }
 }

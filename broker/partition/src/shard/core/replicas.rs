@@ -11,11 +11,12 @@ use varve_replication::{
     FollowerFetch, FollowerReplica, FollowerStep, LeaderReplica, LeaderResponse,
     LeaderResponseError, RoleChange,
 };
+use varve_storage::SetAsideReason;
 use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, TruncateError};
 
 use super::ShardCore;
 use super::position::fetch_position;
-use super::tiering::needs_download;
+use super::tiering::{is_uploaded, needs_download};
 use super::truncation::truncate;
 use crate::shard::command::{Effect, FollowerLag, Outcome, ProduceError};
 use crate::shard::partition::Partition;
@@ -159,7 +160,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
         let partition = self.partitions.get_mut(&tp).ok_or(gone.clone())?;
         let log = self.logs.log_mut(&tp).ok_or(gone.clone())?;
-        let reader = log.reader();
+        let (reader, remote) = (log.reader(), partition.remote().served());
         let follower = partition.follower_mut().ok_or(gone.clone())?;
         let was_reconciled = follower.is_reconciled();
         let producers = match &fetched {
@@ -171,7 +172,14 @@ impl<D: Disk, A> ShardCore<D, A> {
             log.install_producers(&producers, now.wall)?;
         }
         let is_tiered = log.config().is_some_and(|it| it.is_tiered);
-        let (response, records, cleaned_end) = parse(fetched);
+        let (mut response, records, cleaned_end) = parse(fetched);
+        if let LeaderResponse::Records { log_start, .. } = &mut response
+            && *log_start == log.log_end()
+            && is_uploaded(log, &remote)
+        {
+            // The leader has none of these records to compare them with, and need not.
+            *log_start = log.log_start();
+        }
         let end_of = |epoch| reader.end_offset_for_epoch(epoch);
         match follower.on_leader_response(leader_epoch, fetch_offset, response, end_of) {
             Err(LeaderResponseError::EpochMismatch { .. }) => return Err(gone),
@@ -193,6 +201,12 @@ impl<D: Disk, A> ShardCore<D, A> {
                         partition = %tp, %log_end, leader_log_start = %log_start,
                         "discarding log that ends before the leader's log start"
                     );
+                }
+                if remote.deletable_end(log.log_start()) < remote.end.min(log_end)
+                    && log.log_start() < log_end
+                {
+                    log.set_aside_from(log.log_start(), SetAsideReason::Doubt, now.wall)?;
+                    tracing::warn!(partition = %tp, "set aside records that the bucket has lost; varve storage set-aside lists them");
                 }
                 self.check_committed_end(&tp, log_start)?;
                 self.logs.log_mut(&tp).ok_or(gone.clone())?.reset_to(log_start, now.wall)?;
@@ -293,8 +307,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         tp: &TopicIdPartition,
     ) -> Result<(), ReplicaAppendError> {
         let Some(partition) = self.partitions.get_mut(tp) else { return Ok(()) };
-        let pending = partition.follower().and_then(FollowerReplica::pending_log_start);
-        if let Some(log_start) = pending
+        if let Some(log_start) = partition.pending_log_start()
             && let Some(log) = self.logs.log_mut(tp)
         {
             partition.on_log_start(log.advance_log_start(log_start)?);

@@ -132,6 +132,12 @@ impl Partition {
         &self.remote
     }
 
+    /// The start of the leader, if this follower has to move to it. While the bucket has records, that start is only
+    /// the leader's local one, and the pointer has the real one.
+    pub(crate) fn pending_log_start(&self) -> Option<Offset> {
+        self.follower()?.pending_log_start().filter(|_| !self.remote.served().has_records())
+    }
+
     pub fn positions(&self) -> &Positions {
         self.replica.positions()
     }
@@ -217,9 +223,7 @@ impl Partition {
     pub(crate) fn is_settled(&self, broker: BrokerId) -> bool {
         let is_replica_settled = match self.replica.role() {
             Role::Leader(leader) => leader.is_settled(),
-            Role::Follower(follower) => {
-                follower.pending_log_start().is_none() && self.is_in_sync(broker)
-            }
+            Role::Follower(_) => self.pending_log_start().is_none() && self.is_in_sync(broker),
             Role::Offline(_) => true,
         };
         is_replica_settled && self.repair.is_none() && !self.candidacy.is_election_due()
