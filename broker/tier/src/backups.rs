@@ -125,6 +125,12 @@ impl Store {
         }
     }
 
+    /// # Errors
+    /// [`OwnerError::Empty`] without any backup, or a request that fails several times.
+    pub async fn check_not_empty(&self) -> Result<(), OwnerError> {
+        retry(|| self.backup_numbers()).await?.pop().map(drop).ok_or(OwnerError::Empty)
+    }
+
     /// Writes, reads and deletes a small object, and checks that the store refuses to create it twice.
     ///
     /// # Errors

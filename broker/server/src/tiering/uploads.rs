@@ -10,11 +10,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::MissedTickBehavior;
 use varve_metadata::topic_config::{
     CLEANUP_PAUSED, REMOTE_COPY_DISABLE, REMOTE_DOWNLOAD_RATE, REMOTE_UPLOAD_INTERVAL,
@@ -122,8 +123,8 @@ struct Uploader {
     jobs: Semaphore,
     /// One permit for each KiB of segments in memory.
     memory: Semaphore,
-    /// Set once this broker has seen that its bucket is the one that the controller owns.
-    is_verified: OnceCell<()>,
+    /// Whether this broker has seen that its bucket is the one that the controller owns.
+    is_verified: AtomicBool,
 }
 
 pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
@@ -133,7 +134,7 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
         tier,
         jobs: Semaphore::new(JOBS_MAX),
         memory,
-        is_verified: OnceCell::new(),
+        is_verified: AtomicBool::new(false),
     };
     let (mut partitions, mut commits) =
         (BTreeMap::<TopicIdPartition, Progress>::new(), Vec::<RemotePartition>::new());
@@ -412,7 +413,10 @@ impl Uploader {
                 problem.unwrap_or("the controller has not written a backup yet").to_owned(),
             ));
         }
-        self.is_verified.get_or_try_init(|| self.verify_owner()).await?;
+        if !self.is_verified.load(Ordering::Relaxed) {
+            self.verify_owner().await?;
+            self.is_verified.store(true, Ordering::Relaxed);
+        }
         Ok(())
     }
 
@@ -467,6 +471,13 @@ impl Uploader {
 
     fn commit(&self, pointers: Vec<RemotePartition>) -> BoxFuture<'_, Event> {
         Box::pin(async move {
+            // A mount can disappear at any time. The objects are then in a directory that nobody else reads.
+            if let Err(error) = self.tier.store.check_not_empty().await {
+                self.is_verified.fetch_and(error != OwnerError::Empty, Ordering::Relaxed);
+                return Event::Committed(
+                    pointers.iter().map(|at| (at.name, Some(error.to_string()))).collect(),
+                );
+            }
             let results = commit(&self.broker, &pointers).await;
             let explain = |code: ErrorCode| {
                 let reason = match code {

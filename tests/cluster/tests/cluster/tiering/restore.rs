@@ -351,6 +351,26 @@ fn an_unclean_leader_skips_nothing_while_the_whole_bucket_is_missing() {
     });
 }
 
+/// Regression: leaders uploaded into an empty mount point until the next backup, and deleted their records.
+#[test]
+fn an_upload_into_an_empty_bucket_does_not_count() {
+    check(&[], async |it| {
+        it.send(0..10).await;
+        it.until_remote().await;
+        it.set(ConfigResource::Cluster, &[("remote.backup.interval.ms", "3600000")]).await.unwrap();
+        let (bucket, objects) = (it.cluster.bucket(), it.cluster.bucket().objects());
+        let empty = || bucket.objects().keys().for_each(|path| bucket.tamper(path, None));
+        empty();
+        it.send(10..20).await;
+        sleep(30 * SECOND).await;
+        assert!(it.objects(".manifest").len() <= 1, "only the first upload takes place");
+        empty();
+        objects.into_iter().for_each(|(path, bytes)| bucket.tamper(&path, Some(bytes)));
+        it.until_remote().await;
+        assert_eq!(it.read().await, numbers(0..20));
+    });
+}
+
 /// Turning tiering off once let the log continue in the middle, so groups skipped the new records.
 #[test]
 fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
