@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
@@ -42,6 +42,9 @@ pub(crate) struct RemoteStorage {
     /// The controller writes backups without a pause until one has the wanted sequence.
     pub(crate) wanted_sequence: AtomicU64,
     pub(crate) written_sequence: AtomicU64,
+    /// Whether the controller has to list the objects of all partitions again, and whether it has done so.
+    pub(crate) wants_audit: AtomicBool,
+    pub(crate) is_audited: AtomicBool,
     /// The restore that runs, or whose result no request has taken. Held for a copy.
     pub(crate) restoring: Mutex<Option<Restoring>>,
     /// Held for a copy, or while a bucket is opened, which sends no request.
@@ -102,6 +105,7 @@ impl RemoteStorage {
     ) -> Self {
         let (metrics, state, [lag_bytes, overdue_ms, backup_age_ms]) = Default::default();
         let (restoring, [wanted_sequence, written_sequence]) = Default::default();
+        let [wants_audit, is_audited] = Default::default();
         Self {
             metadata,
             limits,
@@ -113,6 +117,8 @@ impl RemoteStorage {
             wanted_sequence,
             written_sequence,
             restoring,
+            wants_audit,
+            is_audited,
             state,
         }
     }

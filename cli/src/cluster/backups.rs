@@ -34,7 +34,7 @@ const DAMAGED: u8 = 10;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Upload everything that is acknowledged so far, and write a backup
+    /// Upload everything that is acknowledged so far, and write a backup; exit with 10 if it lacks objects
     Now {
         /// How long to wait for the uploads, in seconds; an open transaction can delay them for 900
         #[arg(long, value_name = "SECONDS", default_value_t = 1_000)]
@@ -106,11 +106,19 @@ pub(super) async fn run(
         }
     };
     if output.is_json() {
-        return print_json(&to_json(&backup));
+        print_json(&to_json(&backup))?;
+    } else {
+        print_text(&describe(&backup, None))?;
     }
-    print_text(&describe(&backup, None))?;
     left_out(&backup).iter().for_each(|it| print_note(&format!("warning: {it}")));
-    Ok(())
+    match matches!(command, BackupCommand::Now { .. }) && backup.topics.iter().any(is_damaged) {
+        true => Err(CliError::reported(DAMAGED)),
+        false => Ok(()),
+    }
+}
+
+fn is_damaged(topic: &BackupTopic) -> bool {
+    topic.partitions.iter().any(|it| !it.lost().is_empty())
 }
 
 async fn back_up(admin: &Admin, timeout: Duration) -> Result<BackupDescription, CliError> {
@@ -232,9 +240,7 @@ fn left_out(backup: &BackupDescription) -> Vec<String> {
             "the backup lacks the newer records of topics with remote.log.copy.disable=true",
             |it| it.is_tiered && it.is_upload_disabled,
         ),
-        about("objects of these topics are missing or corrupt", |it| {
-            it.partitions.iter().any(|it| !it.lost().is_empty())
-        }),
+        about("objects of these topics are missing or corrupt", is_damaged),
     ];
     warnings.into_iter().flatten().collect()
 }
@@ -286,6 +292,11 @@ async fn verify(admin: &Admin, source: &BackupSource, output: &OutputArgs) -> Re
     }
     if output.is_json() {
         print_json(&json!({ "backup": backup.number, "bytes": total, "damage": table.json() }))?;
+    } else if count == 0 && newest.is_some() {
+        print_text(&format!(
+            "backup {} has expired meanwhile; its objects that newer backups use are intact",
+            backup.number
+        ))?;
     } else if count == 0 {
         print_text(&format!("backup {} is intact: {} of records", backup.number, size(total)))?;
     } else {

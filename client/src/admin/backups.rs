@@ -56,12 +56,13 @@ impl Admin {
 
     /// Waits until the bucket has all records of tiered topics and all group offsets that were acknowledged before
     /// this call. Then writes a backup, and describes it. Topics with `remote.log.copy.disable` do not count.
+    /// The controller first looks for missing objects, so check [`RemoteLog::lost`] of each partition in the result.
     /// It needs `Alter` on the cluster, and `Describe` on all topics.
     ///
     /// # Errors
-    /// `REQUEST_TIMED_OUT`, with a partition that is not uploaded within `timeout`; the backup is then written without
-    /// its newer records. The cluster has no bucket, a
-    /// partition has no leader, or a failed request.
+    /// - `REQUEST_TIMED_OUT`, with a partition that is not uploaded within `timeout`. The backup is then written
+    ///   without its newer records.
+    /// - The cluster has no bucket, a partition has no leader, or a request fails. No backup is written.
     pub async fn back_up(&self, timeout: Duration) -> Result<BackupDescription, AdminError> {
         let mut behind = None;
         let uploaded = tokio::time::timeout(timeout, self.wait_for_uploads(&mut behind)).await;
@@ -73,7 +74,7 @@ impl Admin {
         }
         let (topic, partition) = behind.map(|it| (it.topic.to_string(), it.partition)).unzip();
         let message = format!(
-            "backup {} is incomplete: a partition has no leader, has an open transaction, or is uploaded slowly",
+            "backup {} is incomplete: a partition has no leader, has an open transaction, or the bucket is slow",
             backup.number
         );
         Err(rejected(
@@ -89,17 +90,18 @@ impl Admin {
         &self,
         behind: &mut Option<TopicPartition>,
     ) -> Result<(), AdminError> {
-        let ask = |action| async move {
-            self.manage(BACK_UP, BackupSource::default().request(action)).await.map(|it| it.backup)
-        };
+        let ask = |action| self.manage(BACK_UP, BackupSource::default().request(action));
         // The first request tiers the offsets of groups. The second one follows the listing, so it covers all ends.
-        let ends = self.uploaded_ends(&ask(action::UPLOAD).await?).await?;
-        *behind = first_behind(&ask(action::UPLOAD).await?, &ends);
-        while behind.is_some() {
+        let ends = self.uploaded_ends(&ask(action::UPLOAD).await?.backup).await?;
+        let mut present = ask(action::UPLOAD).await?;
+        loop {
+            *behind = first_behind(&present.backup, &ends);
+            if behind.is_none() && present.is_audited {
+                return Ok(());
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
-            *behind = first_behind(&ask(action::PREVIEW).await?, &ends);
+            present = ask(action::PREVIEW).await?;
         }
-        Ok(())
     }
 
     /// The ends of all partitions that are uploaded.

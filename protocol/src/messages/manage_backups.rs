@@ -10,7 +10,7 @@ pub mod action {
     pub const DESCRIBE: i8 = 0;
     /// Describes what a backup would contain if it were written now.
     pub const PREVIEW: i8 = 1;
-    /// Like [`PREVIEW`], and makes all leaders upload the records that they have.
+    /// Like [`PREVIEW`], and makes all leaders upload the records that they have. The controller looks for missing objects.
     pub const UPLOAD: i8 = 2;
     /// Writes a backup, and describes it.
     pub const WRITE: i8 = 3;
@@ -49,6 +49,8 @@ message! {
         next_offset: Offset = Offset(0), 0..;
         verified_bytes: u64 = 0, 0..;
         damage: Vec<BackupDamage> = Vec::new(), 0..;
+        /// Whether the controller has listed the objects of all partitions since the last [`action::UPLOAD`].
+        is_audited: bool = false, 0..;
     }
 
     /// The metadata of a cluster at one moment.

@@ -1,7 +1,7 @@
 //! Looks for missing and corrupt objects, while this broker is the controller. Replicas then keep their copies of those records.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
@@ -30,8 +30,8 @@ const VERIFY_MS_MAX: i64 = 2_000;
 const LOGGED_MAX: usize = 20;
 
 /// A partition that has lost objects is listed after each backup, and others as often as garbage is collected. All are listed
-/// after `has_doubts` is set.
-pub(super) async fn run(broker: &Broker, tier: &Tier, has_doubts: &AtomicBool) {
+/// after `wants_audit` is set.
+pub(super) async fn run(broker: &Broker, tier: &Tier) {
     // `done` is the backup after which all due audits have succeeded.
     let (mut audited, mut done) = (BTreeMap::<TopicIdPartition, ObjectId>::new(), None);
     loop {
@@ -41,10 +41,13 @@ pub(super) async fn run(broker: &Broker, tier: &Tier, has_doubts: &AtomicBool) {
         let has_begun =
             |period: u64| done.is_some_and(|done: u64| done / period < sequence / period);
         let lists_changed = has_begun(kept);
-        if has_doubts.swap(false, Ordering::Relaxed)
+        if broker.remote.wants_audit.load(Ordering::SeqCst)
             || !is_controller
             || has_begun(kept * FULL_EVERY)
         {
+            // In this order, so that a request never sees the result of the audit before it.
+            broker.remote.is_audited.store(false, Ordering::SeqCst);
+            broker.remote.wants_audit.store(false, Ordering::SeqCst);
             (audited, done) = Default::default();
             broker.remote.end(ACTIVITY);
         }
@@ -71,7 +74,10 @@ pub(super) async fn run(broker: &Broker, tier: &Tier, has_doubts: &AtomicBool) {
         }
         broker.remote.note(ACTIVITY, result.clone());
         match result {
-            Ok(()) => done = Some(sequence),
+            Ok(()) => {
+                done = Some(sequence);
+                broker.remote.is_audited.store(true, Ordering::SeqCst);
+            }
             Err(_) => tokio::time::sleep(RETRY_BACKOFF).await,
         }
     }

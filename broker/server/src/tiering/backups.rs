@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
@@ -69,21 +69,15 @@ pub(crate) async fn back_up_now(broker: &Broker) -> Result<(), BackupError> {
 pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
     // A long collection delays no backup. It only keeps more than a later one would.
     let (rounds, due) = watch::channel(None);
-    let has_doubts = AtomicBool::new(false);
     tokio::select! {
         biased;
-        () = write_backups(&broker, &tier, rounds, &has_doubts) => {}
-        () = audits::run(&broker, &tier, &has_doubts) => {}
+        () = write_backups(&broker, &tier, rounds) => {}
+        () = audits::run(&broker, &tier) => {}
         () = collect_garbage(&broker, &tier, due) => {}
     }
 }
 
-async fn write_backups(
-    broker: &Broker,
-    tier: &Tier,
-    rounds: watch::Sender<Option<Round>>,
-    has_doubts: &AtomicBool,
-) {
+async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Option<Round>>) {
     // `None` until this broker has looked at the bucket as the controller.
     let (mut written_at, mut tried_since) = (None::<TimestampMs>, clock::wall());
     let mut newest_number = 0;
@@ -115,7 +109,7 @@ async fn write_backups(
         if let Err(BackupError::Owner(error)) = &result
             && !matches!(error, OwnerError::Remote(_))
         {
-            has_doubts.fetch_or(image.bucket().problem.is_empty(), Ordering::Relaxed);
+            broker.remote.wants_audit.fetch_or(image.bucket().problem.is_empty(), Ordering::SeqCst);
             // After an error, the next attempt finds the problem again.
             let _ = broker.metadata.submit(SetBucketOwner { owned: Err(error.to_string()) }).await;
         }
@@ -124,7 +118,7 @@ async fn write_backups(
             Ok((number, at)) => {
                 // The bucket has been replaced by an old copy, or has just returned.
                 let is_other = number <= newest_number || !image.bucket().problem.is_empty();
-                has_doubts.fetch_or(is_other, Ordering::Relaxed);
+                broker.remote.wants_audit.fetch_or(is_other, Ordering::SeqCst);
                 (newest_number, written_at) = (number, Some(at));
             }
             Err(_) => tokio::time::sleep(RETRY_BACKOFF).await,

@@ -1,6 +1,7 @@
 //! ManageBackups (varve's own API): describes, writes, verifies and restores backups.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use varve_controller::{ChangeError, RequestUploads, check_restore};
@@ -78,6 +79,7 @@ async fn perform(
             if image.bucket().owned_url != url {
                 back_up_now(broker).await?;
             }
+            broker.remote.wants_audit.store(true, Ordering::SeqCst);
             describe_image(broker, &broker.metadata.submit(RequestUploads).await?)
         }
         action::WRITE => {
@@ -114,7 +116,13 @@ async fn perform(
             )));
         }
     };
-    Ok(ManageBackupsResponse { backup: BackupDescription { url, ..backup }, ..Default::default() })
+    let is_audited = !broker.remote.wants_audit.load(Ordering::SeqCst)
+        && broker.remote.is_audited.load(Ordering::SeqCst);
+    Ok(ManageBackupsResponse {
+        backup: BackupDescription { url, ..backup },
+        is_audited,
+        ..Default::default()
+    })
 }
 
 async fn describe(

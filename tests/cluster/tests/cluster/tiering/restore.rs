@@ -371,6 +371,20 @@ fn an_upload_into_an_empty_bucket_does_not_count() {
     });
 }
 
+#[test]
+fn a_requested_backup_reports_missing_objects() {
+    check(&[], async |it| {
+        it.slow_down().await;
+        it.send(0..5).await;
+        it.back_up().await;
+        it.until_remote().await;
+        it.cluster.bucket().tamper(&it.objects(".segment")[0], None);
+        let backup = it.admin.back_up(60 * SECOND).await.unwrap();
+        let topic = backup.topics.iter().find(|it| it.name == TOPIC).unwrap();
+        assert_eq!(topic.partitions[0].lost(), Offset(0)..Offset(5));
+    });
+}
+
 /// Turning tiering off once let the log continue in the middle, so groups skipped the new records.
 #[test]
 fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
