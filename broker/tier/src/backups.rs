@@ -46,7 +46,7 @@ pub enum OwnerError {
     Ahead,
     #[error(
         "the bucket has no backup of this cluster; check that all brokers reach the same bucket or directory, \
-         and that no lifecycle rule deletes its objects"
+         and that no lifecycle rule deletes its objects; if they are lost for good, run varve cluster backup now --accept-empty-bucket"
     )]
     Empty,
     #[error(

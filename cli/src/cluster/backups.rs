@@ -39,6 +39,9 @@ pub(crate) enum BackupCommand {
         /// How long to wait for the uploads, in seconds; an open transaction can delay them for 900
         #[arg(long, value_name = "SECONDS", default_value_t = 1_000)]
         wait: u32,
+        /// Confirm that the bucket has lost all its objects, and upload again what the brokers still have
+        #[arg(long)]
+        accept_empty_bucket: bool,
         #[command(flatten)]
         output: OutputArgs,
     },
@@ -95,7 +98,10 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     let admin = connection.admin().await?;
     let (backup, output) = match command {
-        BackupCommand::Now { wait, output } => {
+        BackupCommand::Now { wait, accept_empty_bucket, output } => {
+            if *accept_empty_bucket {
+                admin.accept_empty_bucket().await?;
+            }
             (back_up(&admin, Duration::from_secs((*wait).into())).await?, output)
         }
         BackupCommand::Describe { source, output } => {

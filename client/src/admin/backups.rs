@@ -85,6 +85,15 @@ impl Admin {
         ))
     }
 
+    /// Confirms that the bucket has lost all its objects, and is not just unmounted. Uploads then resume, and each leader
+    /// that has all records of its partition uploads them again. Changes nothing if the bucket has a backup.
+    ///
+    /// # Errors
+    /// The cluster has no bucket, the bucket is unusable or belongs to another cluster, or a failed request.
+    pub async fn accept_empty_bucket(&self) -> Result<(), AdminError> {
+        self.manage(BACK_UP, BackupSource::default().request(action::ACCEPT_EMPTY)).await.map(drop)
+    }
+
     /// `behind` is the partition that it waits for.
     async fn wait_for_uploads(
         &self,

@@ -20,6 +20,8 @@ pub mod action {
     pub const CHECK_RESTORE: i8 = 5;
     /// Restores a backup. It continues after REQUEST_TIMED_OUT, and the next request waits for it again.
     pub const RESTORE: i8 = 6;
+    /// Like [`PREVIEW`], after it has written a first backup into a bucket that has lost all its objects.
+    pub const ACCEPT_EMPTY: i8 = 7;
 }
 
 message! {

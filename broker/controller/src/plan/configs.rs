@@ -90,7 +90,8 @@ pub enum ConfigError {
     )]
     TooManyGroups,
     #[error(
-        "{REMOTE_URL} cannot change while topic {0} is tiered. Turn tiering off for all topics first."
+        "{REMOTE_URL} cannot change while topic {0} is tiered. Keep the bucket at its former place, or turn tiering off for \
+         all topics, which deletes uploaded records."
     )]
     BucketInUse(String),
     #[error(

@@ -124,8 +124,9 @@ pub enum AlterError {
     )]
     PolicyOfTieredTopic,
     #[error(
-        "Turning remote.storage.enable off deletes the records that are only in the bucket. Set \
-         remote.log.delete.on.disable=true to confirm, or remote.log.copy.disable=true to keep them."
+        "Turning remote.storage.enable off deletes the uploaded records, unless every replica has them on its disk; \
+         a replica that was added, moved or replaced does not. Set remote.log.delete.on.disable=true to confirm, or \
+         remote.log.copy.disable=true to keep them."
     )]
     RemoteRecordsKept,
     /// Retention would delete the only record of a group or of a transactional ID.

@@ -66,6 +66,24 @@ pub(crate) async fn back_up_now(broker: &Broker) -> Result<(), BackupError> {
     }
 }
 
+/// Writes a first backup, unless the bucket has one. Uploads then resume, and the audit finds what is lost.
+pub(crate) async fn accept_empty_bucket(broker: &Arc<Broker>) -> Result<(), BackupError> {
+    let (broker, tier) = (Arc::clone(broker), broker.remote.tier().ok_or(BackupError::NoBucket)?);
+    let writing = Arc::clone(&tier).run(async move {
+        if tier.store.newest_own_backup(broker.metadata.committed().cluster_id()).await?.is_none() {
+            tier.store.probe().await?;
+            write_next(&broker, &tier, 1, 0).await?;
+            tracing::warn!(
+                url = tier.url,
+                "accepted an empty bucket, records that only the bucket had are lost"
+            );
+        }
+        broker.remote.wants_audit.store(true, Ordering::SeqCst);
+        Ok(())
+    });
+    writing.await
+}
+
 pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
     // A long collection delays no backup. It only keeps more than a later one would.
     let (rounds, due) = watch::channel(None);
@@ -147,18 +165,29 @@ async fn write_backup(
     let collects = number % broker.remote.limits.backups_kept as u64 == 0;
     let listed =
         if collects { Some(store.partitions(known.partition_count()).await) } else { None };
-    let image =
-        broker.metadata.submit(BeginBackup { newest_sequence }).await?.ok_or(OwnerError::Ahead)?;
-    let now = clock::wall();
-    store.write_backup(number, &image, now).await?;
-    broker.metadata.submit(SetBucketOwner { owned: Ok(tier.url.clone()) }).await?;
-    broker.remote.written_sequence.fetch_max(image.bucket().sequence, Ordering::Relaxed);
+    let now = write_next(broker, tier, number, newest_sequence).await?;
     match listed {
         Some(Ok(listed)) => drop(rounds.send_replace(Some((number, listed)))),
         Some(Err(error)) => broker.remote.note(COLLECTION, Err(error)),
         None => {}
     }
     Ok((number, now))
+}
+
+/// Returns the time of the backup.
+async fn write_next(
+    broker: &Broker,
+    tier: &Tier,
+    number: u64,
+    newest_sequence: u64,
+) -> Result<TimestampMs, BackupError> {
+    let image =
+        broker.metadata.submit(BeginBackup { newest_sequence }).await?.ok_or(OwnerError::Ahead)?;
+    let now = clock::wall();
+    tier.store.write_backup(number, &image, now).await?;
+    broker.metadata.submit(SetBucketOwner { owned: Ok(tier.url.clone()) }).await?;
+    broker.remote.written_sequence.fetch_max(image.bucket().sequence, Ordering::Relaxed);
+    Ok(now)
 }
 
 async fn collect_garbage(broker: &Broker, tier: &Tier, mut due: watch::Receiver<Option<Round>>) {

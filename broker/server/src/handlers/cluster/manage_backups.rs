@@ -21,7 +21,9 @@ use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::remote::Tier;
 use crate::security::Caller;
-use crate::tiering::{BackupError, RestoreOptions, back_up_now, restore, verify};
+use crate::tiering::{
+    BackupError, RestoreOptions, accept_empty_bucket, back_up_now, restore, verify,
+};
 
 /// Below the timeouts of clients, and of forwarded requests.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -85,6 +87,10 @@ async fn perform(
         action::WRITE => {
             back_up_now(broker).await?;
             describe(broker, &*open()?, 0).await?.0
+        }
+        action::ACCEPT_EMPTY => {
+            accept_empty_bucket(broker).await?;
+            describe_image(broker, &broker.metadata.committed())
         }
         action::DESCRIBE => describe(broker, &*open()?, request.number).await?.0,
         action::CHECK_RESTORE => {

@@ -385,6 +385,25 @@ fn a_requested_backup_reports_missing_objects() {
     });
 }
 
+#[test]
+fn uploads_resume_when_the_operator_accepts_an_empty_bucket() {
+    check(&[("local.retention.ms", "-2")], async |it| {
+        it.send(0..20).await;
+        it.back_up().await;
+        let bucket = it.cluster.bucket();
+        bucket.objects().keys().for_each(|path| bucket.tamper(path, None));
+        sleep(5 * SECOND).await;
+        let error = it.admin.back_up(5 * SECOND).await.unwrap_err().to_string();
+        assert!(error.contains("--accept-empty-bucket"), "{error}");
+        it.admin.accept_empty_bucket().await.unwrap();
+        sleep(5 * SECOND).await;
+        it.back_up().await;
+        let new = it.successor(3).await;
+        new.restore(None, false).await.unwrap();
+        assert_eq!(new.read().await, numbers(0..20));
+    });
+}
+
 /// Turning tiering off once let the log continue in the middle, so groups skipped the new records.
 #[test]
 fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
