@@ -16,6 +16,8 @@ use crate::format::BlockEntry;
 
 /// A block that nobody has touched for this long has lost its reader.
 const ABANDONED_MS: i64 = 5_000;
+/// The same for a block that no reader has waited for. A window is only as large as its reader needs.
+const UNUSED_AHEAD_MS: i64 = 1_000;
 /// Each block counts as at least this share of the cache, which limits their number.
 const BLOCKS_MAX: usize = 8_192;
 
@@ -38,6 +40,8 @@ pub(crate) struct Slot {
     pub(crate) cursor: (Offset, usize),
     /// How many blocks were requested together with it.
     pub(crate) window: usize,
+    /// Whether a reader has waited for it.
+    pub(crate) is_awaited: bool,
     pub(crate) progress: Progress,
     pub(crate) used_at: MonotonicMs,
     bytes: usize,
@@ -102,7 +106,8 @@ impl Blocks {
             Need::Ahead => (Progress::Finished, self.bytes_max / 2),
         };
         let is_spare = |it: &Slot| {
-            it.block.is_some() && (it.progress >= least || now - it.used_at >= ABANDONED_MS)
+            let idle_ms_max = if it.is_awaited { ABANDONED_MS } else { UNUSED_AHEAD_MS };
+            it.block.is_some() && (it.progress >= least || now - it.used_at >= idle_ms_max)
         };
         let mut spare: Vec<_> = self.slots.iter().filter(|(_, it)| is_spare(it)).collect();
         if self.bytes - spare.iter().map(|(_, it)| it.bytes).sum::<usize>() + bytes > kept_max {
@@ -124,6 +129,7 @@ impl Blocks {
             block_count: entries.len(),
             cursor: (offsets.start, 0),
             window,
+            is_awaited: need == Need::Demand,
             progress: Progress::Unread,
             used_at: now,
             bytes,

@@ -29,6 +29,8 @@ const FAILURE_KEPT_MS: i64 = 30_000;
 const REQUEST_BLOCKS_MAX: usize = 8;
 /// A window has at least this many requests, so that some run while the reader consumes another.
 const WINDOW_REQUESTS_MIN: usize = 4;
+/// The factor by which a window grows when its reader has had to wait.
+const WINDOW_GROWTH: usize = 4;
 /// How often a download checks whether the cache has room.
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The shortest time between two log lines about damaged objects.
@@ -132,7 +134,9 @@ impl RemoteReader {
             if std::mem::replace(&mut slot.progress, progress) < progress
                 && progress == Progress::Finished
             {
-                ahead = Some((end, (2 * slot.window).min(self.store.limits.read_ahead_blocks_max)));
+                let window =
+                    if slot.is_awaited { WINDOW_GROWTH * slot.window } else { slot.window };
+                ahead = Some((end, window.min(self.store.limits.read_ahead_blocks_max)));
             }
             if progress == Progress::Begun {
                 break;
@@ -189,7 +193,9 @@ impl RemoteReader {
         if let Some((error, _)) = state.failures.remove(&(log, offset)) {
             return Some(error);
         }
-        if state.blocks.find(log, offset).is_none() && !state.demands.contains(&(log, offset)) {
+        if let Some(slot) = state.blocks.find(log, offset) {
+            slot.is_awaited = true;
+        } else if !state.demands.contains(&(log, offset)) {
             if state.demands.len() + state.failures.len() >= DEMANDS_MAX {
                 return None;
             }
@@ -277,6 +283,17 @@ impl RemoteReader {
                 || !blocks.reserve(log, &entries, Need::Ahead, window, clock::monotonic())
             {
                 return;
+            }
+            if let Some(next) = segments.get(1).copied()
+                && entries[0] == index.blocks[0]
+                && entries.len() < index.blocks.len()
+            {
+                // Otherwise the window would shrink by a round trip at the end of each segment.
+                let store = Arc::clone(&self.store);
+                self.executor.spawn(
+                    "read-ahead",
+                    Box::pin(async move { drop(store.index(&at.name, &next).await) }),
+                );
             }
             let (reader, id) = (Arc::clone(&self), segments[0].id);
             let download = async move { drop(reader.download(&at, id, &index, &entries).await) };
