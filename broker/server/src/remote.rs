@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use varve_metadata::topic_config::REMOTE_URL;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Offset};
+use varve_runtime::memory::MemoryBudget;
 use varve_runtime::metrics::{Exposition, Gauge, Kind, seconds};
 use varve_runtime::spawn::Thread;
 use varve_runtime::{Executor, ThreadKind, clock};
@@ -31,6 +32,8 @@ type Restoring = Shared<BoxFuture<'static, Result<(), (ErrorCode, String)>>>;
 pub(crate) struct RemoteStorage {
     metadata: MetadataHandle,
     pub(crate) limits: TierLimits,
+    /// For the records in responses.
+    memory: MemoryBudget,
     /// Replaces the bucket of every URL.
     simulated: Option<Arc<dyn Bucket>>,
     metrics: Arc<TierMetrics>,
@@ -101,6 +104,7 @@ impl RemoteStorage {
     pub(crate) fn new(
         metadata: MetadataHandle,
         limits: TierLimits,
+        memory: MemoryBudget,
         simulated: Option<Arc<dyn Bucket>>,
     ) -> Self {
         let (metrics, state, [lag_bytes, overdue_ms, backup_age_ms]) = Default::default();
@@ -109,6 +113,7 @@ impl RemoteStorage {
         Self {
             metadata,
             limits,
+            memory,
             simulated,
             metrics,
             lag_bytes,
@@ -191,7 +196,11 @@ impl RemoteStorage {
                 .executor(),
         };
         let store = Arc::new(Store::new(bucket, self.limits, Arc::clone(&self.metrics)));
-        let reader = Arc::new(RemoteReader::new(Arc::clone(&store), Arc::clone(&executor)));
+        let reader = Arc::new(RemoteReader::new(
+            Arc::clone(&store),
+            Arc::clone(&executor),
+            self.memory.clone(),
+        ));
         Ok(Arc::new(Tier { url: url.to_owned(), store, reader, executor }))
     }
 

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use varve_protocol::messages::commit_remote_logs::ObjectId;
 use varve_protocol::records::{BatchHeader, Batches};
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs};
+use varve_runtime::memory::MemoryBudget;
 use varve_runtime::{Executor, clock};
 use varve_storage::{AbortedTransaction, TimestampOffset, first_record_at};
 
@@ -41,7 +42,7 @@ const RECHECK_BACKOFF: Duration = Duration::from_millis(100);
 /// Whole batches of a remote log.
 #[derive(Debug, Default)]
 pub struct RemoteRecords {
-    /// A copy, so that a slow client holds no memory of the cache.
+    /// They count against the budget of the reader until they are dropped.
     pub batches: Bytes,
     /// The aborted transactions that overlap the batches, by their first offset.
     pub aborted: Vec<AbortedTransaction>,
@@ -54,6 +55,8 @@ pub struct RemoteReader {
     store: Arc<Store>,
     /// Runs the downloads.
     executor: Arc<dyn Executor>,
+    /// For the records that callers hold. While it is full, reads wait.
+    memory: MemoryBudget,
     /// Held for a lookup or a change, but not while records are copied.
     state: Mutex<State>,
     /// Held by the download that is next to get memory. It is fair, so partitions take turns.
@@ -65,28 +68,47 @@ struct State {
     blocks: Blocks,
     demands: BTreeSet<(LogKey, Offset)>,
     failures: BTreeMap<(LogKey, Offset), (RemoteError, MonotonicMs)>,
-    /// Invariant: each log has a running demand or download, whose end wakes them.
+    /// Invariant: each log is `waiting`, or has a running demand or download, whose end wakes them.
     wakers: BTreeMap<LogKey, Vec<Waker>>,
+    /// The logs whose readers wait for `memory`. Invariant: unless it is empty, a task waits to wake them.
+    waiting: BTreeSet<LogKey>,
     logged_at: Option<MonotonicMs>,
 }
 
 impl RemoteReader {
     #[must_use]
-    pub fn new(store: Arc<Store>, executor: Arc<dyn Executor>) -> Self {
-        let (demands, failures, wakers) = Default::default();
+    pub fn new(store: Arc<Store>, executor: Arc<dyn Executor>, memory: MemoryBudget) -> Self {
+        let (demands, failures, wakers, waiting) = Default::default();
         let state = State {
             blocks: Blocks::new(store.limits.cache_bytes_max),
             demands,
             failures,
             wakers,
+            waiting,
             logged_at: None,
         };
-        Self { store, executor, state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
+        Self {
+            store,
+            executor,
+            memory,
+            state: Mutex::new(state),
+            turn: tokio::sync::Mutex::default(),
+        }
     }
 
     #[must_use]
     pub fn cached_bytes(&self) -> usize {
         self.state.lock().blocks.bytes()
+    }
+
+    /// The size that one response should have. It shrinks while clients hold earlier ones, so that all get a turn.
+    #[must_use]
+    pub fn response_bytes_max(&self) -> usize {
+        usize::try_from(self.free_bytes() / 4).unwrap_or(usize::MAX)
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.memory.bytes_max().saturating_sub(self.memory.held_bytes())
     }
 
     /// Returns the batch with the first offset and later ones that start within `offsets`, up to `bytes_max`.
@@ -104,6 +126,10 @@ impl RemoteReader {
     ) -> Poll<Result<RemoteRecords, RemoteError>> {
         let (log, now) = (key_of(at), clock::monotonic());
         let mut state = self.state.lock();
+        if self.free_bytes() == 0 {
+            self.wait_for_memory(&mut state, log, waker);
+            return Poll::Pending;
+        }
         let (mut read, mut parts, mut size) =
             (RemoteRecords { next_offset: offsets.start, ..Default::default() }, Vec::new(), 0);
         let (mut ahead, mut is_found) = (None, false);
@@ -129,7 +155,7 @@ impl RemoteReader {
             read.aborted.extend(block.aborted.iter().filter(overlaps));
             (size, read.next_offset) = (size + part.len(), end);
             slot.cursor = (end, part.end);
-            parts.push(block.bytes.slice(part));
+            parts.push((block.bytes.slice(part), block.bytes.len() as u64));
             let progress = if end < slot.end { Progress::Begun } else { Progress::Finished };
             if std::mem::replace(&mut slot.progress, progress) < progress
                 && progress == Progress::Finished
@@ -147,16 +173,20 @@ impl RemoteReader {
                 .demand(&mut state, at, offsets.start, waker)
                 .map_or(Poll::Pending, |it| Poll::Ready(Err(it)));
         }
+        // A slice keeps its whole slot in memory. So it replaces the copy only while there is plenty.
+        let shared =
+            parts.first().filter(|(_, kept)| parts.len() == 1 && *kept <= self.free_bytes() / 3);
+        let permit = self.memory.hold(shared.map_or(size as u64, |(_, kept)| *kept));
         drop(state);
         if let Some((from, window)) = ahead {
             self.executor
                 .spawn("read-ahead", Box::pin(Arc::clone(self).read_ahead(*at, from, window)));
         }
-        let mut batches = BytesMut::with_capacity(size);
-        parts.iter().for_each(|part| batches.extend_from_slice(part));
+        let copy = || Bytes::from(parts.iter().map(|it| &it.0[..]).collect::<Vec<_>>().concat());
+        let batches = permit.with_bytes(shared.map_or_else(copy, |it| it.0.clone()));
         read.aborted.sort_unstable_by_key(|it| (it.first_offset, it.last_offset));
         read.aborted.dedup();
-        Poll::Ready(Ok(RemoteRecords { batches: batches.freeze(), ..read }))
+        Poll::Ready(Ok(RemoteRecords { batches, ..read }))
     }
 
     /// Like [`Self::poll_read`], but waits, and returns at least one batch.
@@ -202,11 +232,23 @@ impl RemoteReader {
             state.demands.insert((log, offset));
             self.executor.spawn("remote read", Box::pin(Arc::clone(self).meet_demand(*at, offset)));
         }
-        let wakers = state.wakers.entry(log).or_default();
-        if !wakers.iter().any(|it| it.will_wake(waker)) {
-            wakers.push(waker.clone());
-        }
+        state.add_waker(log, waker);
         None
+    }
+
+    /// The listener closes connections that read slowly while a task waits for their memory.
+    fn wait_for_memory(self: &Arc<Self>, state: &mut State, log: LogKey, waker: &Waker) {
+        if state.waiting.is_empty() {
+            let reader = Arc::clone(self);
+            let waiting = async move {
+                reader.memory.room().await;
+                let logs = std::mem::take(&mut reader.state.lock().waiting);
+                logs.into_iter().for_each(|log| wake(reader.state.lock(), log));
+            };
+            self.executor.spawn("remote read", Box::pin(waiting));
+        }
+        state.waiting.insert(log);
+        state.add_waker(log, waker);
     }
 
     async fn meet_demand(self: Arc<Self>, at: RemotePartition, offset: Offset) {
@@ -434,6 +476,15 @@ impl RemoteReader {
             until.last().map_or(epoch, |it| it.epoch),
             later.first().map(|it| it.start.max(at.log.log_start)),
         ))
+    }
+}
+
+impl State {
+    fn add_waker(&mut self, log: LogKey, waker: &Waker) {
+        let wakers = self.wakers.entry(log).or_default();
+        if !wakers.iter().any(|it| it.will_wake(waker)) {
+            wakers.push(waker.clone());
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 use varve_protocol::wire::EncodedFrame;
 use varve_runtime::log_rate_limit::LogRateLimit;
+use varve_runtime::memory::bytes_in_memory;
 use varve_runtime::memory::{MemoryBudget, MemoryPermit, Share};
 use varve_runtime::metrics::{ConnectionMetrics, Counter, RejectReason};
 use varve_runtime::spawn::Tasks;
@@ -559,6 +560,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         let held = self.outgoing.bytes_held(response);
         let _held = (held > SMALL_RESPONSE_BYTES)
             .then(|| (memory.responses.hold(held), self.share.hold(held)));
+        let is_in_memory = bytes_in_memory(response) > SMALL_RESPONSE_BYTES;
         let total = &self.shared.connections().of(self.peer.transport).sent_bytes;
         let sent = Counter::default();
         let mut counted = 0;
@@ -577,7 +579,9 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 let now = clock::monotonic();
                 let transfer_progress =
                     transfer_progress.get_or_insert_with(|| TransferProgress::begin(now));
-                let is_short = memory.responses.is_short() || self.reader.holds_contended_memory();
+                let is_short = memory.responses.is_short()
+                    || (is_in_memory && memory.remote_records.is_short())
+                    || self.reader.holds_contended_memory();
                 match transfer_progress.check_progress(
                     now,
                     Transferred { done: moved, whole: response.len as u64 },

@@ -220,14 +220,16 @@ pub struct ServerMemory {
     pub decoded: MemoryBudget,
     /// The memory of responses. While it is full, no further request is handled.
     pub responses: MemoryBudget,
+    /// The part of `responses` that reads of the bucket wait for.
+    pub remote_records: MemoryBudget,
 }
 
 impl ServerMemory {
     /// The budgets of the listener for clients.
     #[must_use]
     pub fn for_clients(memory: &Memory) -> ServerMemory {
-        let Memory { requests, decoded, responses, .. } = memory.clone();
-        ServerMemory { requests, decoded, responses }
+        let Memory { requests, decoded, responses, remote_records, .. } = memory.clone();
+        ServerMemory { requests, decoded, responses, remote_records }
     }
 
     /// The budgets of the listener for other brokers. Responses to brokers are counted, but never
@@ -239,6 +241,7 @@ impl ServerMemory {
             requests: memory.replication.clone(),
             decoded: MemoryBudget::unlimited(),
             responses: MemoryBudget::unlimited(),
+            remote_records: MemoryBudget::unlimited(),
         }
     }
 }

@@ -100,6 +100,7 @@ fn memory(request_bytes: u64, response_bytes: u64) -> ServerMemory {
         requests: MemoryBudget::new(request_bytes),
         decoded: MemoryBudget::unlimited(),
         responses: MemoryBudget::new(response_bytes),
+        remote_records: MemoryBudget::unlimited(),
     }
 }
 

@@ -52,7 +52,7 @@ pub struct Pass {
     /// The size of all records.
     pub bytes: usize,
     /// Whether a partition has an error or another result that must be returned at once.
-    pub has_error: bool,
+    pub is_urgent: bool,
 }
 
 pub async fn read(targets: Vec<Target>, bounds: Bounds) -> Pass {
@@ -78,16 +78,26 @@ fn upper(handle: &PartitionHandle, bounds: Bounds) -> Offset {
 
 fn read_all(targets: Vec<Target>, bounds: Bounds) -> Pass {
     let mut pass =
-        Pass { partitions: Vec::with_capacity(targets.len()), bytes: 0, has_error: false };
+        Pass { partitions: Vec::with_capacity(targets.len()), bytes: 0, is_urgent: false };
+    let reader = targets.iter().find_map(|it| it.remote.as_ref());
+    let mut remote_room = reader.map_or(0, |it| it.response_bytes_max());
     for target in targets {
+        let offset = target.marked.requested.fetch_offset;
+        let is_remote = target.remote.is_some()
+            && target.partition.as_ref().is_ok_and(|it| is_only_remote(it, offset));
         let room = bounds.bytes_max.saturating_sub(pass.bytes);
+        let room = if is_remote { room.min(remote_room) } else { room };
         let is_first = pass.bytes == 0;
         let data = match &target.partition {
             Ok(handle) => read_one(handle, &target, bounds, room, is_first),
             Err(code) => rejected(*code),
         };
         pass.bytes += data.records.len();
-        pass.has_error |= data.error_code != 0
+        let remote_bytes = if is_remote { data.records.len() } else { 0 };
+        remote_room = remote_room.saturating_sub(remote_bytes);
+        // As in Kafka, `min_bytes` does not apply to the bucket. A waiting fetch would download its records again and again.
+        pass.is_urgent |= remote_bytes > 0
+            || data.error_code != 0
             || data.diverging_epoch.epoch >= 0
             || data.preferred_read_replica >= 0;
         pass.partitions.push((target, data));
@@ -216,6 +226,7 @@ pub fn poll_remote(
     let at = handle.remote();
     match reader.filter(|_| at.log.contains(offsets.start)) {
         Some(reader) => {
+            let bytes_max = bytes_max.min(reader.response_bytes_max());
             reader.poll_read(&at, offsets, bytes_max, at_least_one, &handle.waker()).map_err(Some)
         }
         None => Poll::Ready(Err(None)),

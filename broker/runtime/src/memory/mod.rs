@@ -45,6 +45,8 @@ pub struct Memory {
     pub decoded: MemoryBudget,
     /// Responses to clients.
     pub responses: MemoryBudget,
+    /// The part of `responses` for records from the bucket. They never fill that budget, so they delay no producer.
+    pub remote_records: MemoryBudget,
     /// Requests and responses of other brokers.
     pub replication: MemoryBudget,
     /// The state of fetch sessions.
@@ -59,6 +61,7 @@ impl Memory {
             requests: MemoryBudget::new(config.request_bytes_max.0),
             decoded: MemoryBudget::new(config.request_bytes_max.0 / 2),
             responses: MemoryBudget::new(config.response_bytes_max.0),
+            remote_records: MemoryBudget::new(config.response_bytes_max.0 / 2),
             replication: MemoryBudget::new(config.replication_bytes_max.0),
             fetch_sessions: MemoryBudget::new(config.fetch_session_bytes_max.0),
         }

@@ -351,6 +351,7 @@ impl Joined {
         let remote = Arc::new(RemoteStorage::new(
             metadata.clone(),
             bound.setup.tier,
+            memory.remote_records.clone(),
             bound.setup.bucket.clone(),
         ));
         let shares = ShareContext::new(

@@ -23,6 +23,8 @@ use varve_protocol::records::{
 use varve_protocol::vocabulary::{
     LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
 };
+use varve_runtime::memory::MemoryBudget;
+use varve_runtime::spawn::executor;
 use varve_test::simulation::call;
 use varve_test::{BrokerId, BucketFaults, SimBucket, TestCluster, TestClusterBuilder};
 use varve_tier::{NewSegment, RemotePartition, RemoteReader, Store, TierLimits};
@@ -173,6 +175,10 @@ impl Scene {
     }
 
     async fn fetch(&self, offset: i64) -> PartitionData {
+        self.fetch_at_least(offset, 1).await
+    }
+
+    async fn fetch_at_least(&self, offset: i64, min_bytes: i32) -> PartitionData {
         let partitions = vec![FetchPartition {
             fetch_offset: offset,
             partition_max_bytes: 1,
@@ -181,7 +187,7 @@ impl Scene {
         let topics = vec![FetchTopic { topic: TOPIC.to_owned(), partitions, ..Default::default() }];
         let request = FetchRequest {
             max_wait_ms: 5_000,
-            min_bytes: 1,
+            min_bytes,
             isolation_level: 1,
             topics,
             ..Default::default()
@@ -518,6 +524,18 @@ fn followers_keep_their_records_when_a_new_replica_leads() {
     }
 }
 
+/// Regression: a fetch that waited for more downloaded its records again whenever the cache had evicted them.
+#[test]
+fn a_fetch_of_the_bucket_does_not_wait_for_min_bytes() {
+    check(&[], async |it| {
+        it.send(0..10).await;
+        it.until_remote().await;
+        let began = it.cluster.now();
+        assert!(!it.fetch_at_least(0, i32::MAX).await.records.is_empty());
+        assert!(it.cluster.now() - began < SECOND);
+    });
+}
+
 /// K-14915, K-19763, K-19795. The cache asserts its budget.
 #[test]
 fn many_partitions_advance_with_a_small_cache() {
@@ -770,31 +788,61 @@ fn the_only_replica_repairs_corrupt_records_from_the_bucket() {
     });
 }
 
+/// One segment with 128 blocks of two batches each.
+async fn upload_segment(bucket: &SimBucket) -> (Arc<Store>, RemotePartition) {
+    let name = TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(0) };
+    let store =
+        Arc::new(Store::new(Arc::new(bucket.clone()), TierLimits::default(), Arc::default()));
+    let at = RemotePartition { name, leader_epoch: LeaderEpoch(0), log: Default::default() };
+    let batches = Bytes::from((0..256).flat_map(batch_at).collect::<Vec<_>>());
+    let segment = NewSegment::build(batches, Offset(0), &[], 2 * batch_at(0).len(), TimestampMs(0));
+    let mut upload = store.continue_log(&at).await.unwrap();
+    upload.add(vec![segment.unwrap().unwrap()]).await.unwrap();
+    let log = upload.finish(Offset(256)).await.unwrap();
+    (store, RemotePartition { log, ..at })
+}
+
+/// Regression: each fetch got its own copy, so 60 connections that read nothing held 2 GiB.
+#[test]
+fn reads_wait_while_earlier_responses_fill_their_budget() {
+    varve_test::run(async {
+        let ((store, at), size) = (upload_segment(&SimBucket::new(1)).await, batch_at(0).len());
+        let memory = MemoryBudget::new(20 * size as u64);
+        let (reader, mut held) =
+            (Arc::new(RemoteReader::new(store, executor(), memory.clone())), Vec::new());
+        while let Ok(read) =
+            timeout(SECOND / 2, reader.read(&at, Offset(0), reader.response_bytes_max())).await
+        {
+            held.push(read.unwrap());
+            assert!(memory.held_bytes() <= memory.bytes_max() && held.len() <= 20);
+        }
+        assert!(memory.is_short() && held.len() >= 5);
+        let releasing = async {
+            sleep(SECOND / 4).await;
+            held.clear();
+        };
+        let (read, ()) =
+            tokio::join!(timeout(SECOND / 2, reader.read(&at, Offset(0), 1)), releasing);
+        assert_eq!(read.unwrap().unwrap().batches, batch_at(0));
+    });
+}
+
 /// A damaged block fails the request of a read-ahead, but not the reads of the other blocks in it.
 #[test]
 fn a_sequential_reader_gets_several_blocks_with_one_request() {
-    const BATCHES: i64 = 256;
     varve_test::run(async {
-        let (bucket, name) = (
-            SimBucket::new(1),
-            TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(0) },
-        );
-        let store =
-            Arc::new(Store::new(Arc::new(bucket.clone()), TierLimits::default(), Arc::default()));
-        let mut at =
-            RemotePartition { name, leader_epoch: LeaderEpoch(0), log: Default::default() };
-        let batches = Bytes::from((0..BATCHES).flat_map(batch_at).collect::<Vec<_>>());
-        let size = batches.len() / BATCHES as usize;
-        let segment = NewSegment::build(batches.clone(), Offset(0), &[], 2 * size, TimestampMs(0));
-        let mut upload = store.continue_log(&at).await.unwrap();
-        upload.add(vec![segment.unwrap().unwrap()]).await.unwrap();
-        at.log = upload.finish(Offset(BATCHES)).await.unwrap();
+        let (bucket, size) = (SimBucket::new(1), batch_at(0).len());
+        let (store, at) = upload_segment(&bucket).await;
+        bucket.set_faults(BucketFaults { latency: SECOND / 30, ..Default::default() });
         let failed_offsets = async || {
-            let reader =
-                Arc::new(RemoteReader::new(Arc::clone(&store), varve_runtime::spawn::executor()));
+            let reader = Arc::new(RemoteReader::new(
+                Arc::clone(&store),
+                executor(),
+                MemoryBudget::unlimited(),
+            ));
             let mut failed = Vec::new();
             // The last offsets lie before the cursors.
-            for offset in (0..BATCHES).chain([255, 252, 253, 130]) {
+            for offset in (0..256).chain([255, 252, 253, 130]) {
                 match reader.read(&at, Offset(offset), 1).await {
                     Ok(read) => assert_eq!(read.batches, batch_at(offset)),
                     Err(_) => failed.push(offset),

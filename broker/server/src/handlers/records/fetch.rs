@@ -296,7 +296,7 @@ async fn read_until(
             results.insert(slot, ReadResult { target, data, bytes });
         }
         let bytes = results.values().map(|result| result.bytes).sum::<usize>();
-        is_over |= pass.has_error || bytes >= until.bytes_min;
+        is_over |= pass.is_urgent || bytes >= until.bytes_min;
         if is_over && bytes == pass.bytes {
             return results.into_values().map(|result| (result.target, result.data)).collect();
         }
