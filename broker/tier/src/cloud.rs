@@ -128,6 +128,11 @@ impl std::fmt::Debug for Cloud {
 
 fn explain(error: object_store::Error) -> BucketError {
     match error {
+        object_store::Error::NotFound { source, .. }
+            if source.to_string().contains("NoSuchBucket") =>
+        {
+            BucketError::Failed("the bucket does not exist; create it first".to_owned())
+        }
         object_store::Error::NotFound { .. } => BucketError::NotFound,
         object_store::Error::AlreadyExists { .. } => BucketError::Exists,
         error => {
@@ -136,6 +141,9 @@ fn explain(error: object_store::Error) -> BucketError {
             let mut text = error.to_string();
             if let Some(cause) = cause.map(ToString::to_string).filter(|it| !text.contains(it)) {
                 text = format!("{text}: {cause}");
+            }
+            if text.contains("URL scheme is not allowed") {
+                text.push_str("; for an endpoint without TLS, set AWS_ALLOW_HTTP=true or AZURE_ALLOW_HTTP=true");
             }
             BucketError::Failed(text.chars().filter(|it| !it.is_control()).take(600).collect())
         }

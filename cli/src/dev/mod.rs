@@ -89,6 +89,12 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
     let mut sets = arguments.sets.clone();
     if arguments.tiered {
         let bucket = std::path::absolute(folder.path().join("bucket"))?;
+        if folder.broker_count() > 0 && !bucket.exists() {
+            crate::output::print_note(&format!(
+                "warning: --tiered applies only to a new cluster; for this one, run varve cluster config set remote.storage.url=file://{}",
+                bucket.display()
+            ));
+        }
         std::fs::create_dir_all(&bucket)?;
         sets.insert(0, format!("remote_storage_url=file://{}", bucket.display()));
     }

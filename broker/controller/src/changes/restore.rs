@@ -46,7 +46,10 @@ pub enum RestoreError {
     )]
     HasProducers,
     /// It may have had the topics of the backup, and IDs are never used twice.
-    #[error("this cluster has already used a bucket; restore into a new cluster with empty disks")]
+    #[error(
+        "this cluster has already used a bucket; restore into a new cluster with empty disks, \
+         and start that without remote_storage_url, or without --tiered"
+    )]
     HasBackups,
     #[error(
         "the backup needs cluster version {0}; upgrade all brokers, then run varve cluster upgrade finalize"
