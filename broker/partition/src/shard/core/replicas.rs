@@ -8,8 +8,7 @@ use varve_protocol::vocabulary::{
 };
 use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{
-    FollowerFetch, FollowerReplica, FollowerStep, LeaderReplica, LeaderResponse,
-    LeaderResponseError, RoleChange,
+    FollowerFetch, FollowerStep, LeaderReplica, LeaderResponse, LeaderResponseError, RoleChange,
 };
 use varve_storage::SetAsideReason;
 use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, TruncateError};
