@@ -125,6 +125,8 @@ pub struct LeaderReplica {
     /// The log end at the start of this leader's epoch. A follower must reach it before it joins
     /// the ISR. Otherwise it could join with records that an earlier leader never committed.
     epoch_start: Offset,
+    /// See [`Self::on_remote_start`].
+    remote_start: Option<Offset>,
     /// See [`Self::on_epoch_confirmed`].
     is_epoch_confirmed: bool,
     isr: InSyncReplicas,
@@ -161,6 +163,7 @@ impl LeaderReplica {
             positions,
             isr,
             followers,
+            remote_start: None,
             joined_last: None,
             next_proposal_at: None,
             effects: VecDeque::new(),
@@ -376,6 +379,12 @@ impl LeaderReplica {
         self.followers.values().map(|progress| progress.compacted_end).fold(own, Offset::min)
     }
 
+    /// Where the records in a bucket start, if it has any (KIP-405). This log has not deleted the records from
+    /// there to its own start, so followers may keep them.
+    pub fn on_remote_start(&mut self, start: Option<Offset>) {
+        self.remote_start = start;
+    }
+
     /// Whether the logs of all current and proposed in-sync replicas start at `log_start` or later,
     /// so that no next leader returns deleted records. While the ISR is too small to commit, this
     /// is false: a replica that has left it may be elected (KIP-966), and its log may start
@@ -476,8 +485,9 @@ impl LeaderReplica {
         let is_ready = progress.durable_end().is_some_and(|end| end >= least);
         let is_near = progress.is_caught_up(self.positions.log_end, now, self.options.lag_ms_max);
         // Otherwise deleted records would reappear if it became the leader.
-        let has_deleted = progress.log_start() >= self.positions.log_start
-            || sabotage::is_on(Sabotage::DeleteAlone);
+        let deleted_end = self.remote_start.into_iter().fold(self.positions.log_start, Offset::min);
+        let has_deleted =
+            progress.log_start() >= deleted_end || sabotage::is_on(Sabotage::DeleteAlone);
         if is_ready && is_near && has_deleted && !self.isr.members().contains(&follower) {
             let mut wider = self.isr.members().clone();
             wider.insert(follower);

@@ -80,14 +80,16 @@ pub(super) async fn commit(
 
 /// Deletes the records below an offset from the bucket, if the topic is tiered. That needs only the controller.
 ///
-/// Call it after all in-sync replicas have deleted them. If the topic becomes tiered later, no upload has them.
+/// Call it again after all in-sync replicas have deleted them. If the topic becomes tiered later, no upload has them.
 pub(crate) async fn commit_start(
     broker: &Broker,
     handle: &PartitionHandle,
     before: Offset,
 ) -> Result<(), ErrorCode> {
     let at = handle.remote();
-    if !broker.metadata.committed().topic_by_id(at.name.topic_id).is_some_and(|it| it.is_tiered()) {
+    let is_tiered =
+        broker.metadata.committed().topic_by_id(at.name.topic_id).is_some_and(|it| it.is_tiered());
+    if !is_tiered || before <= at.log.log_start {
         return Ok(());
     }
     let pointer = RemotePartition { log: RemoteLog::default().starting_at(before), ..at };

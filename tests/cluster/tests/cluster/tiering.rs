@@ -520,6 +520,12 @@ fn followers_keep_their_records_when_a_new_replica_leads() {
                 );
             }
             assert_eq!(it.read().await, numbers(0..end));
+            assert_eq!(it.cluster.in_sync(TOPIC, 0).len(), 3);
+            for start in [10, end] {
+                let began = it.cluster.now();
+                let deleted = it.admin.delete_records(&[(at(), start)]).await.unwrap().remove(0).1;
+                assert_eq!((deleted.unwrap(), it.cluster.now() - began < SECOND), (start, true));
+            }
         });
     }
 }

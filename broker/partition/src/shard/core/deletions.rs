@@ -46,7 +46,9 @@ impl<D: Disk, A> ShardCore<D, A> {
         let log = self.logs.log_mut(tp).ok_or(unknown)?;
         let log_start = log.advance_log_start(offset)?;
         partition.on_log_start(log_start);
-        Ok((epoch, log_start))
+        // Each replica of a tiered log has its own start.
+        let is_tiered = log.config().is_some_and(|it| it.is_tiered);
+        Ok((epoch, if is_tiered { offset } else { log_start }))
     }
 
     /// Responds to the deletions that all in-sync replicas have applied, that can no longer

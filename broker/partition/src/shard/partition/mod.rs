@@ -106,6 +106,9 @@ impl Partition {
         if change != RoleChange::Stale {
             (self.leader, self.isr, self.replicas) = (leader, isr, replicas);
             (self.candidacy, self.remote) = (candidacy, remote);
+            if let Some(leader) = self.leader_mut() {
+                leader.on_remote_start(remote.served().has_records().then_some(remote.log_start));
+            }
         }
         change
     }

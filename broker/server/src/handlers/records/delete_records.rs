@@ -46,25 +46,7 @@ impl Handler for DeleteRecordsRequest {
             let mut partitions = Vec::with_capacity(begun.len());
             for (partition_index, started) in begun {
                 let result = match started {
-                    Ok((handle, before, started)) => match started.wait().await {
-                        Ok(local_start) => {
-                            let committing =
-                                commit_start(broker, &handle, before.unwrap_or(local_start));
-                            let committed =
-                                tokio::time::timeout(timeout.max(COMMIT_TIMEOUT_MIN), committing)
-                                    .await;
-                            committed
-                                .unwrap_or(Err(ErrorCode::RequestTimedOut))
-                                .map(|()| handle.remote().log.first_offset(local_start))
-                        }
-                        Err(error) => {
-                            tracing::info!(
-                                topic = name, partition = partition_index, %error,
-                                "failed to delete records"
-                            );
-                            Err(delete_records_error(&error))
-                        }
-                    },
+                    Ok(deletion) => finish(broker, &name, deletion, timeout).await,
                     Err(code) => Err(code),
                 };
                 if let Err(code) = result {
@@ -82,12 +64,48 @@ impl Handler for DeleteRecordsRequest {
     }
 }
 
+struct Deletion {
+    handle: PartitionHandle,
+    /// `None` for the high watermark.
+    before: Option<Offset>,
+    started: StartedDeletion,
+}
+
+/// Returns the new first offset.
+async fn finish(
+    broker: &Broker,
+    topic: &str,
+    Deletion { handle, before, started }: Deletion,
+    timeout: Duration,
+) -> Result<Offset, ErrorCode> {
+    let commit = async |before| {
+        let committing = commit_start(broker, &handle, before);
+        tokio::time::timeout(timeout.max(COMMIT_TIMEOUT_MIN), committing)
+            .await
+            .unwrap_or(Err(ErrorCode::RequestTimedOut))
+    };
+    // The followers of a tiered log take its start from the metadata.
+    if let Some(before) = before.filter(|it| is_tiered(&handle) && *it <= handle.high_watermark()) {
+        commit(before).await?;
+    }
+    let local_start = started.wait().await.map_err(|error| {
+        tracing::info!(topic, partition = handle.partition().partition.0, %error, "failed to delete records");
+        delete_records_error(&error)
+    })?;
+    commit(before.unwrap_or(local_start)).await?;
+    Ok(handle.remote().log.first_offset(local_start))
+}
+
+fn is_tiered(handle: &PartitionHandle) -> bool {
+    handle.config().is_some_and(|it| it.is_tiered && !it.cleanup.compact)
+}
+
 async fn begin(
     broker: &Broker,
     topic: &str,
     wanted: &DeleteRecordsPartition,
     timeout: Duration,
-) -> Result<(PartitionHandle, Option<Offset>, StartedDeletion), ErrorCode> {
+) -> Result<Deletion, ErrorCode> {
     let unknown = ErrorCode::UnknownTopicOrPartition;
     let handle = {
         let image = broker.metadata.load();
@@ -105,10 +123,10 @@ async fn begin(
         return Err(ErrorCode::PolicyViolation);
     }
     let before = match wanted.offset {
-        HIGH_WATERMARK => None,
+        HIGH_WATERMARK => is_tiered(&handle).then(|| handle.high_watermark()),
         offset if offset < 0 => return Err(ErrorCode::OffsetOutOfRange),
         offset => Some(Offset(offset)),
     };
     let started = handle.start_deletion(before, timeout).await;
-    Ok((handle, before, started.map_err(|error| delete_records_error(&error))?))
+    Ok(Deletion { handle, before, started: started.map_err(|error| delete_records_error(&error))? })
 }
