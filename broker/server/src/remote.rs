@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use varve_metadata::topic_config::REMOTE_URL;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Offset};
@@ -15,7 +15,7 @@ use varve_runtime::memory::MemoryBudget;
 use varve_runtime::metrics::{Exposition, Gauge, Kind, seconds};
 use varve_runtime::spawn::Thread;
 use varve_runtime::{Executor, ThreadKind, clock};
-use varve_tier::{Bucket, RemoteReader, Store, TierLimits, TierMetrics, open_bucket};
+use varve_tier::{Bucket, RemoteReader, SEARCHES_MAX, Store, TierLimits, TierMetrics, open_bucket};
 
 use crate::metadata_log::MetadataHandle;
 
@@ -34,6 +34,8 @@ pub(crate) struct RemoteStorage {
     pub(crate) limits: TierLimits,
     /// For the records in responses.
     memory: MemoryBudget,
+    /// For the local part of searches by time.
+    pub(crate) searches: Arc<Semaphore>,
     /// Replaces the bucket of every URL.
     simulated: Option<Arc<dyn Bucket>>,
     metrics: Arc<TierMetrics>,
@@ -114,6 +116,7 @@ impl RemoteStorage {
             metadata,
             limits,
             memory,
+            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
             simulated,
             metrics,
             lag_bytes,

@@ -23,7 +23,7 @@ pub(crate) async fn search(
     has_lease: bool,
 ) -> Result<Option<TimestampOffset>, ErrorCode> {
     // The local log comes first: what it deletes in the meantime is in the pointer that is read later.
-    let local = search_local(handle, wanted, upper).await?;
+    let local = search_local(remote, handle, wanted, upper).await?;
     let at = handle.remote();
     if local.is_some_and(|it| it.offset < at.log.log_start) {
         // The replica is about to delete this record.
@@ -40,14 +40,20 @@ pub(crate) async fn search(
 }
 
 async fn search_local(
+    remote: &RemoteStorage,
     handle: &PartitionHandle,
     wanted: Option<TimestampMs>,
     upper: Offset,
 ) -> Result<Option<TimestampOffset>, ErrorCode> {
-    let reader = handle.reader().clone();
-    let found = spawn::blocking(move || match wanted {
-        Some(timestamp) => reader.offset_for_timestamp(timestamp, upper),
-        None => reader.max_timestamp(upper),
+    let (reader, turn) =
+        (handle.reader().clone(), Arc::clone(&remote.searches).acquire_owned().await);
+    let found = spawn::blocking(move || {
+        // The job continues after a timeout of its request.
+        let _turn = turn;
+        match wanted {
+            Some(timestamp) => reader.offset_for_timestamp(timestamp, upper),
+            None => reader.max_timestamp(upper),
+        }
     });
     found.await.map_err(|error| {
         handle.report(&error);

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use varve_protocol::messages::commit_remote_logs::ObjectId;
 use varve_protocol::records::{BatchHeader, Batches};
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs};
 use varve_runtime::memory::MemoryBudget;
-use varve_runtime::{Executor, clock};
+use varve_runtime::{Executor, clock, spawn};
 use varve_storage::{AbortedTransaction, TimestampOffset, first_record_at};
 
 use crate::blocks::{Block, Blocks, LogKey, Need, Progress, offsets_of};
@@ -32,6 +33,8 @@ const REQUEST_BLOCKS_MAX: usize = 8;
 const WINDOW_REQUESTS_MIN: usize = 4;
 /// The factor by which a window grows when its reader has had to wait.
 const WINDOW_GROWTH: usize = 4;
+/// The searches by time that read a batch at once, in each tier. Each needs the memory of its decompressed records.
+pub const SEARCHES_MAX: usize = 4;
 /// How often a download checks whether the cache has room.
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The shortest time between two log lines about damaged objects.
@@ -61,6 +64,7 @@ pub struct RemoteReader {
     state: Mutex<State>,
     /// Held by the download that is next to get memory. It is fair, so partitions take turns.
     turn: tokio::sync::Mutex<()>,
+    searches: Arc<Semaphore>,
 }
 
 #[derive(Debug)]
@@ -93,6 +97,7 @@ impl RemoteReader {
             memory,
             state: Mutex::new(state),
             turn: tokio::sync::Mutex::default(),
+            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
         }
     }
 
@@ -395,16 +400,19 @@ impl RemoteReader {
             };
             let index = self.store.index(&at.name, segment).await?;
             for block in index.blocks_from(from).iter().filter(|it| it.max_timestamp >= timestamp) {
-                for (batch, header) in self.batches_of(at, block).await? {
-                    let found = match header.max_timestamp >= timestamp {
-                        true => first_record_at(batch, timestamp, at.log.log_start, at.log.end.0),
-                        false => Ok(None),
-                    };
-                    if let Some(found) = found.map_err(|it| {
+                let turn = Arc::clone(&self.searches).acquire_owned().await;
+                let (batches, log) = (self.batches_of(at, block).await?, at.log);
+                // Decompression takes long, and this thread also runs the uploads.
+                let found = spawn::blocking(move || {
+                    let _turn = turn;
+                    let late = batches.into_iter().filter(|(_, it)| it.max_timestamp >= timestamp);
+                    late.map(|(it, _)| first_record_at(it, timestamp, log.log_start, log.end.0))
+                        .find_map(Result::transpose)
+                });
+                if let Some(found) = found.await {
+                    return found.map(Some).map_err(|it| {
                         RemoteError::corrupt(&directory_of(&at.name), it.to_string())
-                    })? {
-                        return Ok(Some(found));
-                    }
+                    });
                 }
             }
             from = segment.end;
