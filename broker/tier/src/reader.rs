@@ -3,7 +3,7 @@
 //! A read never waits. It returns what the cache has, or starts a download and wakes the caller later. So
 //! a fetch can return its other partitions, and the download continues for the next fetch.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
@@ -35,6 +35,8 @@ const WINDOW_REQUESTS_MIN: usize = 4;
 const WINDOW_GROWTH: usize = 4;
 /// The searches by time that read a batch at once, in each tier. Each needs the memory of its decompressed records.
 pub const SEARCHES_MAX: usize = 4;
+/// How long a turn for memory waits for its reader, who may have left.
+const TURN_MS_MAX: usize = 20;
 /// How often a download checks whether the cache has room.
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The shortest time between two log lines about damaged objects.
@@ -74,8 +76,11 @@ struct State {
     failures: BTreeMap<(LogKey, Offset), (RemoteError, MonotonicMs)>,
     /// Invariant: each log is `waiting`, or has a running demand or download, whose end wakes them.
     wakers: BTreeMap<LogKey, Vec<Waker>>,
-    /// The logs whose readers wait for `memory`. Invariant: unless it is empty, a task waits to wake them.
-    waiting: BTreeSet<LogKey>,
+    /// The logs whose readers wait for `memory`. Invariant: unless it is empty, a task gives them turns. The first one
+    /// may read.
+    waiting: VecDeque<LogKey>,
+    /// Whether a read has taken place in the present turn.
+    has_read: bool,
     logged_at: Option<MonotonicMs>,
 }
 
@@ -89,6 +94,7 @@ impl RemoteReader {
             failures,
             wakers,
             waiting,
+            has_read: false,
             logged_at: None,
         };
         Self {
@@ -131,10 +137,11 @@ impl RemoteReader {
     ) -> Poll<Result<RemoteRecords, RemoteError>> {
         let (log, now) = (key_of(at), clock::monotonic());
         let mut state = self.state.lock();
-        if self.free_bytes() == 0 {
+        if self.free_bytes() == 0 || state.waiting.front().is_some_and(|first| *first != log) {
             self.wait_for_memory(&mut state, log, waker);
             return Poll::Pending;
         }
+        state.has_read = true;
         let (mut read, mut parts, mut size) =
             (RemoteRecords { next_offset: offsets.start, ..Default::default() }, Vec::new(), 0);
         let (mut ahead, mut is_found) = (None, false);
@@ -241,19 +248,49 @@ impl RemoteReader {
         None
     }
 
-    /// The listener closes connections that read slowly while a task waits for their memory.
     fn wait_for_memory(self: &Arc<Self>, state: &mut State, log: LogKey, waker: &Waker) {
         if state.waiting.is_empty() {
-            let reader = Arc::clone(self);
-            let waiting = async move {
-                reader.memory.room().await;
-                let logs = std::mem::take(&mut reader.state.lock().waiting);
-                logs.into_iter().for_each(|log| wake(reader.state.lock(), log));
-            };
-            self.executor.spawn("remote read", Box::pin(waiting));
+            self.executor.spawn("remote read", Box::pin(Arc::clone(self).give_turns()));
         }
-        state.waiting.insert(log);
+        if !state.waiting.contains(&log) {
+            state.waiting.push_back(log);
+        }
         state.add_waker(log, waker);
+    }
+
+    /// Lets one log after the other read, until the shortage ends. Otherwise a client that has just freed memory
+    /// would take it again. The listener closes slow connections while this waits for their memory.
+    async fn give_turns(self: Arc<Self>) {
+        loop {
+            self.memory.room().await;
+            let first = {
+                let mut state = self.state.lock();
+                if self.free_bytes() > self.memory.bytes_max() / 2 {
+                    let logs = std::mem::take(&mut state.waiting);
+                    drop(state);
+                    return logs.into_iter().for_each(|log| wake(self.state.lock(), log));
+                }
+                let first = state.waiting[0];
+                state.has_read = false;
+                wake(state, first);
+                first
+            };
+            for _ in 0..TURN_MS_MAX {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                if self.state.lock().has_read {
+                    break;
+                }
+            }
+            let mut state = self.state.lock();
+            state.waiting.pop_front();
+            // Some of its readers still wait.
+            if state.wakers.contains_key(&first) {
+                state.waiting.push_back(first);
+            }
+            if state.waiting.is_empty() {
+                return;
+            }
+        }
     }
 
     async fn meet_demand(self: Arc<Self>, at: RemotePartition, offset: Offset) {

@@ -173,6 +173,8 @@ pub(super) fn admit<S: Service, F: Future<Output = ()>, C: FnOnce(Ticket) -> F>(
 
 /// How often the session of a quiet connection is checked.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The time for a response in memory, while reads of the bucket wait for that.
+const REMOTE_TRANSFER_MAX: Duration = Duration::from_secs(4);
 /// Responses up to this size are covered by the memory of their request and are not counted
 /// separately.
 const SMALL_RESPONSE_BYTES: u64 = 2 << 10;
@@ -579,18 +581,24 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 let now = clock::monotonic();
                 let transfer_progress =
                     transfer_progress.get_or_insert_with(|| TransferProgress::begin(now));
-                let is_short = memory.responses.is_short()
-                    || (is_in_memory && memory.remote_records.is_short())
+                let delays_reads = is_in_memory && memory.remote_records.is_short();
+                let is_short = delays_reads
+                    || memory.responses.is_short()
                     || self.reader.holds_contended_memory();
+                let transfer = if delays_reads {
+                    limits.transfer.min(REMOTE_TRANSFER_MAX)
+                } else {
+                    limits.transfer
+                };
                 match transfer_progress.check_progress(
                     now,
                     Transferred { done: moved, whole: response.len as u64 },
-                    limits.transfer,
+                    transfer,
                     is_short,
                 ) {
                     Ok(()) => {}
                     Err(TransferError::Stalled) => {
-                        break Err(Ended::Stalled(limits.transfer.as_secs()));
+                        break Err(Ended::Stalled(transfer.as_secs()));
                     }
                     Err(TransferError::TooSlow) => break Err(Ended::TooSlow),
                 }
