@@ -383,7 +383,7 @@ fn consequences(backup: &BackupDescription) -> Vec<String> {
     }
     if backup.topics.iter().any(|it| i32::from(it.replication_factor) > backup.broker_count) {
         notes.push(format!(
-            "Topics get fewer replicas than they had, because this cluster has only {}. Lower min.insync.replicas where it is higher, or producers and groups wait.",
+            "Topics get fewer replicas than they had, because this cluster has only {}. Lower default.replication.factor and min.insync.replicas where they are higher, or producers and groups wait.",
             plural(backup.broker_count, "broker")
         ));
     }

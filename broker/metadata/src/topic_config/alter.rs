@@ -125,7 +125,7 @@ pub enum AlterError {
     PolicyOfTieredTopic,
     #[error(
         "Turning remote.storage.enable off deletes the uploaded records, unless every replica has them on its disk; \
-         a replica that was added, moved or replaced does not. Set remote.log.delete.on.disable=true to confirm, or \
+         a replica that was added, moved, replaced or restored does not. Set remote.log.delete.on.disable=true to confirm, or \
          remote.log.copy.disable=true to keep them."
     )]
     RemoteRecordsKept,
