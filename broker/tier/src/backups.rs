@@ -84,7 +84,7 @@ pub enum ChoiceError {
     NoBackup,
     #[error("backup {number} does not exist or has expired; choose one from {oldest} to {newest}")]
     NotKept { number: u64, oldest: u64, newest: u64 },
-    #[error("{source}; choose another backup from {oldest} to {newest} with --backup")]
+    #[error("{source}; choose another one with --backup (kept: {oldest} to {newest})")]
     Damaged { source: RemoteError, oldest: u64, newest: u64 },
 }
 
