@@ -10,12 +10,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::MissedTickBehavior;
 use varve_metadata::topic_config::{
     CLEANUP_PAUSED, REMOTE_COPY_DISABLE, REMOTE_DOWNLOAD_RATE, REMOTE_UPLOAD_INTERVAL,
@@ -123,8 +122,9 @@ struct Uploader {
     jobs: Semaphore,
     /// One permit for each KiB of segments in memory.
     memory: Semaphore,
-    /// Whether this broker has seen that its bucket is the one that the controller owns.
-    is_verified: AtomicBool,
+    /// Whether this broker has seen that its bucket is the one that the controller owns. Held during that check,
+    /// which downloads a backup.
+    is_verified: Mutex<bool>,
 }
 
 pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
@@ -134,7 +134,7 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
         tier,
         jobs: Semaphore::new(JOBS_MAX),
         memory,
-        is_verified: AtomicBool::new(false),
+        is_verified: Mutex::new(false),
     };
     let (mut partitions, mut commits) =
         (BTreeMap::<TopicIdPartition, Progress>::new(), Vec::<RemotePartition>::new());
@@ -306,7 +306,12 @@ impl Uploader {
                 self.memory.acquire_many(permits(size.min(limits.upload_bytes_max))).await;
             // With a wrong endpoint or a missing mount, all objects are missing.
             let may_skip = || {
-                async move { rules.may_lose_records && self.verify_owner().await.is_ok() }.boxed()
+                async move {
+                    rules.may_lose_records
+                        && self.check_owner().await.is_ok()
+                        && self.tier.store.check_not_empty().await.is_ok()
+                }
+                .boxed()
             };
             let error = load(&self.tier.store, &handle, &at, &mut is_begun, may_skip)
                 .await
@@ -413,21 +418,16 @@ impl Uploader {
                 problem.unwrap_or("the controller has not written a backup yet").to_owned(),
             ));
         }
-        if !self.is_verified.load(Ordering::Relaxed) {
-            self.verify_owner().await?;
-            self.is_verified.store(true, Ordering::Relaxed);
+        let mut is_verified = self.is_verified.lock().await;
+        if !*is_verified {
+            self.tier
+                .store
+                .newest_own_backup(image.cluster_id())
+                .await?
+                .ok_or(OwnerError::Empty)?;
+            *is_verified = true;
         }
         Ok(())
-    }
-
-    async fn verify_owner(&self) -> Result<(), OwnerError> {
-        let image = self.broker.metadata.image();
-        self.tier
-            .store
-            .newest_own_backup(image.cluster_id())
-            .await?
-            .map(drop)
-            .ok_or(OwnerError::Empty)
     }
 
     /// Reads the next segment, and further full ones as long as there is memory for them.
@@ -473,7 +473,9 @@ impl Uploader {
         Box::pin(async move {
             // A mount can disappear at any time. The objects are then in a directory that nobody else reads.
             if let Err(error) = self.tier.store.check_not_empty().await {
-                self.is_verified.fetch_and(error != OwnerError::Empty, Ordering::Relaxed);
+                if error == OwnerError::Empty {
+                    *self.is_verified.lock().await = false;
+                }
                 return Event::Committed(
                     pointers.iter().map(|at| (at.name, Some(error.to_string()))).collect(),
                 );
