@@ -833,6 +833,31 @@ fn reads_wait_while_earlier_responses_fill_their_budget() {
     });
 }
 
+/// Regression: a client took the memory again as soon as it had freed it, so other partitions never got any.
+#[test]
+fn a_waiting_partition_reads_before_the_one_that_frees_the_memory() {
+    varve_test::run(async {
+        let (store, busy) = upload_segment(&SimBucket::new(1)).await;
+        let other = RemotePartition { leader_epoch: LeaderEpoch(1), ..busy };
+        let reader = Arc::new(RemoteReader::new(store, executor(), MemoryBudget::new(1)));
+        let repeating = async {
+            loop {
+                let _held = reader.read(&busy, Offset(0), 1).await.unwrap();
+                sleep(SECOND / 7).await;
+            }
+        };
+        let waiting = async {
+            sleep(SECOND / 2).await;
+            timeout(SECOND / 2, reader.read(&other, Offset(0), 1)).await
+        };
+        tokio::select! {
+            biased;
+            () = repeating => {}
+            read = waiting => assert_eq!(read.unwrap().unwrap().batches, batch_at(0)),
+        }
+    });
+}
+
 /// A damaged block fails the request of a read-ahead, but not the reads of the other blocks in it.
 #[test]
 fn a_sequential_reader_gets_several_blocks_with_one_request() {
