@@ -46,7 +46,7 @@ pub enum OwnerError {
     Ahead,
     #[error(
         "the bucket has no backup of this cluster; check that all brokers reach the same bucket or directory, \
-         and that no lifecycle rule deletes its objects; if they are lost for good, run varve cluster backup now --accept-empty-bucket"
+         and that no lifecycle rule deletes its objects; if they are permanently lost, run varve cluster backup now --accept-empty-bucket"
     )]
     Empty,
     #[error(
@@ -84,7 +84,9 @@ pub enum ChoiceError {
     NoBackup,
     #[error("backup {number} does not exist or has expired; choose one from {oldest} to {newest}")]
     NotKept { number: u64, oldest: u64, newest: u64 },
-    #[error("{source}; choose another one with --backup (kept: {oldest} to {newest})")]
+    #[error(
+        "{source}; choose a different backup with --backup; the bucket has {oldest} to {newest}"
+    )]
     Damaged { source: RemoteError, oldest: u64, newest: u64 },
 }
 

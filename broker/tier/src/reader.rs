@@ -185,7 +185,7 @@ impl RemoteReader {
                 .demand(&mut state, at, offsets.start, waker)
                 .map_or(Poll::Pending, |it| Poll::Ready(Err(it)));
         }
-        // A slice keeps its whole slot in memory. So it replaces the copy only while there is plenty.
+        // A slice saves a copy, but keeps its whole slot in memory. So it needs enough free memory.
         let shared =
             parts.first().filter(|(_, kept)| parts.len() == 1 && *kept <= self.free_bytes() / 3);
         let permit = self.memory.hold(shared.map_or(size as u64, |(_, kept)| *kept));

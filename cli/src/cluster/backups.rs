@@ -300,7 +300,7 @@ async fn verify(admin: &Admin, source: &BackupSource, output: &OutputArgs) -> Re
         print_json(&json!({ "backup": backup.number, "bytes": total, "damage": table.json() }))?;
     } else if count == 0 && newest.is_some() {
         print_text(&format!(
-            "backup {} has expired meanwhile; its objects that newer backups use are intact",
+            "backup {} expired during the check; the objects that newer backups still use are intact",
             backup.number
         ))?;
     } else if count == 0 {

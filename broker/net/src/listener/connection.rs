@@ -173,7 +173,7 @@ pub(super) fn admit<S: Service, F: Future<Output = ()>, C: FnOnce(Ticket) -> F>(
 
 /// How often the session of a quiet connection is checked.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The time for a response in memory, while reads of the bucket wait for that.
+/// The transfer timeout of a response that holds memory while reads of the bucket wait for memory.
 const REMOTE_TRANSFER_MAX: Duration = Duration::from_secs(4);
 /// Responses up to this size are covered by the memory of their request and are not counted
 /// separately.

@@ -95,7 +95,7 @@ fn read_all(targets: Vec<Target>, bounds: Bounds) -> Pass {
         pass.bytes += data.records.len();
         let remote_bytes = if is_remote { data.records.len() } else { 0 };
         remote_room = remote_room.saturating_sub(remote_bytes);
-        // As in Kafka, `min_bytes` does not apply to the bucket. A waiting fetch would download its records again and again.
+        // `min_bytes` does not apply to the bucket. A waiting fetch would repeat its downloads.
         pass.is_urgent |= remote_bytes > 0
             || data.error_code != 0
             || data.diverging_epoch.epoch >= 0

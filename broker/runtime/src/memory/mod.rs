@@ -45,7 +45,7 @@ pub struct Memory {
     pub decoded: MemoryBudget,
     /// Responses to clients.
     pub responses: MemoryBudget,
-    /// The part of `responses` for records from the bucket. They never fill that budget, so they delay no producer.
+    /// The part of `responses` for records from the bucket. The rest stays free for producers, unless a batch is larger than it.
     pub remote_records: MemoryBudget,
     /// Requests and responses of other brokers.
     pub replication: MemoryBudget,

@@ -176,7 +176,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             && *log_start == log.log_end()
             && is_uploaded(log, &remote)
         {
-            // The leader has none of these records to compare them with, and need not.
+            // The pointer confirms this log, so it stays although the leader has none of its records.
             *log_start = log.log_start();
         }
         let end_of = |epoch| reader.end_offset_for_epoch(epoch);
@@ -205,7 +205,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                     && log.log_start() < log_end
                 {
                     log.set_aside_from(log.log_start(), SetAsideReason::Doubt, now.wall)?;
-                    tracing::warn!(partition = %tp, "set aside records that the bucket has lost; varve storage set-aside lists them");
+                    tracing::warn!(partition = %tp, %log_end, "set aside local records that are missing in the bucket; varve storage set-aside lists them");
                 }
                 self.check_committed_end(&tp, log_start)?;
                 self.logs.log_mut(&tp).ok_or(gone.clone())?.reset_to(log_start, now.wall)?;

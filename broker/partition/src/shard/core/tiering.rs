@@ -153,7 +153,7 @@ pub(super) fn needs_download(remote: &RemoteLog) -> bool {
         && (remote.is_copy || !sabotage::is_on(Sabotage::LeadWithoutMarkers))
 }
 
-/// Whether all records of a log are known to be uploaded ones: the same leader has written its last one.
+/// Whether the bucket has the same records as this log. It does if the last records of both have the same epoch.
 pub(super) fn is_uploaded<D: Disk>(log: &Log<D>, remote: &RemoteLog) -> bool {
     let last = Offset(log.log_end().0 - 1);
     remote.contains(last) && log.reader().epoch_at(last) == Some(remote.end_epoch)
