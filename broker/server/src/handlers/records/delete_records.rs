@@ -97,7 +97,7 @@ async fn finish(
 }
 
 fn is_tiered(handle: &PartitionHandle) -> bool {
-    handle.config().is_some_and(|it| it.is_tiered && !it.cleanup.compact)
+    handle.config().is_some_and(|it| it.is_tiered)
 }
 
 async fn begin(
