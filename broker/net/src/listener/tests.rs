@@ -301,6 +301,28 @@ fn unread_responses_are_dropped_when_memory_is_short() {
     assert!(text.contains("varve_connections_rejected_total{reason=\"too_slow\"} 1"), "{text}");
 }
 
+/// Regression: a few clients that read slowly, but steadily, kept all memory for records from the bucket.
+#[test]
+fn slow_responses_are_dropped_while_reads_of_the_bucket_wait() {
+    let limits =
+        ServerLimits { frame_bytes_max: 32 << 20, transfer: Duration::from_secs(60), ..limits() };
+    let budget = MemoryBudget::new(1);
+    let memory = ServerMemory { remote_records: budget.clone(), ..memory(64 << 20, 64 << 20) };
+    let (_held, mut waiting) = (budget.hold(1), Box::pin(budget.room()));
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    assert!(waiting.as_mut().poll(&mut context).is_pending());
+    with_service(Echo, limits, memory, |address| {
+        let mut stream = connect(address);
+        stream.write_all(&frame(1, 32 << 20)).unwrap();
+        // All pieces would take ten seconds.
+        let pieces = (0..512).take_while(|_| {
+            pause();
+            stream.read_exact(&mut vec![0; 64 << 10]).is_ok()
+        });
+        assert!(pieces.count() < 512);
+    });
+}
+
 #[test]
 fn connections_beyond_the_limit_are_rejected() {
     with_server(limits(), |address| {
