@@ -97,7 +97,9 @@ impl Store {
     /// If the listing fails.
     pub async fn backup_numbers(&self) -> Result<Vec<u64>, RemoteError> {
         let names = self.list(BACKUPS, 0).await?;
-        Ok(Vec::from_iter(names.iter().filter_map(|it| it.parse().ok()).collect::<BTreeSet<u64>>()))
+        let numbers: BTreeSet<u64> = names.iter().filter_map(|it| it.parse().ok()).collect();
+        *self.seen_backup.lock() = numbers.last().copied();
+        Ok(Vec::from_iter(numbers))
     }
 
     /// # Errors
@@ -130,6 +132,13 @@ impl Store {
     /// # Errors
     /// [`OwnerError::Empty`] without any backup, or a request that fails several times.
     pub async fn check_not_empty(&self) -> Result<(), OwnerError> {
+        // A listing costs twelve times as much as a read.
+        let seen = *self.seen_backup.lock();
+        if let Some(number) = seen
+            && self.check_exists(&backup_path(number)).await.is_ok()
+        {
+            return Ok(());
+        }
         retry(|| self.backup_numbers()).await?.pop().map(drop).ok_or(OwnerError::Empty)
     }
 

@@ -137,6 +137,8 @@ pub struct Store {
     /// Held for a lookup or an insertion.
     lists: Mutex<Lists>,
     lookups: Semaphore,
+    /// The newest backup in the last listing.
+    pub(crate) seen_backup: Mutex<Option<u64>>,
 }
 
 /// Manifests, pages and indexes. The oldest ones are evicted first.
@@ -164,6 +166,7 @@ impl Store {
             download_rate: Rate::default(),
             lists: Mutex::default(),
             lookups: Semaphore::new(LOOKUPS_MAX),
+            seen_backup: Mutex::default(),
         }
     }
 
@@ -188,6 +191,10 @@ impl Store {
         let bytes = self.request(Operation::Get, path, size, self.bucket.get(path, range)).await?;
         self.metrics.downloaded_bytes.add(bytes.len() as u64);
         Ok(bytes)
+    }
+
+    pub(crate) async fn check_exists(&self, path: &str) -> Result<(), RemoteError> {
+        self.get(path, Some(0..1)).await.map(drop)
     }
 
     /// `expected` is about the number of names.

@@ -13,12 +13,16 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerId, TimestampMs, T
 use varve_runtime::random;
 use varve_storage::{AbortedTransaction, Disk, LogReader, ReadError};
 
+use crate::backups::OwnerError;
 use crate::bucket::PutMode;
 use crate::format::{
     AbortedEntry, BlockEntry, EpochStart, Extent, Index, MANIFEST, Manifest, OpenTransaction, PAGE,
     SEGMENT, Sealed, from_offset, object_path,
 };
 use crate::store::{RemoteError, RemotePartition, Store, TierLimits, retry};
+
+/// The objects of an upload that are read back at once.
+const CHECKS_MAX: usize = 8;
 
 /// A segment in memory, before its upload.
 #[derive(Debug)]
@@ -234,7 +238,7 @@ impl Store {
             open: old.open.clone(),
             cleaned_end: old.cleaned_end,
         };
-        Ok(Upload { store: self, name: at.name, log: at.log, next })
+        Ok(Upload { store: self, name: at.name, log: at.log, next, written: Vec::new() })
     }
 
     /// Begins an upload that replaces all segments, from the start of the pointer on. Replacing only some could
@@ -244,7 +248,7 @@ impl Store {
         let replaced_at = now.max(TimestampMs(at.log.replaced_at.0.saturating_add(1)));
         let empty = RemoteLog { manifest: at.log.manifest, ..RemoteLog::default() };
         let log = RemoteLog { replaced_at, ..empty.starting_at(at.log.log_start) };
-        Upload { store: self, name: at.name, log, next: Manifest::default() }
+        Upload { store: self, name: at.name, log, next: Manifest::default(), written: Vec::new() }
     }
 }
 
@@ -256,6 +260,8 @@ pub struct Upload<'a> {
     /// It has the old manifest until the end.
     log: RemoteLog,
     next: Manifest,
+    /// The paths of its objects.
+    written: Vec<String>,
 }
 
 impl Upload<'_> {
@@ -301,6 +307,7 @@ impl Upload<'_> {
             self.next.pages.push(summarize(&page));
             objects.push((object_path(&self.name, page.id, PAGE), vec![page.seal()]));
         }
+        self.written.extend(objects.iter().map(|(path, _)| path.clone()));
         let store = self.store;
         let put = |path: String, parts: Vec<Bytes>| async move {
             store.upload_rate.take(parts[0].len() as u64).await;
@@ -314,12 +321,18 @@ impl Upload<'_> {
     /// `high_watermark`.
     ///
     /// # Errors
-    /// If the request fails several times.
-    pub async fn finish(mut self, high_watermark: Offset) -> Result<RemoteLog, RemoteError> {
+    /// If a request fails several times, or if the objects are not in the same place as the backups.
+    pub async fn finish(mut self, high_watermark: Offset) -> Result<RemoteLog, OwnerError> {
         self.next.id = self.new_id();
-        let Self { store, name, log, next } = self;
+        let Self { store, name, log, next, mut written } = self;
         let (path, sealed) = (object_path(&name, next.id, MANIFEST), next.seal());
         retry(|| store.put(&path, vec![sealed.clone()], PutMode::Overwrite)).await?;
+        written.push(path);
+        // A missing mount accepts objects too. The first check fails while it is missing, the second after its return.
+        store.check_not_empty().await?;
+        for paths in written.chunks(CHECKS_MAX) {
+            try_join_all(paths.iter().map(|path| retry(|| store.check_exists(path)))).await?;
+        }
         // A count that is too high would make a leader set committed records aside.
         let room = usize::try_from(high_watermark.0 - log.end.0).unwrap_or(0);
         let marker_count = i32::try_from(next.open.len().min(room)).unwrap_or(i32::MAX);

@@ -363,7 +363,7 @@ impl Uploader {
                 return Ok(plan);
             }
             upload.add(segments).await?;
-            Some(upload.finish(handle.high_watermark()).await?)
+            Some(self.finish(handle, upload).await?)
         };
         Ok(RetentionPlan { log: log.unwrap_or(plan.log), ..plan })
     }
@@ -404,9 +404,21 @@ impl Uploader {
             upload.mark_as_copy(cleaned_end);
         }
         match upload.end() > start {
-            true => Ok(Some(upload.finish(handle.high_watermark()).await?)),
+            true => Ok(Some(self.finish(handle, upload).await?)),
             false => Ok(None),
         }
+    }
+
+    async fn finish(
+        &self,
+        handle: &PartitionHandle,
+        upload: Upload<'_>,
+    ) -> Result<RemoteLog, OwnerError> {
+        let log = upload.finish(handle.high_watermark()).await;
+        if log == Err(OwnerError::Empty) {
+            *self.is_verified.lock().await = false;
+        }
+        log
     }
 
     /// A broker with another endpoint or an unshared directory would upload records that no other one can read.
@@ -471,15 +483,6 @@ impl Uploader {
 
     fn commit(&self, pointers: Vec<RemotePartition>) -> BoxFuture<'_, Event> {
         Box::pin(async move {
-            // A mount can disappear at any time. The objects are then in a directory that nobody else reads.
-            if let Err(error) = self.tier.store.check_not_empty().await {
-                if error == OwnerError::Empty {
-                    *self.is_verified.lock().await = false;
-                }
-                return Event::Committed(
-                    pointers.iter().map(|at| (at.name, Some(error.to_string()))).collect(),
-                );
-            }
             let results = commit(&self.broker, &pointers).await;
             let explain = |code: ErrorCode| {
                 let reason = match code {

@@ -500,6 +500,32 @@ fn replicas_keep_the_records_that_the_bucket_has_lost() {
     }
 }
 
+#[test]
+fn a_follower_that_starts_again_sets_aside_the_records_that_the_bucket_has_lost() {
+    for is_lost in [false, true] {
+        check(&[("local.retention.ms", "-2"), ("min.insync.replicas", "1")], async |it| {
+            it.move_to(&[1, 3]).await;
+            it.send(0..20).await;
+            it.cluster.crash(BrokerId(3));
+            it.send(20..30).await;
+            sleep(5 * SECOND).await;
+            it.admin.alter_reassignments(&[(at(), Some(vec![4, 3]))]).await.unwrap();
+            sleep(5 * SECOND).await;
+            if is_lost {
+                it.objects(".segment")
+                    .iter()
+                    .for_each(|path| it.cluster.bucket().tamper(path, None));
+            }
+            it.admin.back_up(60 * SECOND).await.unwrap();
+            it.cluster.restart(BrokerId(3));
+            sleep(10 * SECOND).await;
+            assert_eq!((it.leader().0, it.cluster.in_sync(TOPIC, 0).len()), (4, 2));
+            let files = it.cluster.disk(BrokerId(3)).files();
+            assert_eq!(files.iter().any(|it| it.contains("aside")), is_lost, "{files:?}");
+        });
+    }
+}
+
 /// Regression: followers took the local start of a new replica as theirs, and deleted the last copies.
 #[test]
 fn followers_keep_their_records_when_a_new_replica_leads() {
@@ -794,6 +820,13 @@ fn the_only_replica_repairs_corrupt_records_from_the_bucket() {
     });
 }
 
+/// An upload needs a bucket with a backup.
+fn owned_bucket() -> SimBucket {
+    let bucket = SimBucket::new(1);
+    bucket.tamper("backup/1", Some(Bytes::new()));
+    bucket
+}
+
 /// One segment with 128 blocks of two batches each.
 async fn upload_segment(bucket: &SimBucket) -> (Arc<Store>, RemotePartition) {
     let name = TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(0) };
@@ -812,7 +845,7 @@ async fn upload_segment(bucket: &SimBucket) -> (Arc<Store>, RemotePartition) {
 #[test]
 fn reads_wait_while_earlier_responses_fill_their_budget() {
     varve_test::run(async {
-        let ((store, at), size) = (upload_segment(&SimBucket::new(1)).await, batch_at(0).len());
+        let ((store, at), size) = (upload_segment(&owned_bucket()).await, batch_at(0).len());
         let memory = MemoryBudget::new(20 * size as u64);
         let (reader, mut held) =
             (Arc::new(RemoteReader::new(store, executor(), memory.clone())), Vec::new());
@@ -837,7 +870,7 @@ fn reads_wait_while_earlier_responses_fill_their_budget() {
 #[test]
 fn a_waiting_partition_reads_before_the_one_that_frees_the_memory() {
     varve_test::run(async {
-        let (store, busy) = upload_segment(&SimBucket::new(1)).await;
+        let (store, busy) = upload_segment(&owned_bucket()).await;
         let other = RemotePartition { leader_epoch: LeaderEpoch(1), ..busy };
         let reader = Arc::new(RemoteReader::new(store, executor(), MemoryBudget::new(1)));
         let repeating = async {
@@ -862,7 +895,7 @@ fn a_waiting_partition_reads_before_the_one_that_frees_the_memory() {
 #[test]
 fn a_sequential_reader_gets_several_blocks_with_one_request() {
     varve_test::run(async {
-        let (bucket, size) = (SimBucket::new(1), batch_at(0).len());
+        let (bucket, size) = (owned_bucket(), batch_at(0).len());
         let (store, at) = upload_segment(&bucket).await;
         bucket.set_faults(BucketFaults { latency: SECOND / 30, ..Default::default() });
         let failed_offsets = async || {
@@ -951,7 +984,7 @@ fn the_balancer_counts_only_the_records_that_a_move_copies() {
 fn a_lookup_among_a_million_segments_needs_three_requests() {
     const SEGMENTS: i64 = 1_000_000;
     varve_test::run(async {
-        let bucket = SimBucket::new(1);
+        let bucket = owned_bucket();
         let open = || Store::new(Arc::new(bucket.clone()), TierLimits::default(), Arc::default());
         let name = TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(0) };
         let (store, mut at) = (

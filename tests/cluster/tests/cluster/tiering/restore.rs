@@ -371,6 +371,26 @@ fn an_upload_into_an_empty_bucket_does_not_count() {
     });
 }
 
+/// Regression: the bucket looked intact at the commit, so the replicas deleted their records.
+#[test]
+fn an_upload_does_not_count_if_a_mount_was_missing_for_a_part_of_it() {
+    check(&[], async |it| {
+        it.send(0..10).await;
+        it.until_remote().await;
+        let (bucket, before) = (it.cluster.bucket(), it.objects(".segment"));
+        bucket.set_faults(BucketFaults { latency: SECOND, ..Default::default() });
+        it.send(10..11).await;
+        while it.objects(".segment") == before {
+            sleep(SECOND / 100).await;
+        }
+        let new = it.objects(".segment").into_iter().filter(|path| !before.contains(path));
+        new.for_each(|path| bucket.tamper(&path, None));
+        bucket.set_faults(BucketFaults::default());
+        it.until_remote().await;
+        assert_eq!(it.read().await, numbers(0..11));
+    });
+}
+
 #[test]
 fn a_requested_backup_reports_missing_objects() {
     check(&[], async |it| {
