@@ -20,8 +20,9 @@ use crate::format::{
 };
 use crate::rate::Rate;
 
-/// The manifests, pages and indexes that are downloaded at once.
-const LOOKUPS_MAX: usize = 64;
+/// The manifests, pages and indexes that are downloaded at once. With fewer than the cache has blocks, partitions
+/// that need a lookup would fall behind the others.
+const LOOKUPS_MAX: usize = 256;
 /// A request gets more time for each of its bytes, as if it ran at this rate.
 const BYTES_PER_SECOND_MIN: u64 = 512 << 10;
 /// For a request within a long job, which would otherwise start again.
