@@ -85,11 +85,12 @@ async fn dead_letter_risk(admin: &Admin, group: &str) -> Option<Finding> {
     )
 }
 
-/// How much a partition keeps. `None` is unlimited.
+/// How much a replica keeps on its disk. `None` is unlimited.
 #[derive(Clone, Copy, Debug, Default)]
 struct Retention {
     ms: Option<u64>,
     bytes: Option<u64>,
+    is_tiered: bool,
 }
 
 /// Of the topics that receive records. Compacted topics are missing, because their size depends on
@@ -104,10 +105,22 @@ async fn retentions(admin: &Admin, facts: &Facts) -> BTreeMap<String, Retention>
     };
     let (policies, ms, bytes) =
         tokio::join!(values("cleanup.policy"), values("retention.ms"), values("retention.bytes"));
+    let (tiered, stopped, local_ms, local_bytes) = tokio::join!(
+        values("remote.storage.enable"),
+        values("remote.log.copy.disable"),
+        values("local.retention.ms"),
+        values("local.retention.bytes")
+    );
     let deleting = policies.into_iter().filter(|(_, policy)| policy == "delete");
     let retention = |(name, _): (String, _)| {
         let limit = |values: &BTreeMap<String, String>| values.get(&name)?.parse().ok();
-        let retention = Retention { ms: limit(&ms), bytes: limit(&bytes) };
+        let is_on =
+            |values: &BTreeMap<String, String>| values.get(&name).is_some_and(|it| it == "true");
+        let is_tiered = is_on(&tiered) && !is_on(&stopped);
+        let least =
+            |all, local| limit(all).into_iter().chain(limit(local).filter(|_| is_tiered)).min();
+        let retention =
+            Retention { ms: least(&ms, &local_ms), bytes: least(&bytes, &local_bytes), is_tiered };
         (name, retention)
     };
     deleting.map(retention).collect()
@@ -164,8 +177,12 @@ fn filling_disk(
         size(most.bytes_per_second),
         span(activity.window_ms)
     ));
+    let setting = match retentions[most.topic].is_tiered {
+        true => "local.retention.ms",
+        false => "the retention",
+    };
     Some(finding.next(
-        "lower the retention of this topic, enlarge the disk, or add brokers",
+        format!("lower {setting} of this topic, enlarge the disk, or add brokers"),
         format!("varve topic describe {}", most.topic),
     ))
 }
