@@ -383,6 +383,19 @@ fn dev_ends_in_order_and_resumes() {
     assert_eq!(dev.says(&kept, ""), "one\n");
 }
 
+/// Regression: the copy of a folder wrote to the bucket of the original, and locked that one out.
+#[test]
+fn dev_refuses_a_tiered_folder_in_another_place() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [first, second] =
+        ["first", "second"].map(|name| folder.path().join(name).display().to_string());
+    for _ in 0..2 {
+        drop(Dev::start(&["--tiered", "--persist", &first, "--no-profile"]));
+    }
+    std::fs::rename(&first, &second).expect("it exists");
+    check(&["dev", "--persist", &second], 2, "", "copied or moved");
+}
+
 #[test]
 fn keys_are_explained_and_changed() {
     check(&["config", "explain", "retention.ms"], 0, "varve topic alter-config", "");

@@ -77,6 +77,23 @@ pub(crate) fn run(arguments: &DevArgs) -> Result<(), CliError> {
     }
 }
 
+/// The metadata has the absolute path of the bucket, so a copy of the folder would use the bucket of the original.
+/// `record` is the file with that path.
+fn check_bucket_is_own(bucket: &std::path::Path, record: &std::path::Path) -> Result<(), CliError> {
+    let Ok(used) = std::fs::read_to_string(record) else { return Ok(()) };
+    if bucket.to_string_lossy() == used {
+        return Ok(());
+    }
+    let help = format!(
+        "move the folder back, or start an empty varve dev and run varve cluster restore --url file://{}",
+        bucket.display()
+    );
+    Err(CliError::usage(format!(
+        "this folder was copied or moved, and its cluster uses the bucket {used}"
+    ))
+    .help(help))
+}
+
 fn serve(arguments: &DevArgs) -> Result<(), CliError> {
     if let Some(nodes) = arguments.nodes.filter(|nodes| !matches!(nodes, 1 | 3 | 5)) {
         return Err(CliError::usage(format!("--nodes {nodes}: must be 1, 3 or 5"))
@@ -87,8 +104,10 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
     let nodes = node_count(arguments.nodes, &folder)?;
     check_sets(&arguments.sets, nodes)?;
     let mut sets = arguments.sets.clone();
+    let bucket = std::path::absolute(folder.path().join("bucket"))?;
+    let record = folder.path().join("bucket-path");
+    check_bucket_is_own(&bucket, &record)?;
     if arguments.tiered {
-        let bucket = std::path::absolute(folder.path().join("bucket"))?;
         if folder.broker_count() > 0 && !bucket.exists() {
             crate::output::print_note(&format!(
                 "warning: --tiered applies only to a new cluster; for this one, run varve cluster config set remote.storage.url=file://{}",
@@ -96,6 +115,7 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
             ));
         }
         std::fs::create_dir_all(&bucket)?;
+        std::fs::write(&record, bucket.as_os_str().as_encoded_bytes())?;
         sets.insert(0, format!("remote_storage_url=file://{}", bucket.display()));
     }
     let port = if arguments.any_port { 0 } else { arguments.port };
