@@ -360,7 +360,7 @@ pub(super) async fn restore(
 fn consequences(backup: &BackupDescription) -> Vec<String> {
     let mut notes = vec![
         format!(
-            "Everything after the backup is lost. Unless varve cluster backup now has written it, so are up to {} of \
+            "Everything after the backup is lost. Unless a successful varve cluster backup now has written it, so are up to {} of \
              records and group offsets before it, and more if uploads were behind or a transaction was open.",
             span(backup.upload_interval_ms)
         ),

@@ -125,8 +125,8 @@ pub enum AlterError {
     PolicyOfTieredTopic,
     #[error(
         "Turning remote.storage.enable off deletes the uploaded records, unless every replica has them on its disk; \
-         a replica that was added, moved, replaced or restored does not. Set remote.log.delete.on.disable=true to confirm, or \
-         remote.log.copy.disable=true to keep them."
+         a replica that was added, moved, replaced or restored does not. Set remote.log.delete.on.disable=true to confirm. \
+         To keep them, leave remote.storage.enable on, and set remote.log.copy.disable=true."
     )]
     RemoteRecordsKept,
     /// Retention would delete the only record of a group or of a transactional ID.
