@@ -8,7 +8,7 @@ message! {
     pub struct BucketRecord, versions 0..=0, flexible NEVER {
         /// Rises for each backup. A backup with a higher number is ahead of this metadata.
         sequence: u64 = 0, 0..;
-        /// The bucket whose newest backup belongs to this cluster; empty if there is none.
+        /// The bucket that this cluster has last written a backup to; empty if there is none.
         owned_url: String = String::new(), 0..;
         /// Why the cluster must not use the configured bucket; empty if nothing is known.
         problem: String = String::new(), 0..;
@@ -23,6 +23,12 @@ message! {
 const SEQUENCES_PER_RESTORE: u64 = 1 << 32;
 
 impl BucketRecord {
+    /// The bucket that brokers may upload to.
+    #[must_use]
+    pub fn usable_url(&self) -> Option<&str> {
+        Some(self.owned_url.as_str()).filter(|url| !url.is_empty() && self.problem.is_empty())
+    }
+
     /// How many restores of the bucket precede a sequence.
     #[must_use]
     pub fn restore_count(sequence: u64) -> u64 {

@@ -36,7 +36,8 @@ pub enum OwnerError {
     Remote(#[from] RemoteError),
     #[error(
         "the bucket belongs to cluster {0}; give each cluster its own prefix in remote.storage.url, or let a new \
-         cluster take it over with varve cluster restore"
+         cluster take it over with varve cluster restore; if this cluster has used it before, read \"Repair a damaged bucket\" \
+         in the chapter Tiered storage first"
     )]
     OtherCluster(String),
     #[error(
@@ -49,6 +50,10 @@ pub enum OwnerError {
          and that no lifecycle rule deletes its objects; if they are permanently lost, run varve cluster backup now --accept-empty-bucket"
     )]
     Empty,
+    #[error(
+        "the bucket has records but no backup, so their owner is unknown; give this cluster an empty prefix in remote.storage.url"
+    )]
+    UnknownOwner,
     #[error(
         "the store ignores conditional writes (If-None-Match), so two clusters could overwrite each other; use another store"
     )]
@@ -140,6 +145,15 @@ impl Store {
             return Ok(());
         }
         retry(|| self.backup_numbers()).await?.pop().map(drop).ok_or(OwnerError::Empty)
+    }
+
+    /// For a bucket without a backup. A new owner would delete its records as garbage.
+    ///
+    /// # Errors
+    /// [`OwnerError::UnknownOwner`], or a request that fails several times.
+    pub async fn check_unused(&self) -> Result<(), OwnerError> {
+        let names = retry(|| self.partitions(0)).await?;
+        names.is_empty().then_some(()).ok_or(OwnerError::UnknownOwner)
     }
 
     /// Writes, reads and deletes a small object, and checks that the store refuses to create it twice.

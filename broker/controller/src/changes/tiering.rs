@@ -73,7 +73,7 @@ impl CommitRemoteLogs {
         } else if new.manifest == old.manifest {
             RemoteLog { size_bytes: new.size_bytes, ..old }
         } else if new.manifest.version == old.manifest.version + 1
-            && !image.bucket().owned_url.is_empty()
+            && image.bucket().usable_url().is_some()
             && new.is_copy
                 == image
                     .config_layers(None, fixed)
@@ -157,7 +157,7 @@ impl Change for SetBucketOwner {
         require_version(planning.image)?;
         let (owned_url, problem) = match self.owned {
             Ok(url) => (url, String::new()),
-            Err(problem) => (String::new(), problem),
+            Err(problem) => (planning.image.bucket().owned_url.clone(), problem),
         };
         let record = BucketRecord { owned_url, problem, ..planning.image.bucket().clone() };
         if record != *planning.image.bucket() {
@@ -189,7 +189,7 @@ impl Change for RequestUploads {
 
 /// A cluster that owns a bucket tiers the offsets of its groups, unless a user has turned that off.
 fn plan_copy_of_offsets(image: &MetadataImage) -> Vec<MetadataRecord> {
-    let topic = image.topic(CONSUMER_OFFSETS).filter(|_| !image.bucket().owned_url.is_empty());
+    let topic = image.topic(CONSUMER_OFFSETS).filter(|_| image.bucket().usable_url().is_some());
     let enable = |target| ConfigRecord {
         target,
         name: REMOTE_ENABLE.to_owned(),

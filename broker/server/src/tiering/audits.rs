@@ -154,7 +154,7 @@ pub(crate) async fn verify(
     let own = image
         .partition(&at.name)
         .map(|it| it.remote)
-        .filter(|_| image.bucket().owned_url == tier.url);
+        .filter(|_| image.bucket().usable_url() == Some(&tier.url));
     if let (Some(own), Some((first, last))) =
         (own, response.damage.first().zip(response.damage.last()))
     {

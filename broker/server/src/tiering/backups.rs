@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt};
 use tokio::sync::watch;
 use varve_controller::{BeginBackup, ChangeError, SetBucketOwner};
+use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_BACKUP_INTERVAL};
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 use varve_runtime::clock;
@@ -38,7 +39,9 @@ pub(crate) async fn check_bucket(broker: &Broker, url: &str) -> Result<(), Strin
         (broker.remote.open(url)?, broker.metadata.image().cluster_id().to_owned());
     let store = Arc::clone(&tier.store);
     let checking = tier.run(async move {
-        store.newest_own_backup(&cluster_id).await?;
+        if store.newest_own_backup(&cluster_id).await?.is_none() {
+            store.check_unused().await?;
+        }
         store.probe().await
     });
     let checked = tokio::time::timeout(CHECK_TIMEOUT, checking).await;
@@ -66,13 +69,18 @@ pub(crate) async fn back_up_now(broker: &Broker) -> Result<(), BackupError> {
     }
 }
 
-/// Writes a first backup, unless the bucket has one. Uploads then resume, and the audit finds what is lost.
+/// Writes a backup if the bucket has lost all. Uploads then resume, and the audit finds what is lost.
 pub(crate) async fn accept_empty_bucket(broker: &Arc<Broker>) -> Result<(), BackupError> {
     let (broker, tier) = (Arc::clone(broker), broker.remote.tier().ok_or(BackupError::NoBucket)?);
     let writing = Arc::clone(&tier).run(async move {
-        if tier.store.newest_own_backup(broker.metadata.committed().cluster_id()).await?.is_none() {
+        let (image, kept) = (broker.metadata.committed(), broker.remote.limits.backups_kept as u64);
+        if has_used(&image, &tier)
+            && tier.store.newest_own_backup(image.cluster_id()).await?.is_none()
+        {
             tier.store.probe().await?;
-            write_next(&broker, &tier, 1, 0).await?;
+            // The lost backups may return, and none has a number above its sequence. The next collection needs `kept` new ones.
+            write_next(&broker, &tier, image.bucket().sequence.next_multiple_of(kept) + 1, 0)
+                .await?;
             tracing::warn!(
                 url = tier.url,
                 "accepted an empty bucket, records that only the bucket had are lost"
@@ -82,6 +90,11 @@ pub(crate) async fn accept_empty_bucket(broker: &Arc<Broker>) -> Result<(), Back
         Ok(())
     });
     writing.await
+}
+
+/// Whether the bucket must have a backup of this cluster.
+fn has_used(image: &MetadataImage, tier: &Tier) -> bool {
+    image.bucket().owned_url == tier.url || image.has_remote_records()
 }
 
 pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
@@ -118,7 +131,7 @@ async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Optio
         let is_recent = |at: TimestampMs| {
             wanted <= written
                 && (0..interval_ms).contains(&(clock::wall().0 - at.0))
-                && image.bucket().owned_url == tier.url
+                && image.bucket().usable_url() == Some(&tier.url)
         };
         if written_at.is_some_and(is_recent) {
             continue;
@@ -157,9 +170,12 @@ async fn write_backup(
         Some(it) if is_recent(it.written_at) && it.sequence <= known.bucket().sequence => {
             return Ok((it.number, it.written_at));
         }
-        None if known.has_remote_records() => return Err(OwnerError::Empty.into()),
-        _ if known.bucket().owned_url != tier.url && newest.is_none() => store.probe().await?,
-        _ => {}
+        Some(_) => {}
+        None if has_used(&known, tier) => return Err(OwnerError::Empty.into()),
+        None => {
+            store.check_unused().await?;
+            store.probe().await?;
+        }
     }
     let (number, newest_sequence) = newest.map_or((1, 0), |it| (it.number + 1, it.sequence));
     let collects = number % broker.remote.limits.backups_kept as u64 == 0;

@@ -424,7 +424,7 @@ impl Uploader {
     /// A broker with another endpoint or an unshared directory would upload records that no other one can read.
     async fn check_owner(&self) -> Result<(), JobError> {
         let image = self.broker.metadata.image();
-        if image.bucket().owned_url != self.tier.url {
+        if image.bucket().usable_url() != Some(&self.tier.url) {
             let problem = Some(image.bucket().problem.as_str()).filter(|it| !it.is_empty());
             return Err(JobError::NotOwned(
                 problem.unwrap_or("the controller has not written a backup yet").to_owned(),

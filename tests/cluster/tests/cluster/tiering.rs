@@ -720,6 +720,8 @@ fn an_unusable_bucket_is_rejected_and_stays_as_it_is() {
         assert!(error_of("s3://key:secret@bucket").await.contains("must not contain credentials"));
         assert!(error_of(URL).await.contains("belongs to cluster"));
         assert_eq!(bucket.objects(), before);
+        before.keys().filter(|it| it.starts_with("backup/")).for_each(|it| bucket.tamper(it, None));
+        assert!(error_of(URL).await.contains("their owner is unknown"));
         before.keys().for_each(|path| bucket.tamper(path, None));
         bucket.set_faults(BucketFaults { ignores_conditions: true, ..Default::default() });
         assert!(error_of(URL).await.contains("ignores conditional writes"));

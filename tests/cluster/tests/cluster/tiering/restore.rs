@@ -329,10 +329,6 @@ fn an_unclean_leader_skips_nothing_while_the_whole_bucket_is_missing() {
             ("min.insync.replicas", "1"),
         ];
         it.set_topic(&settings).await.unwrap();
-        // With nothing but copies in it, the controller would fill the empty bucket again.
-        it.admin.create_topic(tiered("other").partitions(1)).await.unwrap();
-        let producer = it.client.producer().build().await.unwrap();
-        producer.send(ProducerRecord::new("other", "x")).await.unwrap();
         it.move_to(&[3]).await;
         it.send_keyed(0..1).await;
         it.back_up().await;
@@ -418,6 +414,39 @@ fn uploads_resume_when_the_operator_accepts_an_empty_bucket() {
         it.admin.accept_empty_bucket().await.unwrap();
         sleep(5 * SECOND).await;
         it.back_up().await;
+        let new = it.successor(3).await;
+        new.restore(None, false).await.unwrap();
+        assert_eq!(new.read().await, numbers(0..20));
+    });
+}
+
+/// Regression: the controller wrote a first backup into a missing mount, and the replicas deleted their records.
+#[test]
+fn an_empty_bucket_also_stops_the_first_upload() {
+    check(&[], async |it| {
+        it.back_up().await;
+        let bucket = it.cluster.bucket();
+        bucket.objects().keys().for_each(|path| bucket.tamper(path, None));
+        it.send(0..10).await;
+        sleep(30 * SECOND).await;
+        assert_eq!((it.objects(""), it.offset(OffsetSpec::EarliestLocal).await), (Vec::new(), 0));
+    });
+}
+
+/// Regression: the numbers began at 1 again, so a restore chose the last backup before the loss.
+#[test]
+fn backups_that_return_are_older_than_those_after_their_loss() {
+    check(&[("local.retention.ms", "-2")], async |it| {
+        it.send(0..10).await;
+        sleep(60 * SECOND).await;
+        it.slow_down().await;
+        let (bucket, objects) = (it.cluster.bucket(), it.cluster.bucket().objects());
+        objects.keys().for_each(|path| bucket.tamper(path, None));
+        it.admin.accept_empty_bucket().await.unwrap();
+        sleep(5 * SECOND).await;
+        it.send(10..20).await;
+        it.back_up().await;
+        objects.into_iter().for_each(|(path, bytes)| bucket.tamper(&path, Some(bytes)));
         let new = it.successor(3).await;
         new.restore(None, false).await.unwrap();
         assert_eq!(new.read().await, numbers(0..20));
