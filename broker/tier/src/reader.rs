@@ -3,7 +3,7 @@
 //! A read never waits. It returns what the cache has, or starts a download and wakes the caller later. So
 //! a fetch can return its other partitions, and the download continues for the next fetch.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
@@ -35,8 +35,8 @@ const WINDOW_REQUESTS_MIN: usize = 4;
 const WINDOW_GROWTH: usize = 4;
 /// The searches by time that read a batch at once, in each tier. Each needs the memory of its decompressed records.
 pub const SEARCHES_MAX: usize = 4;
-/// How long a turn for memory waits for its reader, who may have left.
-const TURN_MS_MAX: usize = 20;
+/// How long free memory waits for readers that were woken, and may have left.
+const TURN_MS_MAX: usize = 100;
 /// How often a download checks whether the cache has room.
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The shortest time between two log lines about damaged objects.
@@ -74,27 +74,34 @@ struct State {
     blocks: Blocks,
     demands: BTreeSet<(LogKey, Offset)>,
     failures: BTreeMap<(LogKey, Offset), (RemoteError, MonotonicMs)>,
-    /// Invariant: each log is `waiting`, or has a running demand or download, whose end wakes them.
+    /// Invariant: each log waits in the `shortage`, or has a running demand or download, whose end wakes them.
     wakers: BTreeMap<LogKey, Vec<Waker>>,
-    /// The logs whose readers wait for `memory`. Invariant: unless it is empty, a task gives them turns. The first one
-    /// may read.
-    waiting: VecDeque<LogKey>,
-    /// Whether a read has taken place in the present turn.
-    has_read: bool,
+    /// Invariant: while it exists, a task gives turns.
+    shortage: Option<Shortage>,
     logged_at: Option<MonotonicMs>,
+}
+
+/// While readers wait for memory, each log reads once in a round. Otherwise a client with many connections, or one that
+/// has just freed memory, would take it all.
+#[derive(Debug, Default)]
+struct Shortage {
+    waiting: BTreeSet<LogKey>,
+    /// Their readers were woken, and have not come yet.
+    called: BTreeSet<LogKey>,
+    /// They have read in this round.
+    served: BTreeSet<LogKey>,
 }
 
 impl RemoteReader {
     #[must_use]
     pub fn new(store: Arc<Store>, executor: Arc<dyn Executor>, memory: MemoryBudget) -> Self {
-        let (demands, failures, wakers, waiting) = Default::default();
+        let (demands, failures, wakers) = Default::default();
         let state = State {
             blocks: Blocks::new(store.limits.cache_bytes_max),
             demands,
             failures,
             wakers,
-            waiting,
-            has_read: false,
+            shortage: None,
             logged_at: None,
         };
         Self {
@@ -137,11 +144,14 @@ impl RemoteReader {
     ) -> Poll<Result<RemoteRecords, RemoteError>> {
         let (log, now) = (key_of(at), clock::monotonic());
         let mut state = self.state.lock();
-        if self.free_bytes() == 0 || state.waiting.front().is_some_and(|first| *first != log) {
+        let is_served = state.shortage.as_mut().is_some_and(|it| {
+            it.called.remove(&log);
+            it.served.contains(&log)
+        });
+        if is_served || self.free_bytes() == 0 {
             self.wait_for_memory(&mut state, log, waker);
             return Poll::Pending;
         }
-        state.has_read = true;
         let (mut read, mut parts, mut size) =
             (RemoteRecords { next_offset: offsets.start, ..Default::default() }, Vec::new(), 0);
         let (mut ahead, mut is_found) = (None, false);
@@ -184,6 +194,9 @@ impl RemoteReader {
             return self
                 .demand(&mut state, at, offsets.start, waker)
                 .map_or(Poll::Pending, |it| Poll::Ready(Err(it)));
+        }
+        if let Some(shortage) = state.shortage.as_mut().filter(|_| size > 0) {
+            shortage.served.insert(log);
         }
         // A slice saves a copy, but keeps its whole slot in memory. So it needs enough free memory.
         let shared =
@@ -249,46 +262,32 @@ impl RemoteReader {
     }
 
     fn wait_for_memory(self: &Arc<Self>, state: &mut State, log: LogKey, waker: &Waker) {
-        if state.waiting.is_empty() {
+        if state.shortage.is_none() {
             self.executor.spawn("remote read", Box::pin(Arc::clone(self).give_turns()));
         }
-        if !state.waiting.contains(&log) {
-            state.waiting.push_back(log);
-        }
+        state.shortage.get_or_insert_default().waiting.insert(log);
         state.add_waker(log, waker);
     }
 
-    /// Lets one log after the other read, until the shortage ends. Otherwise a client that has just freed memory
-    /// would take it again. The listener closes slow connections while this waits for their memory.
+    /// Wakes the logs whose turn it is, until the shortage ends. The listener closes slow connections while this waits
+    /// for their memory.
     async fn give_turns(self: Arc<Self>) {
         loop {
             self.memory.room().await;
-            let first = {
-                let mut state = self.state.lock();
-                if self.free_bytes() > self.memory.bytes_max() / 2 {
-                    let logs = std::mem::take(&mut state.waiting);
-                    drop(state);
-                    return logs.into_iter().for_each(|log| wake(self.state.lock(), log));
-                }
-                let first = state.waiting[0];
-                state.has_read = false;
-                wake(state, first);
-                first
+            let called = {
+                let shortage = &mut self.state.lock().shortage;
+                let Some(called) = shortage.as_mut().and_then(Shortage::call_next) else {
+                    *shortage = None;
+                    return;
+                };
+                called
             };
+            called.into_iter().for_each(|log| wake(self.state.lock(), log));
             for _ in 0..TURN_MS_MAX {
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                if self.state.lock().has_read {
+                if self.state.lock().shortage.as_ref().is_none_or(|it| it.called.is_empty()) {
                     break;
                 }
-            }
-            let mut state = self.state.lock();
-            state.waiting.pop_front();
-            // Some of its readers still wait.
-            if state.wakers.contains_key(&first) {
-                state.waiting.push_back(first);
-            }
-            if state.waiting.is_empty() {
-                return;
             }
         }
     }
@@ -521,6 +520,17 @@ impl RemoteReader {
             until.last().map_or(epoch, |it| it.epoch),
             later.first().map(|it| it.start.max(at.log.log_start)),
         ))
+    }
+}
+
+impl Shortage {
+    /// The waiting logs that may read now. `None` if no log waits.
+    fn call_next(&mut self) -> Option<BTreeSet<LogKey>> {
+        if self.waiting.is_subset(&self.served) {
+            self.served.clear();
+        }
+        self.called = self.waiting.extract_if(.., |log| !self.served.contains(log)).collect();
+        (!self.called.is_empty()).then(|| self.called.clone())
     }
 }
 

@@ -893,6 +893,32 @@ fn a_waiting_partition_reads_before_the_one_that_frees_the_memory() {
     });
 }
 
+/// Regression: one turn let all readers of a partition read, so connections that never read took all memory each time.
+#[test]
+fn each_partition_reads_once_in_a_round_however_many_readers_it_has() {
+    varve_test::run(async {
+        let (store, at) = upload_segment(&owned_bucket()).await;
+        let memory = MemoryBudget::new(8 * batch_at(0).len() as u64);
+        let reader = Arc::new(RemoteReader::new(store, executor(), memory));
+        let log = |epoch| RemotePartition { leader_epoch: LeaderEpoch(epoch), ..at };
+        let mut hoarders = tokio::task::JoinSet::new();
+        for number in 0..160 {
+            let (reader, at) = (Arc::clone(&reader), log(number / 20));
+            hoarders.spawn(async move {
+                loop {
+                    let _held = reader.read(&at, Offset(0), 1).await.unwrap();
+                    sleep(SECOND / 3).await;
+                }
+            });
+        }
+        for offset in 0..10 {
+            sleep(SECOND / 10).await;
+            let read = timeout(SECOND, reader.read(&log(8), Offset(offset), 1)).await;
+            assert_eq!(read.unwrap().unwrap().batches, batch_at(offset));
+        }
+    });
+}
+
 /// A damaged block fails the request of a read-ahead, but not the reads of the other blocks in it.
 #[test]
 fn a_sequential_reader_gets_several_blocks_with_one_request() {
