@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use varve_protocol::messages::commit_remote_logs::ObjectId;
 use varve_protocol::records::{BatchHeader, Batches};
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs};
@@ -64,8 +64,6 @@ pub struct RemoteReader {
     memory: MemoryBudget,
     /// Held for a lookup or a change, but not while records are copied.
     state: Mutex<State>,
-    /// Held by the download that is next to get memory. It is fair, so partitions take turns.
-    turn: tokio::sync::Mutex<()>,
     searches: Arc<Semaphore>,
 }
 
@@ -73,6 +71,9 @@ pub struct RemoteReader {
 struct State {
     blocks: Blocks,
     demands: BTreeSet<(LogKey, Offset)>,
+    /// The demands that wait for room in the cache, by their start. So one that needed a lookup overtakes later ones.
+    /// Invariant: the first one is notified, or checks for room.
+    queue: BTreeMap<(MonotonicMs, LogKey, Offset), Arc<Notify>>,
     failures: BTreeMap<(LogKey, Offset), (RemoteError, MonotonicMs)>,
     /// Invariant: each log waits in the `shortage`, or has a running demand or download, whose end wakes them.
     wakers: BTreeMap<LogKey, Vec<Waker>>,
@@ -95,10 +96,11 @@ struct Shortage {
 impl RemoteReader {
     #[must_use]
     pub fn new(store: Arc<Store>, executor: Arc<dyn Executor>, memory: MemoryBudget) -> Self {
-        let (demands, failures, wakers) = Default::default();
+        let (demands, queue, failures, wakers) = Default::default();
         let state = State {
             blocks: Blocks::new(store.limits.cache_bytes_max),
             demands,
+            queue,
             failures,
             wakers,
             shortage: None,
@@ -109,7 +111,6 @@ impl RemoteReader {
             executor,
             memory,
             state: Mutex::new(state),
-            turn: tokio::sync::Mutex::default(),
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
         }
     }
@@ -319,26 +320,34 @@ impl RemoteReader {
         at: &RemotePartition,
         offset: Offset,
     ) -> Result<(), RemoteError> {
+        let (log, demanded_at) = (key_of(at), clock::monotonic());
         let segment = self.store.segments_from(at, offset).await?[0];
         let index = self.store.index(&at.name, &segment).await?;
         let lacks = || {
             RemoteError::corrupt(&directory_of(&at.name), format!("no block has offset {offset}"))
         };
         let entries = index.blocks_from(offset).get(..1).ok_or_else(lacks)?;
-        let turn = self.turn.lock().await;
+        let (place, turn) = ((demanded_at, log, offset), Arc::new(Notify::new()));
+        self.state.lock().queue.insert(place, Arc::clone(&turn));
         loop {
+            if self.state.lock().queue.keys().next() != Some(&place) {
+                turn.notified().await;
+                continue;
+            }
             {
-                let blocks = &mut self.state.lock().blocks;
-                if blocks.find(key_of(at), offset).is_some() {
-                    return Ok(());
-                }
-                if blocks.reserve(key_of(at), entries, Need::Demand, 1, clock::monotonic()) {
+                let State { blocks, queue, .. } = &mut *self.state.lock();
+                let is_cached = blocks.find(log, offset).is_some();
+                if is_cached || blocks.reserve(log, entries, Need::Demand, 1, clock::monotonic()) {
+                    queue.remove(&place);
+                    queue.values().next().inspect(|next| next.notify_one());
+                    if is_cached {
+                        return Ok(());
+                    }
                     break;
                 }
             }
             tokio::time::sleep(ROOM_CHECK_INTERVAL).await;
         }
-        drop(turn);
         self.download(at, segment.id, &index, entries).await
     }
 
@@ -353,7 +362,7 @@ impl RemoteReader {
             }
             let Ok(segments) = self.store.segments_from(&at, from).await else { return };
             let Ok(index) = self.store.index(&at.name, &segments[0]).await else { return };
-            let (turn, blocks) = (self.turn.try_lock(), &mut self.state.lock().blocks);
+            let State { blocks, queue, .. } = &mut *self.state.lock();
             if blocks.find(log, from).is_some() {
                 continue;
             }
@@ -362,7 +371,7 @@ impl RemoteReader {
             let entries: Vec<_> =
                 entries.take_while(|it| blocks.find(log, it.start).is_none()).collect();
             if entries.is_empty()
-                || turn.is_err()
+                || !queue.is_empty()
                 || !blocks.reserve(log, &entries, Need::Ahead, window, clock::monotonic())
             {
                 return;

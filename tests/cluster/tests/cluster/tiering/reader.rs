@@ -99,6 +99,57 @@ fn each_partition_reads_once_in_a_round_however_many_readers_it_has() {
     });
 }
 
+/// Regression: a read joined the queue for the cache only after its lookup, behind all that had started since.
+#[test]
+fn a_read_that_needs_a_lookup_keeps_its_place() {
+    varve_test::run(async {
+        let bucket = owned_bucket();
+        let ((_, known), (_, unknown)) =
+            (upload_segment(&bucket).await, upload_segment(&bucket).await);
+        let limits = TierLimits { cache_bytes_max: 1, ..TierLimits::default() };
+        let store = Arc::new(Store::new(Arc::new(bucket.clone()), limits, Arc::default()));
+        let reader = Arc::new(RemoteReader::new(store, executor(), MemoryBudget::unlimited()));
+        reader.read(&known, Offset(0), 1).await.unwrap();
+        bucket.set_faults(BucketFaults { latency: SECOND / 30, ..Default::default() });
+        let mut later = tokio::task::JoinSet::new();
+        for epoch in 2..50 {
+            let reader = Arc::clone(&reader);
+            let at = RemotePartition { leader_epoch: LeaderEpoch(epoch), ..known };
+            later.spawn(async move {
+                sleep(SECOND / 200).await;
+                reader.read(&at, Offset(0), 1).await
+            });
+        }
+        let first = RemotePartition { leader_epoch: LeaderEpoch(1), ..unknown };
+        let read = timeout(SECOND / 2, reader.read(&first, Offset(0), 1)).await;
+        assert_eq!(read.unwrap().unwrap().batches, batch_at(0));
+        assert!(later.join_all().await.iter().all(Result::is_ok));
+    });
+}
+
+/// Each search holds a block and its decompressed records.
+#[test]
+fn only_a_few_searches_by_time_read_at_once() {
+    varve_test::run(async {
+        let bucket = owned_bucket();
+        let (store, at) = upload_segment(&bucket).await;
+        let reader = Arc::new(RemoteReader::new(store, executor(), MemoryBudget::unlimited()));
+        reader.read(&at, Offset(0), 1).await.unwrap();
+        bucket.set_faults(BucketFaults { latency: SECOND, ..Default::default() });
+        let (before, mut searches) = (bucket.request_count("get"), tokio::task::JoinSet::new());
+        for epoch in 1..=8 {
+            let reader = Arc::clone(&reader);
+            let at = RemotePartition { leader_epoch: LeaderEpoch(epoch), ..at };
+            searches.spawn(async move { reader.offset_for_timestamp(&at, TimestampMs(-1)).await });
+        }
+        sleep(SECOND / 4).await;
+        assert_eq!(bucket.request_count("get") - before, varve_tier::SEARCHES_MAX as u64);
+        for found in searches.join_all().await {
+            assert_eq!(found.unwrap().unwrap().offset, Offset(0));
+        }
+    });
+}
+
 /// A damaged block fails the request of a read-ahead, but not the reads of the other blocks in it.
 #[test]
 fn a_sequential_reader_gets_several_blocks_with_one_request() {
