@@ -6,6 +6,9 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 
+/// No larger object is written, and no more is read at once. It limits the memory for an object that varve has not written.
+pub(crate) const OBJECT_BYTES_MAX: u64 = 256 << 20;
+
 pub type BucketFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, BucketError>> + Send + 'a>>;
 
 /// A bucket, below a prefix. Paths have no leading slash. No method retries, and after an error a write may
@@ -40,6 +43,8 @@ pub enum BucketError {
     Exists,
     #[error("the request timed out")]
     TimedOut,
+    #[error("it has {0} bytes, but the limit for an object is {OBJECT_BYTES_MAX}")]
+    TooLarge(u64),
     /// The store is unreachable, overloaded, or denies the request.
     #[error("{0}")]
     Failed(String),

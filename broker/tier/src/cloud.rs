@@ -14,12 +14,10 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
 
-use crate::bucket::{Bucket, BucketError, BucketFuture, PutMode};
+use crate::bucket::{Bucket, BucketError, BucketFuture, OBJECT_BYTES_MAX, PutMode};
 
 /// Longer than all deadlines of the callers.
 const CLIENT_TIMEOUT: &str = "10m";
-/// More than any batch or backup. It limits the memory for an object that varve has not written.
-const READ_BYTES_MAX: u64 = 256 << 20;
 
 /// Opens the bucket of a valid URL, without a request. Credentials and endpoints come from the environment
 /// variables of each cloud, or from its metadata service.
@@ -92,9 +90,7 @@ impl Bucket for Cloud {
             let options = GetOptions { range: range.map(Into::into), ..GetOptions::default() };
             let response = self.0.get_opts(&path, options).await.map_err(explain)?;
             match response.range.end - response.range.start {
-                size if size > READ_BYTES_MAX => {
-                    Err(BucketError::Failed(format!("{size} bytes are too many for one read")))
-                }
+                size if size > OBJECT_BYTES_MAX => Err(BucketError::TooLarge(size)),
                 _ => response.bytes().await.map_err(explain),
             }
         })

@@ -14,7 +14,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::metrics::Counter;
 
-use crate::bucket::{Bucket, BucketError, BucketFuture, PutMode};
+use crate::bucket::{Bucket, BucketError, BucketFuture, OBJECT_BYTES_MAX, PutMode};
 use crate::format::{
     BlockEntry, Extent, Index, MANIFEST, Manifest, PAGE, SEGMENT, Sealed, from_offset, object_path,
 };
@@ -178,7 +178,11 @@ impl Store {
         mode: PutMode,
     ) -> Result<(), RemoteError> {
         let size = parts.iter().map(|it| it.len() as u64).sum();
-        self.request(Operation::Put, path, size, self.bucket.put(path, parts, mode)).await?;
+        let request = match size > OBJECT_BYTES_MAX {
+            true => Box::pin(std::future::ready(Err(BucketError::TooLarge(size)))),
+            false => self.bucket.put(path, parts, mode),
+        };
+        self.request(Operation::Put, path, size, request).await?;
         self.metrics.uploaded_bytes.add(size);
         Ok(())
     }
@@ -189,7 +193,13 @@ impl Store {
         range: Option<Range<u64>>,
     ) -> Result<Bytes, RemoteError> {
         let size = range.as_ref().map_or(0, |it| it.end - it.start);
-        let bytes = self.request(Operation::Get, path, size, self.bucket.get(path, range)).await?;
+        let result = self.request(Operation::Get, path, size, self.bucket.get(path, range)).await;
+        let bytes = result.map_err(|error| match error {
+            RemoteError::Request { source: source @ BucketError::TooLarge(_), .. } => {
+                RemoteError::corrupt(path, source.to_string())
+            }
+            error => error,
+        })?;
         self.metrics.downloaded_bytes.add(bytes.len() as u64);
         Ok(bytes)
     }
@@ -406,4 +416,25 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T, RemoteError>>>(
         }
     }
     request().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::backup_path;
+
+    /// Regression: a backup that was too large to read stopped all later backups, and the restore of earlier ones.
+    #[tokio::test]
+    async fn an_object_that_is_too_large_is_not_written_and_counts_as_corrupt() {
+        let (directory, path) = (tempfile::tempdir().unwrap(), backup_path(1));
+        let bucket = crate::open_bucket(&format!("file://{}", directory.path().display())).unwrap();
+        let store = Store::new(bucket, TierLimits::default(), Arc::default());
+        let parts = vec![Bytes::from(vec![0; 1 << 20]); 257];
+        let refused = store.put(&path, parts, PutMode::Create).await.unwrap_err();
+        assert!(refused.is(&BucketError::TooLarge(257 << 20)) && !refused.is_damage());
+        store.put(&path, vec![Bytes::new()], PutMode::Create).await.unwrap();
+        let file = std::fs::File::create(directory.path().join(&path)).unwrap();
+        file.set_len(OBJECT_BYTES_MAX + 1).unwrap();
+        assert!(store.backup(1).await.unwrap_err().is_damage());
+    }
 }
