@@ -28,6 +28,7 @@ pub fn diff(old: &MetadataImage, new: &MetadataImage) -> Delta {
         ids_by_name: _,
         ids_by_folded_name: _,
         partition_count: _,
+        setting_bytes: _,
         // A delta does not contain these.
         cluster_id: _,
         cluster_version: _,

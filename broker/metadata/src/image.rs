@@ -19,7 +19,12 @@ use crate::bucket::BucketRecord;
 use crate::security_image::SecurityImage;
 use crate::shared_list::SharedList;
 use crate::shared_map::SharedMap;
-use crate::topic_config::{ConfigLayers, ConfigMap, GroupValues, StaticConfig};
+use crate::topic_config::{
+    AlterError, ConfigLayers, ConfigMap, GroupValues, SETTING_BYTES_MAX, StaticConfig,
+};
+
+/// The size of a setting's record without its strings, rounded up.
+const SETTING_OVERHEAD_BYTES: usize = 32;
 
 /// All metadata, as of one index of the metadata log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,6 +40,8 @@ pub struct MetadataImage {
     pub(crate) ids_by_folded_name: Arc<SharedMap<Arc<str>, TopicId>>,
     /// Invariant: the sum of the partitions of `topics`.
     pub(crate) partition_count: usize,
+    /// Invariant: the sum of [`setting_size`] for all settings of topics and groups.
+    pub(crate) setting_bytes: usize,
     pub(crate) broker_configs: BTreeMap<BrokerId, Arc<ConfigMap>>,
     pub(crate) cluster_configs: Arc<ConfigMap>,
     /// Invariant: no map is empty.
@@ -229,6 +236,24 @@ impl MetadataImage {
         self.group_configs.keys().map(|group| &**group)
     }
 
+    /// Checks that a topic or a group may get `changes`. Every broker keeps the settings in memory, and every backup has them.
+    ///
+    /// # Errors
+    /// [`AlterError::NoRoom`] if the settings have reached their limit, and a change adds one or makes one longer.
+    pub fn check_setting_room(
+        &self,
+        current: &ConfigMap,
+        changes: &[(String, Option<String>)],
+    ) -> Result<(), AlterError> {
+        let grows = |(name, value): &(String, Option<String>)| {
+            value.as_ref().map(String::len) > current.get(name).map(String::len)
+        };
+        match self.setting_bytes >= SETTING_BYTES_MAX && changes.iter().any(grows) {
+            true => Err(AlterError::NoRoom),
+            false => Ok(()),
+        }
+    }
+
     /// The first values of the settings of the whole cluster. A registered broker always has them.
     #[must_use]
     pub fn cluster_settings(&self) -> Option<&ConfigMap> {
@@ -315,6 +340,8 @@ impl MetadataImage {
             Arc::make_mut(&mut self.ids_by_folded_name).remove(&folded);
         }
         self.partition_count -= topic.partitions.len();
+        let sizes = topic.configs.iter().map(|(name, value)| setting_size("", name, Some(value)));
+        self.setting_bytes -= sizes.sum::<usize>();
         Some(topic)
     }
 
@@ -341,6 +368,11 @@ impl MetadataImage {
         let topic = Arc::make_mut(&mut self.topics).get_mut(&topic_id).map(Arc::make_mut);
         topic.ok_or(ApplyError::UnknownTopic { record, topic_id })
     }
+}
+
+/// About the bytes that a setting has in a snapshot. `group` is empty for that of a topic.
+pub(crate) fn setting_size(group: &str, name: &str, value: Option<&String>) -> usize {
+    value.map_or(0, |value| SETTING_OVERHEAD_BYTES + group.len() + name.len() + value.len())
 }
 
 /// Kafka's rule: `.` and `_` are the same in metric names.

@@ -39,6 +39,7 @@ impl MetadataImage {
             // They follow from the topics.
             ids_by_name: _,
             ids_by_folded_name: _,
+            setting_bytes: _,
             partition_count,
             // Replay sets it to the highest epoch of the registered brokers.
             broker_epoch_last: _,

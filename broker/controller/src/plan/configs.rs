@@ -154,6 +154,9 @@ pub fn plan_config_change(
                     return Err(AlterError::NotCompacted.into());
                 }
             }
+            if !topic.is_internal {
+                image.check_setting_room(&topic.configs, &changes)?;
+            }
             let is_switched = changes.iter().any(|(name, _)| name == REMOTE_ENABLE);
             if is_switched && topic.is_tiered() {
                 effects.extend(plan_end_of_tiering(topic));
@@ -202,6 +205,7 @@ fn plan_group_change(
     }
     let current = image.group_values(group).0;
     let changes = alter_group_configs(current, &edits_of(edits, current))?;
+    image.check_setting_room(current, &changes)?;
     let is_new = current.is_empty() && !changes.is_empty();
     if is_new && image.configured_groups().len() >= CONFIGURED_GROUPS_MAX {
         return Err(ConfigError::TooManyGroups);

@@ -85,6 +85,11 @@ pub fn plan_create_topic(
     if is_internal && configs.entry(CLEANUP_POLICY.into()).or_insert(COMPACT.into()) != COMPACT {
         return Err(TopicError::Config(AlterError::NotCompacted));
     }
+    if !is_internal {
+        image
+            .check_setting_room(&ConfigMap::new(), &request.configs)
+            .map_err(TopicError::Config)?;
+    }
     let replicas = if request.assignments.is_empty() {
         automatic_replicas(image, settings, request)?
     } else {

@@ -1,7 +1,9 @@
 //! The controller's decisions, by tables. Codes and messages are those of Apache Kafka 4.3.
 
+use varve_metadata::record::ClusterVersionRecord;
 use varve_metadata::topic_config::{AlterOperation, ConfigEdit, StaticConfig};
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex, ProducerId, TopicId};
 
 use super::{apply, image_with, registration};
@@ -401,6 +403,46 @@ fn internal_topics_are_only_compacted() {
     let request = NewTopic { name, ..configured("cleanup.policy", Some("delete")) };
     let message = "An internal topic needs cleanup.policy=compact, or coordinators lose state.";
     check_rejected(&request, ErrorCode::InvalidConfig, message);
+}
+
+/// Regression: a user who could only create topics made the metadata too large for a backup.
+#[test]
+fn the_size_of_all_settings_is_limited() {
+    const KEY: &str = "leader.replication.throttled.replicas";
+    let (mut image, long) = (image_with(1, &[]), vec!["0:1"; 8_000].join(","));
+    apply(&mut image, &[ClusterVersionRecord { version: ClusterVersion::GROUPS }.into()]);
+    let create = |image: &_, name: &str, value: &str, id| {
+        let request = NewTopic { name: name.to_owned(), ..configured(KEY, Some(value)) };
+        plan_create_topic(image, &PlanSettings::default(), &request, TopicId(id))
+    };
+    let mut count = 0;
+    while let Ok(planned) = create(&image, &format!("t{count}"), &long, count + 1) {
+        apply(&mut image, &planned.records);
+        count += 1;
+        assert!(count < 2_200);
+    }
+    assert!((64 << 20..65 << 20).contains(&image.to_snapshot().len()));
+    let refused = create(&image, "short", "0:1", 9_999).unwrap_err();
+    assert_eq!(refused.code(), ErrorCode::PolicyViolation);
+    assert!(create(&image, "__consumer_offsets", "0:1", 9_999).is_ok());
+
+    let set = |image: &_, resource, name, value| {
+        let change = incremental(resource, &[(name, AlterOperation::Set, value)]);
+        plan_config_change(image, &StaticConfig::default(), &change).map_err(|it| it.code())
+    };
+    let (topic, group) = (ConfigResource::Topic("t0".into()), ConfigResource::Group("g".into()));
+    let additions = [(&topic, "retention.ms"), (&group, "consumer.session.timeout.ms")];
+    for (resource, name) in additions {
+        assert_eq!(set(&image, resource.clone(), name, "50000"), Err(ErrorCode::PolicyViolation));
+    }
+    let mut shortened = image.clone();
+    apply(&mut shortened, &set(&image, topic.clone(), KEY, "0:1").unwrap());
+    let (deletion, _) = plan_delete_topic(&image, &TopicSelector::Name("t1".into())).unwrap();
+    apply(&mut image, &deletion);
+    for (resource, name) in additions {
+        assert!(set(&shortened, resource.clone(), name, "50000").is_ok());
+        assert!(set(&image, resource.clone(), name, "50000").is_ok());
+    }
 }
 
 #[test]

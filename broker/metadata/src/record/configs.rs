@@ -8,7 +8,7 @@ use varve_protocol::vocabulary::{BrokerId, TopicId};
 
 use super::kind::RecordKind;
 use crate::delta::Delta;
-use crate::image::{ApplyError, MetadataImage};
+use crate::image::{ApplyError, MetadataImage, setting_size};
 use crate::topic_config::ConfigMap;
 
 /// What a configuration value belongs to.
@@ -74,7 +74,9 @@ impl RecordKind for ConfigRecord {
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         match self.target {
             ConfigTarget::Topic(id) => {
-                self.set_in(&mut image.topic_mut(id, "config")?.configs);
+                let old = self.set_in(&mut image.topic_mut(id, "config")?.configs);
+                image.setting_bytes += setting_size("", &self.name, self.value.as_ref());
+                image.setting_bytes -= setting_size("", &self.name, old.as_ref());
                 if !delta.topics_created.contains(&id) {
                     delta.topic_configs_changed.insert(id);
                 }
@@ -103,10 +105,12 @@ impl RecordKind for GroupConfigRecord {
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         let all = Arc::make_mut(&mut image.group_configs);
         let mut configs = all.remove(self.group.as_str()).unwrap_or_default();
-        match &self.value {
+        let old = match &self.value {
             Some(value) => Arc::make_mut(&mut configs).insert(self.name.clone(), value.clone()),
             None => Arc::make_mut(&mut configs).remove(&self.name),
         };
+        image.setting_bytes += setting_size(&self.group, &self.name, self.value.as_ref());
+        image.setting_bytes -= setting_size(&self.group, &self.name, old.as_ref());
         if !configs.is_empty() {
             all.insert(self.group.as_str().into(), configs);
         }
@@ -115,10 +119,11 @@ impl RecordKind for GroupConfigRecord {
 }
 
 impl ConfigRecord {
-    fn set_in(&self, configs: &mut ConfigMap) {
+    /// Returns the former value.
+    fn set_in(&self, configs: &mut ConfigMap) -> Option<String> {
         match &self.value {
             Some(value) => configs.insert(self.name.clone(), value.clone()),
             None => configs.remove(&self.name),
-        };
+        }
     }
 }

@@ -16,6 +16,8 @@ use super::{broker::REMOTE_URL, topic::REMOTE_ENABLE};
 
 /// The maximum length of a value, as in Kafka.
 const VALUE_BYTES_MAX: usize = 32_767;
+/// The settings of all topics and groups together.
+pub(crate) const SETTING_BYTES_MAX: usize = 64 << 20;
 
 /// How to change a key (KIP-339).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,6 +112,11 @@ pub enum AlterError {
          {VALUE_BYTES_MAX} bytes."
     )]
     TooLong,
+    #[error(
+        "The settings of all topics and groups have reached their limit of {} MiB. Delete long values, or unused topics.",
+        SETTING_BYTES_MAX >> 20
+    )]
+    NoRoom,
     /// Two values conflict with each other.
     #[error("conflict topic config setting {0}")]
     Conflict(String),
@@ -147,6 +154,7 @@ impl AlterError {
             | Self::InvalidBrokerValue(_)
             | Self::UnknownBrokerConfig(_)
             | Self::ReadOnly(_) => ErrorCode::InvalidRequest,
+            Self::NoRoom => ErrorCode::PolicyViolation,
             Self::NotAList { .. }
             | Self::UnknownTopicConfig(_)
             | Self::UnknownGroupConfig(_)

@@ -26,6 +26,7 @@ mod value;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use alter::SETTING_BYTES_MAX;
 pub use alter::{
     AlterError, AlterOperation, ConfigEdit, alter_broker_configs, alter_group_configs,
     alter_topic_configs,
