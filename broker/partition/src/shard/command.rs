@@ -56,8 +56,8 @@ pub enum Command<A> {
     Delete { partitions: Vec<TopicIdPartition>, response: A },
     /// Like `Delete`, but sets the records aside.
     SetAside { partitions: Vec<TopicIdPartition>, response: A },
-    /// Sets aside the records of logs that have missed the election of this epoch.
-    SetAsideMissed { elections: Vec<(TopicIdPartition, LeaderEpoch)>, response: A },
+    /// Sets aside the records of logs that may have the last copy of some.
+    SetAsideLastCopies { replicas: Vec<super::RemovedReplica>, response: A },
     /// These logs should exist at the start, but do not.
     ReportMissing { partitions: Vec<TopicIdPartition>, response: A },
     /// Every log of the metadata exists, so later logs are not in doubt.

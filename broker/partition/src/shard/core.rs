@@ -182,9 +182,8 @@ impl<D: Disk, A> ShardCore<D, A> {
                 });
                 self.respond(response, Outcome::LogsChanged(results));
             }
-            Command::SetAsideMissed { elections, response } => {
-                let set_aside = |(tp, epoch)| self.set_aside_if_missed(&tp, epoch, now);
-                let results = elections.into_iter().map(set_aside).collect();
+            Command::SetAsideLastCopies { replicas, response } => {
+                let results = replicas.iter().map(|it| self.set_aside_last_copy(it, now)).collect();
                 self.respond(response, Outcome::LogsChanged(results));
             }
             Command::ReportMissing { partitions, response } => {

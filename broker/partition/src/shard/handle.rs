@@ -634,9 +634,11 @@ impl PartitionHost for Partitions {
         Box::pin(async move { host_errors(self.change(partitions, |name| *name, command).await) })
     }
 
-    fn set_aside_missed(&self, elections: Vec<(TopicIdPartition, LeaderEpoch)>) -> HostResults<'_> {
-        let command = |elections, response| Command::SetAsideMissed { elections, response };
-        Box::pin(async move { host_errors(self.change(elections, |it| it.0, command).await) })
+    fn set_aside_last_copies(&self, replicas: Vec<super::RemovedReplica>) -> HostResults<'_> {
+        let command = |replicas, response| Command::SetAsideLastCopies { replicas, response };
+        Box::pin(
+            async move { host_errors(self.change(replicas, |it| it.partition, command).await) },
+        )
     }
 
     fn report_missing(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {

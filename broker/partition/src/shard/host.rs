@@ -1,9 +1,10 @@
 //! The interface through which the metadata creates and deletes the logs of this broker.
 
 use std::future::Future;
+use std::ops::Range;
 use std::pin::Pin;
 
-use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 use varve_storage::LogConfig;
 
 use crate::shard::PartitionRole;
@@ -13,6 +14,16 @@ pub type HostFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The result for each log of a call, in the order of the call.
 pub type HostResults<'a> = HostFuture<'a, Vec<Result<(), HostError>>>;
+
+/// What the cluster may have lost of a partition that this broker no longer replicates.
+#[derive(Clone, Debug)]
+pub struct RemovedReplica {
+    pub partition: TopicIdPartition,
+    /// The last election that may have lost records.
+    pub election: Option<LeaderEpoch>,
+    /// The offsets that the bucket lacks.
+    pub lost: Range<Offset>,
+}
 
 /// The owner of the logs of this broker.
 pub trait PartitionHost: Send + Sync + 'static {
@@ -26,9 +37,9 @@ pub trait PartitionHost: Send + Sync + 'static {
     /// Like [`Self::delete`], for logs that the metadata does not know. Their records are set aside.
     fn set_aside(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_>;
 
-    /// Sets aside the records of those logs that have missed the election of the given epoch. A log
-    /// that does not exist is no error.
-    fn set_aside_missed(&self, elections: Vec<(TopicIdPartition, LeaderEpoch)>) -> HostResults<'_>;
+    /// Sets aside the records of those logs that may have the last copy of some. A log that does not
+    /// exist is no error.
+    fn set_aside_last_copies(&self, replicas: Vec<RemovedReplica>) -> HostResults<'_>;
 
     /// Reports logs that should exist at the start, but do not. They are in doubt once they are
     /// created.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, PartitionImage, TopicImage};
-use varve_partition::shard::{HostError, HostedLog, PartitionHost};
+use varve_partition::shard::{HostError, HostedLog, PartitionHost, RemovedReplica};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_storage::LogConfig;
@@ -46,23 +46,33 @@ pub(super) fn missing_logs(
     wanted.map(|(name, _)| name).filter(|name| !found.contains(name)).collect()
 }
 
-/// Deletes the logs of removed topics and replicas. An election may have lost records that only a
-/// removed replica has, so those are set aside first, unless it `was_copy` in an unfinished move.
+/// Deletes the logs of removed topics and replicas. An election or the bucket may have lost records that
+/// only a removed replica has, so those are set aside first. An election does not concern a replica
+/// that `was_copy` in an unfinished move.
 pub(super) async fn delete_logs(
     mut gone: Vec<TopicIdPartition>,
     image: &MetadataImage,
     was_copy: impl Fn(&TopicIdPartition) -> bool,
     host: &dyn PartitionHost,
 ) -> Vec<HostError> {
-    let election = |name: &_| Some((*name, image.partition(name)?.recovery?.epoch));
-    let elections: Vec<_> = gone.iter().filter(|it| !was_copy(it)).filter_map(election).collect();
+    let at_risk = |name: &_| {
+        let known = image.partition(name)?;
+        let election = known.recovery.filter(|_| !was_copy(name)).map(|it| it.epoch);
+        let lost = known.remote.served().lost();
+        (election.is_some() || !lost.is_empty()).then_some(RemovedReplica {
+            partition: *name,
+            election,
+            lost,
+        })
+    };
+    let replicas: Vec<_> = gone.iter().filter_map(at_risk).collect();
     let mut errors = Vec::new();
-    if !elections.is_empty() {
-        for ((name, _), result) in
-            elections.iter().zip(host.set_aside_missed(elections.clone()).await)
+    if !replicas.is_empty() {
+        for (replica, result) in
+            replicas.iter().zip(host.set_aside_last_copies(replicas.clone()).await)
         {
             if let Err(error) = result {
-                gone.retain(|other| other != name);
+                gone.retain(|other| *other != replica.partition);
                 errors.push(error);
             }
         }

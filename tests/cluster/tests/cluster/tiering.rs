@@ -527,6 +527,36 @@ fn a_follower_that_starts_again_sets_aside_the_records_that_the_bucket_has_lost(
     }
 }
 
+/// Regression: a move or a replacement deleted the last copy, because the new replicas had never had those records.
+#[test]
+fn a_removed_replica_sets_aside_the_records_that_the_bucket_has_lost() {
+    for (is_lost, is_down) in [(false, false), (true, false), (true, true)] {
+        check(&[("local.retention.ms", "-2"), ("min.insync.replicas", "1")], async |it| {
+            it.move_to(&[3]).await;
+            it.send(0..20).await;
+            sleep(5 * SECOND).await;
+            it.move_to(&[4, 3]).await;
+            it.fail_over().await;
+            assert_eq!(it.leader(), BrokerId(4));
+            if is_lost {
+                it.cluster.bucket().tamper(&it.objects(".segment")[0], None);
+            }
+            it.admin.back_up(60 * SECOND).await.unwrap();
+            if is_down {
+                it.cluster.crash(BrokerId(3));
+                sleep(5 * SECOND).await;
+            }
+            it.move_to(&[4]).await;
+            if is_down {
+                it.cluster.restart(BrokerId(3));
+            }
+            sleep(5 * SECOND).await;
+            let files = it.cluster.disk(BrokerId(3)).files();
+            assert_eq!(files.iter().any(|it| it.contains("aside")), is_lost, "{files:?}");
+        });
+    }
+}
+
 /// Regression: followers took the local start of a new replica as theirs, and deleted the last copies.
 #[test]
 fn followers_keep_their_records_when_a_new_replica_leads() {

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use varve_protocol::vocabulary::{LeaderEpoch, Now, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
 use varve_replication::{Divergence, LogReport, choose_divergence};
 use varve_storage::{Disk, Doubt, LogSetError, SetAsideReason};
 
 use super::ShardCore;
 use super::truncation::truncate;
+use crate::shard::RemovedReplica;
 use crate::shard::command::Effect;
 use crate::shard::partition::{Partition, StoredLog};
 use crate::shard::replica::{ProposedIsr, ReplicaAppendError};
@@ -128,24 +129,28 @@ impl<D: Disk, A> ShardCore<D, A> {
         Ok(truncate(log, partition, end, now)?)
     }
 
-    /// Precedes the removal of a replica. One that has never followed the winner of the election in
-    /// `epoch` has not been compared with it, so it may have the only copy of acknowledged records.
-    pub(super) fn set_aside_if_missed(
+    /// Precedes the removal of a replica. One that has never followed the winner of the election has
+    /// not been compared with it. Its successor need not have copied records that the bucket has lost.
+    pub(super) fn set_aside_last_copy(
         &mut self,
-        tp: &TopicIdPartition,
-        epoch: LeaderEpoch,
+        RemovedReplica { partition: tp, election, lost }: &RemovedReplica,
         now: Now,
     ) -> Result<(), LogSetError> {
         let Some(log) = self.logs.log(tp) else { return Ok(()) };
+        let (start, end) = (log.log_start(), log.log_end());
         let followed = log.confirmed_epoch().max(log.latest_epoch().map(|it| it.epoch));
-        if followed >= Some(epoch) || log.log_start() == log.log_end() {
+        let reason = if followed < *election && start < end {
+            SetAsideReason::UncleanElection
+        } else if lost.start.max(start) < lost.end.min(end) {
+            SetAsideReason::Doubt
+        } else {
             return Ok(());
-        }
+        };
         tracing::warn!(
-            partition = %tp, log_end = %log.log_end(),
-            "setting aside a removed replica that has missed an election, and may have acknowledged \
-             records that the leader lacks; varve storage set-aside lists them"
+            partition = %tp, log_end = %end, %reason,
+            "setting aside a removed replica that may have acknowledged records that the leader or the \
+             bucket lacks; varve storage set-aside lists them"
         );
-        self.logs.set_aside_records(tp, SetAsideReason::UncleanElection, now.wall)
+        self.logs.set_aside_records(tp, reason, now.wall)
     }
 }

@@ -147,11 +147,11 @@ impl PartitionHost for MemoryHost {
         self.delete(partitions)
     }
 
-    fn set_aside_missed(
+    fn set_aside_last_copies(
         &self,
-        elections: Vec<(TopicIdPartition, varve_protocol::vocabulary::LeaderEpoch)>,
+        replicas: Vec<varve_partition::shard::RemovedReplica>,
     ) -> HostResults<'_> {
-        Box::pin(async move { vec![Ok(()); elections.len()] })
+        Box::pin(async move { vec![Ok(()); replicas.len()] })
     }
 
     fn report_missing(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {
