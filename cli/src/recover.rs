@@ -118,11 +118,17 @@ fn read_all(Sources { paths }: &Sources) -> Result<Vec<Survivor>, CliError> {
 
 fn describe_loss(partition: &RecoveredPartition) -> String {
     let end = partition.best.map_or(0, |(_, end)| end.0);
-    match partition.loss {
+    let local = match partition.loss {
         Loss::Nothing => "nothing".to_owned(),
         Loss::End => format!("records from offset {end} on"),
         Loss::Damaged => format!("corrupt records; at worst also those from offset {end} on"),
         Loss::Everything => "all records".to_owned(),
+    };
+    let remote = partition.detached_end.map(|end| format!("uploaded records before offset {end}"));
+    match remote {
+        None => local,
+        Some(remote) if partition.loss == Loss::Nothing => remote,
+        Some(remote) => format!("{remote}; {local}"),
     }
 }
 
@@ -149,6 +155,7 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
             "is_metadata_intact": is_intact,
             "lost_brokers": plan.lost_brokers.iter().map(|id| id.0).collect::<Vec<_>>(),
             "unknown_logs": plan.unknown_logs,
+            "was_tiered": plan.was_tiered,
             "partitions": table.json(),
         }));
     }
@@ -181,6 +188,13 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
     if plan.partitions.iter().any(|partition| partition.loss == Loss::Damaged) {
         text += "\nWARNING: the newest log of a partition is damaged. If no other replica can repair it, \
                  follow \"Recover from corrupt data\" in docs/operations.md afterwards.";
+    }
+    if plan.was_tiered {
+        text += "\nWARNING: this plan does not read the bucket, so varve cluster restore may lose less. Before you \
+                 apply it, read \"Recover or restore\" in docs/tiering.md.";
+        if recovery.is_from_labels {
+            text += "\nTiering is turned off for all topics. The bucket stays as it is, and only a restore can read it.";
+        }
     }
     if plan.unknown_logs > 0 {
         let count = plan.unknown_logs;

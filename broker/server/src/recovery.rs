@@ -84,7 +84,13 @@ pub fn scan(
         let confirmed = log.confirmed_epoch.filter(|_| log.is_intact);
         let epoch = confirmed.max(Some(log.epoch)).filter(|epoch| epoch.0 >= 0);
         let (end, is_intact) = (LogEnd { epoch, offset: log.end }, log.is_intact);
-        SurvivingLog { topic_id: name.topic_id, partition: name.partition, end, is_intact }
+        SurvivingLog {
+            topic_id: name.topic_id,
+            partition: name.partition,
+            start: log.start,
+            end,
+            is_intact,
+        }
     });
     let logs = logs.collect();
     let newest = labels.iter().max_by_key(|label| label.metadata_index).cloned();

@@ -36,8 +36,8 @@ pub enum OwnerError {
     Remote(#[from] RemoteError),
     #[error(
         "the bucket belongs to cluster {0}; give each cluster its own prefix in remote.storage.url, or let a new \
-         cluster take it over with varve cluster restore; if this cluster has used it before, read \"Repair a damaged bucket\" \
-         in the chapter Tiered storage first"
+         cluster take it over with varve cluster restore; if this cluster has used it before, read \"Recover or restore\" and \
+         \"Repair a damaged bucket\" in the chapter Tiered storage first"
     )]
     OtherCluster(String),
     #[error(

@@ -141,9 +141,10 @@ pub struct CheckReport {
     pub ends: BTreeMap<TopicIdPartition, CheckedLog>,
 }
 
-/// Where a log ends after the next start.
+/// Where a log starts and ends after the next start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckedLog {
+    pub start: Offset,
     /// The offset after the last batch.
     pub end: Offset,
     /// The leader epoch of the last batch; −1 without one.

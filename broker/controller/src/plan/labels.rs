@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use varve_metadata::record::{
     ClusterIdRecord, ClusterVersionRecord, ConfigRecord, ConfigTarget, MetadataRecord,
-    PartitionRecord, ProducerIdBlockRecord, RemoveTopicRecord, TopicRecord,
+    PartitionRecord, ProducerIdBlockRecord, RemoteLogRecord, RemoveTopicRecord, TopicRecord,
 };
-use varve_metadata::{BrokerImage, MetadataImage, is_internal_topic};
+use varve_metadata::topic_config::REMOTE_ENABLE;
+use varve_metadata::{BrokerImage, MetadataImage, PartitionImage, is_internal_topic};
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, ClusterId, DirectoryId, LeaderEpoch, PartitionIndex, TopicId,
 };
@@ -33,7 +34,8 @@ pub(super) fn add_labelled(image: &mut MetadataImage, index: u64, survivors: &[S
     for label in labels.iter().filter(|label| names.insert(&label.name)) {
         apply(&|image| {
             let old = image.topic(&label.name).map(|old| RemoveTopicRecord { id: old.id }.into());
-            old.into_iter().chain(plan_topic(label, &holders, survivors)).collect()
+            let topic = plan_topic(label, &holders, survivors);
+            old.into_iter().chain(topic).chain(plan_pointers(image, label)).collect()
         });
     }
 }
@@ -92,6 +94,23 @@ fn holders_of(survivors: &[Survivor]) -> Holders {
         }
     }
     holders
+}
+
+/// A topic that is still tiered keeps its pointers. Without them, its objects would become garbage.
+fn plan_pointers(image: &MetadataImage, label: &Label) -> Vec<MetadataRecord> {
+    let is_tiered = label.configs.get(REMOTE_ENABLE).is_some_and(|it| it == "true");
+    let topic = image.topic_by_id(label.topic_id).filter(|_| is_tiered);
+    let partitions =
+        topic.into_iter().flat_map(|it| (0..label.partition_count).zip(&it.partitions));
+    let record = |(index, it): (i32, &PartitionImage)| {
+        RemoteLogRecord {
+            topic_id: label.topic_id,
+            partition: PartitionIndex(index),
+            log: it.remote,
+        }
+        .into()
+    };
+    partitions.filter(|(_, it)| it.remote != Default::default()).map(record).collect()
 }
 
 /// The brokers with the best logs keep them. Other survivors get the missing replicas, and lost

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use varve_metadata::record::{
     ConfigRecord, ConfigTarget, LostDirectoriesRecord, MetadataRecord, ProducerIdBlockRecord,
 };
-use varve_metadata::topic_config::{CLEANUP_PAUSED, StaticConfig};
+use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_ENABLE, StaticConfig};
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::vocabulary::{BrokerId, Offset, PartitionIndex, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
@@ -35,6 +35,8 @@ pub struct RecoveredPartition {
     /// The survivor with the best log, and the end of that log.
     pub best: Option<(BrokerId, Offset)>,
     pub loss: Loss,
+    /// The metadata does not lead to the uploaded records before this offset, so the partition may start there.
+    pub detached_end: Option<Offset>,
 }
 
 #[derive(Clone, Debug)]
@@ -46,6 +48,8 @@ pub struct RecoveryPlan {
     pub partitions: Vec<RecoveredPartition>,
     /// The logs that the metadata does not place on their survivors. They will be set aside.
     pub unknown_logs: usize,
+    /// Whether a topic was tiered. The bucket may then have a backup that is better than this plan.
+    pub was_tiered: bool,
 }
 
 /// `image` is the newest metadata of any survivor, as of entry `index`. It is empty if none has any;
@@ -53,6 +57,7 @@ pub struct RecoveryPlan {
 /// leader from the logs that the replicas report.
 #[must_use]
 pub fn plan_recovery(mut image: MetadataImage, index: u64, survivors: &[Survivor]) -> RecoveryPlan {
+    let is_new_cluster = image.cluster_id().is_empty();
     add_labelled(&mut image, index, survivors);
     let image = &image;
     let mut next = image.clone();
@@ -78,6 +83,11 @@ pub fn plan_recovery(mut image: MetadataImage, index: u64, survivors: &[Survivor
         // Records that were only in the page cache may be gone on every replica.
         let is_certain = is_current && !planner.rule(topic).is_cached;
         let least = if is_certain { Loss::Nothing } else { Loss::End };
+        // The bucket belongs to the old cluster, and no other one can be set while a topic is tiered.
+        if is_new_cluster && topic.is_tiered() {
+            let (target, name) = (ConfigTarget::Topic(topic.id), REMOTE_ENABLE.to_owned());
+            records.push(ConfigRecord { target, name, value: None }.into());
+        }
         for (name, old) in topic.topic_id_partitions().zip(&topic.partitions) {
             let is_replica =
                 |(survivor, _): &mut (&Survivor, _)| old.replicas.contains(&survivor.broker);
@@ -88,12 +98,21 @@ pub fn plan_recovery(mut image: MetadataImage, index: u64, survivors: &[Survivor
                 changed.elr = choose_eligible(old, &copies, &lost_brokers, is_current);
             }
             records.extend(change(name, old, &changed, false));
+            let local_start = copies.iter().map(|(_, log)| log.start).max();
+            let detached_end = local_start.filter(|it| topic.is_tiered() && *it > old.remote.end);
             let (topic, loss) = (topic.name.to_string(), loss.max(least));
-            partitions.push(RecoveredPartition { topic, partition: name.partition, best, loss });
+            partitions.push(RecoveredPartition {
+                topic,
+                partition: name.partition,
+                best,
+                loss,
+                detached_end,
+            });
         }
     }
     let unknown_logs = logs.values().map(Vec::len).sum();
-    RecoveryPlan { image: apply(records), lost_brokers, partitions, unknown_logs }
+    let was_tiered = image.topics().any(|it| it.is_tiered());
+    RecoveryPlan { image: apply(records), lost_brokers, partitions, unknown_logs, was_tiered }
 }
 
 /// The brokers that do not survive, and the records that make their return harmless.

@@ -5,7 +5,7 @@ use varve_metadata::topic_config::{ConfigMap, ConfigSource, StaticConfig, TOPIC_
 use varve_metadata::{BrokerImage, MetadataImage, TopicImage};
 use varve_protocol::codec::{NEVER, message};
 use varve_protocol::release::ClusterVersion;
-use varve_protocol::vocabulary::{BrokerId, DirectoryId, PartitionIndex, TopicId};
+use varve_protocol::vocabulary::{BrokerId, DirectoryId, Offset, PartitionIndex, TopicId};
 use varve_replication::LogEnd;
 
 /// Lost voters may have allocated producer IDs that no survivor knows of, but not so many.
@@ -56,6 +56,7 @@ message! {
     pub struct SurvivingLog, versions 0..=0, flexible NEVER {
         topic_id: TopicId = TopicId::ZERO, 0..;
         partition: PartitionIndex = PartitionIndex(0), 0..;
+        start: Offset = Offset(0), 0..;
         end: LogEnd = LogEnd::default(), 0..;
         is_intact: bool = false, 0..;
     }

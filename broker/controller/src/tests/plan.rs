@@ -601,3 +601,37 @@ fn an_upgrade_needs_all_brokers_to_run_the_new_release() {
     apply(&mut restored, &image.to_records());
     assert_eq!(restored.cluster_version(), next);
 }
+
+/// Regression: a label that was newer than the metadata emptied the pointers, so the uploaded records became garbage.
+#[test]
+fn a_topic_that_is_rebuilt_from_a_label_keeps_its_pointers() {
+    use varve_metadata::record::RemoteLogRecord;
+    use varve_protocol::messages::commit_remote_logs::RemoteLog;
+    use varve_protocol::vocabulary::Offset;
+
+    use crate::plan::{Label, SurvivingLog, Survivor, plan_recovery};
+
+    let (mut image, topic_id) = (image_with(1, &[("t", 1)]), TopicId(1));
+    let (partition, log) = (PartitionIndex(0), RemoteLog { end: Offset(50), ..<_>::default() });
+    apply(&mut image, &[RemoteLogRecord { topic_id, partition, log }.into()]);
+    let mut label =
+        Label::of(&image, image.broker(BrokerId(1)).unwrap(), image.topic("t").unwrap());
+    label.metadata_index = 11;
+    label.configs.insert("remote.storage.enable".to_owned(), "true".to_owned());
+    for (start, detached_end) in [(50, None), (60, Some(Offset(60)))] {
+        let survivor = Survivor {
+            broker: BrokerId(1),
+            logs: vec![SurvivingLog {
+                topic_id,
+                partition,
+                start: Offset(start),
+                ..<_>::default()
+            }],
+            labels: vec![label.clone()],
+            ..Survivor::default()
+        };
+        let plan = plan_recovery(image.clone(), 10, &[survivor]);
+        assert_eq!(plan.image.topic("t").unwrap().partition(partition).unwrap().remote, log);
+        assert_eq!(plan.partitions[0].detached_end, detached_end);
+    }
+}

@@ -162,7 +162,8 @@ impl CheckReport {
             let known_epoch = known.epochs.epoch_at(Offset(end - 1));
             let epoch = walked.map(|it| it.epoch).max(known_epoch).unwrap_or(LeaderEpoch(-1));
             let (end, confirmed_epoch) = (Offset(end), evidence.confirmed_epoch());
-            self.ends.insert(tp, CheckedLog { end, epoch, confirmed_epoch, is_intact });
+            let start = Offset(known.log_start.unwrap_or(0));
+            self.ends.insert(tp, CheckedLog { start, end, epoch, confirmed_epoch, is_intact });
         }
         let remedy = if is_intact { Remedy::NextStart } else { Remedy::RestoreLog };
         for (base_offset, what) in headerless {

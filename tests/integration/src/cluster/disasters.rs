@@ -355,3 +355,38 @@ fn all_metadata_is_lost() {
         assert!(order(&cluster, &["topic", "describe", TOPIC]).contains("123456789"));
     }
 }
+
+/// Regression: the plan did not name the records that only the bucket had, and the cluster could never get a bucket again.
+#[test]
+fn a_recovery_without_metadata_names_the_uploaded_records_and_allows_a_new_bucket() {
+    let mut cluster = Cluster::temporary(1, &[]);
+    let set_bucket = |cluster: &Cluster, name| {
+        let bucket = cluster.process(1).folder().join(name);
+        std::fs::create_dir(&bucket).unwrap();
+        let url = format!("remote.storage.url=file://{}", bucket.display());
+        order(cluster, &["cluster", "config", "set", &url]);
+    };
+    set_bucket(&cluster, "first");
+    let tiered = ("remote.storage.enable", "true");
+    create(&cluster, TOPIC, 1, &[tiered, ("local.retention.ms", "0"), ("segment.ms", "1")]);
+    produce_all(&cluster, TOPIC, None, 0..10);
+    order(&cluster, &["cluster", "backup", "now"]);
+    wait_for("the local deletion", PATIENCE, || {
+        let offsets = order(&cluster, &["topic", "describe", TOPIC, "-p"]);
+        offsets.split_whitespace().rev().take(2).eq(["9", "10"]).then_some(())
+    });
+    wait_for_labels(&cluster, 1);
+    cluster.broker(1).terminate();
+    let directory = data(&cluster, 1);
+    std::fs::remove_dir_all(directory.join("metadata")).unwrap();
+
+    let (has_succeeded, text) = recover("apply", &[&directory], &["--yes"]);
+    assert!(has_succeeded && text.contains("uploaded records before offset 10;"), "{text}");
+    assert!(text.contains("varve cluster restore"), "{text}");
+    restart(&mut cluster, &[1]);
+    set_bucket(&cluster, "second");
+    order(&cluster, &["topic", "alter-config", TOPIC, "--set", "remote.storage.enable=true"]);
+    assert_eq!(produce(&cluster, TOPIC, None, 10), 10);
+    order(&cluster, &["cluster", "backup", "now"]);
+    order(&cluster, &["cluster", "backup", "verify"]);
+}
