@@ -52,8 +52,7 @@ pub(crate) async fn restore(
 ) -> Result<(), BackupError> {
     let is_restored = || {
         let image = broker.metadata.committed();
-        image.bucket().restored_from == order.number
-            && image.bucket().usable_url() == Some(&tier.url)
+        image.bucket().restored_from == order.number && image.bucket().owned_url == tier.url
     };
     while !is_restored() {
         let start = || {

@@ -453,6 +453,21 @@ fn backups_that_return_are_older_than_those_after_their_loss() {
     });
 }
 
+/// Regression: a problem with the bucket right after a restore made it start again, and report a used cluster.
+#[test]
+fn a_restore_that_is_done_succeeds_although_the_bucket_has_a_problem() {
+    check(&[], async |old| {
+        old.back_up().await;
+        let new = old.successor(1).await;
+        let source = BackupSource { url: Some(URL.to_owned()), number: None };
+        let plan = new.admin.plan_restore(&source).await.unwrap();
+        new.admin.restore(&plan, false).await.unwrap();
+        new.objects("").iter().for_each(|path| new.cluster.bucket().tamper(path, None));
+        sleep(10 * SECOND).await;
+        new.admin.restore(&plan, false).await.unwrap();
+    });
+}
+
 /// Turning tiering off once let the log continue in the middle, so groups skipped the new records.
 #[test]
 fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
