@@ -9,6 +9,8 @@ pub use varve_controller::balancer::STOP_PERMIT_MS;
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{BrokerIntent, MetadataImage};
 
+use crate::tiering::LOAD;
+
 /// The read-only configuration key of a broker that has its warnings, one in each line. It is
 /// missing if there are none.
 pub const WARNINGS: &str = "varve.warnings";
@@ -406,6 +408,9 @@ impl ClusterOverview {
             health.reasons.push("the quorum has no healthy majority".to_owned());
         }
         health.reasons.extend(self.brokers.iter().filter_map(BrokerOverview::sickness));
+        // The metadata names a leader for such a partition.
+        let loading = brokers(|it| it.report.warnings.iter().any(|it| it.contains(LOAD)));
+        health.reasons.extend(loading.iter().map(|id| format!("broker {id} cannot {LOAD}")));
         health.warnings.extend(self.voter_rack_warning());
         let counts = [
             (health.nodes_down.len(), "broker is down", "brokers are down"),
@@ -523,6 +528,15 @@ mod tests {
         let overview = overview(&[(&[1, 2, 3], &[3, 2, 1], Some(1), 2), (&[2], &[2], Some(2), 1)]);
         assert_eq!(overview.health().reasons, [""; 0]);
         assert_eq!(overview.in_state(PartitionState::AtMinIsr).count(), 0);
+    }
+
+    #[test]
+    fn a_partition_that_cannot_be_loaded_is_not_healthy() {
+        let mut overview = overview(&[(&[2], &[2], Some(2), 1)]);
+        overview.brokers[0].report.warnings.push("cannot upload records".to_owned());
+        assert_eq!(overview.health().reasons, [""; 0]);
+        overview.brokers[1].report.warnings.push(format!("cannot {LOAD}: t/0: corrupt"));
+        assert_eq!(overview.health().reasons, [format!("broker 2 cannot {LOAD}")]);
     }
 
     #[test]

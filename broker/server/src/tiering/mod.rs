@@ -21,6 +21,7 @@ use std::time::Duration;
 pub(crate) use self::audits::verify;
 pub(crate) use self::backups::{accept_empty_bucket, back_up_now, check_bucket};
 pub(crate) use self::commits::{commit_start, decide_commits};
+pub(crate) use self::downloads::LOAD;
 pub(crate) use self::error::BackupError;
 pub(crate) use self::restore::{RestoreOptions, restore};
 use crate::broker::Broker;
@@ -56,7 +57,7 @@ pub(crate) async fn run(broker: Arc<Broker>) {
             backups::BACKUP,
             backups::COLLECTION,
             audits::ACTIVITY,
-            downloads::LOAD,
+            LOAD,
             downloads::REPAIR,
         ]
         .into_iter()
