@@ -141,6 +141,16 @@ fn explain(error: object_store::Error) -> BucketError {
             if text.contains("URL scheme is not allowed") {
                 text.push_str("; for an endpoint without TLS, set AWS_ALLOW_HTTP=true or AZURE_ALLOW_HTTP=true");
             }
+            if text.contains("169.254.169.254") {
+                text.push_str(
+                    "; the broker's environment has no credentials, such as AWS_ACCESS_KEY_ID",
+                );
+            }
+            if text.contains("Invalid URI") {
+                text.push_str(
+                    "; an endpoint, such as AWS_ENDPOINT, needs the form https://HOST:PORT",
+                );
+            }
             BucketError::Failed(text.chars().filter(|it| !it.is_control()).take(600).collect())
         }
     }
