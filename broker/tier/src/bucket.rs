@@ -17,7 +17,7 @@ pub trait Bucket: Debug + Send + Sync {
     /// Stores the parts as one object. It is durable on return.
     fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>, mode: PutMode) -> BucketFuture<'a, ()>;
 
-    /// Reads a range of an object, or all of it.
+    /// Reads a range of an object, or all of it. What a range has beyond the end of the object is left out.
     fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes>;
 
     /// The names of the objects and directories directly below a directory.

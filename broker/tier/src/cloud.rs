@@ -87,8 +87,16 @@ impl Bucket for Cloud {
     fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
         Box::pin(async move {
             let path = Path::from(path);
-            let options = GetOptions { range: range.map(Into::into), ..GetOptions::default() };
-            let response = self.0.get_opts(&path, options).await.map_err(explain)?;
+            let options =
+                GetOptions { range: range.clone().map(Into::into), ..GetOptions::default() };
+            let response = match (self.0.get_opts(&path, options).await.map_err(explain), range) {
+                // Each store has its own error for a range that starts after the end.
+                (Err(error @ BucketError::Failed(_)), Some(range)) => {
+                    let is_short = self.0.head(&path).await.is_ok_and(|it| it.size <= range.start);
+                    return if is_short { Ok(Bytes::new()) } else { Err(error) };
+                }
+                (response, _) => response?,
+            };
             match response.range.end - response.range.start {
                 size if size > OBJECT_BYTES_MAX => Err(BucketError::TooLarge(size)),
                 _ => response.bytes().await.map_err(explain),
