@@ -48,6 +48,18 @@ pub(crate) async fn check_bucket(broker: &Broker, url: &str) -> Result<(), Strin
     checked.map_err(|_| "the store does not respond".to_owned())?.map_err(|it| it.to_string())
 }
 
+/// Fails if the cluster must not use its bucket. It first waits for the next attempt, because the operator may just have removed the cause.
+pub(crate) async fn check_usable(broker: &Broker) -> Result<(), BackupError> {
+    let problem = || broker.metadata.committed().bucket().problem.clone();
+    let is_solved = async {
+        while !problem().is_empty() {
+            tokio::time::sleep(TICK / 5).await;
+        }
+    };
+    let solved = tokio::time::timeout(2 * RETRY_BACKOFF, is_solved).await;
+    solved.map_err(|_| BackupError::Refused(problem()))
+}
+
 /// Returns when the bucket has a backup with everything that is committed now.
 pub(crate) async fn back_up_now(broker: &Broker) -> Result<(), BackupError> {
     let (remote, wanted) = (&broker.remote, broker.metadata.committed().bucket().sequence + 1);

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use self::audits::verify;
-pub(crate) use self::backups::{accept_empty_bucket, back_up_now, check_bucket};
+pub(crate) use self::backups::{accept_empty_bucket, back_up_now, check_bucket, check_usable};
 pub(crate) use self::commits::{commit_start, decide_commits};
 pub(crate) use self::downloads::LOAD;
 pub(crate) use self::error::BackupError;

@@ -22,7 +22,7 @@ use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::remote::Tier;
 use crate::security::Caller;
 use crate::tiering::{
-    BackupError, RestoreOptions, accept_empty_bucket, back_up_now, restore, verify,
+    BackupError, RestoreOptions, accept_empty_bucket, back_up_now, check_usable, restore, verify,
 };
 
 /// Below the timeouts of clients, and of forwarded requests.
@@ -50,11 +50,10 @@ async fn perform(
     caller: &Caller,
     request: ManageBackupsRequest,
 ) -> Result<ManageBackupsResponse, BackupError> {
-    let image = broker.metadata.committed();
     if !broker.metadata.is_controller() {
         return Err(ChangeError::NotController.into());
     }
-    if image.cluster_version() < ClusterVersion::TIERING {
+    if broker.metadata.committed().cluster_version() < ClusterVersion::TIERING {
         return Err(ChangeError::NeedsVersion(ClusterVersion::TIERING).into());
     }
     let writes = [action::PREVIEW, action::UPLOAD, action::WRITE].contains(&request.action);
@@ -65,9 +64,10 @@ async fn perform(
         .ok_or(BackupError::NoBucket)?;
     let definition = broker_config(REMOTE_URL).expect("it is a setting");
     let url = definition.normalise(&url).map_err(|it| BackupError::Refused(it.to_string()))?;
-    if writes && !image.bucket().problem.is_empty() {
-        return Err(BackupError::Refused(image.bucket().problem.clone()));
+    if writes {
+        check_usable(broker).await?;
     }
+    let image = broker.metadata.committed();
 
     let open = || {
         broker

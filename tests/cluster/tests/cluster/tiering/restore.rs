@@ -468,6 +468,19 @@ fn a_restore_that_is_done_succeeds_although_the_bucket_has_a_problem() {
     });
 }
 
+/// Regression: right after its return, the error still advised the operator to give the bucket up.
+#[test]
+fn a_backup_succeeds_as_soon_as_the_bucket_is_back() {
+    check(&[], async |it| {
+        it.back_up().await;
+        let (bucket, objects) = (it.cluster.bucket(), it.cluster.bucket().objects());
+        objects.keys().for_each(|path| bucket.tamper(path, None));
+        assert!(it.admin.back_up(10 * SECOND).await.is_err());
+        objects.into_iter().for_each(|(path, bytes)| bucket.tamper(&path, Some(bytes)));
+        it.back_up().await;
+    });
+}
+
 /// Turning tiering off once let the log continue in the middle, so groups skipped the new records.
 #[test]
 fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
