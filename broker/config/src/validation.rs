@@ -268,7 +268,8 @@ impl BrokerConfig {
             self.remote_storage_url
                 .as_deref()
                 .is_some_and(|url| !varve_metadata::topic_config::is_bucket_url(url)),
-            "must start with s3://, gs://, az:// or file:///, and must not contain credentials",
+            "must be file:///DIRECTORY, or s3://, gs:// or az:// and BUCKET/PREFIX, with only letters, digits and -_.=+ in each name; \
+             credentials and endpoints come from the environment",
         );
         found.add_if(
             "num_partitions",

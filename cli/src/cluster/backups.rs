@@ -36,7 +36,7 @@ const DAMAGED: u8 = 10;
 pub(crate) enum BackupCommand {
     /// Upload everything that is acknowledged so far, and write a backup; exit with 10 if it lacks objects
     Now {
-        /// How long to wait for the uploads, in seconds; an open transaction can delay them for 900
+        /// How long to wait for the uploads, in seconds; an open transaction can delay them until its timeout
         #[arg(long, value_name = "SECONDS", default_value_t = 1_000)]
         wait: u32,
         /// Confirm that the bucket has lost all its objects, and upload again what the brokers still have

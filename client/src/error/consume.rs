@@ -105,7 +105,9 @@ pub enum ConsumeError {
     },
     /// A batch is corrupt. All records before it were returned. `recv` continues in its partition
     /// only after [`Consumer::seek`](crate::Consumer::seek).
-    #[error("corrupt record batch: {reason}{context}; seek past it, or restore the partition")]
+    #[error(
+        "corrupt record batch: {reason}{context}; seek past it, or let an operator repair it: varve why partition names the remedy"
+    )]
     Corrupt {
         /// What was found and expected.
         reason: String,

@@ -155,7 +155,8 @@ impl ConfigDefinition {
                 reject("Value must be the name of a topic that starts with dlq.".to_owned())
             }
             (Validator::BucketUrl, ConfigValue::Text(url)) if !is_bucket_url(url) => reject(
-                "Value must start with s3://, gs://, az:// or file:///, and must not contain credentials".to_owned(),
+                "Value must be file:///DIRECTORY, or s3://, gs:// or az:// and BUCKET/PREFIX, with only letters, digits and -_.=+ in each name. \
+                 Credentials and endpoints come from the environment".to_owned(),
             ),
             _ => Ok(()),
         }

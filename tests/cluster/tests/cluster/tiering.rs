@@ -748,7 +748,7 @@ fn an_unusable_bucket_is_rejected_and_stays_as_it_is() {
         let error_of = async |url| {
             other.set(ConfigResource::Cluster, &[("remote.storage.url", url)]).await.unwrap_err()
         };
-        assert!(error_of("s3://key:secret@bucket").await.contains("must not contain credentials"));
+        assert!(error_of("s3://key:secret@bucket").await.contains("come from the environment"));
         assert!(error_of(URL).await.contains("belongs to cluster"));
         assert_eq!(bucket.objects(), before);
         before.keys().filter(|it| it.starts_with("backup/")).for_each(|it| bucket.tamper(it, None));
