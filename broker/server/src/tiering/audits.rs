@@ -98,8 +98,10 @@ async fn audit(
     // A listing does not show whether corrupt objects have been put right. The range keeps all that is not verified.
     let mut unverified = at.log.lost();
     while !unverified.is_empty() {
+        // A cache can have an intact copy of a corrupt manifest or index.
+        let store = &broker.remote.open_again(&tier.url)?.store;
         let verified =
-            tier.store.verify_segment(&at, unverified.start).await.map_err(|it| it.to_string())?;
+            store.verify_segment(&at, unverified.start).await.map_err(|it| it.to_string())?;
         if let Some(error) = verified.damage {
             missing.push((error, unverified));
             break;

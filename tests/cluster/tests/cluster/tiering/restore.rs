@@ -318,6 +318,24 @@ fn a_corrupt_object_stays_known_until_it_is_put_back() {
     });
 }
 
+/// Regression: the controller checked its cached copy, and called the next backup intact.
+#[test]
+fn a_corrupt_manifest_stays_known_although_brokers_have_cached_it() {
+    check(&[], async |it| {
+        it.send(0..5).await;
+        it.until_remote().await;
+        it.back_up().await;
+        it.objects(".manifest")
+            .iter()
+            .for_each(|path| it.cluster.bucket().tamper(path, Some(Bytes::new())));
+        assert_eq!(it.damaged_offsets().await, [(0, 5)]);
+        it.back_up().await;
+        sleep(3 * SECOND).await;
+        let described = it.admin.describe_tiering(None, Some(TOPIC), false).await.unwrap();
+        assert_eq!(described.partitions[0].lost(), Offset(0)..Offset(5));
+    });
+}
+
 /// Regression: a broker checked its bucket once, and later took a missing mount for lost objects.
 #[test]
 fn an_unclean_leader_skips_nothing_while_the_whole_bucket_is_missing() {
