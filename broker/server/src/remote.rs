@@ -21,6 +21,8 @@ use crate::metadata_log::MetadataHandle;
 
 /// How long the failure to open a bucket is remembered.
 const REOPEN_BACKOFF_MS: i64 = 5_000;
+/// Each can hold a whole backup, and the image in it.
+const INSPECTIONS_MAX: usize = 2;
 /// A failure is a warning once it has lasted this long.
 const WARNING_DELAY_MS: i64 = 10_000;
 /// The damaged partitions that get their own warning.
@@ -37,6 +39,8 @@ pub(crate) struct RemoteStorage {
     /// For the local part of searches by time.
     pub(crate) searches: Arc<Semaphore>,
     /// Replaces the bucket of every URL.
+    /// For the requests that read a backup or verify objects.
+    pub(crate) inspections: Semaphore,
     simulated: Option<Arc<dyn Bucket>>,
     metrics: Arc<TierMetrics>,
     /// Of the partitions that this broker leads: what waits for its upload, and for how long it is overdue.
@@ -117,6 +121,7 @@ impl RemoteStorage {
             limits,
             memory,
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+            inspections: Semaphore::new(INSPECTIONS_MAX),
             simulated,
             metrics,
             lag_bytes,

@@ -113,6 +113,7 @@ async fn perform(
                 partition: PartitionIndex(request.partition),
             };
             let at = RemotePartition { name, leader_epoch: LeaderEpoch(-1), log: request.log };
+            let _turn = broker.remote.inspections.acquire().await;
             let (broker, tier) = (Arc::clone(broker), open()?);
             return Arc::clone(&tier).run(async move { verify(&broker, &tier, at).await }).await;
         }
@@ -136,6 +137,7 @@ async fn describe(
     tier: &Tier,
     number: u64,
 ) -> Result<(BackupDescription, MetadataImage), BackupError> {
+    let _turn = broker.remote.inspections.acquire().await;
     let store = Arc::clone(&tier.store);
     let reading = tier.run(async move {
         let kept = store.kept_backups().await?;
