@@ -41,6 +41,14 @@ pub(super) fn waits_for_load(
         && known.is_some_and(|it| it.leader == Some(broker) && it.leader_epoch == role.leader_epoch)
 }
 
+/// Whether some partition [waits for its load](waits_for_load).
+pub(super) fn is_any_waiting(broker: &Broker) -> bool {
+    let image = broker.metadata.image();
+    let names = image.topics().filter(|it| it.is_tiered()).flat_map(|it| it.topic_id_partitions());
+    let mut handles = names.filter_map(|name| broker.partitions.get(&name));
+    handles.any(|it| waits_for_load(&image, &it, broker.metadata.broker_id()))
+}
+
 /// Replaces the log by one that continues the uploaded records. `is_begun` says whether an earlier call for the
 /// same leader epoch has already replaced it. It leaves out a missing or corrupt object if `may_skip` then returns true.
 pub(super) async fn load<'a>(

@@ -34,7 +34,12 @@ pub(crate) async fn run(broker: Arc<Broker>) {
     loop {
         let index = broker.metadata.applied_index();
         let Some(tier) = broker.remote.tier() else {
-            match broker.remote.url() {
+            let url = broker.remote.url();
+            let is_blocked = url.is_some() && downloads::is_any_waiting(&broker);
+            broker
+                .remote
+                .note(LOAD, if is_blocked { Err("the bucket is not open") } else { Ok(()) });
+            match url {
                 Some(_) => tokio::time::sleep(URL_CHECK_INTERVAL).await,
                 None => broker.metadata.wait_applied_change(index).await,
             }
