@@ -25,6 +25,8 @@ use crate::topic_config::{
 
 /// The size of a setting's record without its strings, rounded up.
 const SETTING_OVERHEAD_BYTES: usize = 32;
+/// Longer values get only half of the room, so that they leave some for ordinary settings.
+const SHORT_VALUE_BYTES_MAX: usize = 128;
 
 /// All metadata, as of one index of the metadata log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -245,10 +247,13 @@ impl MetadataImage {
         current: &ConfigMap,
         changes: &[(String, Option<String>)],
     ) -> Result<(), AlterError> {
-        let grows = |(name, value): &(String, Option<String>)| {
-            value.as_ref().map(String::len) > current.get(name).map(String::len)
+        let lacks_room = |(name, value): &(String, Option<String>)| {
+            let length = value.as_ref().map(String::len);
+            let share = if length > Some(SHORT_VALUE_BYTES_MAX) { 2 } else { 1 };
+            length > current.get(name).map(String::len)
+                && self.setting_bytes >= SETTING_BYTES_MAX / share
         };
-        match self.setting_bytes >= SETTING_BYTES_MAX && changes.iter().any(grows) {
+        match changes.iter().any(lacks_room) {
             true => Err(AlterError::NoRoom),
             false => Ok(()),
         }

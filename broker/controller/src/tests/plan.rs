@@ -1,6 +1,6 @@
 //! The controller's decisions, by tables. Codes and messages are those of Apache Kafka 4.3.
 
-use varve_metadata::record::ClusterVersionRecord;
+use varve_metadata::record::{ClusterVersionRecord, GroupConfigRecord};
 use varve_metadata::topic_config::{AlterOperation, ConfigEdit, StaticConfig};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::release::ClusterVersion;
@@ -409,7 +409,7 @@ fn internal_topics_are_only_compacted() {
 #[test]
 fn the_size_of_all_settings_is_limited() {
     const KEY: &str = "leader.replication.throttled.replicas";
-    let (mut image, long) = (image_with(1, &[]), vec!["0:1"; 8_000].join(","));
+    let (mut image, long) = (image_with(1, &[]), vec!["1000000000:1000000000"; 1_480].join(","));
     apply(&mut image, &[ClusterVersionRecord { version: ClusterVersion::GROUPS }.into()]);
     let create = |image: &_, name: &str, value: &str, id| {
         let request = NewTopic { name: name.to_owned(), ..configured(KEY, Some(value)) };
@@ -419,9 +419,17 @@ fn the_size_of_all_settings_is_limited() {
     while let Ok(planned) = create(&image, &format!("t{count}"), &long, count + 1) {
         apply(&mut image, &planned.records);
         count += 1;
+        assert!(count < 1_100);
+    }
+    assert!((32 << 20..33 << 20).contains(&image.to_snapshot().len()));
+    // As many short values would.
+    while create(&image, "short", "0:1", 9_999).is_ok() {
+        count += 1;
+        let (group, name) = (count.to_string(), KEY.to_owned());
+        apply(&mut image, &[GroupConfigRecord { group, name, value: Some(long.clone()) }.into()]);
         assert!(count < 2_200);
     }
-    assert!((64 << 20..65 << 20).contains(&image.to_snapshot().len()));
+    assert!((63 << 20..65 << 20).contains(&image.to_snapshot().len()));
     let refused = create(&image, "short", "0:1", 9_999).unwrap_err();
     assert_eq!(refused.code(), ErrorCode::PolicyViolation);
     assert!(create(&image, "__consumer_offsets", "0:1", 9_999).is_ok());

@@ -113,7 +113,7 @@ pub enum AlterError {
     )]
     TooLong,
     #[error(
-        "The settings of all topics and groups have reached their limit of {} MiB. Delete long values, or unused topics.",
+        "The settings of all topics and groups have reached their limit of {} MiB, or half of it for a long value. Delete long values, or unused topics.",
         SETTING_BYTES_MAX >> 20
     )]
     NoRoom,
