@@ -430,7 +430,8 @@ fn uploads_resume_when_the_operator_accepts_an_empty_bucket() {
         let error = it.admin.back_up(5 * SECOND).await.unwrap_err().to_string();
         assert!(error.contains("--accept-empty-bucket"), "{error}");
         it.admin.accept_empty_bucket().await.unwrap();
-        sleep(5 * SECOND).await;
+        // Longer than the backoff of uploads.
+        sleep(10 * SECOND).await;
         it.back_up().await;
         let new = it.successor(3).await;
         new.restore(None, false).await.unwrap();
