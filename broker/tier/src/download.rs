@@ -144,7 +144,7 @@ impl Store {
 }
 
 /// A batch such as compaction leaves, with the offset before `end`.
-fn empty_batch(end: Offset, epoch: LeaderEpoch) -> Bytes {
+pub(crate) fn empty_batch(end: Offset, epoch: LeaderEpoch) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None);
     builder.set_base_offset(Offset(end.0 - 1)).set_leader_epoch(epoch);
     builder.push(NewRecord::default()).expect("it is small");

@@ -15,6 +15,7 @@ use varve_storage::{AbortedTransaction, Disk, LogReader, ReadError};
 
 use crate::backups::OwnerError;
 use crate::bucket::PutMode;
+use crate::download::empty_batch;
 use crate::format::{
     AbortedEntry, BlockEntry, EpochStart, Extent, Index, MANIFEST, Manifest, OpenTransaction, PAGE,
     SEGMENT, Sealed, from_offset, object_path,
@@ -23,6 +24,8 @@ use crate::store::{RemoteError, RemotePartition, Store, TierLimits, retry};
 
 /// The objects of an upload that are read back at once.
 const CHECKS_MAX: usize = 8;
+/// The corrupt offsets that one segment stands for.
+const SKIPPED_MAX: usize = 100_000;
 
 /// A segment in memory, before its upload.
 #[derive(Debug)]
@@ -49,7 +52,12 @@ impl NewSegment {
     ) -> Result<Option<Self>, ReadError> {
         let (mut parts, mut size, mut end) = (Vec::new(), 0, offsets.start);
         while end < offsets.end && size < limits.segment_bytes_max {
-            let read = reader.read(end, limits.segment_bytes_max - size, offsets.end, size == 0)?;
+            let read =
+                match reader.read(end, limits.segment_bytes_max - size, offsets.end, size == 0) {
+                    // The next segment begins with the error.
+                    Err(ReadError::Corrupt(_)) if size > 0 => break,
+                    read => read?,
+                };
             if read.len == 0 {
                 break;
             }
@@ -78,6 +86,25 @@ impl NewSegment {
         let built =
             Self::build(batches.freeze(), offsets.start, &aborted, limits.block_bytes_max, now);
         built.map_err(|source| ReadError::Batch { offset: offsets.start, source })
+    }
+
+    /// A segment without records, for the corrupt ones at the start of a range. `None` if the first one is
+    /// readable. Waits for the disk.
+    #[must_use]
+    pub fn skip<D: Disk>(
+        reader: &LogReader<D>,
+        offsets: std::ops::Range<Offset>,
+        now: TimestampMs,
+    ) -> Option<Self> {
+        // The size in a corrupt header is not reliable, so each offset is tried.
+        let is_corrupt = |it: &i64| {
+            matches!(reader.read(Offset(*it), 0, offsets.end, true), Err(ReadError::Corrupt(_)))
+        };
+        let last = Offset(
+            (offsets.start.0..offsets.end.0).take(SKIPPED_MAX).take_while(is_corrupt).last()?,
+        );
+        let batch = empty_batch(last + 1, reader.epoch_at(last)?);
+        Self::build(batch, offsets.start, &[], usize::MAX, now).expect("the batch is new")
     }
 
     /// A segment of batches from `start` on. `aborted` has the aborted transactions that overlap them.

@@ -42,6 +42,7 @@ use crate::remote::Tier;
 pub(super) const ACTIVITY: &str = "upload records";
 const TICK: Duration = Duration::from_millis(250);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(8));
+const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
 const JOBS_MAX: usize = 32;
 /// The segments that one job writes in parallel.
 const SEGMENTS_MAX: usize = 4;
@@ -61,6 +62,8 @@ struct Rules {
     is_copied: bool,
     /// `unclean.leader.election.enable`
     may_lose_records: bool,
+    /// Whether the topic itself has that setting, and not just by a default.
+    may_skip_corrupt: bool,
 }
 
 /// What one job does.
@@ -100,6 +103,10 @@ enum JobError {
     Owner(#[from] OwnerError),
     #[error(transparent)]
     Read(#[from] ReadError),
+    #[error(
+        "{0}; if no replica repairs it, see \"Corrupt records that are not uploaded\" in docs/tiering.md"
+    )]
+    Unreadable(ReadError),
     #[error("{0}")]
     NotOwned(String),
     #[error("{0} was compacted during its upload")]
@@ -281,7 +288,9 @@ impl Uploader {
         };
         Rules {
             is_copied,
-            may_lose_records: values.boolean("unclean.leader.election.enable"),
+            may_lose_records: values.boolean(UNCLEAN_ELECTION),
+            may_skip_corrupt: values.boolean(UNCLEAN_ELECTION)
+                && topic.configs.contains_key(UNCLEAN_ELECTION),
             wait_ms_max: (!values.boolean(REMOTE_COPY_DISABLE))
                 .then(|| layers.broker_integer(REMOTE_UPLOAD_INTERVAL).min(local_ms)),
             retention: (!self.broker.is_cleanup_paused && !layers.broker_boolean(CLEANUP_PAUSED))
@@ -357,8 +366,14 @@ impl Uploader {
         let log = if rules.is_copied {
             self.upload_all(handle, upload, Some(at.log.end)).await?
         } else {
-            let (segments, _memory) =
-                self.read_segments(handle, at.log.end..stable_end(handle)).await?;
+            let offsets = at.log.end..stable_end(handle);
+            let (segments, _memory) = match self.read_segments(handle, offsets.clone()).await {
+                Err(error @ ReadError::Corrupt(_)) => {
+                    let skipped = self.skip_corrupt(handle, offsets, rules).await;
+                    (vec![skipped.ok_or(JobError::Unreadable(error))?], Vec::new())
+                }
+                read => read?,
+            };
             if segments.is_empty() || handle.leader_epoch() != at.leader_epoch {
                 return Ok(plan);
             }
@@ -366,6 +381,26 @@ impl Uploader {
             Some(self.finish(handle, upload).await?)
         };
         Ok(RetentionPlan { log: log.unwrap_or(plan.log), ..plan })
+    }
+
+    /// Gives up the corrupt records at the start of a range, if the operator allows it and no other replica can have them.
+    async fn skip_corrupt(
+        &self,
+        handle: &PartitionHandle,
+        offsets: Range<Offset>,
+        rules: Rules,
+    ) -> Option<NewSegment> {
+        let (partition, start, reader) =
+            (handle.partition(), offsets.start, handle.reader().clone());
+        if !rules.may_skip_corrupt
+            || self.broker.metadata.image().partition(&partition)?.replicas.len() > 1
+        {
+            return None;
+        }
+        let segment =
+            spawn::blocking(move || NewSegment::skip(&reader, offsets, clock::wall())).await?;
+        tracing::error!(%partition, %start, end = %segment.end(), "skipped corrupt records in an upload, they are lost");
+        Some(segment)
     }
 
     /// Uploads up to the last stable offset, for one commit. `None` if there is nothing to upload.
@@ -473,7 +508,11 @@ impl Uploader {
                 NewSegment::read(&reader, from..end, &limits, clock::wall())
             })
             .await;
-            let Some(segment) = read.inspect_err(|error| handle.report(error))? else { break };
+            let segment = match read.inspect_err(|error| handle.report(error)) {
+                Ok(Some(segment)) => segment,
+                Err(error) if segments.is_empty() => return Err(error),
+                Ok(None) | Err(_) => break,
+            };
             from = segment.end();
             segments.push(segment);
             permits.push(permit);

@@ -853,6 +853,43 @@ fn the_only_replica_repairs_corrupt_records_from_the_bucket() {
     });
 }
 
+/// Regression: one corrupt batch stopped all uploads, until the operator deleted the whole history before it.
+#[test]
+fn uploads_skip_corrupt_records_only_if_the_operator_gives_them_up() {
+    // Within a record, and within the header of the first batch.
+    for position in [4_200, 16] {
+        check(&[("local.retention.ms", "-2"), ("min.insync.replicas", "1")], async |it| {
+            let unclean = [("unclean.leader.election.enable", "true")];
+            it.set(ConfigResource::Cluster, &unclean).await.unwrap();
+            it.move_to(&[4]).await;
+            it.cluster.bucket().set_faults(DOWN);
+            it.send(0..60).await;
+            sleep(5 * SECOND).await;
+            let disk = it.cluster.disk(BrokerId(4));
+            let is_log = |it: &String| it.starts_with("p/") && it.ends_with(".log");
+            disk.flip_bit(&disk.files().into_iter().find(is_log).unwrap(), 4_096 + position, 1);
+            disk.evict_all();
+            let mut intact = Vec::new();
+            for offset in 0..60 {
+                intact.extend((it.fetch(offset).await.error_code == 0).then_some(offset));
+            }
+            let first_lost = (0..60).find(|offset| !intact.contains(offset)).unwrap();
+            it.cluster.bucket().set_faults(BucketFaults::default());
+            sleep(20 * SECOND).await;
+            let described = it.admin.describe_tiering(Some(4), Some(TOPIC), false).await.unwrap();
+            assert_eq!(described.partitions[0].end, Offset(first_lost));
+            assert!(described.failures[0].contains("not uploaded"), "{described:?}");
+
+            it.set_topic(&unclean).await.unwrap();
+            it.admin.back_up(60 * SECOND).await.unwrap();
+            sleep(10 * SECOND).await;
+            it.set_topic(&[("local.retention.ms", "0")]).await.unwrap();
+            it.until_remote().await;
+            assert_eq!(it.read().await, intact);
+        });
+    }
+}
+
 /// KIP-956.
 #[test]
 fn uploads_and_downloads_keep_their_rates() {
