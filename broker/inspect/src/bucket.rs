@@ -65,5 +65,6 @@ pub(crate) async fn bucket_causes(
             "varve cluster backup verify",
         )
     });
-    damage.into_iter().chain(failures).map(|it| it.evidence(state.clone())).collect()
+    // With a wrong endpoint or a missing mount, all objects seem to be missing.
+    failures.chain(damage).map(|it| it.evidence(state.clone())).collect()
 }

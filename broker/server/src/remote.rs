@@ -252,7 +252,7 @@ impl RemoteStorage {
         let named = losses.iter().take(NAMED_LOSSES_MAX).map(|(topic, partition, lost)| {
             format!(
                 "has found that the bucket lacks offsets between {} and {} of {topic}/{partition}, one of {} such partitions; \
-                 replicas keep their copies, and the chapter Tiered storage lists the remedies",
+                 replicas keep their copies; if varve doctor finds the bucket usable, the chapter Tiered storage lists the remedies",
                 lost.start, lost.end.0 - 1, losses.len()
             )
         });

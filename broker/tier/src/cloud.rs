@@ -107,7 +107,13 @@ impl Bucket for Cloud {
     fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Vec<String>> {
         Box::pin(async move {
             let listed =
-                self.0.list_with_delimiter(Some(&Path::from(directory))).await.map_err(explain)?;
+                self.0.list_with_delimiter(Some(&Path::from(directory))).await.map_err(|it| match explain(it) {
+                    // A missing directory is just empty.
+                    BucketError::NotFound => BucketError::Failed(
+                        "the store does not know the bucket; check its name, and that the endpoint has no path".to_owned(),
+                    ),
+                    error => error,
+                })?;
             let paths = listed.objects.iter().map(|it| &it.location).chain(&listed.common_prefixes);
             Ok(paths.filter_map(Path::filename).map(str::to_owned).collect())
         })

@@ -231,7 +231,7 @@ fn missing_topic_advice(code: Option<ErrorCode>) -> &'static str {
 fn advice(code: ErrorCode) -> &'static str {
     match code {
         ErrorCode::MessageTooLarge => {
-            "send smaller records, or raise the topic's max.message.bytes"
+            "send smaller records, or raise the topic's max.message.bytes, and its segment.bytes if that is lower"
         }
         ErrorCode::InvalidRecord => "check that records of a compacted topic have keys",
         ErrorCode::TopicAuthorizationFailed | ErrorCode::ClusterAuthorizationFailed => {

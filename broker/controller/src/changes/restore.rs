@@ -47,7 +47,7 @@ pub enum RestoreError {
     HasProducers,
     /// It may have had the topics of the backup, and IDs are never used twice.
     #[error(
-        "this cluster has already used a bucket; restore into a new cluster with empty disks, \
+        "this cluster has already used a bucket; unless an earlier restore has succeeded, restore into a new cluster with empty disks, \
          and start that without remote_storage_url, or without --tiered"
     )]
     HasBackups,
