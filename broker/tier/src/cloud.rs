@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
+use varve_runtime::spawn;
 
 use crate::bucket::{Bucket, BucketError, BucketFuture, OBJECT_BYTES_MAX, PutMode};
 
@@ -30,7 +32,10 @@ pub fn open_bucket(url: &str) -> Result<Arc<dyn Bucket>, BucketError> {
     if scheme == "file" {
         // It is not created: a missing mount would look like an empty bucket.
         let directory = LocalFileSystem::new_with_prefix(rest).map_err(explain)?;
-        return Ok(Arc::new(Cloud(Box::new(directory.with_fsync(true)))));
+        return Ok(Arc::new(Cloud {
+            store: Box::new(directory.with_fsync(true)),
+            root: Some(rest.into()),
+        }));
     }
     // An error means that there is one already.
     #[expect(deprecated, reason = "the alternative, aws-lc-rs, is a large C library to build")]
@@ -63,10 +68,14 @@ pub fn open_bucket(url: &str) -> Result<Arc<dyn Bucket>, BucketError> {
         }
         _ => return Err(invalid()),
     };
-    Ok(Arc::new(Cloud(Box::new(PrefixStore::new(store, prefix)))))
+    Ok(Arc::new(Cloud { store: Box::new(PrefixStore::new(store, prefix)), root: None }))
 }
 
-struct Cloud(Box<dyn ObjectStore>);
+struct Cloud {
+    store: Box<dyn ObjectStore>,
+    /// Of a directory. A write would create it again, where it is in the way of the real one.
+    root: Option<PathBuf>,
+}
 
 impl Bucket for Cloud {
     fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>, mode: PutMode) -> BucketFuture<'a, ()> {
@@ -75,8 +84,15 @@ impl Bucket for Cloud {
             PutMode::Create => object_store::PutMode::Create,
         };
         Box::pin(async move {
+            if let Some(root) = self.root.clone()
+                && !spawn::blocking(move || root.is_dir()).await
+            {
+                return Err(BucketError::Failed(
+                    "the directory of the bucket is missing".to_owned(),
+                ));
+            }
             let payload = PutPayload::from_iter(parts);
-            self.0
+            self.store
                 .put_opts(&Path::from(path), payload, mode.into())
                 .await
                 .map(drop)
@@ -89,10 +105,12 @@ impl Bucket for Cloud {
             let path = Path::from(path);
             let options =
                 GetOptions { range: range.clone().map(Into::into), ..GetOptions::default() };
-            let response = match (self.0.get_opts(&path, options).await.map_err(explain), range) {
+            let response = match (self.store.get_opts(&path, options).await.map_err(explain), range)
+            {
                 // Each store has its own error for a range that starts after the end.
                 (Err(error @ BucketError::Failed(_)), Some(range)) => {
-                    let is_short = self.0.head(&path).await.is_ok_and(|it| it.size <= range.start);
+                    let is_short =
+                        self.store.head(&path).await.is_ok_and(|it| it.size <= range.start);
                     return if is_short { Ok(Bytes::new()) } else { Err(error) };
                 }
                 (response, _) => response?,
@@ -107,7 +125,7 @@ impl Bucket for Cloud {
     fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Vec<String>> {
         Box::pin(async move {
             let listed =
-                self.0.list_with_delimiter(Some(&Path::from(directory))).await.map_err(|it| match explain(it) {
+                self.store.list_with_delimiter(Some(&Path::from(directory))).await.map_err(|it| match explain(it) {
                     // A missing directory is just empty.
                     BucketError::NotFound => BucketError::Failed(
                         "the store does not know the bucket; check its name, and that the endpoint has no path".to_owned(),
@@ -121,7 +139,7 @@ impl Bucket for Cloud {
 
     fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()> {
         Box::pin(async move {
-            match self.0.delete(&Path::from(path)).await.map_err(explain) {
+            match self.store.delete(&Path::from(path)).await.map_err(explain) {
                 Err(BucketError::NotFound) => Ok(()),
                 deleted => deleted,
             }
@@ -132,7 +150,7 @@ impl Bucket for Cloud {
 impl std::fmt::Debug for Cloud {
     /// The stores would show their credentials.
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "{}", self.0)
+        write!(formatter, "{}", self.store)
     }
 }
 
@@ -167,5 +185,19 @@ fn explain(error: object_store::Error) -> BucketError {
             }
             BucketError::Failed(text.chars().filter(|it| !it.is_control()).take(600).collect())
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_directory_that_has_disappeared_is_not_created_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let bucket = open_bucket(&format!("file://{}", directory.path().display())).unwrap();
+        std::fs::remove_dir(directory.path()).unwrap();
+        assert!(bucket.put("p/object", Vec::new(), PutMode::Overwrite).await.is_err());
+        assert!(!directory.path().exists());
     }
 }
