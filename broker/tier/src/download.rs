@@ -36,7 +36,8 @@ impl Continuation {
 /// The result of checking one segment.
 #[derive(Debug)]
 pub struct Verified {
-    /// The end of the segment. That of the log if the list of segments is damaged.
+    /// The offsets of the segment. Those of the log if the list of segments is damaged.
+    pub start: Offset,
     pub end: Offset,
     pub size_bytes: u64,
     pub damage: Option<RemoteError>,
@@ -126,10 +127,11 @@ impl Store {
         at: &RemotePartition,
         mut from: Offset,
     ) -> Result<Verified, RemoteError> {
-        let (mut end, mut size_bytes) = (at.log.end, 0);
+        let (mut start, mut end, mut size_bytes) = (at.log.log_start, at.log.end, 0);
         let checking = async {
             let segment = retry(|| self.segments_from(at, from)).await?[0];
-            (from, end) = (segment.start.max(at.log.log_start), segment.end);
+            (start, end) = (segment.start.max(at.log.log_start), segment.end);
+            from = start;
             while from < end {
                 let (batches, next) = self.download(at, from).await?;
                 (from, size_bytes) = (next, size_bytes + batches.len() as u64);
@@ -138,7 +140,7 @@ impl Store {
         };
         match checking.await.err() {
             Some(error) if !error.is_damage() => Err(error),
-            damage => Ok(Verified { end, size_bytes, damage }),
+            damage => Ok(Verified { start, end, size_bytes, damage }),
         }
     }
 }

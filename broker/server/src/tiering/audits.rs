@@ -1,6 +1,7 @@
 //! Looks for missing and corrupt objects, while this broker is the controller. Replicas then keep their copies of those records.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use varve_protocol::messages::commit_remote_logs::ObjectId;
 use varve_protocol::messages::manage_backups::BackupDamage;
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 use varve_runtime::clock;
-use varve_tier::RemotePartition;
+use varve_tier::{RemoteError, RemotePartition};
 
 use super::error::BackupError;
 use crate::broker::Broker;
@@ -95,19 +96,7 @@ async fn audit(
     };
     let at = RemotePartition { name, leader_epoch: partition.leader_epoch, log: partition.remote };
     let mut missing = tier.store.audit(&at).await.map_err(|it| it.to_string())?;
-    // A listing does not show whether corrupt objects have been put right. The range keeps all that is not verified.
-    let mut unverified = at.log.lost();
-    while !unverified.is_empty() {
-        // A cache can have an intact copy of a corrupt manifest or index.
-        let store = &broker.remote.open_again(&tier.url)?.store;
-        let verified =
-            store.verify_segment(&at, unverified.start).await.map_err(|it| it.to_string())?;
-        if let Some(error) = verified.damage {
-            missing.push((error, unverified));
-            break;
-        }
-        unverified.start = verified.end;
-    }
+    missing.extend(narrow_damage(broker, tier, &at).await?);
     // After so many backups, the objects of this pointer may have become garbage.
     let backups = broker.metadata.committed().bucket().sequence - image.bucket().sequence;
     if !missing.is_empty() && backups >= broker.remote.limits.backups_kept as u64 {
@@ -128,6 +117,37 @@ async fn audit(
             .map_err(|it| it.to_string())?;
     }
     Ok(Some(at.log.manifest))
+}
+
+/// A listing does not show whether corrupt objects have been put right. So this verifies the lost range from both sides, up
+/// to a damaged segment, and returns what is left.
+async fn narrow_damage(
+    broker: &Broker,
+    tier: &Tier,
+    at: &RemotePartition,
+) -> Result<Option<(RemoteError, Range<Offset>)>, String> {
+    let verify = async |offset| {
+        // A cache can have an intact copy of a corrupt manifest or index.
+        let store = &broker.remote.open_again(&tier.url)?.store;
+        store.verify_segment(at, offset).await.map_err(|it| it.to_string())
+    };
+    let mut rest = at.log.lost();
+    while !rest.is_empty() {
+        let first = verify(rest.start).await?;
+        let Some(error) = first.damage else {
+            rest.start = first.end;
+            continue;
+        };
+        while rest.end > first.end {
+            let last = verify(Offset(rest.end.0 - 1)).await?;
+            if last.damage.is_some() {
+                break;
+            }
+            rest.end = last.start.max(first.end);
+        }
+        return Ok(Some((error, rest)));
+    }
+    Ok(None)
 }
 
 /// Downloads and checks the first segments of a pointer. If they are also those of the cluster, its replicas keep

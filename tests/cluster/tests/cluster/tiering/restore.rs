@@ -307,7 +307,7 @@ fn a_corrupt_object_stays_known_until_it_is_put_back() {
             bucket.tamper(path, Some(bytes.into()));
         }
         assert_eq!(it.damaged_offsets().await.len(), 3);
-        for (repaired, expected) in [(2, 0..15), (0, 5..15), (1, 0..0)] {
+        for (repaired, expected) in [(2, 0..10), (0, 5..10), (1, 0..0)] {
             bucket.tamper(&paths[repaired], Some(intact[&paths[repaired]].clone()));
             it.back_up().await;
             sleep(3 * SECOND).await;
