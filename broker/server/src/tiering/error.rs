@@ -23,7 +23,7 @@ pub(crate) enum BackupError {
     NoBucket,
     #[error(
         "the ACLs in the backup would lock out clients without a login, such as this one; restore into a cluster with \
-         logins (varve security init, or varve dev --secure), or add User:ANONYMOUS to security.super_users"
+         logins (varve security init, or varve dev --secure)"
     )]
     LocksOut,
     /// The request cannot succeed as it is.
