@@ -457,6 +457,7 @@ impl Uploader {
     }
 
     /// A broker with another endpoint or an unshared directory would upload records that no other one can read.
+    /// One with old metadata would upload before the controller has seen the newer backup.
     async fn check_owner(&self) -> Result<(), JobError> {
         let image = self.broker.metadata.image();
         if image.bucket().usable_url() != Some(&self.tier.url) {
@@ -467,11 +468,12 @@ impl Uploader {
         }
         let mut is_verified = self.is_verified.lock().await;
         if !*is_verified {
-            self.tier
-                .store
-                .newest_own_backup(image.cluster_id())
-                .await?
-                .ok_or(OwnerError::Empty)?;
+            let newest = self.tier.store.newest_own_backup(image.cluster_id()).await?;
+            if newest.ok_or(OwnerError::Empty)?.sequence
+                > self.broker.metadata.committed().bucket().sequence
+            {
+                return Err(OwnerError::Ahead.into());
+            }
             *is_verified = true;
         }
         Ok(())

@@ -500,6 +500,36 @@ fn a_backup_succeeds_as_soon_as_the_bucket_is_back() {
     });
 }
 
+/// Regression: a cluster from old disks uploaded until its controller had looked, and then deleted its local records.
+#[test]
+fn a_broker_that_starts_uploads_nothing_if_a_backup_is_ahead_of_its_metadata() {
+    check(&[("min.insync.replicas", "1")], async |it| {
+        it.slow_down().await;
+        let leader = BrokerId(it.cluster.controller().unwrap().0 % 4 + 1);
+        it.move_to(&[leader.0]).await;
+        let number = it.back_up().await;
+        let mut image = (*it.cluster.newest_image().unwrap()).clone();
+        let ahead =
+            varve_metadata::record::BucketRecord { sequence: 1_000, ..image.bucket().clone() };
+        image.apply_all(&[ahead.into()]).unwrap();
+        let store = Store::new(
+            Arc::new(it.cluster.bucket().clone()),
+            TierLimits::default(),
+            Arc::default(),
+        );
+        store.write_backup(number + 1, &image, TimestampMs(it.cluster.wall_ms())).await.unwrap();
+        it.cluster.crash(leader);
+        it.cluster.restart(leader);
+        it.cluster.settled().await.unwrap();
+        it.send(0..30).await;
+        sleep(10 * SECOND).await;
+        assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0);
+        let described =
+            it.admin.describe_tiering(Some(leader.0), Some(TOPIC), false).await.unwrap();
+        assert!(described.failures[0].contains("newer than the metadata"), "{described:?}");
+    });
+}
+
 /// Turning tiering off once let the log continue in the middle, so groups skipped the new records.
 #[test]
 fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
