@@ -23,7 +23,7 @@ pub(super) enum LoadError {
     #[error(transparent)]
     Remote(#[from] RemoteError),
     #[error(
-        "{0}; put the object back, or set unclean.leader.election.enable=true for the topic to continue without its records"
+        "{0}; check the endpoint or the mount of the bucket first; then put the object back, or set unclean.leader.election.enable=true for the topic to continue without its records"
     )]
     Damaged(RemoteError),
     #[error(transparent)]
