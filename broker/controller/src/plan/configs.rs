@@ -25,6 +25,7 @@ use super::topics::{CLEANUP_POLICY, COMPACT};
 /// Every broker keeps the settings of all groups in memory.
 const CONFIGURED_GROUPS_MAX: usize = 10_000;
 const GROUP_NAME_BYTES_MAX: usize = 1_024;
+const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
 
 /// What a configuration value belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -160,6 +161,13 @@ pub fn plan_config_change(
             let is_switched = changes.iter().any(|(name, _)| name == REMOTE_ENABLE);
             if is_switched && topic.is_tiered() {
                 effects.extend(plan_end_of_tiering(topic));
+            } else if is_switched
+                && topic.configs.contains_key(DELETE_ON_DISABLE)
+                && edits.iter().all(|it| it.name != DELETE_ON_DISABLE)
+            {
+                // An earlier confirmation does not cover the records that are uploaded from now on.
+                let (target, name) = (ConfigTarget::Topic(topic.id), DELETE_ON_DISABLE.to_owned());
+                effects.push(ConfigRecord { target, name, value: None }.into());
             }
             (ConfigTarget::Topic(topic.id), changes)
         }

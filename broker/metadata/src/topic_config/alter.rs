@@ -127,7 +127,8 @@ pub enum AlterError {
     )]
     NoTieredStorage,
     #[error(
-        "Compaction cannot be turned on or off while a topic is tiered. Set remote.storage.enable=false first."
+        "Compaction cannot be turned on or off while a topic is tiered. Copy its records to a new topic, or turn tiering \
+         off first, which deletes the records that only the bucket has."
     )]
     PolicyOfTieredTopic,
     #[error(

@@ -734,6 +734,8 @@ fn tiering_ends_only_with_a_confirmation() {
         .unwrap();
         sleep(20 * SECOND).await;
         assert_eq!((it.read().await, it.objects(".segment")), (numbers(10..20), Vec::new()));
+        it.set_topic(&[("remote.storage.enable", "true")]).await.unwrap();
+        assert!(it.set_topic(&[("remote.storage.enable", "false")]).await.is_err());
     });
 }
 

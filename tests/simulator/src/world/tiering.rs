@@ -100,7 +100,7 @@ async fn create_topics(admin: &Admin) {
         topic(KEPT, 3).partitions(2),
         topic(BOUNDED, 3).config("retention.bytes", RETENTION_BYTES.to_string()),
         topic(SINGLE, 1),
-        unclean.config("remote.log.delete.on.disable", "true"),
+        unclean,
         topic(GONE, 2),
         topic(TABLE, 3)
             .config("cleanup.policy", "compact")
@@ -115,7 +115,8 @@ async fn create_topics(admin: &Admin) {
 async fn operate(mut link: Link, ledger: Ledger) {
     let admin = link.run.cluster.client().await.admin();
     let set = async |topic: &str, key: &str, value: bool| {
-        let change = [ConfigChange::set(key, value.to_string())];
+        let confirmation = ConfigChange::set("remote.log.delete.on.disable", "true");
+        let change = [ConfigChange::set(key, value.to_string()), confirmation];
         admin.alter_config(&ConfigResource::Topic(topic.to_owned()), &change, false).await.is_ok()
     };
     while !link.run.is_healed() {
