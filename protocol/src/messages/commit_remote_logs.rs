@@ -100,10 +100,15 @@ impl RemoteLog {
     }
 
     /// A replica that starts at `local_start` may delete the records below this. It keeps those that the bucket has lost.
+    /// If it has all records, it keeps all, because only then can it upload them again.
     #[must_use]
     pub fn deletable_end(&self, local_start: Offset) -> Offset {
         let lost = self.lost();
-        if lost.start.max(local_start) < lost.end { lost.start } else { self.end }
+        match lost.start.max(local_start) < lost.end {
+            true if local_start <= self.log_start => self.log_start,
+            true => lost.start,
+            false => self.end,
+        }
     }
 
     /// The first offset of a partition whose local log starts at `local_start`.

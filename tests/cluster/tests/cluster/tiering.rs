@@ -557,6 +557,28 @@ fn a_removed_replica_sets_aside_the_records_that_the_bucket_has_lost() {
     }
 }
 
+/// Regression: a follower deleted the records before the damage, so it could no longer upload its log again.
+#[test]
+fn a_replica_with_all_records_keeps_them_until_it_has_replaced_a_lost_object() {
+    check(&[("local.retention.ms", "-2"), ("min.insync.replicas", "1")], async |it| {
+        it.move_to(&[3]).await;
+        it.send(0..60).await;
+        sleep(5 * SECOND).await;
+        it.move_to(&[4, 3]).await;
+        it.fail_over().await;
+        it.cluster.bucket().tamper(it.objects(".segment").last().unwrap(), None);
+        it.admin.back_up(60 * SECOND).await.unwrap();
+        it.set_topic(&[("local.retention.bytes", "1"), ("local.retention.ms", "0")]).await.unwrap();
+        it.cluster.set_disk_full(BrokerId(3), true);
+        sleep(20 * SECOND).await;
+        it.cluster.set_disk_full(BrokerId(3), false);
+        sleep(20 * SECOND).await;
+        it.cluster.crash(BrokerId(4));
+        it.until_remote().await;
+        assert_eq!(it.read().await, numbers(0..60));
+    });
+}
+
 /// Regression: followers took the local start of a new replica as theirs, and deleted the last copies.
 #[test]
 fn followers_keep_their_records_when_a_new_replica_leads() {
