@@ -308,7 +308,7 @@ async fn verify(admin: &Admin, source: &BackupSource, output: &OutputArgs) -> Re
     } else {
         print_text(&table.text(Style::of_stdout()))?;
         print_note(&format!(
-            "backup {} has {}; the chapter Tiered storage lists the remedies",
+            "backup {} has {}; if a new backup has that too, the chapter Tiered storage lists the remedies",
             backup.number,
             plural(count, "damaged range")
         ));
