@@ -23,6 +23,8 @@ pub(super) const BACKUP: &str = "write a backup";
 pub(super) const COLLECTION: &str = "delete garbage from the bucket";
 const TICK: Duration = Duration::from_millis(250);
 const RETRY_BACKOFF: Duration = Duration::from_secs(2);
+/// How often the controller reads one byte of a backup.
+const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a request that sets the URL waits for the bucket.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request waits for its backup.
@@ -115,8 +117,23 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
     tokio::select! {
         biased;
         () = write_backups(&broker, &tier, rounds) => {}
+        () = watch_bucket(&broker, &tier) => {}
         () = audits::run(&broker, &tier) => {}
         () = collect_garbage(&broker, &tier, due) => {}
+    }
+}
+
+/// Requests a backup as soon as the bucket is empty. Its failure starts the audit that makes replicas keep their records.
+async fn watch_bucket(broker: &Broker, tier: &Tier) {
+    loop {
+        tokio::time::sleep(WATCH_INTERVAL).await;
+        let image = broker.metadata.committed();
+        if broker.metadata.is_controller()
+            && image.bucket().usable_url() == Some(&tier.url)
+            && tier.store.check_not_empty().await == Err(OwnerError::Empty)
+        {
+            broker.remote.wanted_sequence.fetch_max(image.bucket().sequence + 1, Ordering::Relaxed);
+        }
     }
 }
 

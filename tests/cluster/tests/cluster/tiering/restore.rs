@@ -530,6 +530,22 @@ fn a_broker_that_starts_uploads_nothing_if_a_backup_is_ahead_of_its_metadata() {
     });
 }
 
+/// Regression: until the next backup, replicas deleted their last copies although the bucket was empty.
+#[test]
+fn replicas_keep_their_records_soon_after_the_bucket_is_emptied() {
+    check(&[("local.retention.ms", "-2")], async |it| {
+        it.slow_down().await;
+        it.send(0..20).await;
+        it.back_up().await;
+        sleep(5 * SECOND).await;
+        it.objects("").iter().for_each(|path| it.cluster.bucket().tamper(path, None));
+        sleep(8 * SECOND).await;
+        it.set_topic(&[("local.retention.ms", "0")]).await.unwrap();
+        sleep(40 * SECOND).await;
+        assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0);
+    });
+}
+
 /// Turning tiering off once let the log continue in the middle, so groups skipped the new records.
 #[test]
 fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
