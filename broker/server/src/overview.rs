@@ -9,7 +9,8 @@ pub use varve_controller::balancer::STOP_PERMIT_MS;
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{BrokerIntent, MetadataImage};
 
-use crate::tiering::LOAD;
+/// The activity in a warning that makes the cluster unhealthy.
+pub(crate) const LOAD: &str = "load a partition from the bucket, which has no leader until then";
 
 /// The read-only configuration key of a broker that has its warnings, one in each line. It is
 /// missing if there are none.

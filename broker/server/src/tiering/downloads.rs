@@ -13,7 +13,6 @@ use varve_tier::{Continuation, RemoteError, RemotePartition, Store};
 use crate::broker::Broker;
 use crate::remote::Tier;
 
-pub(crate) const LOAD: &str = "load a partition from the bucket, which has no leader until then";
 pub(super) const REPAIR: &str = "repair corrupt records from the bucket";
 const REPAIR_INTERVAL: Duration = Duration::from_millis(250);
 const SYNC_CHECK_INTERVAL: Duration = Duration::from_millis(5);

@@ -21,10 +21,10 @@ use std::time::Duration;
 pub(crate) use self::audits::verify;
 pub(crate) use self::backups::{accept_empty_bucket, back_up_now, check_bucket, check_usable};
 pub(crate) use self::commits::{commit_start, decide_commits};
-pub(crate) use self::downloads::LOAD;
 pub(crate) use self::error::BackupError;
 pub(crate) use self::restore::{RestoreOptions, restore};
 use crate::broker::Broker;
+use crate::overview::LOAD;
 
 /// How often the URL of the bucket is compared.
 const URL_CHECK_INTERVAL: Duration = Duration::from_millis(500);

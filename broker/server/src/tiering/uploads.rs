@@ -35,8 +35,9 @@ use varve_tier::{
 };
 
 use super::commits::commit;
-use super::downloads::{LOAD, load, waits_for_load};
+use super::downloads::{load, waits_for_load};
 use crate::broker::Broker;
+use crate::overview::LOAD;
 use crate::remote::Tier;
 
 pub(super) const ACTIVITY: &str = "upload records";
