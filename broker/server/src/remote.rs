@@ -38,9 +38,9 @@ pub(crate) struct RemoteStorage {
     memory: MemoryBudget,
     /// For the local part of searches by time.
     pub(crate) searches: Arc<Semaphore>,
-    /// Replaces the bucket of every URL.
     /// For the requests that read a backup or verify objects.
     pub(crate) inspections: Semaphore,
+    /// Replaces the bucket of every URL.
     simulated: Option<Arc<dyn Bucket>>,
     metrics: Arc<TierMetrics>,
     /// Of the partitions that this broker leads: what waits for its upload, and for how long it is overdue.

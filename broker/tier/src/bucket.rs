@@ -43,7 +43,7 @@ pub enum BucketError {
     Exists,
     #[error("the request timed out")]
     TimedOut,
-    #[error("it has {0} bytes, but the limit for an object is {OBJECT_BYTES_MAX}")]
+    #[error("the object is too large: {0} bytes, and the limit is {OBJECT_BYTES_MAX}")]
     TooLarge(u64),
     /// The store is unreachable, overloaded, or denies the request.
     #[error("{0}")]

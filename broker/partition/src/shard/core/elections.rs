@@ -130,7 +130,7 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     /// Precedes the removal of a replica. One that has never followed the winner of the election has
-    /// not been compared with it. Its successor need not have copied records that the bucket has lost.
+    /// not been compared with it. It can also have the last copy of records that the bucket has lost.
     pub(super) fn set_aside_last_copy(
         &mut self,
         RemovedReplica { partition: tp, election, lost }: &RemovedReplica,
