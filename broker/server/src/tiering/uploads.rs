@@ -51,6 +51,8 @@ const SEGMENTS_MAX: usize = 4;
 const LOCAL_RETENTION_WAIT_MS_MIN: i64 = 5_000;
 /// A record that compaction has removed leaves the copy after this time.
 const COPY_AGE_MS_MAX: i64 = 24 * 3_600_000;
+/// Records are given up only after they have been unreadable for this long, because an error of a disk can pass.
+const UNREADABLE_MS_MIN: i64 = 60_000;
 
 /// What the settings of a topic demand now.
 #[derive(Clone, Copy, Debug)]
@@ -82,6 +84,8 @@ struct Progress {
     /// too, so that changes of the leader do not delay an upload.
     waiting_since: Option<(Offset, MonotonicMs)>,
     due_since: Option<MonotonicMs>,
+    /// Since when the records after this end of the remote log have been unreadable.
+    unreadable_since: Option<(Offset, MonotonicMs)>,
     /// The last request for uploads that this broker has seen as the leader, and the log end at that time.
     requested: (u64, Offset),
     /// The leader epoch for which a load has replaced the log.
@@ -163,7 +167,13 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
                     partitions.entry(name).or_default().loading = loading;
                     vec![(name, error)]
                 }
-                Event::Job(at, Err(error)) => vec![(at.name, Some(error.to_string()))],
+                Event::Job(at, Err(error)) => {
+                    let since = &mut partitions.entry(at.name).or_default().unreadable_since;
+                    if matches!(error, JobError::Unreadable(_)) {
+                        *since = since.filter(|it| it.0 == at.log.end).or(Some((at.log.end, clock::monotonic())));
+                    }
+                    vec![(at.name, Some(error.to_string()))]
+                }
                 Event::Job(at, Ok(plan)) => {
                     partitions.entry(at.name).or_default().planned = Some(plan);
                     if plan.log != at.log {
@@ -595,7 +605,11 @@ impl Progress {
             true => log.has_records() && retention.is_some() && handle.log_start() > log.log_start,
             false => self.needs_retention(log, retention, handle.log_start()),
         };
-        (uploads || moves_start).then_some(Job { at, rules: Rules { retention, ..rules }, uploads })
+        let is_lasting = |(end, since)| end == log.end && now - since >= UNREADABLE_MS_MIN;
+        let may_skip_corrupt =
+            rules.may_skip_corrupt && self.unreadable_since.is_some_and(is_lasting);
+        let rules = Rules { retention, may_skip_corrupt, ..rules };
+        (uploads || moves_start).then_some(Job { at, rules, uploads })
     }
 
     /// Whether retention may move the start. Only a job can tell, unless the last one has seen this pointer.

@@ -877,6 +877,33 @@ fn the_only_replica_repairs_corrupt_records_from_the_bucket() {
     });
 }
 
+/// Regression: a topic that allowed gaps lost records that were unreadable only for a moment.
+#[test]
+fn uploads_skip_no_records_that_become_readable_again() {
+    let settings = [("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")];
+    check(&settings, async |it| {
+        it.move_to(&[4]).await;
+        it.cluster.bucket().set_faults(DOWN);
+        it.send(0..60).await;
+        sleep(5 * SECOND).await;
+        let disk = it.cluster.disk(BrokerId(4));
+        let is_log = |it: &String| it.starts_with("p/") && it.ends_with(".log");
+        let file = disk.files().into_iter().find(is_log).unwrap();
+        disk.flip_bit(&file, 4_096 + 4_200, 1);
+        disk.evict_all();
+        it.cluster.bucket().set_faults(BucketFaults::default());
+        sleep(40 * SECOND).await;
+        let described = it.admin.describe_tiering(Some(4), Some(TOPIC), false).await.unwrap();
+        assert!(described.partitions[0].end < Offset(60), "{described:?}");
+        disk.flip_bit(&file, 4_096 + 4_200, 1);
+        disk.evict_all();
+        sleep(60 * SECOND).await;
+        let described = it.admin.describe_tiering(Some(4), Some(TOPIC), false).await.unwrap();
+        assert_eq!(described.partitions[0].end, Offset(60));
+        assert_eq!(it.read().await, numbers(0..60));
+    });
+}
+
 /// Regression: one corrupt batch stopped all uploads, until the operator deleted the whole history before it.
 #[test]
 fn uploads_skip_corrupt_records_only_if_the_operator_gives_them_up() {
