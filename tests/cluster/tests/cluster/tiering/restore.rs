@@ -439,6 +439,30 @@ fn uploads_resume_when_the_operator_accepts_an_empty_bucket() {
     });
 }
 
+/// The remedy of "Trim a damaged partition" in docs/tiering.md.
+#[test]
+fn a_trim_at_the_local_start_keeps_the_local_part_of_lost_objects() {
+    check(&[], async |it| {
+        it.send(0..10).await;
+        it.until_remote().await;
+        it.set_topic(&[("local.retention.ms", "-2")]).await.unwrap();
+        it.send(10..20).await;
+        it.back_up().await;
+        let bucket = it.cluster.bucket();
+        bucket.objects().keys().for_each(|path| bucket.tamper(path, None));
+        it.send(20..30).await;
+        it.admin.accept_empty_bucket().await.unwrap();
+        let backup = it.admin.back_up(60 * SECOND).await.unwrap();
+        assert_eq!(backup.topics[0].partitions[0].lost(), Offset(0)..Offset(20));
+        assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 10);
+        it.admin.delete_records(&[(at(), 10)]).await.unwrap().remove(0).1.unwrap();
+        it.back_up().await;
+        let new = it.successor(3).await;
+        new.restore(None, false).await.unwrap();
+        assert_eq!(new.read().await, numbers(10..30));
+    });
+}
+
 /// Regression: the controller wrote a first backup into a missing mount, and the replicas deleted their records.
 #[test]
 fn an_empty_bucket_also_stops_the_first_upload() {
