@@ -83,8 +83,8 @@ pub enum ChoiceError {
     #[error(transparent)]
     Remote(#[from] RemoteError),
     #[error(
-        "the bucket has no backup; check the URL, its prefix and the endpoint of the brokers, or write the first one with \
-         varve cluster backup now"
+        "the bucket has no backup; check the URL, its prefix and the endpoint of the brokers. If the bucket is new, its cluster \
+         writes the first one with varve cluster backup now"
     )]
     NoBackup,
     #[error("backup {number} does not exist or has expired; choose one from {oldest} to {newest}")]

@@ -239,9 +239,10 @@ fn left_out(backup: &BackupDescription) -> Vec<String> {
         about("the backup has no records of topics without remote.storage.enable=true", |it| {
             !it.is_tiered && !it.is_internal
         }),
-        about("the backup has no offsets of groups, because this topic is not tiered", |it| {
-            !it.is_tiered && it.name == CONSUMER_OFFSETS
-        }),
+        about(
+            "the backup has no offsets of groups, because this topic lacks remote.storage.enable=true",
+            |it| !it.is_tiered && it.name == CONSUMER_OFFSETS,
+        ),
         about(
             "the backup lacks the newer records of topics with remote.log.copy.disable=true",
             |it| it.is_tiered && it.is_upload_disabled,
@@ -364,7 +365,7 @@ fn consequences(backup: &BackupDescription) -> Vec<String> {
              records and group offsets before it, and more if uploads were behind or a transaction was open.",
             span(backup.upload_interval_ms)
         ),
-        "Transactions are not atomic across a restore: one partition can have their records, and another one not.".to_owned(),
+        "Transactions are not atomic across a restore: it can have only some records of a committed one.".to_owned(),
         "Clients must start again. Groups resume at their offsets in the backup, at most at the restored ends.".to_owned(),
         "Retention applies at once, and deletes records that have become too old. Set log.cleanup.paused=true first to keep them.".to_owned(),
     ];

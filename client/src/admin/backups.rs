@@ -74,7 +74,7 @@ impl Admin {
         }
         let (topic, partition) = behind.map(|it| (it.topic.to_string(), it.partition)).unzip();
         let message = format!(
-            "backup {} is incomplete: the wait was too short, a partition has no leader or an open transaction, or the bucket is slow or damaged",
+            "backup {} is incomplete: a partition has no leader or an open transaction, the bucket is slow or damaged, or the wait was too short",
             backup.number
         );
         Err(rejected(

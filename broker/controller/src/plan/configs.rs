@@ -92,7 +92,7 @@ pub enum ConfigError {
     TooManyGroups,
     #[error(
         "{REMOTE_URL} cannot change while topic {0} is tiered. Keep the bucket at its former place, or turn tiering off for \
-         all topics, which deletes uploaded records."
+         all topics that are not internal, which deletes uploaded records."
     )]
     BucketInUse(String),
     #[error(
