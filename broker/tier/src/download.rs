@@ -93,8 +93,8 @@ impl Store {
         Ok(Continuation { markers: markers.freeze(), cleaned_end: manifest.cleaned_end })
     }
 
-    /// A batch without records that stands for the damaged segment with the offset `from`. If the list of segments
-    /// is damaged, it stands for all later ones too.
+    /// Batches without records that stand for a damaged segment from the offset `from` on, and start the leader epoch
+    /// of `at` there. If the list of segments is damaged, they stand for all later ones too.
     ///
     /// # Errors
     /// If a request fails several times.
@@ -107,15 +107,9 @@ impl Store {
             Err(error) if error.is_damage() => at.log.end,
             segments => segments?[0].end,
         };
-        let epochs = if end < at.log.end {
-            retry(|| self.manifest(at)).await?.epochs.clone()
-        } else {
-            Vec::new()
-        };
-        Ok(empty_batch(
-            end,
-            epochs.iter().rfind(|it| it.start < end).map_or(at.log.end_epoch, |it| it.epoch),
-        ))
+        let mut ends = vec![Offset(from.0 + 1), end];
+        ends.dedup();
+        Ok(ends.into_iter().flat_map(|end| empty_batch(end, at.leader_epoch)).collect())
     }
 
     /// Downloads and checks the whole segment with the offset `from`.

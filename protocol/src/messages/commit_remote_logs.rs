@@ -30,7 +30,7 @@ message! {
         /// The first offset of the partition in any tier. Invariant: at most `end`.
         log_start: Offset = Offset(0), 0..;
         end: Offset = Offset(0), 0..;
-        /// The leader epoch of the last uploaded batch, if it ends at `end`. Otherwise -1.
+        /// The leader epoch of the last uploaded batch, if it ends at `end` and the copy is not abandoned. Otherwise -1.
         end_epoch: LeaderEpoch = LeaderEpoch(-1), 0..;
         /// The size of the batches, as of the leader's last commit.
         size_bytes: u64 = 0, 0..;
@@ -79,6 +79,12 @@ impl RemoteLog {
     #[must_use]
     pub fn served(self) -> Self {
         if self.is_copy { Self::default().starting_at(self.log_start) } else { self }
+    }
+
+    /// Whether this is a copy that the logs need not match, because a leader has skipped a part of it.
+    #[must_use]
+    pub fn is_abandoned(&self) -> bool {
+        self.is_copy && self.end_epoch.0 < 0
     }
 
     /// The start of a log that is loaded from the bucket. A compacted log needs all its records.

@@ -71,7 +71,8 @@ impl CommitRemoteLogs {
         let next = if !is_upload {
             old
         } else if new.manifest == old.manifest {
-            RemoteLog { size_bytes: new.size_bytes, ..old }
+            let end_epoch = if new.is_abandoned() { new.end_epoch } else { old.end_epoch };
+            RemoteLog { size_bytes: new.size_bytes, end_epoch, ..old }
         } else if new.manifest.version == old.manifest.version + 1
             && image.bucket().usable_url().is_some()
             && new.is_copy

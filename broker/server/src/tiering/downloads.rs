@@ -3,13 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use varve_metadata::MetadataImage;
 use varve_partition::shard::{PartitionHandle, ReplicaAppendError, UploadedBatches};
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
+use varve_protocol::records::{BatchHeader, patch_base_offset_and_epoch};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch};
 use varve_runtime::clock;
 use varve_tier::{Continuation, RemoteError, RemotePartition, Store};
 
+use super::commits::commit;
 use crate::broker::Broker;
 use crate::remote::Tier;
 
@@ -25,6 +30,8 @@ pub(super) enum LoadError {
         "{0}; check the endpoint or the mount of the bucket first; then put the object back, or set unclean.leader.election.enable=true for the topic to continue without its records"
     )]
     Damaged(RemoteError),
+    #[error("the controller has not confirmed that damaged objects are skipped: {}", .0.message())]
+    Commit(ErrorCode),
     #[error(transparent)]
     Append(#[from] ReplicaAppendError),
 }
@@ -50,7 +57,10 @@ pub(super) fn is_any_waiting(broker: &Broker) -> bool {
 
 /// Replaces the log by one that continues the uploaded records. `is_begun` says whether an earlier call for the
 /// same leader epoch has already replaced it. It leaves out a missing or corrupt object if `may_skip` then returns true.
+///
+/// From such a gap on, all batches get the new leader epoch. So replicas that have the skipped records truncate there.
 pub(super) async fn load<'a>(
+    broker: &Broker,
     store: &Store,
     handle: &PartitionHandle,
     at: &RemotePartition,
@@ -69,6 +79,8 @@ pub(super) async fn load<'a>(
         Ok(continuation) => continuation,
         Err(error) => skip(error).await.map(|()| Continuation::without_manifest(at))?,
     };
+    let is_after_gap =
+        || handle.reader().epochs().last().is_some_and(|it| it.epoch == at.leader_epoch);
     loop {
         let from = if *is_begun { handle.log_end() } else { at.log.first_loaded() };
         let is_last = from >= at.log.end;
@@ -78,9 +90,13 @@ pub(super) async fn load<'a>(
             store.download(at, from).await
         };
         let batches = match downloaded {
+            Ok((batches, _)) if *is_begun && is_after_gap() => {
+                with_epoch(&batches, at.leader_epoch)
+            }
             Ok((batches, _)) => batches,
             Err(error) => {
                 skip(error).await?;
+                abandon_copy(broker, at).await?;
                 store.skip_segment(at, from).await?
             }
         };
@@ -104,6 +120,22 @@ pub(super) async fn load<'a>(
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// Otherwise each later leader would find that its log differs from the copy, and load that again.
+async fn abandon_copy(broker: &Broker, at: &RemotePartition) -> Result<(), LoadError> {
+    let log = RemoteLog { end_epoch: LeaderEpoch(-1), ..at.log };
+    commit(broker, &[RemotePartition { log, ..*at }]).await.remove(0).map_err(LoadError::Commit)
+}
+
+fn with_epoch(batches: &[u8], epoch: LeaderEpoch) -> Bytes {
+    let (mut batches, mut position) = (batches.to_vec(), 0);
+    while let Ok(header) = BatchHeader::parse(&batches[position..]) {
+        patch_base_offset_and_epoch(&mut batches[position..], header.base_offset, epoch)
+            .expect("it has a header");
+        position += header.size();
+    }
+    batches.into()
 }
 
 /// Offers the uploaded records to the repairs of this broker's logs, which also ask the other replicas. A copy is

@@ -90,8 +90,6 @@ struct Progress {
     requested: (u64, Offset),
     /// The leader epoch for which a load has replaced the log.
     loading: Option<LeaderEpoch>,
-    /// `replaced_at` of a copy whose damaged objects a load may have skipped.
-    suspect_copy: Option<TimestampMs>,
     /// The result of the last job. It stays valid until the pointer moves.
     planned: Option<RetentionPlan>,
     is_busy: bool,
@@ -214,7 +212,7 @@ impl Uploader {
             for handle in
                 topic.topic_id_partitions().filter_map(|name| broker.partitions.get(&name))
             {
-                let mut at = handle.pointer();
+                let at = handle.pointer();
                 let it = partitions
                     .entry(at.name)
                     .or_insert(before.remove(&at.name).unwrap_or_default());
@@ -227,8 +225,6 @@ impl Uploader {
                         .as_ref()
                         .map(|error| format!("{}/{}: {error}", topic.name, at.name.partition)));
                     it.is_busy |= may_start;
-                    it.suspect_copy =
-                        (at.log.is_copy && rules.may_lose_records).then_some(at.log.replaced_at);
                     jobs.extend(may_start.then(|| {
                         self.load(handle, at, it.loading == Some(at.leader_epoch), rules)
                     }));
@@ -237,9 +233,6 @@ impl Uploader {
                 if !handle.is_leader() {
                     (it.due_since, it.error) = (None, None);
                     continue;
-                }
-                if at.log.is_copy && it.suspect_copy == Some(at.log.replaced_at) {
-                    (at.log.lost_start, at.log.lost_end) = (at.log.log_start, at.log.end);
                 }
                 if it.requested.0 != image.bucket().upload_requests {
                     it.requested = (image.bucket().upload_requests, handle.log_end());
@@ -333,7 +326,7 @@ impl Uploader {
                 }
                 .boxed()
             };
-            let error = load(&self.tier.store, &handle, &at, &mut is_begun, may_skip)
+            let error = load(&self.broker, &self.tier.store, &handle, &at, &mut is_begun, may_skip)
                 .await
                 .err()
                 .map(|it| it.to_string());
@@ -649,6 +642,7 @@ fn must_replace(handle: &PartitionHandle, log: &RemoteLog, rules: Rules) -> bool
     let local_bytes = reader.size_bytes();
     has_losses
         || !log.is_copy
+        || log.is_abandoned()
         || (reader.cleaned_end() > log.end && !sabotage::is_on(Sabotage::CopyWithoutTombstones))
         || (log.size_bytes > local_bytes && (log.size_bytes / 2 > local_bytes || is_old()))
 }

@@ -174,6 +174,50 @@ fn an_unclean_leader_of_a_compacted_partition_loads_the_copy() {
     });
 }
 
+/// Regression: a follower kept the records that its leader had skipped, so the replicas and the backup differed.
+#[test]
+fn replicas_agree_after_an_unclean_leader_has_skipped_objects() {
+    for (part, index, kept) in
+        [(".segment", 0, vec![2, 3, 4]), (".segment", 1, vec![0, 1, 4]), (".manifest", 1, vec![4])]
+    {
+        check(&OFF, async |it| {
+            it.slow_down().await;
+            let settings = [
+                ("cleanup.policy", "compact"),
+                ("remote.storage.enable", "true"),
+                ("unclean.leader.election.enable", "true"),
+                ("min.insync.replicas", "1"),
+            ];
+            it.set_topic(&settings).await.unwrap();
+            it.move_to(&[4, 3]).await;
+            it.cluster.crash(BrokerId(3));
+            for round in 0..2 {
+                it.send_keyed(2 * round..2 * round + 2).await;
+                it.back_up().await;
+            }
+            // So the damaged copy is not replaced before the next election.
+            it.set_topic(&[("remote.log.copy.disable", "true")]).await.unwrap();
+            it.cluster.bucket().tamper(&it.objects(part)[index], None);
+            it.cluster.crash(BrokerId(4));
+            it.cluster.restart(BrokerId(3));
+            sleep(20 * SECOND).await;
+            it.send_keyed(4..5).await;
+            it.cluster.restart(BrokerId(4));
+            sleep(10 * SECOND).await;
+            assert_eq!((it.leader(), &it.read().await), (BrokerId(3), &kept));
+            assert_eq!(it.cluster.in_sync(TOPIC, 0).len(), 2);
+            it.cluster.crash(BrokerId(3));
+            sleep(10 * SECOND).await;
+            assert_eq!((it.leader(), &it.read().await), (BrokerId(4), &kept));
+            it.set_topic(&[("remote.log.copy.disable", "false")]).await.unwrap();
+            it.back_up().await;
+            let new = it.successor(3).await;
+            new.restore(None, false).await.unwrap();
+            assert_eq!(new.read().await, kept);
+        });
+    }
+}
+
 #[test]
 fn an_older_backup_brings_a_deleted_topic_back_and_ends_the_former_cluster() {
     check(&[], async |old| {
