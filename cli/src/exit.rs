@@ -11,6 +11,7 @@
 //! | 130 | interrupted by Ctrl-C or by a second signal |
 
 use std::fmt;
+use std::io::Write;
 
 use varve_client::{AdminError, ConnectError, ErrorCode, RequestError};
 
@@ -64,10 +65,12 @@ impl CliError {
             return;
         }
         let style = Style::of_stderr();
-        eprintln!("{} {}", style.error("error:"), printable(&self.message));
+        let mut text = format!("{} {}\n", style.error("error:"), printable(&self.message));
         if let Some(help) = &self.help {
-            eprintln!("  {} {}", style.dim("help:"), printable(help));
+            text += &format!("  {} {}\n", style.dim("help:"), printable(help));
         }
+        // A reader that has closed the pipe must not change the exit code.
+        let _ = std::io::stderr().write_all(text.as_bytes());
     }
 }
 

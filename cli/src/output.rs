@@ -45,7 +45,8 @@ pub(crate) fn print_text(text: &str) -> Result<(), CliError> {
 
 /// Prints text for the user to standard error, beside the result of a command.
 pub(crate) fn print_note(text: &str) {
-    eprintln!("{}", printable(text));
+    // A reader that has closed the pipe must not change the result.
+    let _ = writeln!(std::io::stderr(), "{}", printable(text));
 }
 
 /// Ends the command with exit code 0 if the reader has closed the pipe, as `head` does.

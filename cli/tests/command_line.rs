@@ -546,3 +546,13 @@ fn the_main_job_holds() {
     assert!(reported.contains("All 2000 records are there exactly once"), "{reported}");
     assert_eq!(reported.matches("SIGKILL.").count(), 2, "{reported}");
 }
+
+#[test]
+fn a_closed_standard_error_does_not_change_the_exit_code() {
+    let arguments = ["topic", "list", "--ca", "/nonexistent"];
+    let closed = std::io::pipe().expect("a pipe").1;
+    let child = command(&arguments, Path::new("/nonexistent")).stderr(closed).spawn();
+    let output = output_of(child.expect("the command starts"), &arguments);
+    assert_eq!(output.status.code(), varve(&arguments).status.code());
+    assert!(!output.status.success());
+}
