@@ -251,8 +251,8 @@ impl RemoteStorage {
             (self.losses(), self.failures_lasting(WARNING_DELAY_MS).into_iter());
         let named = losses.iter().take(NAMED_LOSSES_MAX).map(|(topic, partition, lost)| {
             format!(
-                "has found that the bucket lacks offsets between {} and {} of {topic}/{partition}, one of {} such partitions; \
-                 replicas keep their copies; if varve doctor finds the bucket usable, the chapter Tiered storage lists the remedies",
+                "has found that the bucket lacks offsets between {} and {} of {topic}/{partition} (damaged partitions: {}); \
+                 check the endpoint or the mount, and then see \"Repair a damaged bucket\" in docs/tiering.md",
                 lost.start, lost.end.0 - 1, losses.len()
             )
         });
