@@ -268,6 +268,12 @@ impl<'a> ClusterRun<'a> {
             Ok(Vec::new())
         } else {
             let held = workload.clients.hold(LIVENESS_LIMIT);
+            let held = match cluster.has_store() {
+                true => {
+                    held.and_then(|()| tiering::wait_for_local_deletion(&context.bootstrap, TOPIC))
+                }
+                false => held,
+            };
             held.and_then(|()| read_everything(&context, READ_LIMIT))
         };
         workload.clients.stop();
@@ -276,7 +282,7 @@ impl<'a> ClusterRun<'a> {
             // The replicas have deleted most records, each at its own time.
             Ok(_) if !is_broken && cluster.has_store() => {
                 violations.extend(
-                    tiering::check_bucket(&context.bootstrap, TOPIC).unwrap_or_else(|it| vec![it]),
+                    tiering::check_bucket(&context.bootstrap).unwrap_or_else(|it| vec![it]),
                 );
             }
             Ok(ends) if !is_broken => violations.extend(compare_replicas(&mut cluster, &ends)),

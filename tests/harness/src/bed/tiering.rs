@@ -63,7 +63,7 @@ pub(super) fn enable(bootstrap: &str, topics: &[&str]) -> Result<(), String> {
 }
 
 /// Writes a backup and verifies it. Returns what is wrong.
-pub(super) fn check_bucket(bootstrap: &str, topic: &str) -> Result<Vec<String>, String> {
+pub(super) fn check_bucket(bootstrap: &str) -> Result<Vec<String>, String> {
     with_admin(bootstrap, async |admin| {
         let (backup, mut violations) = (admin.back_up(LIMIT).await?, Vec::new());
         for topic in &backup.topics {
@@ -76,12 +76,20 @@ pub(super) fn check_bucket(bootstrap: &str, topic: &str) -> Result<Vec<String>, 
                 );
             }
         }
-        let wanted = [(TopicPartition::new(topic, 0), OffsetSpec::EarliestLocal)];
-        if admin.list_offsets(&wanted, IsolationLevel::ReadUncommitted).await?.remove(0).1?.offset
-            == 0
-        {
-            violations.push(format!("no record of {topic}-0 was only in the bucket"));
-        }
         Ok(violations)
+    })
+}
+
+/// So the last read needs the bucket. After a short run, the first segment expires only when the producers wait.
+pub(super) fn wait_for_local_deletion(bootstrap: &str, topic: &str) -> Result<(), String> {
+    let wanted = [(TopicPartition::new(topic, 0), OffsetSpec::EarliestLocal)];
+    retry(LIMIT, || {
+        let local_start = with_admin(bootstrap, async |admin| {
+            admin.list_offsets(&wanted, IsolationLevel::ReadUncommitted).await?.remove(0).1
+        })?;
+        match local_start.offset {
+            0 => Err(format!("no record of {topic}-0 is only in the bucket")),
+            _ => Ok(()),
+        }
     })
 }
