@@ -122,7 +122,7 @@ pub(super) async fn load<'a>(
     }
 }
 
-/// Otherwise each later leader would find that its log differs from the copy, and load that again.
+/// Removes the epoch from the pointer. Otherwise the next leader would find another epoch in its log, and load the copy again.
 async fn abandon_copy(broker: &Broker, at: &RemotePartition) -> Result<(), LoadError> {
     let log = RemoteLog { end_epoch: LeaderEpoch(-1), ..at.log };
     commit(broker, &[RemotePartition { log, ..*at }]).await.remove(0).map_err(LoadError::Commit)

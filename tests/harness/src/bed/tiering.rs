@@ -80,7 +80,8 @@ pub(super) fn check_bucket(bootstrap: &str) -> Result<Vec<String>, String> {
     })
 }
 
-/// So the last read needs the bucket. After a short run, the first segment expires only when the producers wait.
+/// Waits until a read from the start needs the bucket.
+/// After a short run, the first segment expires only when the producers wait.
 pub(super) fn wait_for_local_deletion(bootstrap: &str, topic: &str) -> Result<(), String> {
     let wanted = [(TopicPartition::new(topic, 0), OffsetSpec::EarliestLocal)];
     retry(LIMIT, || {
