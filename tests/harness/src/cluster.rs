@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::batches::batch_of;
+use crate::batches::repeatable_batch;
 use crate::certificates::Certificates;
 use crate::clock::wait_for;
 use crate::connection::{Connection, PartitionState, quorum_request};
@@ -256,17 +256,18 @@ impl Cluster {
     }
 
     /// Writes one record to partition 0 until all in-sync replicas have acknowledged it, and returns
-    /// its offset. Does not ask the broker `excluded` for the leader.
+    /// its offset. A retry adds no duplicate. Does not ask the broker `excluded` for the leader.
     ///
     /// # Panics
     /// If there is no acknowledgement within [`PATIENCE`].
     #[track_caller]
     pub fn produce(&self, topic: &str, excluded: Option<i32>, value: &str) -> i64 {
+        let batch = repeatable_batch(value);
         wait_for("an acknowledgement", PATIENCE, || {
             let state = self.connect_except(excluded).partition_state(topic, 0).ok()?;
             let leader = &self.brokers[usize::try_from(state.leader - 1).ok()?];
             let response =
-                Connection::open(leader.address()).ok()?.produce(topic, 0, batch_of(value));
+                Connection::open(leader.address()).ok()?.produce(topic, 0, batch.clone());
             response.ok().filter(|found| found.error_code == 0).map(|found| found.base_offset)
         })
     }
