@@ -844,7 +844,7 @@ impl<D: Disk> Log<D> {
         self.shared.reset(offset);
         self.damage.clear();
         self.checkpoint.set_high_watermark(None);
-        self.producers = ProducerStates::default();
+        self.producers = ProducerStates::starting_at(offset.0);
         self.unsynced.drop_pending_from(0);
         self.shared.set_segments(&[]);
         self.forget(&segments);
@@ -853,8 +853,18 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Gives an empty log without producers the result of [`LogReader::producers_at`] on another replica.
-    /// Does nothing for other logs, or for the state at another offset. Durable on return.
+    /// Whether the log may not know the producers of batches before its start, because it has no
+    /// snapshot of them.
+    #[must_use]
+    pub fn lacks_producers(&self) -> bool {
+        self.producers.lacks_earlier()
+    }
+
+    /// Takes the result of [`LogReader::producers_at`] on another replica, if this log is empty and has no
+    /// producers, or [lacks some](Self::lacks_producers). Ignores the state at another offset than the log end.
+    ///
+    /// For an empty log, the producers are durable on return. Another log stores them with its next
+    /// checkpoint, and lacks them again after an earlier crash or a truncation.
     ///
     /// # Errors
     /// [`TruncateError::DiskFull`], [`TruncateError::DirectoryFailed`].
@@ -864,11 +874,15 @@ impl<D: Disk> Log<D> {
         now: TimestampMs,
     ) -> Result<(), TruncateError> {
         let (tp, offset) = (self.partition(), self.log_end());
-        if self.log_start() < offset || self.producers.len() > 0 {
+        let decoded = ProducerStates::decode_snapshot(state, Some(tp), offset.0);
+        let Ok((producers, _)) = decoded else { return Ok(()) };
+        if self.log_start() < offset || self.producers.len() > 0 || producers.len() == 0 {
+            if self.lacks_producers() {
+                self.producers.adopt(producers);
+                self.publish_producers();
+            }
             return Ok(());
         }
-        let decoded = ProducerStates::decode_snapshot(state, Some(tp), offset.0).ok();
-        let Some((producers, _)) = decoded.filter(|(it, _)| it.len() > 0) else { return Ok(()) };
         // Leaves one segment, and no snapshot that a start could prefer.
         self.reset_to(offset, now)?;
         let (context, segments) = (self.files.context(), self.segments());
@@ -1048,9 +1062,14 @@ impl<D: Disk> Log<D> {
             }
         }
         self.producers = self.files.read_producers(&self.shared, self.log_end().0, now)?;
+        self.publish_producers();
+        Ok(())
+    }
+
+    /// Passes replaced producer states on to readers and to the next checkpoint.
+    fn publish_producers(&mut self) {
         self.producers.on_high_watermark(Offset(self.checkpoint.high_watermark().unwrap_or(0)));
         self.active.segment().set_transactions(self.producers.segment_transactions());
         self.checkpoint.note_changed();
-        Ok(())
     }
 }

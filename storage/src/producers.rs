@@ -38,6 +38,8 @@ pub(crate) use transactions::{SegmentTransactions, marker_in};
 pub const BATCHES_RETAINED: usize = 5;
 
 const NO_EPOCH: i16 = -1;
+/// The complete end of states that lack the producers of deleted batches.
+const START_UNKNOWN: i64 = -1;
 /// A state with more producers than this is stored in a snapshot file instead of the checkpoint.
 const INLINE_PRODUCERS_MAX: usize = 16;
 /// The same limit for aborted transactions.
@@ -152,7 +154,8 @@ pub(crate) struct ProducerStates {
     producers: BTreeMap<i64, ProducerEntry>,
     /// Invariant: `producers` contains the producer of every batch from offset 0 up to this one. It
     /// advances only with a batch that starts here. So it stays behind the log end for ever once a
-    /// producer was removed, or a batch was never applied, for whatever reason.
+    /// producer was removed, or a batch was never applied, for whatever reason. It is
+    /// [`START_UNKNOWN`] if the states began after offset 0 without a snapshot.
     complete_end: i64,
     unstable: UnstableTransactions,
     /// `aborted` contains all markers from this offset on.
@@ -165,6 +168,23 @@ pub(crate) struct ProducerStates {
 }
 
 impl ProducerStates {
+    /// The states of a log that begins at this offset, and has no snapshot there.
+    pub(crate) fn starting_at(offset: i64) -> Self {
+        Self { complete_end: if offset > 0 { START_UNKNOWN } else { 0 }, ..Self::default() }
+    }
+
+    /// Whether [`Self::adopt`] may add producers. Unreadable batches must be repaired first.
+    pub(crate) fn lacks_earlier(&self) -> bool {
+        self.complete_end == START_UNKNOWN && self.unknown.is_none()
+    }
+
+    /// Takes the producers that another replica has at the same offset.
+    pub(crate) fn adopt(&mut self, other: Self) {
+        self.producers.extend(other.producers);
+        self.unstable = encoding::unstable_transactions(&self.producers);
+        self.complete_end = 0;
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.producers.len()
     }
@@ -305,10 +325,10 @@ impl ProducerStates {
     pub(crate) fn note_gap(&mut self, gap: Range<i64>, first_open: Option<i64>, log_start: i64) {
         if gap.end <= log_start {
             // Like a replica that has copied the log from its start.
-            *self = Self::default();
+            *self = Self::starting_at(gap.end);
             return;
         }
-        self.complete_end = 0;
+        self.complete_end = self.complete_end.min(0);
         let (gap_start, gap_end) = (gap.start, gap.end);
         let first_offset = first_open.map_or(gap_start, |first| first.min(gap_start));
         let new = UnknownTransactions { first_offset, gap_start, gap_end, end_offset: gap_end };
@@ -452,7 +472,7 @@ impl ProducerStates {
                 || now_ms.saturating_sub(entry.last_write_ms) < expiration_ms
         });
         if self.producers.len() < count {
-            self.complete_end = 0;
+            self.complete_end = self.complete_end.min(0);
         }
         self.bound(producers_max);
     }
@@ -484,7 +504,7 @@ impl ProducerStates {
         for (_, producer) in by_age.into_iter().take(surplus) {
             self.producers.remove(&producer);
         }
-        self.complete_end = 0;
+        self.complete_end = self.complete_end.min(0);
     }
 
     /// See [`UnstableTransactions::first_offset`].

@@ -56,7 +56,7 @@ impl<D: Disk> LogParts<D> {
             lost_end: None,
             epochs: EpochCache::default(),
             epochs_saved: LeaderEpoch(-1),
-            producers: ProducerStates::default(),
+            producers: ProducerStates::starting_at(base_offset),
             is_checkpointed: false,
             rolled: Vec::new(),
             high_watermark: None,

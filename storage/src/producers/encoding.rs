@@ -140,7 +140,9 @@ fn decode_aborted(reader: &mut FieldReader<'_>) -> Result<Vec<AbortedTransaction
 
 /// The open transactions, and the completed ones whose markers may not be committed. Those of one
 /// producer count as one, which its last marker has ended.
-fn unstable_transactions(producers: &BTreeMap<i64, ProducerEntry>) -> UnstableTransactions {
+pub(super) fn unstable_transactions(
+    producers: &BTreeMap<i64, ProducerEntry>,
+) -> UnstableTransactions {
     let mut unstable = UnstableTransactions::default();
     let open = producers.values().map(|entry| entry.open_transaction);
     open.filter(|first_offset| *first_offset >= 0).for_each(|first| unstable.begin(first));

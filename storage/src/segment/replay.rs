@@ -36,8 +36,9 @@ impl Replay {
         now_ms: i64,
     ) -> Self {
         let from = snapshot.as_ref().map(|snapshot| snapshot.offset);
-        let mut producers = snapshot.map(|snapshot| snapshot.producers).unwrap_or_default();
         let first = segments.clone().next().map_or(offsets.start, |it| offsets.start.min(it.0));
+        let mut producers =
+            snapshot.map_or_else(|| ProducerStates::starting_at(first), |it| it.producers);
         if let Some(from) = from.filter(|from| *from < offsets.end) {
             producers.forget_compacted_transactions(from, segments);
         }

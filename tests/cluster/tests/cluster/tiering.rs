@@ -17,12 +17,14 @@ use varve_protocol::messages::fetch::{FetchPartition, FetchTopic, PartitionData}
 use varve_protocol::messages::offset_for_leader_epoch::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use varve_protocol::messages::{FetchRequest, OffsetForLeaderEpochRequest};
+use varve_protocol::messages::produce::{PartitionProduceData, TopicProduceData};
+use varve_protocol::messages::{FetchRequest, OffsetForLeaderEpochRequest, ProduceRequest};
 use varve_protocol::records::{
     BatchBuilder, BatchHeader, Batches, Compression, NewRecord, patch_base_offset_and_epoch,
 };
 use varve_protocol::vocabulary::{
-    LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
+    LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TimestampMs, TopicId,
+    TopicIdPartition,
 };
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::spawn::executor;
@@ -301,6 +303,53 @@ fn a_new_replica_skips_the_uploaded_records_while_the_bucket_is_away() {
         assert_eq!(response.topics[0].partitions[0].end_offset, 20);
         assert_eq!(it.read().await, numbers(0..45));
     });
+}
+
+/// Regression: the replica had repaired only its records, and stored the retry of an uploaded batch again.
+#[test]
+fn a_replica_that_has_lost_its_snapshots_learns_the_producers_again() {
+    for lost in [".snapshot", ""] {
+        check(&[("min.insync.replicas", "1")], async |it| {
+            let mut batch = BatchBuilder::new(Compression::None);
+            batch.set_producer(ProducerId(1 << 30), ProducerEpoch(0), 0);
+            let timestamp = TimestampMs(it.cluster.wall_ms());
+            batch.push(NewRecord { timestamp, value: Some(b"0"), ..Default::default() }).unwrap();
+            let partition_data =
+                vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
+            let topic_data = vec![TopicProduceData {
+                name: TOPIC.to_owned(),
+                partition_data,
+                ..Default::default()
+            }];
+            let request =
+                ProduceRequest { acks: -1, timeout_ms: 1_000, topic_data, ..Default::default() };
+            let append = async || {
+                let mut stream = it.cluster.dial(it.leader()).await.unwrap();
+                let mut response = call(&mut stream, 9, &request).await.unwrap();
+                let result = response.responses.remove(0).partition_responses.remove(0);
+                (result.error_code, result.base_offset)
+            };
+            assert_eq!(append().await, (0, 0));
+            it.until_remote().await;
+            it.cluster.bucket().set_faults(DOWN);
+            it.send(1..10).await;
+            sleep(2 * SECOND).await;
+
+            let damaged =
+                it.cluster.in_sync(TOPIC, 0).into_iter().find(|id| *id != it.leader()).unwrap();
+            it.cluster.crash(damaged);
+            let disk = it.cluster.disk(damaged);
+            let is_lost = |path: &String| match path.starts_with("p/") {
+                true => path.ends_with(lost) && !path.contains("partition.state"),
+                false => !lost.is_empty() && path.contains("/checkpoint"),
+            };
+            disk.files().into_iter().filter(is_lost).for_each(|path| disk.lose_file(&path));
+            it.cluster.restart(damaged);
+            sleep(5 * SECOND).await;
+            it.move_to(&[damaged.0]).await;
+            assert_eq!(append().await, (0, 0), "without the files *{lost}");
+        });
+    }
 }
 
 /// K-15241.
