@@ -251,6 +251,18 @@ impl TestCluster {
         self.inner.replace_disk(self.index(broker), |_, seed| SimDisk::new(seed));
     }
 
+    /// Gives a broker that does not run the files of an earlier copy of its disk.
+    pub fn restore_disk(&self, broker: BrokerId, backup: &SimDisk) {
+        self.inner.replace_disk(self.index(broker), |disk, _| disk.restored_from(backup));
+    }
+
+    /// The machines and their network, for further faults. Broker 1 has machine 0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn simulation(&self) -> &Simulation {
+        &self.inner.simulation
+    }
+
     /// Changes `cluster.voters` for all later starts.
     pub fn set_voters(&self, voters: Vec<BrokerId>) {
         self.inner.state.lock().voters = voters;
@@ -469,6 +481,12 @@ impl Inner {
                 let mut state = inner.state.lock();
                 state.step_count += 1;
                 match step.exit {
+                    // The power has failed at a sync.
+                    None | Some(Exit::NotStarted(_) | Exit::Failed)
+                        if state.disks[step.machine].is_off() =>
+                    {
+                        inner.simulation.cut_power(step.machine);
+                    }
                     None => {}
                     Some(Exit::Stopped) => inner.simulation.kill(step.machine),
                     Some(Exit::NotStarted(_) | Exit::Failed)

@@ -189,7 +189,7 @@ pub enum Fault {
     BackToBack,
 }
 
-const FAULTS: [Fault; 21] = [
+pub(crate) const FAULTS: [Fault; 21] = [
     Fault::Kill,
     Fault::Shutdown,
     Fault::PowerCut,

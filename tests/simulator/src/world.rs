@@ -20,6 +20,7 @@ mod frame_order;
 mod groups;
 mod link;
 mod logs;
+mod outages;
 mod step;
 mod tiering;
 mod upgrades;

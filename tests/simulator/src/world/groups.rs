@@ -16,13 +16,15 @@ use varve_server::lifecycle::Setup;
 use varve_test::TestCluster;
 use varve_test::simulation::Random;
 
-use super::link::{NO_FAULT, Run, SECOND, inject_fault};
+use super::link::{NO_FAULT, Run, SECOND};
+use super::outages::Outages;
 use crate::invariants::{CheckResult, violated};
 
 const FAULTS: u64 = 6;
 const CONVERGENCE_S_MAX: u64 = 90;
 
-pub(super) fn configure(config: &mut BrokerConfig, _: &mut Setup) {
+pub(super) fn configure(config: &mut BrokerConfig, setup: &mut Setup) {
+    setup.reserve_bytes = 64 << 10;
     config.groups.offsets_partitions = 2;
 }
 
@@ -50,6 +52,7 @@ pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResu
     run.configure(ConfigResource::Cluster, &[("log.cleaner.backoff.ms", "500")]).await;
     let group = members::start(&run, consumed, random).await;
     let queue = queue::start(&run, shared, random).await;
+    let mut outages = Outages::new(cluster, random);
     for _ in 0..FAULTS {
         sleep(Duration::from_millis(200 + random.below(2_000))).await;
         let roles = [
@@ -58,7 +61,7 @@ pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResu
             cluster.leader_of(queue::TOPIC, 0),
             cluster.controller(),
         ];
-        inject_fault(cluster, &roles, random).await;
+        outages.inject(&roles).await?;
         run.result()?;
     }
     run.end_faults();

@@ -1,4 +1,4 @@
-//! The connections of raw clients, the run that they report to, and the faults of its brokers.
+//! The connections of raw clients, and the run that they report to.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,42 +121,4 @@ impl Link {
         self.open = Some(open);
         Some(response)
     }
-}
-
-/// Lets one of the brokers in `roles` fail for a while, and repairs it.
-pub(super) async fn inject_fault(
-    cluster: &TestCluster,
-    roles: &[Option<BrokerId>],
-    random: &mut Random,
-) {
-    let all = cluster.brokers();
-
-    let broker = roles[random.index(roles.len())].unwrap_or(all[0]);
-    let lasting = Duration::from_millis(random.below(4_000));
-    match random.below(10) {
-        0 | 1 => cluster.crash(broker),
-        2 => cluster.power_cut(broker),
-        3 | 4 => cluster.stop(broker),
-        5 => cluster.partition(&[broker], &all),
-        6 => cluster.isolate(broker),
-        7 => {
-            cluster.delay_syncs(broker, Duration::from_millis(random.below(400)), lasting);
-            sleep(lasting).await;
-            all.iter().for_each(|broker| cluster.power_cut(*broker));
-        }
-        8 => cluster.delay_links(broker, Duration::from_millis(random.below(1_500)), lasting),
-        _ if cluster.settled().await.is_ok() => {
-            cluster.crash(broker);
-            cluster.erase_disk(broker);
-            cluster.restart(broker);
-            // The promise covers one lost disk at a time.
-            sleep(5 * SECOND).await;
-            while cluster.settled().await.is_err() {}
-        }
-        _ => {}
-    }
-    sleep(lasting).await;
-    cluster.resume(broker);
-    cluster.heal();
-    all.iter().for_each(|broker| cluster.restart(*broker));
 }

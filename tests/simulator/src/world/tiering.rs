@@ -15,16 +15,19 @@ use varve_test::simulation::Random;
 use varve_test::{BucketFaults, TestCluster};
 
 use self::bucket::Inspector;
-use self::records::Ledger;
+use self::records::{Ledger, give_up_corrupt_records};
 use self::restore::{Commits, History};
 use self::table::Table;
 pub(super) use self::topics::configure;
 use self::topics::{BOUNDED, GONE, HEALTHY, KEPT, RETENTION_BYTES, SINGLE, TABLE, UNCLEAN};
-use super::link::{Link, NO_FAULT, Run, SECOND, inject_fault};
+use super::link::{Link, NO_FAULT, Run, SECOND};
+use super::outages::Outages;
 use crate::invariants::{CheckResult, violated};
 use crate::spawn;
 
 const FAULTS: u64 = 5;
+/// After this time without faults, the run removes what no broker can repair.
+const SETTLING_S: u64 = 20;
 const CONVERGENCE_S_MAX: u64 = 120;
 
 pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResult {
@@ -41,6 +44,7 @@ pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResu
     spawn::task(operate(Link::new(&run, random), ledger.clone()));
     let table = Table::start(&run, random);
     let commits = Commits::start(Link::new(&run, random), ledger.clone());
+    let mut outages = Outages::new(cluster, random);
     for _ in 0..FAULTS {
         sleep(Duration::from_millis(200 + random.below(2_000))).await;
         let one_in = [None, None, Some(1), Some(4), Some(20)][random.index(5)];
@@ -48,19 +52,27 @@ pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResu
         cluster.bucket().set_faults(BucketFaults { one_in, only_for, ..HEALTHY });
         let leaders =
             [KEPT, KEPT, BOUNDED, SINGLE, UNCLEAN, TABLE].map(|topic| cluster.leader_of(topic, 0));
-        inject_fault(cluster, &[&leaders[..], &[cluster.controller()]].concat(), random).await;
+        outages.inject(&[&leaders[..], &[cluster.controller()]].concat()).await?;
         inspector.check(&run).await;
         run.result()?;
     }
     cluster.bucket().set_faults(HEALTHY);
     if random.one_in(3) {
-        return restore::run(&run, &History { ledger, table, commits }, random.one_in(2), random)
-            .await;
+        let history =
+            History { ledger, table, commits, has_damaged_files: outages.has_damaged_files };
+        return restore::run(&run, &history, random.one_in(2), random).await;
     }
     run.end_faults();
-    let mut why_not_converged = None;
+    let (mut why_not_converged, mut link) = (None, Link::new(&run, random));
     for second in 0..CONVERGENCE_S_MAX {
         sleep(SECOND).await;
+        // A marker with a timestamp in the future delays local retention.
+        if second == SETTLING_S {
+            outages.let_time_pass();
+        }
+        if second >= SETTLING_S && outages.has_damaged_files {
+            give_up_corrupt_records(&mut link, &admin).await;
+        }
         // A request of the operator that has timed out can still be applied after its last one.
         if second == CONVERGENCE_S_MAX / 2 {
             let bounded = ConfigResource::Topic(BOUNDED.to_owned());
@@ -75,7 +87,7 @@ pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResu
         if why_not_converged.is_none() {
             inspector.check(&run).await;
             table.check_copies(&run);
-            ledger.check_outcomes(Link::new(&run, random)).await;
+            ledger.check_outcomes(link).await;
             return run.result();
         }
     }

@@ -9,7 +9,7 @@
 //!                       └────┘ more damage
 //! ```
 
-mod files;
+pub(crate) mod files;
 mod injection;
 mod last_copies;
 mod loss;
@@ -38,7 +38,7 @@ pub(crate) struct Damages {
 
 /// The damage of one disk.
 #[derive(Debug, Default)]
-struct Damage {
+pub(crate) struct Damage {
     /// The run of the process at the last damage. Most files are read only at a start.
     run: u64,
     /// Until this time, the page cache may hide the damage.
@@ -53,6 +53,13 @@ struct Damage {
     is_recognisable: bool,
     /// An operator has marked the disk as restored.
     is_marked: bool,
+}
+
+impl Damage {
+    /// Whether only another broker can show that records or metadata are missing.
+    pub(crate) fn may_leave_no_trace(&self) -> bool {
+        self.may_hide_records || self.outdated_quorum_copies >= 2
+    }
 }
 
 #[derive(Debug)]

@@ -230,6 +230,24 @@ impl State {
     }
 }
 
+/// Does what the documentation advises if the only copy of records is corrupt.
+pub(super) async fn give_up_corrupt_records(link: &mut Link, admin: &Admin) {
+    let image = link.run.cluster.newest_image().unwrap_or_default();
+    let Some(mut from) =
+        image.topic(SINGLE).and_then(|it| Some(it.partitions.first()?.remote.end.0))
+    else {
+        return;
+    };
+    link.open = None;
+    while let Some(data) = fetch(link, (SINGLE, 0), from, true).await {
+        if data.error_code == ErrorCode::CorruptMessage.code() {
+            drop(admin.delete_records(&[(TopicPartition::new(SINGLE, 0), -1)]).await);
+        }
+        let Some(last) = decode(&link.run, &data, from).pop() else { return };
+        from = last.offset + 1;
+    }
+}
+
 async fn offset(admin: &Admin, topic: &str, partition: i32, wanted: OffsetSpec) -> Option<i64> {
     let wanted = [(TopicPartition::new(topic, partition), wanted)];
     let listed = admin.list_offsets(&wanted, IsolationLevel::ReadUncommitted).await.ok()?;

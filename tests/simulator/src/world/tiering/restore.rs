@@ -21,12 +21,13 @@ use varve_test::simulation::Random;
 use varve_test::{BucketFaults, TestCluster};
 
 use super::bucket::Inspector;
-use super::records::Ledger;
+use super::records::{Ledger, give_up_corrupt_records};
 use super::table::{Rows, Table};
 use super::topics::{BOUNDED, HEALTHY, KEPT, TABLE, configure};
 use crate::invariants::{CheckResult, Violation};
 use crate::spawn;
 use crate::world::link::{Link, Run, SECOND};
+use crate::world::outages::Outages;
 
 const GROUP: &str = "readers";
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -61,11 +62,12 @@ impl Commits {
     }
 }
 
-/// What the clients of the former cluster have seen.
+/// What has happened in the former cluster.
 pub(super) struct History {
     pub(super) ledger: Ledger,
     pub(super) table: Table,
     pub(super) commits: Commits,
+    pub(super) has_damaged_files: bool,
 }
 
 /// The clients of `old` are still running, and so is that cluster unless it `is_destroyed` after a backup.
@@ -79,10 +81,13 @@ pub(super) async fn run(
     let committed = history.commits.last_confirmed();
     let mut bucket = old.cluster.bucket().clone();
     if is_destroyed {
-        let admin = old.cluster.client().await.admin();
+        let (admin, mut link) = (old.cluster.client().await.admin(), Link::new(old, random));
         within("a backup is written", async {
             while admin.back_up(10 * SECOND).await.is_err() {
-                sleep(SECOND).await
+                sleep(SECOND).await;
+                if history.has_damaged_files {
+                    give_up_corrupt_records(&mut link, &admin).await;
+                }
             }
         })
         .await?;
@@ -103,8 +108,8 @@ pub(super) async fn run(
         .set_faults(BucketFaults { one_in: [None, Some(8), Some(30)][random.index(3)], ..HEALTHY });
     let mut faults = random.fork();
     let restoring = within("a restore ends", restore(&new, !is_destroyed, random));
-    let (backup, ()) = tokio::join!(restoring, crash_brokers(&new.cluster, &mut faults));
-    let backup = backup?;
+    let (backup, repaired) = tokio::join!(restoring, inject_faults(&new.cluster, &mut faults));
+    let backup = repaired.and(backup)?;
     bucket.set_faults(HEALTHY);
     old.end_faults();
     within("the clients end", async {
@@ -192,19 +197,14 @@ async fn restore(new: &Run, takes_any: bool, random: &mut Random) -> BackupDescr
     }
 }
 
-async fn crash_brokers(cluster: &TestCluster, random: &mut Random) {
+async fn inject_faults(cluster: &TestCluster, random: &mut Random) -> CheckResult {
+    let mut outages = Outages::new(cluster, random);
     for _ in 0..random.below(4) {
         sleep(Duration::from_millis(random.below(2_000))).await;
-        let broker = cluster.brokers()[random.index(cluster.brokers().len())];
-        let broker = cluster.leader_of(TABLE, 0).filter(|_| random.one_in(2)).unwrap_or(broker);
-        if random.one_in(2) {
-            cluster.crash(broker)
-        } else {
-            cluster.power_cut(broker)
-        }
-        sleep(Duration::from_millis(random.below(3_000))).await;
-        cluster.restart(broker);
+        let any = cluster.brokers()[random.index(cluster.brokers().len())];
+        outages.inject(&[cluster.leader_of(TABLE, 0), cluster.controller(), Some(any)]).await?;
     }
+    Ok(())
 }
 
 async fn append(client: &Client, topic: &'static str, partition: i32) -> i64 {

@@ -43,5 +43,6 @@ pub(super) const HEALTHY: BucketFaults = BucketFaults {
 pub(in crate::world) fn configure(config: &mut BrokerConfig, setup: &mut Setup) {
     config.remote_storage_url = Some("s3://simulated".to_owned());
     config.transactions.state_partitions = 1;
+    setup.reserve_bytes = 64 << 10;
     (setup.tier, setup.storage.checkpoint_interval_ms) = (LIMITS, 1_000);
 }

@@ -2,11 +2,11 @@
 
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::TopicIdPartition;
-use varve_storage::DiskFault;
+use varve_storage::{Disk, DiskFault, SimDisk, mark_restored};
+use varve_test::simulation::Random;
 
 use super::Damage;
 use crate::coverage::Branch;
-use crate::world::World;
 
 const SECTOR_BYTES: u64 = 512;
 /// The position of the first batch in a segment.
@@ -42,14 +42,28 @@ const FAULTS: [Branch; 9] = [
     Branch::MissingDirectory,
 ];
 
-impl World {
-    pub(super) fn damage_file(&mut self, index: usize, damage: &mut Damage) {
-        // Not every fault is possible in every file.
-        let _ = (0..ATTEMPTS_MAX).any(|_| self.try_to_damage_file(index, damage));
+/// A disk whose files get damage.
+pub(crate) struct Files<'a> {
+    disk: SimDisk,
+    /// Whether a broker runs, so that the page cache can hide damage.
+    is_in_use: bool,
+    random: &'a mut Random,
+    /// The kind of file, the fault and the details of each damage so far.
+    pub(crate) notes: Vec<(Branch, Branch, String)>,
+}
+
+impl<'a> Files<'a> {
+    pub(crate) fn new(disk: SimDisk, is_in_use: bool, random: &'a mut Random) -> Self {
+        Self { disk, is_in_use, random, notes: Vec::new() }
     }
 
-    fn try_to_damage_file(&mut self, index: usize, damage: &mut Damage) -> bool {
-        let files = self.machines[index].disk.files();
+    pub(crate) fn damage_file(&mut self, damage: &mut Damage) {
+        // Not every fault is possible in every file.
+        let _ = (0..ATTEMPTS_MAX).any(|_| self.try_to_damage_file(damage));
+    }
+
+    fn try_to_damage_file(&mut self, damage: &mut Damage) -> bool {
+        let files = self.disk.files();
         let exists = |kind: &Branch| files.iter().any(|path| kind_of(path) == *kind);
         let kinds: Vec<_> = KINDS.into_iter().filter(exists).collect();
         if kinds.is_empty() {
@@ -64,8 +78,8 @@ impl World {
         }
         // A misdirected write comes from a similar file, so that it looks as valid as possible.
         let source = of_kind[self.random.index(of_kind.len())];
-        let Some(detail) = self.apply(index, fault, path, source) else { return false };
-        self.note_damage(index, kind, fault, path, &detail);
+        let Some(detail) = self.apply(fault, path, source) else { return false };
+        self.note_damage(kind, fault, path, &detail);
         // These faults can leave a file as it was before its last write. No broker can tell that
         // from a crash before the write.
         let may_undo_write = matches!(
@@ -87,15 +101,15 @@ impl World {
     }
 
     /// Returns the details for the trace, or `None` if the file has no synced data to damage.
-    fn apply(&mut self, index: usize, fault: Branch, path: &str, source: &str) -> Option<String> {
-        let disk = self.machines[index].disk.clone();
+    fn apply(&mut self, fault: Branch, path: &str, source: &str) -> Option<String> {
+        let disk = self.disk.clone();
         if let Branch::MissingFile | Branch::MissingDirectory = fault {
             let directory = path.rsplit_once('/').filter(|_| fault == Branch::MissingDirectory);
             disk.lose_file(directory.map_or(path, |(directory, _)| directory));
             return Some(String::new());
         }
         if fault == Branch::FlippedBit && path.ends_with(".log") && self.random.one_in(2) {
-            return self.flip_unchecked_bit(index, path, 3);
+            return self.flip_unchecked_bit(path, 3);
         }
         // Damage to the last write is the hardest to tell from a crash.
         let last_write = disk.last_write(path);
@@ -107,7 +121,7 @@ impl World {
             Branch::TornWrite => self.pick(sectors.get(1..)?)?,
             _ => self.pick(&sectors)?,
         };
-        let is_seen = self.machines[index].broker.is_none() || self.random.one_in(2);
+        let is_seen = !self.is_in_use || self.random.one_in(2);
         let bytes = disk.synced_bytes(path);
         let start = usize::try_from(sector * SECTOR_BYTES).expect("files are small");
         let content = bytes.get(start..)?.iter().take(SECTOR_BYTES as usize);
@@ -140,38 +154,34 @@ impl World {
         Some(format!("sector {sector} at {at}, seen: {is_seen}"))
     }
 
-    pub(super) fn lose_log(&mut self, index: usize, tp: TopicIdPartition) {
+    pub(super) fn lose_log(&mut self, tp: TopicIdPartition) {
         let directory = format!("p/{:032x}-{}", tp.topic_id.0, tp.partition.0);
-        self.machines[index].disk.lose_file(&directory);
-        self.note_damage(index, Branch::DamagedSegment, Branch::MissingDirectory, &directory, "");
+        self.disk.lose_file(&directory);
+        self.note_damage(Branch::DamagedSegment, Branch::MissingDirectory, &directory, "");
     }
 
     /// Flips a bit in the last batch of every log, where no later batch can contradict it.
-    pub(super) fn damage_log_ends(&mut self, index: usize) {
-        let mut segments = self.machines[index].disk.files();
+    pub(crate) fn damage_log_ends(&mut self) {
+        let mut segments = self.disk.files();
         segments.retain(|path| kind_of(path) == Branch::DamagedSegment);
         segments.sort();
         let directory =
             |path: &str| path.rsplit_once('/').map(|(directory, _)| directory.to_owned());
         for log in segments.chunk_by(|one, next| directory(one) == directory(next)) {
             let Some(path) = log.last() else { continue };
-            let Some(detail) = self.flip_unchecked_bit(index, path, 1) else { continue };
-            self.note_damage(index, Branch::DamagedSegment, Branch::FlippedBit, path, &detail);
+            let Some(detail) = self.flip_unchecked_bit(path, 1) else { continue };
+            self.note_damage(Branch::DamagedSegment, Branch::FlippedBit, path, &detail);
         }
     }
 
-    fn note_damage(&mut self, index: usize, kind: Branch, fault: Branch, path: &str, detail: &str) {
-        self.coverage.hit(kind);
-        self.coverage.hit(fault);
-        self.trace.note(&[kind as u64, fault as u64]);
-        self.trace
-            .line(self.now_us, format_args!("DAMAGE {}: {fault:?} {path} {detail}", index + 1));
+    fn note_damage(&mut self, kind: Branch, fault: Branch, path: &str, detail: &str) {
+        self.notes.push((kind, fault, format!("{fault:?} {path} {detail}")));
     }
 
     /// Flips a bit in the base offset or the leader epoch of one of the `last` batches of a segment.
     /// The CRC of a batch does not cover them.
-    fn flip_unchecked_bit(&mut self, index: usize, path: &str, last: usize) -> Option<String> {
-        let disk = self.machines[index].disk.clone();
+    fn flip_unchecked_bit(&mut self, path: &str, last: usize) -> Option<String> {
+        let disk = self.disk.clone();
         let (bytes, mut starts, mut start) = (disk.synced_bytes(path), Vec::new(), FIRST_BATCH);
         while let Some(header) = bytes.get(start..).and_then(|it| BatchHeader::parse(it).ok()) {
             starts.push(start as u64);
@@ -181,7 +191,7 @@ impl World {
         let position = batch + self.pick(&[5, 7, 14, 15])?;
         let (sector, bit) = (position / SECTOR_BYTES, position % SECTOR_BYTES * 8);
         let fault = DiskFault::FlippedBit { sector, bit: bit + self.random.below(8) };
-        let is_seen = self.machines[index].broker.is_none() || self.random.one_in(2);
+        let is_seen = !self.is_in_use || self.random.one_in(2);
         disk.inject_fault(path, fault, is_seen);
         Some(format!("at {position}, in the header at {batch}, seen: {is_seen}"))
     }
@@ -189,6 +199,13 @@ impl World {
     fn pick(&mut self, sectors: &[u64]) -> Option<u64> {
         (!sectors.is_empty()).then(|| sectors[self.random.index(sectors.len())])
     }
+}
+
+/// Marks a backup, as an operator does who restores it.
+pub(crate) fn mark(backup: &SimDisk) {
+    let entries = backup.list("").unwrap_or_default().into_iter();
+    let shard_count = entries.filter(|entry| entry.name.starts_with("shard-")).count().max(1);
+    mark_restored(backup, shard_count as u32, "metadata").expect("a backup has no faults");
 }
 
 /// The kind of a file, by the names in FORMAT.md.

@@ -1,7 +1,8 @@
 //! Chooses the disk, the moment and the other faults, and replaces whole disks.
 
-use varve_storage::{Disk, SimDisk, mark_restored};
+use varve_storage::SimDisk;
 
+use super::files::{Files, mark};
 use super::{Backup, Damage};
 use crate::coverage::Branch;
 use crate::world::{Event, FaultStep, World, index_of};
@@ -117,7 +118,9 @@ impl World {
         [one, other, late].into_iter().for_each(|index| self.crash(index));
         self.machines[late].down_until_us = self.now_us + self.random.skewed(8_000_000);
         for index in [one, other] {
-            self.damage_disk(index, |world, index, _| world.lose_log(index, tp));
+            self.damage_disk(index, |world, index, _| {
+                world.damage_files(index, |it| it.lose_log(tp))
+            });
         }
         true
     }
@@ -126,9 +129,22 @@ impl World {
         match self.random.index(12) {
             0 => self.replace_disk(index, damage),
             1..4 => self.restore_backup(index, damage),
-            4..6 => (0..4).for_each(|_| self.damage_file(index, damage)),
-            6 => self.damage_log_ends(index),
-            _ => self.damage_file(index, damage),
+            4..6 => self.damage_files(index, |it| (0..4).for_each(|_| it.damage_file(damage))),
+            6 => self.damage_files(index, |it| it.damage_log_ends()),
+            _ => self.damage_files(index, |it| it.damage_file(damage)),
+        }
+    }
+
+    fn damage_files(&mut self, index: usize, apply: impl FnOnce(&mut Files<'_>)) {
+        let machine = &self.machines[index];
+        let mut files =
+            Files::new(machine.disk.clone(), machine.broker.is_some(), &mut self.random);
+        apply(&mut files);
+        for (kind, fault, details) in files.notes {
+            self.coverage.hit(kind);
+            self.coverage.hit(fault);
+            self.trace.note(&[kind as u64, fault as u64]);
+            self.trace.line(self.now_us, format_args!("DAMAGE {}: {details}", index + 1));
         }
     }
 
@@ -206,10 +222,7 @@ impl World {
         let (disk, run) = (backup.disk.copy(), backup.run);
         let is_marked = self.random.one_in(2);
         if is_marked {
-            let shards = disk.list("").unwrap_or_default().into_iter();
-            let shard_count =
-                shards.filter(|entry| entry.name.starts_with("shard-")).count().max(1);
-            mark_restored(&disk, shard_count as u32, "metadata").expect("a backup has no faults");
+            mark(&disk);
         }
         self.coverage.hit(if is_marked { Branch::MarkedCopy } else { Branch::UnmarkedCopy });
         self.restore(index, &disk);
