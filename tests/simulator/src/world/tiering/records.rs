@@ -274,6 +274,13 @@ async fn check_searches(
     {
         let expected = all.iter().find(|it| it.timestamp >= timestamp).map_or(-1, |it| it.offset);
         let found = offset(admin, topic, partition, wanted).await;
+        // Once tiering is turned off, a new leader can start later, because it has deleted more uploaded records.
+        if topic == UNCLEAN
+            && found != Some(expected)
+            && offset(admin, topic, partition, OffsetSpec::Earliest).await > Some(all[0].offset)
+        {
+            return;
+        }
         link.run.check(found == Some(expected), SAME, || {
             format!("{topic}/{partition} {wanted:?}: {found:?}, not {expected}")
         });

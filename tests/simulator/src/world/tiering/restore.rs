@@ -176,8 +176,12 @@ async fn within<T>(invariant: &'static str, task: impl Future<Output = T>) -> Re
 
 /// As an operator who repeats the command. Returns the backup that the cluster has restored.
 async fn restore(new: &Run, takes_any: bool, random: &mut Random) -> BackupDescription {
-    let mut plans = BTreeMap::new();
+    let (mut plans, began) = (BTreeMap::new(), new.cluster.now());
     loop {
+        // One attempt needs dozens of requests in a row, so it must succeed only after the faults.
+        if new.cluster.now() - began > PATIENCE / 2 {
+            new.cluster.bucket().set_faults(HEALTHY);
+        }
         let restored = new.cluster.newest_image().map(|it| it.bucket().restored_from);
         if let Some(plan) = restored.and_then(|number| plans.remove(&number)) {
             return plan;
@@ -193,7 +197,9 @@ async fn restore(new: &Run, takes_any: bool, random: &mut Random) -> BackupDescr
             continue;
         };
         plans.insert(plan.number, plan.clone());
-        let _ = admin.restore(&plan, false).await;
+        if let Err(error) = admin.restore(&plan, false).await {
+            tracing::warn!(%error, "failed to restore");
+        }
     }
 }
 
