@@ -23,19 +23,23 @@ pub(crate) async fn search(
     has_lease: bool,
 ) -> Result<Option<TimestampOffset>, ErrorCode> {
     // The local log comes first: what it deletes in the meantime is in the pointer that is read later.
-    let local = search_local(remote, handle, wanted, upper).await?;
+    let local = search_local(remote, handle, wanted, upper).await;
     let at = handle.remote();
-    if local.is_some_and(|it| it.offset < at.log.log_start) {
+    if local.is_ok_and(|it| it.is_some_and(|it| it.offset < at.log.log_start)) {
         // The replica is about to delete this record.
         return Err(ErrorCode::OffsetNotAvailable);
     }
     if !is_only_remote(handle, at.log.log_start) || sabotage::is_on(Sabotage::SearchOnlyLocally) {
-        return Ok(local);
+        return local;
     }
     let found = search_remote(remote, at, wanted, has_lease).await?.filter(|it| it.offset < upper);
-    let is_better = |it: &TimestampOffset| {
-        wanted.is_some() || local.is_none_or(|local| it.timestamp >= local.timestamp)
-    };
+    // The bucket has the earlier records, so unreadable local ones do not matter then.
+    if wanted.is_some() && found.is_some() {
+        return Ok(found);
+    }
+    let local = local?;
+    let is_better =
+        |it: &TimestampOffset| local.is_none_or(|local| it.timestamp >= local.timestamp);
     Ok(found.filter(is_better).or(local))
 }
 

@@ -926,6 +926,32 @@ fn the_only_replica_repairs_corrupt_records_from_the_bucket() {
     });
 }
 
+/// Regression: the repair of a segment waited for records that nobody had, and its uploaded ones stayed unreadable.
+#[test]
+fn uploaded_records_are_readable_if_the_rest_of_their_segment_is_lost() {
+    check(&[("local.retention.ms", "-2"), ("min.insync.replicas", "1")], async |it| {
+        it.move_to(&[4]).await;
+        it.send(0..10).await;
+        sleep(5 * SECOND).await;
+        it.cluster.bucket().set_faults(DOWN);
+        it.send(10..15).await;
+        sleep(3 * SECOND).await;
+        it.cluster.crash(BrokerId(4));
+        let disk = it.cluster.disk(BrokerId(4));
+        let files = disk.files().into_iter().filter(|it| it.starts_with("p/"));
+        files.for_each(|path| disk.lose_file(&path));
+        it.cluster.bucket().set_faults(BucketFaults::default());
+        it.cluster.restart(BrokerId(4));
+        sleep(10 * SECOND).await;
+        for offset in 0..10 {
+            let data = it.fetch(offset).await;
+            assert_eq!((data.error_code, data.records.is_empty()), (0, false), "at {offset}");
+        }
+        assert_eq!(it.offset(OffsetSpec::Timestamp(0)).await, 0);
+        assert_eq!(it.fetch(10).await.error_code, ErrorCode::CorruptMessage.code());
+    });
+}
+
 /// Regression: a topic that allowed gaps lost records that were unreadable only for a moment.
 #[test]
 fn uploads_skip_no_records_that_become_readable_again() {
