@@ -952,6 +952,32 @@ fn uploaded_records_are_readable_if_the_rest_of_their_segment_is_lost() {
     });
 }
 
+/// Regression: the last stable offset stayed before repaired records, while later ones were still missing.
+#[test]
+fn repaired_records_are_stable_although_later_ones_are_lost() {
+    check(&[("local.retention.ms", "-2"), ("internal.segment.bytes", "1500")], async |it| {
+        it.send(0..10).await;
+        sleep(5 * SECOND).await;
+        it.cluster.bucket().set_faults(DOWN);
+        it.send(10..15).await;
+        sleep(3 * SECOND).await;
+        let replicas = it.cluster.in_sync(TOPIC, 0);
+        for broker in &replicas {
+            it.cluster.crash(*broker);
+            let disk = it.cluster.disk(*broker);
+            let files = disk.files().into_iter().filter(|it| it.starts_with("p/"));
+            files.for_each(|path| disk.lose_file(&path));
+        }
+        it.cluster.bucket().set_faults(BucketFaults::default());
+        replicas.iter().for_each(|broker| it.cluster.restart(*broker));
+        sleep(20 * SECOND).await;
+        for offset in 0..10 {
+            let data = it.fetch(offset).await;
+            assert_eq!((data.error_code, data.records.is_empty()), (0, false), "at {offset}");
+        }
+    });
+}
+
 /// Regression: a topic that allowed gaps lost records that were unreadable only for a moment.
 #[test]
 fn uploads_skip_no_records_that_become_readable_again() {

@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
 use varve_storage::{Corruption, Disk};
 
-use super::ShardCore;
 use super::cleaning::accepts_copies;
 use super::position::fetch_position;
+use super::{ShardCore, first_unstable};
 use crate::shard::command::Effect;
 use crate::shard::replica::{Fetched, ProposedIsr};
 
@@ -72,6 +72,14 @@ impl<D: Disk, A> ShardCore<D, A> {
             sources.retain(|id| *id != self.settings.broker);
             let repair = partition.repair.get_or_insert_default();
             repair.on_tick(&log.wanted_copies(), &sources, now.monotonic);
+            // Each repaired segment can make more records stable.
+            let high_watermark = partition.high_watermark();
+            let unstable = first_unstable(partition, log, high_watermark);
+            if partition.positions().last_stable
+                < unstable.map_or(high_watermark, |it| it.min(high_watermark))
+            {
+                self.on_high_watermark(tp, high_watermark);
+            }
         } else if partition.repair.take().is_some() {
             tracing::warn!(partition = %tp, "repaired corrupt records, or removed their range");
             self.effects.push(Effect::CorruptionRepaired);
