@@ -99,6 +99,19 @@ impl ProducerEntry {
     }
 }
 
+/// The open transactions, and the completed ones whose markers may not be committed. Those of one
+/// producer count as one, which its last marker has ended.
+fn unstable_transactions(producers: &BTreeMap<i64, ProducerEntry>) -> UnstableTransactions {
+    let mut unstable = UnstableTransactions::default();
+    let open = producers.values().map(|entry| entry.open_transaction);
+    open.filter(|first_offset| *first_offset >= 0).for_each(|first| unstable.begin(first));
+    let markers = producers.values().filter_map(|entry| entry.last_marker);
+    let mut markers: Vec<_> = markers.filter(|last| last.first_offset >= 0).collect();
+    markers.sort_unstable_by_key(|last| last.offset);
+    markers.iter().for_each(|last| unstable.complete(last.first_offset, last.offset));
+    unstable
+}
+
 /// Why a producer's batch is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SequenceError {
@@ -181,7 +194,7 @@ impl ProducerStates {
     /// Takes the producers that another replica has at the same offset.
     pub(crate) fn adopt(&mut self, other: Self) {
         self.producers.extend(other.producers);
-        self.unstable = encoding::unstable_transactions(&self.producers);
+        self.unstable = unstable_transactions(&self.producers);
         self.complete_end = 0;
     }
 

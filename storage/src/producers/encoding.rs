@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 
 use varve_protocol::vocabulary::{Offset, ProducerId, TopicIdPartition};
 
-use super::{BATCHES_RETAINED, BatchMetadata, LastMarker, ProducerEntry, ProducerStates};
+use super::{
+    BATCHES_RETAINED, BatchMetadata, LastMarker, ProducerEntry, ProducerStates,
+    unstable_transactions,
+};
 use crate::format::fields::{
     EnvelopeError, FieldError, FieldReader, FieldWriter, open_envelope, seal_envelope,
 };
-use crate::producers::transactions::{AbortedTransaction, UnstableTransactions};
+use crate::producers::transactions::AbortedTransaction;
 
 const MAGIC: [u8; 8] = *b"VRVPRODS";
 const VERSION: u32 = 4;
@@ -136,19 +139,4 @@ fn decode_aborted(reader: &mut FieldReader<'_>) -> Result<Vec<AbortedTransaction
         transactions.push(aborted);
     }
     Ok(transactions)
-}
-
-/// The open transactions, and the completed ones whose markers may not be committed. Those of one
-/// producer count as one, which its last marker has ended.
-pub(super) fn unstable_transactions(
-    producers: &BTreeMap<i64, ProducerEntry>,
-) -> UnstableTransactions {
-    let mut unstable = UnstableTransactions::default();
-    let open = producers.values().map(|entry| entry.open_transaction);
-    open.filter(|first_offset| *first_offset >= 0).for_each(|first| unstable.begin(first));
-    let markers = producers.values().filter_map(|entry| entry.last_marker);
-    let mut markers: Vec<_> = markers.filter(|last| last.first_offset >= 0).collect();
-    markers.sort_unstable_by_key(|last| last.offset);
-    markers.iter().for_each(|last| unstable.complete(last.first_offset, last.offset));
-    unstable
 }

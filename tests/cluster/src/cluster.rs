@@ -256,7 +256,7 @@ impl TestCluster {
         self.inner.replace_disk(self.index(broker), |disk, _| disk.restored_from(backup));
     }
 
-    /// The machines and their network, for further faults. Broker 1 has machine 0.
+    /// The machines and their network, for further faults.
     #[doc(hidden)]
     #[must_use]
     pub fn simulation(&self) -> &Simulation {
@@ -427,7 +427,10 @@ impl TestCluster {
         0..self.inner.racks.len()
     }
 
-    fn index(&self, broker: BrokerId) -> usize {
+    /// The machine of a broker in [`Self::simulation`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn index(&self, broker: BrokerId) -> usize {
         let index = self.machines().find(|index| id_of(*index) == broker);
         index.unwrap_or_else(|| panic!("the cluster has no broker {broker}"))
     }

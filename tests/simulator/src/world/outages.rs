@@ -15,7 +15,6 @@ use varve_test::{BucketFaults, TestCluster};
 
 use super::faults::damage::Damage;
 use super::faults::damage::files::{Files, mark};
-use super::index_of;
 use super::link::SECOND;
 use crate::invariants::{CheckResult, violated};
 use crate::profile::{FAULTS, Fault};
@@ -76,8 +75,8 @@ impl Outages {
 
     /// Moves all clocks beyond the timestamps that wrong clocks have written.
     pub(super) fn let_time_pass(&self) {
-        for broker in self.cluster.brokers().into_iter().filter(|_| self.has_set_clocks) {
-            self.cluster.simulation().set_wall_skew(index_of(broker), SKEW_MS_MAX);
+        for index in (0..self.cluster.brokers().len()).filter(|_| self.has_set_clocks) {
+            self.cluster.simulation().set_wall_skew(index, SKEW_MS_MAX);
         }
     }
 
@@ -91,7 +90,7 @@ impl Outages {
         let (cluster, random, lasting) = (self.cluster.clone(), &mut self.random, outage.lasting);
         let (all, simulation) = (cluster.brokers(), cluster.simulation());
         let broker = roles[random.index(roles.len())].unwrap_or(all[0]);
-        let (index, disk) = (index_of(broker), cluster.disk(broker));
+        let (index, disk) = (cluster.index(broker), cluster.disk(broker));
         let other = (index + 1 + random.index(all.len().max(2) - 1)) % all.len();
         let share = random.below(1_000);
         let up_to = |ms: u64| Duration::from_micros(ms * share);
@@ -180,7 +179,7 @@ impl Outages {
         outage.failed.iter().for_each(|broker| cluster.power_cut(*broker));
         cluster.heal();
         for broker in &all {
-            cluster.simulation().set_wall_skew(index_of(*broker), 0);
+            cluster.simulation().set_wall_skew(cluster.index(*broker), 0);
             cluster.resume(*broker);
             cluster.restart(*broker);
         }
