@@ -230,7 +230,7 @@ impl State {
     }
 }
 
-/// Does what the documentation advises if the only copy of records is corrupt.
+/// Deletes all records of [`SINGLE`] if one that is not uploaded is corrupt, so that uploads continue.
 pub(super) async fn give_up_corrupt_records(link: &mut Link, admin: &Admin) {
     let image = link.run.cluster.newest_image().unwrap_or_default();
     let Some(mut from) =

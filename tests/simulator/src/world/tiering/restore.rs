@@ -178,7 +178,7 @@ async fn within<T>(invariant: &'static str, task: impl Future<Output = T>) -> Re
 async fn restore(new: &Run, takes_any: bool, random: &mut Random) -> BackupDescription {
     let (mut plans, began) = (BTreeMap::new(), new.cluster.now());
     loop {
-        // One attempt needs dozens of requests in a row, so it must succeed only after the faults.
+        // One attempt needs dozens of requests in a row, so it may fail for as long as the bucket has faults.
         if new.cluster.now() - began > PATIENCE / 2 {
             new.cluster.bucket().set_faults(HEALTHY);
         }
