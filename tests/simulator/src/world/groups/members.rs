@@ -2,7 +2,8 @@
 //!
 //! - A partition has one holder. If two members read it, one of them was removed, and cannot commit.
 //! - No partition has two holders in one epoch, and a member's epoch does not fall.
-//! - A correct member is never fenced, whatever responses it has lost.
+//! - A correct member is not fenced, whatever responses it has lost. The exception is a request that arrives after
+//!   the member's next one. It can raise the epoch, and Kafka then fences a heartbeat without partitions too.
 //! - Nobody commits a partition with an epoch from before its assignment.
 //! - After the faults, the members read all partitions in equal shares.
 
@@ -65,9 +66,10 @@ pub(super) async fn start(run: &Run, topic_id: TopicId, random: &mut Random) -> 
     let beliefs = Beliefs::default();
     for index in 0..MEMBERS {
         let (link, beliefs) = (Link::new(run, random), beliefs.clone());
-        spawn::task(
-            Member { link, beliefs, index, topic_id, process: 0, epoch: 0, revoked: None }.run(),
-        );
+        let (process, epoch, revoked, abandoned_in) = (0, 0, None, None);
+        let member =
+            Member { link, beliefs, index, topic_id, process, epoch, revoked, abandoned_in };
+        spawn::task(member.run());
     }
     spawn::task(come_and_go(Link::new(run, random)));
     beliefs
@@ -108,6 +110,8 @@ struct Member {
     epoch: i32,
     /// A partition that it has given up, and its last epoch with it.
     revoked: Option<(i32, i32)>,
+    /// The epoch of its last heartbeat without a response, which may still arrive.
+    abandoned_in: Option<i32>,
 }
 
 impl Member {
@@ -181,6 +185,7 @@ impl Member {
         let Some(response) =
             self.link.call(self.link.run.cluster.coordinator_of(GROUP), 1, &request).await
         else {
+            self.abandoned_in = Some(self.epoch);
             return false;
         };
         tracing::info!(member = self.id(), epoch = self.epoch, reads = ?self.reads(), ?response, "sent heartbeat");
@@ -191,6 +196,9 @@ impl Member {
             ErrorCode::UnknownMemberId => self.forget_partitions(),
             // A classic group has no memory of the members that it had before.
             ErrorCode::GroupIdNotFound if self.epoch > 0 => self.forget_partitions(),
+            ErrorCode::FencedMemberEpoch if is_short && self.abandoned_in == Some(self.epoch) => {
+                self.restart().await;
+            }
             _ => {
                 run.check(code.is_retriable(), "a correct member is not fenced", what);
                 self.link.open = None;
