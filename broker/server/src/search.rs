@@ -29,7 +29,9 @@ pub(crate) async fn search(
         // The replica is about to delete this record.
         return Err(ErrorCode::OffsetNotAvailable);
     }
-    if !is_only_remote(handle, at.log.log_start) || sabotage::is_on(Sabotage::SearchOnlyLocally) {
+    let needs_bucket =
+        is_only_remote(handle, at.log.log_start) || (local.is_err() && at.log.has_records());
+    if !needs_bucket || sabotage::is_on(Sabotage::SearchOnlyLocally) {
         return local;
     }
     let found = search_remote(remote, at, wanted, has_lease).await?.filter(|it| it.offset < upper);

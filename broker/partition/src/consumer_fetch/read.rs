@@ -79,22 +79,15 @@ fn upper(handle: &PartitionHandle, bounds: Bounds) -> Offset {
 fn read_all(targets: Vec<Target>, bounds: Bounds) -> Pass {
     let mut pass =
         Pass { partitions: Vec::with_capacity(targets.len()), bytes: 0, is_urgent: false };
-    let reader = targets.iter().find_map(|it| it.remote.as_ref());
-    let mut remote_room = reader.map_or(0, |it| it.response_bytes_max());
+    let mut remote_bytes = 0;
     for target in targets {
-        let offset = target.marked.requested.fetch_offset;
-        let is_remote = target.remote.is_some()
-            && target.partition.as_ref().is_ok_and(|it| is_only_remote(it, offset));
         let room = bounds.bytes_max.saturating_sub(pass.bytes);
-        let room = if is_remote { room.min(remote_room) } else { room };
         let is_first = pass.bytes == 0;
         let data = match &target.partition {
-            Ok(handle) => read_one(handle, &target, bounds, room, is_first),
+            Ok(handle) => read_one(handle, &target, bounds, room, is_first, &mut remote_bytes),
             Err(code) => rejected(*code),
         };
         pass.bytes += data.records.len();
-        let remote_bytes = if is_remote { data.records.len() } else { 0 };
-        remote_room = remote_room.saturating_sub(remote_bytes);
         // `min_bytes` does not apply to the bucket. A waiting fetch would repeat its downloads.
         pass.is_urgent |= remote_bytes > 0
             || data.error_code != 0
@@ -114,12 +107,14 @@ pub fn rejected(code: ErrorCode) -> PartitionData {
     }
 }
 
+/// `remote_bytes` counts the records of this pass that come from the bucket.
 fn read_one(
     handle: &PartitionHandle,
     target: &Target,
     bounds: Bounds,
     room: usize,
     is_first: bool,
+    remote_bytes: &mut usize,
 ) -> PartitionData {
     let requested = target.marked.requested;
     let checked = check_leader_epoch(handle, requested.current_leader_epoch);
@@ -159,49 +154,56 @@ fn read_one(
         return rejected(ErrorCode::UnknownServerError);
     };
     let bytes_max = room.min(bytes_max);
-    match records(handle, requested, bounds, bytes_max, is_first) {
+    let error = match records(handle, requested, bounds, bytes_max, is_first) {
         Ok((records, aborted)) => {
             data.records = records;
             data.aborted_transactions = bounds.is_read_committed.then_some(aborted);
+            return data;
         }
-        Err(ReadError::OutOfRange { offset, .. }) if is_only_remote(handle, offset) => {
-            let offsets = offset..upper(handle, bounds);
-            match poll_remote(handle, target.remote.as_ref(), offsets, bytes_max, is_first) {
-                Poll::Pending => {}
-                Poll::Ready(Ok(read)) => {
-                    data.aborted_transactions = bounds
-                        .is_read_committed
-                        .then(|| read.aborted.into_iter().map(aborted_entry).collect());
-                    if !read.batches.is_empty() {
-                        data.records = read.batches.into();
-                    }
-                }
-                Poll::Ready(Err(error)) => {
-                    let code = if handle.is_leader() {
-                        remote_error(error.as_ref(), bounds.has_lease)
-                    } else {
-                        ErrorCode::NotLeaderOrFollower
-                    };
-                    data =
-                        PartitionData { log_start_offset: data.log_start_offset, ..rejected(code) };
-                }
-            }
+        Err(error) => error,
+    };
+    let offset = requested.fetch_offset;
+    let failed = |code| PartitionData { log_start_offset: log_start.0, ..rejected(code) };
+    handle.report(&error);
+    if !is_for_bucket(handle, offset, &error) {
+        if error.is_unexpected() {
+            let partition = handle.partition();
+            tracing::error!(%partition, offset = offset.0, %error, "failed to read records");
         }
-        Err(error) => {
-            handle.report(&error);
-            if error.is_unexpected() {
-                tracing::error!(
-                    partition = %handle.partition(), offset = requested.fetch_offset.0, %error,
-                    "failed to read records"
-                );
-            }
-            data = PartitionData {
-                log_start_offset: data.log_start_offset,
-                ..rejected(rejection(handle, &error))
-            };
-        }
+        return failed(rejection(handle, &error));
     }
-    data
+    let reader = target.remote.as_ref();
+    let room = reader.map_or(0, |it| it.response_bytes_max()).saturating_sub(*remote_bytes);
+    let offsets = offset..upper(handle, bounds);
+    match poll_remote(handle, reader, offsets, bytes_max.min(room), is_first) {
+        Poll::Pending => data,
+        Poll::Ready(Ok(read)) => {
+            *remote_bytes += read.batches.len();
+            data.aborted_transactions = bounds
+                .is_read_committed
+                .then(|| read.aborted.into_iter().map(aborted_entry).collect());
+            if !read.batches.is_empty() {
+                data.records = read.batches.into();
+            }
+            data
+        }
+        Poll::Ready(Err(remote)) => failed(match error {
+            // Another replica may still have the records.
+            ReadError::Corrupt(_) if handle.role().isr.len() > 1 => ErrorCode::KafkaStorageError,
+            _ if handle.is_leader() => remote_error(remote.as_ref(), bounds.has_lease),
+            _ => ErrorCode::NotLeaderOrFollower,
+        }),
+    }
+}
+
+/// Whether a read that has failed on the local log should go to the bucket.
+pub fn is_for_bucket(handle: &PartitionHandle, offset: Offset, error: &ReadError) -> bool {
+    match error {
+        ReadError::OutOfRange { .. } => is_only_remote(handle, offset),
+        // A repair replaces whole segments, so it may wait for later records that nobody has.
+        ReadError::Corrupt(_) => handle.remote().log.contains(offset),
+        _ => false,
+    }
 }
 
 /// Whether an offset is not deleted, but below the local log.

@@ -619,8 +619,14 @@ fn first_unstable<D: Disk>(
     log: &Log<D>,
     high_watermark: Offset,
 ) -> Option<Offset> {
-    let unknown = log.transactions_unknown_from().filter(|_| partition.replicas().len() != 1);
-    log.first_unstable_offset(high_watermark).into_iter().chain(unknown).min()
+    let open = log.first_unstable_offset(high_watermark);
+    let Some(unknown) = log.transactions_unknown_from() else { return open };
+    let first =
+        open.into_iter().chain((partition.replicas().len() != 1).then_some(unknown)).min()?;
+    // Uploaded records are stable, and reads that depend on the unreadable range go to the bucket.
+    // All other reads need the markers in this log.
+    let remote = partition.remote().served();
+    Some(if high_watermark >= remote.committed_end() { first.max(remote.end) } else { first })
 }
 
 /// The state of one batch after the append.

@@ -14,7 +14,9 @@ use varve_coordinator::window::{
 use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::OffsetReset;
 use varve_partition::consumer_fetch::read::rejection;
-use varve_partition::consumer_fetch::read::{is_only_remote, poll_remote, remote_error};
+use varve_partition::consumer_fetch::read::{
+    is_for_bucket, is_only_remote, poll_remote, remote_error,
+};
 use varve_partition::shard::{PartitionHandle, Waiter, Watch, WatchGuard};
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
@@ -221,9 +223,10 @@ impl SharePartition {
                     spawn::blocking(move || read::read(&reader, &wanted)).await
                 }
             };
-            let batches = match batches {
+            let offset = Offset(wanted.offsets.start);
+            let batches = match batches.inspect_err(|error| self.log.report(error)) {
                 Ok(batches) => batches,
-                Err(ReadError::OutOfRange { offset, .. }) if is_only_remote(&self.log, offset) => {
+                Err(error) if is_for_bucket(&self.log, offset, &error) => {
                     let (reader, offsets) = (
                         self.context.remote.reader(),
                         offset..Offset(wanted.offsets.end).min(readable_end),
@@ -242,10 +245,7 @@ impl SharePartition {
                 {
                     continue;
                 }
-                Err(error) => {
-                    self.log.report(&error);
-                    return Err(rejection(&self.log, &error));
-                }
+                Err(error) => return Err(rejection(&self.log, &error)),
             };
             let is_too_large = !demand.is_first && batches.records.len() > demand.bytes;
             if batches.records.is_empty() || is_too_large || !is_leader() {

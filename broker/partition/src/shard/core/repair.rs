@@ -61,7 +61,6 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     pub(super) fn repair(&mut self, tp: &TopicIdPartition, now: Now) {
-        self.uncover_uploaded(tp);
         let (Some(partition), Some(log)) = (self.partitions.get_mut(tp), self.logs.log(tp)) else {
             return;
         };

@@ -45,19 +45,6 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
     }
 
-    /// A repair replaces whole segments. If that of a leader waits for records that are not uploaded, it may never
-    /// end. The leader then deletes its uploaded records, so that reads of the unreadable ones go to the bucket.
-    pub(super) fn uncover_uploaded(&mut self, tp: &TopicIdPartition) {
-        let leading = self.partitions.get(tp).filter(|it| it.leader().is_some());
-        let (Some(partition), Some(log)) = (leading, self.logs.log(tp)) else { return };
-        let end = partition.remote().served().end;
-        if log.first_unreadable(Offset(0)).is_some_and(|first| first < end)
-            && log.wanted_copies().into_iter().min() >= Some(end)
-        {
-            self.on_delete_locally(tp, end);
-        }
-    }
-
     /// Whether this broker is to lead with a log that does not reach the last uploaded record, or the markers of
     /// its transactions. That happens after a restore, after an unclean election, or with `write.caching`.
     pub(super) fn lacks_uploaded(&self, role: &PartitionRole) -> bool {

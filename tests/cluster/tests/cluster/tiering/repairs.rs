@@ -1,0 +1,158 @@
+//! Tiered partitions whose local records are corrupt or lost.
+
+use super::*;
+
+const KEEPS_ALL: (&str, &str) = ("local.retention.ms", "-2");
+const ONE_REPLICA: (&str, &str) = ("min.insync.replicas", "1");
+
+impl Scene {
+    /// Changes the first segment of broker 4. The position counts from the first batch.
+    fn flip_bit(&self, position: u64) {
+        let disk = self.cluster.disk(BrokerId(4));
+        let is_log = |it: &String| it.starts_with("p/") && it.ends_with(".log");
+        disk.flip_bit(&disk.files().into_iter().find(is_log).unwrap(), 4_096 + position, 1);
+        disk.evict_all();
+    }
+
+    /// Uploads what is written so far, but not the five records that this adds. Then all replicas lose their files.
+    async fn lose_all_replicas(&self) {
+        sleep(5 * SECOND).await;
+        self.cluster.bucket().set_faults(DOWN);
+        self.send(100..105).await;
+        sleep(3 * SECOND).await;
+        let replicas = self.cluster.in_sync(TOPIC, 0);
+        for broker in &replicas {
+            self.cluster.crash(*broker);
+            let disk = self.cluster.disk(*broker);
+            let files = disk.files().into_iter().filter(|it| it.starts_with("p/"));
+            files.for_each(|path| disk.lose_file(&path));
+        }
+        self.cluster.bucket().set_faults(BucketFaults::default());
+        replicas.iter().for_each(|broker| self.cluster.restart(*broker));
+        sleep(20 * SECOND).await;
+    }
+
+    async fn assert_readable(&self, offsets: std::ops::Range<i64>) {
+        for offset in offsets {
+            let data = self.fetch(offset).await;
+            assert_eq!((data.error_code, data.records.is_empty()), (0, false), "at {offset}");
+        }
+    }
+}
+
+#[test]
+fn the_only_replica_repairs_corrupt_records_from_the_bucket() {
+    check(&[KEEPS_ALL, ONE_REPLICA], async |it| {
+        it.move_to(&[4]).await;
+        it.send(0..30).await;
+        sleep(5 * SECOND).await;
+        it.flip_bit(4_200);
+        it.assert_readable(15..16).await;
+        sleep(10 * SECOND).await;
+        it.cluster.bucket().set_faults(DOWN);
+        assert_eq!(it.read().await, numbers(0..30));
+    });
+}
+
+/// Regression: the repair of a segment waited for records that nobody had, and its uploaded ones stayed unreadable.
+#[test]
+fn uploaded_records_are_readable_if_the_rest_of_their_segment_is_lost() {
+    check(&[KEEPS_ALL, ONE_REPLICA], async |it| {
+        it.move_to(&[4]).await;
+        it.send(0..10).await;
+        it.lose_all_replicas().await;
+        it.assert_readable(0..10).await;
+        assert_eq!(it.offset(OffsetSpec::Timestamp(0)).await, 0);
+        assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0, "nothing is deleted");
+        assert_eq!(it.fetch(10).await.error_code, ErrorCode::CorruptMessage.code());
+    });
+}
+
+/// Regression: the last stable offset stayed before uploaded records, while later ones were missing.
+#[test]
+fn uploaded_records_are_stable_although_later_ones_are_lost() {
+    for segment_bytes in ["1500", "1000000"] {
+        check(&[KEEPS_ALL, ("internal.segment.bytes", segment_bytes)], async |it| {
+            it.send(0..10).await;
+            it.lose_all_replicas().await;
+            it.assert_readable(0..10).await;
+        });
+    }
+}
+
+#[test]
+fn aborted_records_stay_hidden_if_their_marker_is_only_in_the_bucket() {
+    for segment_bytes in ["1500", "1000000"] {
+        check(&[KEEPS_ALL, ("internal.segment.bytes", segment_bytes)], async |it| {
+            let producer = it.client.producer().transactional_id("writer").build().await.unwrap();
+            for (numbers, commits) in [(0..3, true), (3..12, false), (12..13, true)] {
+                let transaction = producer.begin().await.unwrap();
+                for number in numbers {
+                    transaction.send(record(number)).await.unwrap();
+                }
+                match commits {
+                    true => transaction.commit().await.unwrap(),
+                    false => transaction.abort().await.unwrap(),
+                }
+            }
+            it.lose_all_replicas().await;
+            assert_eq!(it.read().await, [0, 1, 2, 12]);
+        });
+    }
+}
+
+/// Regression: a topic that allowed gaps lost records that were unreadable only for a moment.
+#[test]
+fn uploads_skip_no_records_that_become_readable_again() {
+    let settings = [ONE_REPLICA, ("unclean.leader.election.enable", "true")];
+    check(&settings, async |it| {
+        it.move_to(&[4]).await;
+        it.cluster.bucket().set_faults(DOWN);
+        it.send(0..60).await;
+        sleep(5 * SECOND).await;
+        it.flip_bit(4_200);
+        it.cluster.bucket().set_faults(BucketFaults::default());
+        sleep(40 * SECOND).await;
+        let described = it.admin.describe_tiering(Some(4), Some(TOPIC), false).await.unwrap();
+        assert!(described.partitions[0].end < Offset(60), "{described:?}");
+        it.flip_bit(4_200);
+        sleep(60 * SECOND).await;
+        let described = it.admin.describe_tiering(Some(4), Some(TOPIC), false).await.unwrap();
+        assert_eq!(described.partitions[0].end, Offset(60));
+        assert_eq!(it.read().await, numbers(0..60));
+    });
+}
+
+/// Regression: one corrupt batch stopped all uploads, until the operator deleted the whole history before it.
+#[test]
+fn uploads_skip_corrupt_records_only_if_the_operator_gives_them_up() {
+    // Within a record, and within the header of the first batch.
+    for position in [4_200, 16] {
+        check(&[KEEPS_ALL, ONE_REPLICA], async |it| {
+            let unclean = [("unclean.leader.election.enable", "true")];
+            it.set(ConfigResource::Cluster, &unclean).await.unwrap();
+            it.move_to(&[4]).await;
+            it.cluster.bucket().set_faults(DOWN);
+            it.send(0..60).await;
+            sleep(5 * SECOND).await;
+            it.flip_bit(position);
+            let mut intact = Vec::new();
+            for offset in 0..60 {
+                intact.extend((it.fetch(offset).await.error_code == 0).then_some(offset));
+            }
+            let first_lost = (0..60).find(|offset| !intact.contains(offset)).unwrap();
+            it.cluster.bucket().set_faults(BucketFaults::default());
+            sleep(20 * SECOND).await;
+            let described = it.admin.describe_tiering(Some(4), Some(TOPIC), false).await.unwrap();
+            assert_eq!(described.partitions[0].end, Offset(first_lost));
+            assert!(described.failures[0].contains("not uploaded"), "{described:?}");
+
+            it.set_topic(&unclean).await.unwrap();
+            it.admin.back_up(60 * SECOND).await.unwrap();
+            sleep(10 * SECOND).await;
+            it.set_topic(&[("local.retention.ms", "0")]).await.unwrap();
+            it.until_remote().await;
+            assert_eq!(it.read().await, intact);
+        });
+    }
+}
