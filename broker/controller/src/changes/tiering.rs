@@ -6,7 +6,7 @@ use std::ops::Range;
 use varve_metadata::record::{
     BucketRecord, ConfigRecord, ConfigTarget, MetadataRecord, RemoteLogRecord,
 };
-use varve_metadata::topic_config::{REMOTE_ENABLE, StaticConfig};
+use varve_metadata::topic_config::{REMOTE_ENABLE, REMOTE_URL, StaticConfig};
 use varve_metadata::{CONSUMER_OFFSETS, MetadataImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::commit_remote_logs::{RemoteCommit, RemoteLog};
@@ -123,8 +123,10 @@ impl Change for SetLostOffsets {
 
 /// Precedes a backup. Its outcome is the image to store. That is committed, so it is newer than all that the
 /// controller has seen in the bucket before. `None` if the newest backup is ahead of the metadata.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeginBackup {
+    /// Of the bucket that gets the backup.
+    pub url: String,
     /// [`BucketRecord::sequence`] in the newest backup.
     pub newest_sequence: u64,
 }
@@ -133,7 +135,7 @@ impl Change for BeginBackup {
     type Outcome = Option<MetadataImage>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        require_version(planning.image)?;
+        require_bucket(planning, &self.url)?;
         let bucket = planning.image.bucket().clone();
         if bucket.sequence < self.newest_sequence {
             return Ok(None);
@@ -147,17 +149,19 @@ impl Change for BeginBackup {
 /// Allows or stops the uploads of all brokers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetBucketOwner {
-    /// The URL of the bucket that the cluster owns, or why it must not use its bucket.
-    pub owned: Result<String, String>,
+    /// Of the bucket that the controller has checked.
+    pub url: String,
+    /// Whether the cluster owns it, or why the cluster must not use it.
+    pub owned: Result<(), String>,
 }
 
 impl Change for SetBucketOwner {
     type Outcome = ();
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
-        require_version(planning.image)?;
+        require_bucket(planning, &self.url)?;
         let (owned_url, problem) = match self.owned {
-            Ok(url) => (url, String::new()),
+            Ok(()) => (self.url, String::new()),
             Err(problem) => (planning.image.bucket().owned_url.clone(), problem),
         };
         let record = BucketRecord { owned_url, problem, ..planning.image.bucket().clone() };
@@ -198,6 +202,14 @@ fn plan_copy_of_offsets(image: &MetadataImage) -> Vec<MetadataRecord> {
     };
     let topic = topic.filter(|it| !it.configs.contains_key(REMOTE_ENABLE));
     Vec::from_iter(topic.map(|it| enable(ConfigTarget::Topic(it.id)).into()))
+}
+
+/// A task learns late that the URL has changed. What it has seen in the former bucket says nothing about the next one.
+fn require_bucket(planning: &Planning<'_>, url: &str) -> Result<(), ChangeError> {
+    require_version(planning.image)?;
+    let layers = planning.image.config_layers(None, planning.fixed());
+    let is_current = layers.broker_value(REMOTE_URL).is_some_and(|(it, _)| it == url);
+    is_current.then_some(()).ok_or(ChangeError::Outdated)
 }
 
 pub(super) fn require_version(image: &MetadataImage) -> Result<(), ChangeError> {

@@ -171,7 +171,8 @@ async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Optio
         {
             broker.remote.wants_audit.fetch_or(image.bucket().problem.is_empty(), Ordering::SeqCst);
             // After an error, the next attempt finds the problem again.
-            let _ = broker.metadata.submit(SetBucketOwner { owned: Err(error.to_string()) }).await;
+            let (url, owned) = (tier.url.clone(), Err(error.to_string()));
+            let _ = broker.metadata.submit(SetBucketOwner { url, owned }).await;
         }
         broker.remote.note(BACKUP, result.as_ref().map(drop));
         match result {
@@ -226,11 +227,11 @@ async fn write_next(
     number: u64,
     newest_sequence: u64,
 ) -> Result<TimestampMs, BackupError> {
-    let image =
-        broker.metadata.submit(BeginBackup { newest_sequence }).await?.ok_or(OwnerError::Ahead)?;
+    let begin = BeginBackup { url: tier.url.clone(), newest_sequence };
+    let image = broker.metadata.submit(begin).await?.ok_or(OwnerError::Ahead)?;
     let now = clock::wall();
     tier.store.write_backup(number, &image, now).await?;
-    broker.metadata.submit(SetBucketOwner { owned: Ok(tier.url.clone()) }).await?;
+    broker.metadata.submit(SetBucketOwner { url: tier.url.clone(), owned: Ok(()) }).await?;
     broker.remote.written_sequence.fetch_max(image.bucket().sequence, Ordering::Relaxed);
     Ok(now)
 }
