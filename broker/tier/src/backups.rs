@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -128,6 +129,7 @@ impl Store {
         let Some(number) = retry(|| self.backup_numbers()).await?.pop() else { return Ok(None) };
         let backup = retry(|| self.backup(number)).await?;
         if backup.cluster_id == cluster_id {
+            self.highest_backup.fetch_max(number, Ordering::Relaxed);
             Ok(Some(backup))
         } else {
             Err(OwnerError::OtherCluster(backup.cluster_id))
@@ -188,8 +190,32 @@ impl Store {
     ) -> Result<(), RemoteError> {
         let (cluster_id, sequence) = (image.cluster_id().to_owned(), image.bucket().sequence);
         let snapshot = image.to_snapshot();
-        self.create(&Backup { number, cluster_id, sequence, written_at: now, snapshot, copy_of: 0 })
-            .await
+        self.create(&Backup {
+            number,
+            cluster_id,
+            sequence,
+            written_at: now,
+            snapshot,
+            copy_of: 0,
+        })
+        .await?;
+        self.highest_backup.fetch_max(number, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Whether backups after this one have disappeared. A single one does not count, because the operator deletes
+    /// it if it is corrupt.
+    #[must_use]
+    pub fn has_lost_backups(&self, newest: u64) -> bool {
+        newest + 1 < self.highest_backup.load(Ordering::Relaxed)
+    }
+
+    /// The number of the first backup after a loss, which is above `sequence` too. Lost backups may return, and must
+    /// not be the newest ones then. The next collection finds all kept backups.
+    #[must_use]
+    pub fn number_after_loss(&self, sequence: u64) -> u64 {
+        let highest = self.highest_backup.load(Ordering::Relaxed).max(sequence);
+        highest.next_multiple_of(self.limits.backups_kept as u64) + 1
     }
 
     async fn create(&self, backup: &Backup) -> Result<(), RemoteError> {

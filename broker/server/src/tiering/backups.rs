@@ -87,14 +87,14 @@ pub(crate) async fn back_up_now(broker: &Broker) -> Result<(), BackupError> {
 pub(crate) async fn accept_empty_bucket(broker: &Arc<Broker>) -> Result<(), BackupError> {
     let (broker, tier) = (Arc::clone(broker), broker.remote.tier().ok_or(BackupError::NoBucket)?);
     let writing = Arc::clone(&tier).run(async move {
-        let (image, kept) = (broker.metadata.committed(), broker.remote.limits.backups_kept as u64);
+        let image = broker.metadata.committed();
         if has_used(&image, &tier)
             && tier.store.newest_own_backup(image.cluster_id()).await?.is_none()
         {
             tier.store.probe().await?;
-            // The lost backups may return, and none has a number above its sequence. The next collection needs `kept` new ones.
-            write_next(&broker, &tier, image.bucket().sequence.next_multiple_of(kept) + 1, 0)
-                .await?;
+            // A new controller knows no numbers, but they rise no faster than the sequence.
+            let number = tier.store.number_after_loss(image.bucket().sequence);
+            write_next(&broker, &tier, number, 0).await?;
             tracing::warn!(
                 url = tier.url,
                 "accepted an empty bucket, records that only the bucket had are lost"
@@ -207,7 +207,14 @@ async fn write_backup(
             store.probe().await?;
         }
     }
-    let (number, newest_sequence) = newest.map_or((1, 0), |it| (it.number + 1, it.sequence));
+    let (number, newest_sequence) = match newest {
+        Some(it) if store.has_lost_backups(it.number) => {
+            broker.remote.wants_audit.store(true, Ordering::SeqCst);
+            (store.number_after_loss(0), it.sequence)
+        }
+        Some(it) => (it.number + 1, it.sequence),
+        None => (1, 0),
+    };
     let collects = number % broker.remote.limits.backups_kept as u64 == 0;
     let listed =
         if collects { Some(store.partitions(known.partition_count()).await) } else { None };
