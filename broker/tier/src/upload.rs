@@ -298,6 +298,12 @@ impl Upload<'_> {
         self.log.end
     }
 
+    /// Whether a transaction has records in the remote log, and its marker comes after the end.
+    #[must_use]
+    pub fn has_open_transactions(&self) -> bool {
+        !self.next.open.is_empty()
+    }
+
     /// Marks the upload as the copy of a compacted log. A new copy needs no tombstones or markers below `cleaned_end`.
     pub fn mark_as_copy(&mut self, cleaned_end: Offset) {
         // The older segments of a continued copy may still need them.

@@ -373,7 +373,11 @@ impl Uploader {
             let offsets = at.log.end..stable_end(handle);
             let (segments, _memory) = match self.read_segments(handle, offsets.clone()).await {
                 Err(error @ ReadError::Corrupt(_)) => {
-                    let skipped = self.skip_corrupt(handle, offsets, rules).await;
+                    // Without its marker, a transaction would get the outcome of its producer's next one.
+                    let skipped = match upload.has_open_transactions() {
+                        true => None,
+                        false => self.skip_corrupt(handle, offsets, rules).await,
+                    };
                     (vec![skipped.ok_or(JobError::Unreadable(error))?], Vec::new())
                 }
                 read => read?,
