@@ -6,9 +6,10 @@ use varve_protocol::records::{
     BatchBuilder, BatchHeader, Compression, EndTransactionMarker, NewRecord,
     patch_base_offset_and_epoch,
 };
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerId, TimestampMs};
+use varve_storage::ProducerSummary;
 
-use crate::format::{SEGMENT, object_path};
+use crate::format::{OpenTransaction, SEGMENT, object_path};
 use crate::store::{RemoteError, RemotePartition, Store, retry};
 
 /// The blocks that one download requests in parallel.
@@ -81,20 +82,16 @@ impl Store {
         at: &RemotePartition,
         now: TimestampMs,
     ) -> Result<Continuation, RemoteError> {
-        let (manifest, mut markers) = (retry(|| self.manifest(at)).await?, BytesMut::new());
-        for (it, offset) in manifest.open.iter().zip(at.log.end.0..) {
-            let marker = EndTransactionMarker { is_commit: it.is_commit, coordinator_epoch: 0 };
-            let batch = marker.to_batch(it.producer_id, it.producer_epoch, now);
-            let position = markers.len();
-            markers.extend_from_slice(&batch.expect("a marker is small"));
-            patch_base_offset_and_epoch(&mut markers[position..], Offset(offset), at.leader_epoch)
-                .expect("it is a whole batch");
-        }
-        Ok(Continuation { markers: markers.freeze(), cleaned_end: manifest.cleaned_end })
+        let manifest = retry(|| self.manifest(at)).await?;
+        let markers = markers(&manifest.open, at.log.end, at.leader_epoch, now).freeze();
+        Ok(Continuation { markers, cleaned_end: manifest.cleaned_end })
     }
 
-    /// Batches without records that stand for a damaged segment from the offset `from` on, and start the leader epoch
-    /// of `at` there. If the list of segments is damaged, they stand for all later ones too.
+    /// Batches that stand for a damaged segment from the offset `from` on, and start the leader epoch of `at`
+    /// there. If the list of segments is damaged, they stand for all later ones too.
+    ///
+    /// They have no records, but end the open transactions of `producers`, whose markers may be lost. Otherwise
+    /// those would get the outcome of their producers' next transactions.
     ///
     /// # Errors
     /// If a request fails several times.
@@ -102,14 +99,50 @@ impl Store {
         &self,
         at: &RemotePartition,
         from: Offset,
+        producers: &[ProducerSummary],
+        now: TimestampMs,
     ) -> Result<Bytes, RemoteError> {
         let end = match retry(|| self.segments_from(at, from)).await {
             Err(error) if error.is_damage() => at.log.end,
             segments => segments?[0].end,
         };
-        let mut ends = vec![Offset(from.0 + 1), end];
+        let mut ended = Vec::new();
+        for it in producers {
+            let Some(first) = it.open_transaction else { continue };
+            let marker = match self.abort_marker(at, it.producer_id, first).await {
+                // The outcome is unknown, and an aborted record must not become visible.
+                Err(error) if error.is_damage() => Some(from),
+                marker => marker?,
+            };
+            let (producer_id, producer_epoch) = (it.producer_id, it.epoch);
+            let is_commit = marker.is_none();
+            let transaction = OpenTransaction { producer_id, producer_epoch, is_commit };
+            ended.extend(marker.is_none_or(|it| it < end).then_some(transaction));
+        }
+        // The abort markers were in this range, so they fit. The places of commit markers are not known.
+        ended.sort_by_key(|it| it.is_commit);
+        ended.truncate(usize::try_from(end.0 - from.0).unwrap_or(usize::MAX));
+        let mut batches = markers(&ended, from, at.leader_epoch, now);
+        let mut ends = vec![from + 1, end];
         ends.dedup();
-        Ok(ends.into_iter().flat_map(|end| empty_batch(end, at.leader_epoch)).collect())
+        ends.retain(|it| it.0 > from.0 + ended.len() as i64);
+        batches.extend(ends.into_iter().flat_map(|end| empty_batch(end, at.leader_epoch)));
+        Ok(batches.freeze())
+    }
+
+    /// The offset of the marker that has aborted the transaction with this record. `None` if it is committed.
+    async fn abort_marker(
+        &self,
+        at: &RemotePartition,
+        producer_id: ProducerId,
+        record: Offset,
+    ) -> Result<Option<Offset>, RemoteError> {
+        let record = record.max(at.log.log_start);
+        let segment = retry(|| self.segments_from(at, record)).await?[0];
+        let index = retry(|| self.index(&at.name, &segment)).await?;
+        let mut own = index.aborted.iter().filter(|it| it.producer_id == producer_id);
+        let found = own.find(|it| (it.first_offset..=it.marker_offset).contains(&record));
+        Ok(found.map(|it| it.marker_offset))
     }
 
     /// Downloads and checks the whole segment with the offset `from`.
@@ -137,6 +170,25 @@ impl Store {
             damage => Ok(Verified { start, end, size_bytes, damage }),
         }
     }
+}
+
+/// One marker for each transaction, with the offsets from `start` on.
+fn markers(
+    transactions: &[OpenTransaction],
+    start: Offset,
+    epoch: LeaderEpoch,
+    now: TimestampMs,
+) -> BytesMut {
+    let mut markers = BytesMut::new();
+    for (it, offset) in transactions.iter().zip(start.0..) {
+        let marker = EndTransactionMarker { is_commit: it.is_commit, coordinator_epoch: 0 };
+        let batch = marker.to_batch(it.producer_id, it.producer_epoch, now);
+        let position = markers.len();
+        markers.extend_from_slice(&batch.expect("a marker is small"));
+        patch_base_offset_and_epoch(&mut markers[position..], Offset(offset), epoch)
+            .expect("it is a whole batch");
+    }
+    markers
 }
 
 /// A batch such as compaction leaves, with the offset before `end`.

@@ -97,7 +97,8 @@ pub(super) async fn load<'a>(
             Err(error) => {
                 skip(error).await?;
                 abandon_copy(broker, at).await?;
-                store.skip_segment(at, from).await?
+                let producers = handle.producers().await.filter(|_| *is_begun).unwrap_or_default();
+                store.skip_segment(at, from, &producers, clock::wall()).await?
             }
         };
         // The shard keeps the batches in memory until their sync.
