@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 use varve_client::{
     Admin, Client, ConfigChange, ConfigResource, ElectionType, ErrorCode, IsolationLevel, NewTopic,
-    OffsetReset, OffsetSpec, PlacementChange, ProducerRecord, TopicPartition,
+    OffsetReset, OffsetSpec, PlacementChange, ProducerRecord, TopicPartition, Transaction,
 };
 use varve_protocol::messages::fetch::{FetchPartition, FetchTopic, PartitionData};
 use varve_protocol::messages::offset_for_leader_epoch::{
@@ -99,6 +99,13 @@ fn numbers(range: std::ops::Range<i64>) -> Vec<i64> {
     range.collect()
 }
 
+async fn end(transaction: Transaction, commits: bool) {
+    match commits {
+        true => transaction.commit().await.unwrap(),
+        false => transaction.abort().await.unwrap(),
+    }
+}
+
 impl Scene {
     async fn start(builder: TestClusterBuilder) -> Self {
         let cluster = builder.start().await;
@@ -140,6 +147,13 @@ impl Scene {
         let producer = self.client.producer().build().await.unwrap();
         for number in numbers {
             producer.send(record(number)).await.unwrap();
+        }
+    }
+
+    async fn send_keyed(&self, numbers: std::ops::Range<i64>) {
+        let producer = self.client.producer().build().await.unwrap();
+        for number in numbers {
+            producer.send(record(number).key((number % 5).to_string())).await.unwrap();
         }
     }
 

@@ -90,10 +90,7 @@ fn aborted_records_stay_hidden_if_their_marker_is_only_in_the_bucket() {
                 for number in numbers {
                     transaction.send(record(number)).await.unwrap();
                 }
-                match commits {
-                    true => transaction.commit().await.unwrap(),
-                    false => transaction.abort().await.unwrap(),
-                }
+                end(transaction, commits).await;
             }
             it.lose_all_replicas().await;
             assert_eq!(it.read().await, [0, 1, 2, 12]);
@@ -155,4 +152,51 @@ fn uploads_skip_corrupt_records_only_if_the_operator_gives_them_up() {
             assert_eq!(it.read().await, intact);
         });
     }
+}
+
+/// Regression: without the abort marker, consumers also hid the later records of its producer.
+#[test]
+fn uploads_skip_no_records_that_may_end_a_transaction() {
+    check(&[KEEPS_ALL, ONE_REPLICA, ("unclean.leader.election.enable", "true")], async |it| {
+        it.move_to(&[4]).await;
+        it.cluster.bucket().set_faults(DOWN);
+        let producer = it.client.producer().transactional_id("writer").build().await.unwrap();
+        let transaction = producer.begin().await.unwrap();
+        transaction.send(record(0)).await.unwrap();
+        it.send(1..60).await;
+        transaction.abort().await.unwrap();
+        sleep(5 * SECOND).await;
+        it.flip_bit(4_200);
+        it.cluster.bucket().set_faults(BucketFaults::default());
+        sleep(100 * SECOND).await;
+        let described = it.admin.describe_tiering(Some(4), Some(TOPIC), false).await.unwrap();
+        assert!((1..60).contains(&described.partitions[0].end.0), "{described:?}");
+    });
+}
+
+/// The remedy in the documentation.
+#[test]
+fn a_new_replica_of_a_corrupt_compacted_partition_continues_with_the_copy() {
+    check(
+        &[("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")],
+        async |it| {
+            let tiered = ("remote.storage.enable", "true");
+            it.set_topic(&[("cleanup.policy", "compact"), tiered, ONE_REPLICA]).await.unwrap();
+            it.move_to(&[4]).await;
+            it.send_keyed(0..30).await;
+            sleep(5 * SECOND).await;
+            it.flip_bit(4_200);
+            it.admin.alter_reassignments(&[(at(), Some(vec![4, 3]))]).await.unwrap();
+            sleep(5 * SECOND).await;
+            assert_eq!(it.cluster.in_sync(TOPIC, 0), [BrokerId(4)]);
+            it.cluster.crash(BrokerId(4));
+            sleep(5 * SECOND).await;
+            it.admin.elect_leaders(ElectionType::Unclean, Some(&[at()])).await.unwrap();
+            sleep(5 * SECOND).await;
+            it.cluster.restart(BrokerId(4));
+            sleep(20 * SECOND).await;
+            assert!(it.read().await.ends_with(&numbers(25..30)));
+            assert_eq!(it.cluster.in_sync(TOPIC, 0).len(), 2);
+        },
+    );
 }

@@ -56,13 +56,6 @@ impl Scene {
         self.admin.back_up(60 * SECOND).await.unwrap().number
     }
 
-    async fn send_keyed(&self, numbers: std::ops::Range<i64>) {
-        let producer = self.client.producer().build().await.unwrap();
-        for number in numbers {
-            producer.send(record(number).key((number % 5).to_string())).await.unwrap();
-        }
-    }
-
     async fn damaged_offsets(&self) -> Vec<(i64, i64)> {
         let backup = self.admin.describe_backup(&BackupSource::default()).await.unwrap();
         let topic = backup.topics.iter().find(|it| it.name == TOPIC).unwrap();
@@ -686,4 +679,76 @@ fn a_restore_does_not_lock_its_operator_out() {
             old.successor(1).await.restore(None, false).await.unwrap_err().contains("lock out")
         );
     });
+}
+
+/// Regression: numbers were used twice, so a restore chose an old backup when the lost objects had returned.
+#[test]
+fn backups_after_a_rollback_of_the_bucket_are_the_newest_ones() {
+    check(&[("local.retention.ms", "-2")], async |it| {
+        it.slow_down().await;
+        it.back_up().await;
+        let (bucket, old) = (it.cluster.bucket(), it.cluster.bucket().objects());
+        it.back_up().await;
+        let lost = it.back_up().await;
+        let objects = bucket.objects().into_keys();
+        objects.filter(|it| !old.contains_key(it)).for_each(|it| bucket.tamper(&it, None));
+        assert!(it.back_up().await > lost);
+    });
+}
+
+/// Regression: the task for the former URL wrote one more backup, and records were then uploaded to that place.
+#[test]
+fn a_cluster_does_not_own_its_former_bucket() {
+    varve_test::run(async {
+        let it = Scene::start(builder()).await;
+        for round in 0..10 {
+            let url = format!("{URL}/{round}");
+            it.set(ConfigResource::Cluster, &[("remote.storage.url", &url)]).await.unwrap();
+            for _ in 0..40 + round {
+                sleep(SECOND / 20).await;
+                let owned = it.cluster.newest_image().unwrap().bucket().owned_url.clone();
+                assert!(owned.is_empty() || owned == url, "{owned} instead of {url}");
+            }
+        }
+    });
+}
+
+/// Regression: the next marker of a producer ended the transaction whose own marker was skipped.
+#[test]
+fn a_transaction_keeps_its_outcome_if_its_marker_is_skipped() {
+    for (commits, kept) in [(false, vec![0, 3]), (true, vec![0, 1])] {
+        check(&OFF, async |old| {
+            old.slow_down().await;
+            let settings = [
+                ("cleanup.policy", "compact"),
+                ("remote.storage.enable", "true"),
+                ("unclean.leader.election.enable", "true"),
+            ];
+            old.set_topic(&settings).await.unwrap();
+            let writer = async |id| old.client.producer().transactional_id(id).build().await;
+            let (own, other) = (writer("own").await.unwrap(), writer("other").await.unwrap());
+            old.send_keyed(0..1).await;
+            let first = own.begin().await.unwrap();
+            first.send(record(1).key("1")).await.unwrap();
+            // It keeps the marker of the first transaction out of the first segment.
+            let blocking = other.begin().await.unwrap();
+            blocking.send(record(2).key("2")).await.unwrap();
+            end(first, commits).await;
+            sleep(SECOND).await;
+            old.admin.back_up(5 * SECOND).await.unwrap_err();
+            blocking.commit().await.unwrap();
+            old.back_up().await;
+            let second = own.begin().await.unwrap();
+            second.send(record(3).key("3")).await.unwrap();
+            end(second, !commits).await;
+            old.back_up().await;
+            let segments = old.objects(".segment");
+            assert_eq!(segments.len(), 3);
+            old.cluster.bucket().tamper(&segments[1], None);
+            let new = old.successor(3).await;
+            new.restore(None, false).await.unwrap();
+            sleep(20 * SECOND).await;
+            assert_eq!(new.read().await, kept);
+        });
+    }
 }
