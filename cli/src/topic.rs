@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use varve_client::{
-    AdminError, ConfigChange, ConfigResource, NewPartitions, NewTopic, PlacementChange,
+    AdminError, ConfigChange, ConfigResource, ErrorCode, NewPartitions, NewTopic, PlacementChange,
     TopicPartition,
 };
 
@@ -399,7 +399,7 @@ async fn trim_prefix(
         has_failed |= result.is_err();
         let (start, error) = match result {
             Ok(start) => (Cell::Number(start), Cell::None),
-            Err(error) => (Cell::None, error.to_string().into()),
+            Err(error) => (Cell::None, explain_refused_trim(&error).into()),
         };
         table.row([at.topic.to_string().into(), at.partition.into(), start, error]);
     }
@@ -408,6 +408,18 @@ async fn trim_prefix(
     }
     table.print(&arguments.output)?;
     if has_failed { Err(CliError::reported(super::exit::EXIT_FAILED)) } else { Ok(()) }
+}
+
+/// DeleteRecords has no message for an error.
+fn explain_refused_trim(error: &AdminError) -> String {
+    let reason = match error.code() {
+        Some(ErrorCode::PolicyViolation) => "a trim needs delete in cleanup.policy",
+        Some(ErrorCode::InvalidTopicException) => "an internal topic cannot be trimmed",
+        _ => return error.to_string(),
+    };
+    format!(
+        "{reason}; if records are corrupt, see \"Recover from corrupt data\" in docs/operations.md"
+    )
 }
 
 /// Creates an operation from a value.

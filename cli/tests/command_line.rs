@@ -289,6 +289,12 @@ fn a_first_hour() {
     let trimmed = dev.says(&["topic", "trim-prefix", "orders", "-o", "2", "-p", "1"], "");
     assert!(trimmed.contains("NEW-START-OFFSET"), "{trimmed}");
     assert_eq!(dev.says(&["consume", "orders", "-o", ":end", "-f", "%v\\n"], ""), "3\n");
+    let trim = ["topic", "trim-prefix", "__consumer_offsets", "-o", "0", "-p", "0"];
+    let internal = dev.varve(&trim, "");
+    assert!(
+        String::from_utf8_lossy(&internal.stdout).contains("cannot be trimmed"),
+        "{internal:?}"
+    );
     dev.says(&["topic", "add-partitions", "orders", "-n", "2"], "");
     dev.says(&["topic", "alter-config", "orders", "--set", "write.caching=true"], "");
     let rejected = dev.varve(&["topic", "alter-config", "orders", "--set", "retenton.ms=1"], "");

@@ -50,7 +50,8 @@ pub(crate) async fn bucket_causes(
     let state =
         format!("the bucket has {} of it, up to before offset {}", size(log.size_bytes), log.end);
     let failures = described.failures.into_iter().map(|failure| {
-        Finding::new("bucket", format!("the leader of {name} has a problem with the bucket"))
+        let cause = format!("the broker that leads {name} has a problem with the bucket");
+        Finding::new("bucket", cause + ", which may concern other partitions")
             .evidence(format!("it {failure}"))
             .next(ADVICE, "varve doctor")
     });

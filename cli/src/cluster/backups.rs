@@ -340,9 +340,13 @@ pub(super) async fn restore(
     while let Err(error) = admin.restore(&backup, arguments.ignore_damaged_offsets).await {
         timeouts += 1;
         if error.code() != Some(ErrorCode::RequestTimedOut) || timeouts == TIMEOUTS_MAX {
-            return Err(CliError::from(error).help(
-                "check with varve topic list whether the topics exist; if not, repeat the command",
-            ));
+            return Err(match error.code() {
+                // The message of a refusal has its own advice.
+                Some(ErrorCode::InvalidRequest) => error.into(),
+                _ => CliError::from(error).help(
+                    "check with varve topic list whether the topics exist; if not, repeat the command",
+                ),
+            });
         }
         print_note(&format!("still waiting: {error}"));
     }
@@ -355,6 +359,9 @@ pub(super) async fn restore(
         "the metadata is restored; waiting for the partitions, which continue to load if you interrupt this",
     );
     wait_for_leaders(&admin, &backup).await?;
+    if let Some(note) = fewer_replicas(&backup) {
+        print_note(&note);
+    }
     print_text(&format!("restored backup {}; all partitions are available", backup.number))
 }
 
@@ -382,16 +389,20 @@ fn consequences(backup: &BackupDescription) -> Vec<String> {
             if backup.owner_id.is_empty() { &backup.cluster_id } else { &backup.owner_id }
         ));
     }
-    if backup.topics.iter().any(|it| i32::from(it.replication_factor) > backup.broker_count) {
-        notes.push(format!(
-            "Topics get fewer replicas than they had, because this cluster has only {}. Lower default.replication.factor and min.insync.replicas where they are higher, or producers and groups wait.",
-            plural(backup.broker_count, "broker")
-        ));
-    }
+    notes.extend(fewer_replicas(backup));
     notes.extend(
         left_out(backup).iter().map(|it| format!("{}{}.", it[..1].to_uppercase(), &it[1..])),
     );
     notes
+}
+
+fn fewer_replicas(backup: &BackupDescription) -> Option<String> {
+    backup.topics.iter().any(|it| i32::from(it.replication_factor) > backup.broker_count).then(|| {
+        format!(
+            "Topics get fewer replicas than they had, because this cluster has only {}. Lower default.replication.factor and min.insync.replicas where they are higher, or producers and groups wait.",
+            plural(backup.broker_count, "broker")
+        )
+    })
 }
 
 /// Fails if a broker keeps failing to load a partition.

@@ -27,7 +27,7 @@ pub(super) enum LoadError {
     #[error(transparent)]
     Remote(#[from] RemoteError),
     #[error(
-        "{0}; check the endpoint or the mount of the bucket first; then put the object back, or set unclean.leader.election.enable=true for the topic to continue without its records"
+        "{0}; check the endpoint or the mount of the bucket first; then put the object back, or restore an older backup into a new cluster, or set unclean.leader.election.enable=true for this topic to continue without its records"
     )]
     Damaged(RemoteError),
     #[error("the controller has not confirmed that damaged objects are skipped: {}", .0.message())]

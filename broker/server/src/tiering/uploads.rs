@@ -218,12 +218,10 @@ impl Uploader {
                     .or_insert(before.remove(&at.name).unwrap_or_default());
                 free_disk(&handle, &at.log.served(), is_space_low);
                 let waiting_bytes = it.note_waiting(&handle, &at.log, now);
+                let named = |error| format!("{}/{}: {error}", topic.name, at.name.partition);
                 let may_start = !it.is_busy && it.retry_at <= now;
                 if waits_for_load(&image, &handle, broker.metadata.broker_id()) {
-                    load_error = load_error.or(it
-                        .error
-                        .as_ref()
-                        .map(|error| format!("{}/{}: {error}", topic.name, at.name.partition)));
+                    load_error = load_error.or_else(|| it.error.as_ref().map(named));
                     it.is_busy |= may_start;
                     jobs.extend(may_start.then(|| {
                         self.load(handle, at, it.loading == Some(at.leader_epoch), rules)
@@ -243,7 +241,7 @@ impl Uploader {
                     it.error = None;
                     continue;
                 };
-                upload_error = upload_error.or_else(|| it.error.clone());
+                upload_error = upload_error.or_else(|| it.error.as_ref().map(named));
                 if may_start {
                     it.is_busy = true;
                     jobs.push(Box::pin(
