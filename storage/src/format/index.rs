@@ -168,12 +168,12 @@ impl SegmentIndex {
         self.entries.retain(|entry| u64::from(entry.position) <= position);
     }
 
-    /// The position at which to start the search for the first batch with this timestamp or a later
-    /// one.
-    pub(crate) fn position_for_timestamp(&self, timestamp: i64) -> u32 {
+    /// Where the search for the first batch with this timestamp or a later one starts. `None` for the
+    /// start of the segment.
+    pub(crate) fn entry_for_timestamp(&self, timestamp: i64) -> Option<IndexEntry> {
         let after =
             self.entries.partition_point(|entry| entry.max_timestamp_before.is_before(timestamp));
-        after.checked_sub(1).map_or(HEADER_PAGE_BYTES, |index| self.entries[index].position)
+        after.checked_sub(1).map(|index| self.entries[index])
     }
 
     pub(crate) fn max_timestamp(&self) -> MaxTimestamp {
@@ -280,8 +280,8 @@ mod tests {
         assert_eq!(index.position_for_offset(10), 4296);
         assert_eq!(index.position_for_offset(1000), 4896);
         // The batch at 4296 is the first one with timestamp 20. All earlier ones have at most 10.
-        assert_eq!(index.position_for_timestamp(20), 4296);
-        assert_eq!(index.position_for_timestamp(10), 4096);
+        assert_eq!(index.entry_for_timestamp(20).unwrap().position, 4296);
+        assert_eq!(index.entry_for_timestamp(10).unwrap().position, 4096);
         assert_eq!(index.entry_for_offset(10).unwrap().position, 4296);
         assert_eq!(
             SegmentIndex::beginning_at(u64::from(HEADER_PAGE_BYTES), 0).entry_for_offset(10),

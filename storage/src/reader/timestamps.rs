@@ -1,16 +1,19 @@
 //! Finds records by timestamp, with the segments' latest timestamps, the index and the batches.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use varve_protocol::records::{BatchError, DecompressLimits, RecordBatch};
+use varve_protocol::records::{BatchError, Batches, DecompressLimits, RecordBatch};
 use varve_protocol::vocabulary::{Offset, TimestampMs};
 
-use super::{LogReader, ReadError, TimestampOffset};
-use crate::disk::{Disk, DiskFile};
+use super::{LogReader, ReadError, ReadRequest, TimestampOffset};
+use crate::disk::Disk;
 use crate::format::max_timestamp::MaxTimestamp;
-use crate::format::scan::{HeaderScan, ScanError, is_damage};
 use crate::segment::Segment;
+
+/// What a search reads at once. Its result is mostly within one interval of the index.
+const STEP_BYTES: usize = 32 << 10;
 
 impl<D: Disk> LogReader<D> {
     /// The first record below `upper` whose timestamp is `timestamp` or later.
@@ -65,33 +68,46 @@ impl<D: Disk> LogReader<D> {
         log_start: Offset,
         upper: i64,
     ) -> Result<Option<TimestampOffset>, ReadError> {
-        let explain = |error| self.explain(segment, log_start, error);
-        let (end, _) = segment.end();
-        let file = segment.file().map_err(|error| explain(error.into()))?;
-        let start = segment.position_for_timestamp(timestamp.0);
-        let start = start.map_err(|error| explain(error.into()))?;
-        let mut scan = HeaderScan::new(&*file, start, end);
-        while let Some(batch) = scan.next_batch().map_err(explain)? {
-            let header = &batch.header;
-            if header.base_offset.0 >= upper {
-                break;
+        let start = segment.offset_before_timestamp(timestamp.0);
+        let start = start.map_err(|error| self.explain(segment, log_start, error.into()))?;
+        self.find_in_batches(segment, start.max(log_start.0)..upper, |batch| {
+            if batch.header().max_timestamp < timestamp {
+                return Ok(None);
             }
-            if header.max_timestamp < timestamp || header.last_offset() < log_start {
-                continue;
+            first_record_at(batch.bytes().clone(), timestamp, log_start, upper)
+        })
+    }
+
+    /// The first result of `visit` for the batches of a segment that overlap a range. They are checked as in any
+    /// read, because a corrupt header would hide its records.
+    fn find_in_batches<T>(
+        &self,
+        segment: &Segment<D>,
+        offsets: Range<i64>,
+        mut visit: impl FnMut(&RecordBatch) -> Result<Option<T>, BatchError>,
+    ) -> Result<Option<T>, ReadError> {
+        let (mut from, end) = (Offset(offsets.start), offsets.end.min(segment.next_offset()));
+        let upper = Offset(segment.next_offset());
+        let request =
+            ReadRequest { max_bytes: STEP_BYTES, upper, at_least_one: true, is_for_replica: false };
+        while from.0 < end {
+            let read = self.read_with_retries(from, request)?;
+            let invalid = |source| ReadError::Batch { offset: from, source };
+            for slice in &read.slices {
+                let mut bytes = vec![0; slice.len_bytes()];
+                let copied = slice.read_into(&mut bytes);
+                copied.map_err(|source| ReadError::Io { partition: self.partition(), source })?;
+                for batch in Batches::new(Bytes::from(bytes)) {
+                    let batch = batch.map_err(invalid)?;
+                    if batch.header().base_offset.0 >= end {
+                        return Ok(None);
+                    }
+                    if let Some(found) = visit(&batch).map_err(invalid)? {
+                        return Ok(Some(found));
+                    }
+                }
             }
-            let mut bytes = vec![0; header.size()];
-            let corrupt = || explain(ScanError::Corrupt { position: batch.position });
-            file.read_at(batch.position, &mut bytes).map_err(|error| {
-                if is_damage(&error) { corrupt() } else { explain(error.into()) }
-            })?;
-            let found = match first_record_at(bytes.into(), timestamp, log_start, upper) {
-                Ok(found) => found,
-                Err(BatchError::Crc { .. }) => return Err(corrupt()),
-                Err(source) => return Err(ReadError::Batch { offset: header.base_offset, source }),
-            };
-            if found.is_some() {
-                return Ok(found);
-            }
+            from = if read.len == 0 { upper } else { read.next_offset };
         }
         Ok(None)
     }
@@ -103,8 +119,12 @@ impl<D: Disk> LogReader<D> {
     pub fn max_timestamp(&self, upper: Offset) -> Result<Option<TimestampOffset>, ReadError> {
         let log_start = self.log_start();
         let mut max: Option<i64> = None;
-        for segment in self.shared.segments().iter() {
-            if segment.base_offset >= upper.0 || segment.next_offset() <= log_start.0 {
+        // The later segments mostly make a read of the first one unnecessary.
+        for segment in self.shared.segments().iter().rev() {
+            if segment.base_offset >= upper.0
+                || segment.next_offset() <= log_start.0
+                || segment.max_timestamp().get() <= max
+            {
                 continue;
             }
             let is_intact = segment.base_offset >= log_start.0 && segment.next_offset() <= upper.0;
@@ -128,18 +148,19 @@ impl<D: Disk> LogReader<D> {
         log_start: Offset,
         upper: Offset,
     ) -> Result<Option<i64>, ReadError> {
-        let explain = |error| self.explain(segment, log_start, error);
-        let file = segment.file().map_err(|error| explain(error.into()))?;
-        let first = u64::from(crate::format::segment_header::HEADER_PAGE_BYTES);
-        let mut scan = HeaderScan::new(&*file, first, segment.end().0);
-        let mut max = MaxTimestamp::NONE;
-        while let Some(batch) = scan.next_batch().map_err(explain)? {
-            let header = &batch.header;
-            let is_inside = header.next_offset() <= upper && header.last_offset() >= log_start;
-            if is_inside && header.record_count > 0 {
+        // The index also counts the records below the log start.
+        let known = (segment.base_offset >= log_start.0)
+            .then(|| segment.max_timestamp_before(upper.0))
+            .transpose()
+            .map_err(|error| self.explain(segment, log_start, error.into()))?;
+        let (start, mut max) = known.unwrap_or((log_start.0, MaxTimestamp::NONE));
+        self.find_in_batches(segment, start..upper.0, |batch| {
+            let header = batch.header();
+            if header.next_offset() <= upper && header.record_count > 0 {
                 max.include(header.max_timestamp.0);
             }
-        }
+            Ok(None::<()>)
+        })?;
         Ok(max.get())
     }
 }

@@ -9,6 +9,7 @@ use crate::format::index::{
     HeaderMark, INDEX_FILE_BYTES_MAX, IndexEntry, REBUILD_INTERVAL_BYTES, SegmentIndex,
 };
 use crate::format::layout::index_path;
+use crate::format::max_timestamp::MaxTimestamp;
 use crate::format::scan::{HeaderScan, ScanError, ScannedBatch, headers_crc_append};
 use crate::format::segment_header::{HEADER_PAGE_BYTES, Seal};
 
@@ -255,9 +256,22 @@ impl<D: Disk> Segment<D> {
         Ok((below, true))
     }
 
-    /// The position at which to start the search for a timestamp.
-    pub(crate) fn position_for_timestamp(self: &Arc<Self>, timestamp: i64) -> io::Result<u64> {
-        Ok(u64::from(self.with_index(|index| index.position_for_timestamp(timestamp))?))
+    /// An offset below which all records of the segment are earlier than `timestamp`.
+    pub(crate) fn offset_before_timestamp(self: &Arc<Self>, timestamp: i64) -> io::Result<i64> {
+        let entry = self.with_index(|index| index.entry_for_timestamp(timestamp))?;
+        Ok(self.base_offset + entry.map_or(0, |it| i64::from(it.relative_offset)))
+    }
+
+    /// The last indexed offset up to `offset`, and the latest timestamp of the batches before it.
+    pub(crate) fn max_timestamp_before(
+        self: &Arc<Self>,
+        offset: i64,
+    ) -> io::Result<(i64, MaxTimestamp)> {
+        let relative = u32::try_from((offset - self.base_offset).max(0)).unwrap_or(u32::MAX);
+        let entry = self.with_index(|index| index.entry_for_offset(relative))?;
+        Ok(entry.map_or((self.base_offset, MaxTimestamp::NONE), |it| {
+            (self.base_offset + i64::from(it.relative_offset), it.max_timestamp_before)
+        }))
     }
 
     /// The approximate position of a batch, without any reads. `None` while the index is not in

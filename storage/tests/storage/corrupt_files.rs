@@ -351,6 +351,30 @@ fn a_failed_deletion_does_not_succeed_later() {
     }
 }
 
+/// Regression: a search trusted the headers, and passed over records without an error.
+#[test]
+fn a_corrupt_header_gives_no_wrong_result_for_a_timestamp() {
+    let mut fixture = Fixture::with_log(5);
+    for now in [10_000, 10_010, 10_020] {
+        fixture.now = now;
+        fixture.append(0, 3, 80, None).unwrap();
+    }
+    fixture.flush().unwrap();
+    let (reader, path) = (fixture.reader(0), segments(&fixture.disk).remove(0));
+    // The base offset, and the latest timestamp.
+    for (position, bit) in [(0, 7), (7, 6), (41, 5), (38, 0)] {
+        fixture.disk.flip_bit(&path, 4096 + position, bit);
+        fixture.disk.evict_all();
+        let first = reader.offset_for_timestamp(TimestampMs(10_000), Offset(9));
+        assert!(matches!(first, Err(ReadError::Corrupt(_))), "{position}: {first:?}");
+        match reader.max_timestamp(Offset(6)) {
+            Err(ReadError::Corrupt(_)) => {}
+            max => assert_eq!(max.unwrap().map(|it| it.offset), Some(Offset(3)), "{position}"),
+        }
+        fixture.disk.flip_bit(&path, 4096 + position, bit);
+    }
+}
+
 #[test]
 fn timestamps_find_the_first_record_at_or_after() {
     let mut fixture = Fixture::with_log(5);
