@@ -228,8 +228,9 @@ impl Store {
     /// [`ChoiceError::NoBackup`], or a failed request.
     pub async fn kept_backups(&self) -> Result<RangeInclusive<u64>, ChoiceError> {
         let numbers = retry(|| self.backup_numbers()).await?;
-        let (first, newest) = numbers.first().zip(numbers.last()).ok_or(ChoiceError::NoBackup)?;
-        Ok(self.oldest_kept(*newest).max(*first)..=*newest)
+        let newest = *numbers.last().ok_or(ChoiceError::NoBackup)?;
+        let oldest = numbers.into_iter().find(|it| *it >= self.oldest_kept(newest));
+        Ok(oldest.unwrap_or(newest)..=newest)
     }
 
     fn oldest_kept(&self, newest: u64) -> u64 {
