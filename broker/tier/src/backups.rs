@@ -229,8 +229,8 @@ impl Store {
     pub async fn kept_backups(&self) -> Result<RangeInclusive<u64>, ChoiceError> {
         let numbers = retry(|| self.backup_numbers()).await?;
         let newest = *numbers.last().ok_or(ChoiceError::NoBackup)?;
-        let oldest = numbers.into_iter().find(|it| *it >= self.oldest_kept(newest));
-        Ok(oldest.unwrap_or(newest)..=newest)
+        // A jump of the numbers expires nothing: the next collection comes after a full set of new backups.
+        Ok(numbers[numbers.len().saturating_sub(self.limits.backups_kept)]..=newest)
     }
 
     fn oldest_kept(&self, newest: u64) -> u64 {

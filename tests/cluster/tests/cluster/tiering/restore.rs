@@ -686,13 +686,15 @@ fn a_restore_does_not_lock_its_operator_out() {
 fn backups_after_a_rollback_of_the_bucket_are_the_newest_ones() {
     check(&[("local.retention.ms", "-2")], async |it| {
         it.slow_down().await;
-        it.back_up().await;
+        let kept = it.back_up().await;
         let (bucket, old) = (it.cluster.bucket(), it.cluster.bucket().objects());
         it.back_up().await;
         let lost = it.back_up().await;
         let objects = bucket.objects().into_keys();
         objects.filter(|it| !old.contains_key(it)).for_each(|it| bucket.tamper(&it, None));
         assert!(it.back_up().await > lost);
+        let source = BackupSource { url: None, number: Some(kept) };
+        assert_eq!(it.admin.describe_backup(&source).await.unwrap().number, kept);
     });
 }
 
