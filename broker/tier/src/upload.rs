@@ -89,7 +89,7 @@ impl NewSegment {
     }
 
     /// A segment without records, for the corrupt ones at the start of a range. `None` if the first one is
-    /// readable. Waits for the disk.
+    /// readable, or if one is an abort marker: consumers would hide its producer's later records. Waits for the disk.
     #[must_use]
     pub fn skip<D: Disk>(
         reader: &LogReader<D>,
@@ -103,6 +103,11 @@ impl NewSegment {
         let last = Offset(
             (offsets.start.0..offsets.end.0).take(SKIPPED_MAX).take_while(is_corrupt).last()?,
         );
+        // After an error, the log does not know these markers either.
+        let aborted = reader.aborted_transactions(offsets.start, last + 1).unwrap_or_default();
+        if aborted.iter().any(|it| it.last_offset <= last) {
+            return None;
+        }
         let batch = empty_batch(last + 1, reader.epoch_at(last)?);
         Self::build(batch, offsets.start, &[], usize::MAX, now).expect("the batch is new")
     }

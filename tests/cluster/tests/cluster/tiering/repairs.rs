@@ -157,21 +157,25 @@ fn uploads_skip_corrupt_records_only_if_the_operator_gives_them_up() {
 /// Regression: without the abort marker, consumers also hid the later records of its producer.
 #[test]
 fn uploads_skip_no_records_that_may_end_a_transaction() {
-    check(&[KEEPS_ALL, ONE_REPLICA, ("unclean.leader.election.enable", "true")], async |it| {
-        it.move_to(&[4]).await;
-        it.cluster.bucket().set_faults(DOWN);
-        let producer = it.client.producer().transactional_id("writer").build().await.unwrap();
-        let transaction = producer.begin().await.unwrap();
-        transaction.send(record(0)).await.unwrap();
-        it.send(1..60).await;
-        transaction.abort().await.unwrap();
-        sleep(5 * SECOND).await;
-        it.flip_bit(4_200);
-        it.cluster.bucket().set_faults(BucketFaults::default());
-        sleep(100 * SECOND).await;
-        let described = it.admin.describe_tiering(Some(4), Some(TOPIC), false).await.unwrap();
-        assert!((1..60).contains(&described.partitions[0].end.0), "{described:?}");
-    });
+    // The transaction is open at a corrupt record, or a corrupt header costs all of it.
+    for (during, position) in [(59, 4_200), (0, 16)] {
+        check(&[KEEPS_ALL, ONE_REPLICA, ("unclean.leader.election.enable", "true")], async |it| {
+            it.move_to(&[4]).await;
+            it.cluster.bucket().set_faults(DOWN);
+            let producer = it.client.producer().transactional_id("writer").build().await.unwrap();
+            let transaction = producer.begin().await.unwrap();
+            transaction.send(record(0)).await.unwrap();
+            it.send(0..during).await;
+            transaction.abort().await.unwrap();
+            it.send(during..59).await;
+            sleep(5 * SECOND).await;
+            it.flip_bit(position);
+            it.cluster.bucket().set_faults(BucketFaults::default());
+            sleep(100 * SECOND).await;
+            let described = it.admin.describe_tiering(Some(4), Some(TOPIC), false).await.unwrap();
+            assert!(described.partitions[0].end < Offset(60), "{described:?}");
+        });
+    }
 }
 
 /// The remedy in the documentation.
