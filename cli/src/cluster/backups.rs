@@ -380,7 +380,7 @@ fn consequences(backup: &BackupDescription) -> Vec<String> {
     if content < backup.newest_number {
         notes.push("Other backups have newer data, which is deleted from the bucket later. --backup chooses one.".to_owned());
     }
-    if backup.age_ms < 2 * backup.backup_interval_ms
+    if backup.age_ms / 2 < backup.backup_interval_ms
         || backup.number < backup.newest_number
         || backup.copy_of > 0
     {
