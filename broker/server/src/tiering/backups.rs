@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use varve_controller::{BeginBackup, ChangeError, SetBucketOwner};
 use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_BACKUP_INTERVAL};
+use varve_protocol::ErrorCode;
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 use varve_runtime::clock;
 use varve_tier::backups::{Collection, OwnerError};
@@ -174,7 +175,13 @@ async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Optio
             let (url, owned) = (tier.url.clone(), Err(error.to_string()));
             let _ = broker.metadata.submit(SetBucketOwner { url, owned }).await;
         }
-        broker.remote.note(BACKUP, result.as_ref().map(drop));
+        let explain = |error: &BackupError| match error.code() {
+            ErrorCode::CorruptMessage => {
+                format!("{error}; see \"Repair a damaged bucket\" in docs/tiering.md")
+            }
+            _ => error.to_string(),
+        };
+        broker.remote.note(BACKUP, result.as_ref().map(drop).map_err(explain));
         match result {
             Ok((number, at)) => {
                 // The bucket has been replaced by an old copy, or has just returned.

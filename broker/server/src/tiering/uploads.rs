@@ -110,6 +110,10 @@ enum JobError {
         "{0}; if no replica repairs it, see \"Corrupt records that are not uploaded\" in docs/tiering.md"
     )]
     Unreadable(ReadError),
+    #[error(
+        "{0}; if no replica repairs it, see \"Corrupt records of a compacted topic\" in docs/tiering.md"
+    )]
+    UnreadableCompacted(ReadError),
     #[error("{0}")]
     NotOwned(String),
     #[error("{0} was compacted during its upload")]
@@ -425,7 +429,12 @@ impl Uploader {
             let pass = upload.end()..stable_end(handle);
             while upload.end() < pass.end {
                 let (segments, _memory) =
-                    self.read_segments(handle, upload.end()..pass.end).await?;
+                    match self.read_segments(handle, upload.end()..pass.end).await {
+                        Err(error @ ReadError::Corrupt(_)) if intact_end.is_some() => {
+                            return Err(JobError::UnreadableCompacted(error));
+                        }
+                        read => read?,
+                    };
                 if segments.is_empty() || handle.leader_epoch() != epoch {
                     return Ok(None);
                 }
