@@ -137,6 +137,11 @@ pub enum AlterError {
          To keep them, leave remote.storage.enable on, and set remote.log.copy.disable=true."
     )]
     RemoteRecordsKept,
+    /// Such values are probably swapped, and the shorter one would delete records in the bucket.
+    #[error(
+        "The value of local.{0} must not be more than that of {0}. Set it to -2, or change both."
+    )]
+    LocalRetentionTooLong(&'static str),
     /// Retention would delete the only record of a group or of a transactional ID.
     #[error("An internal topic needs cleanup.policy=compact, or coordinators lose state.")]
     NotCompacted,
@@ -165,6 +170,7 @@ impl AlterError {
             | Self::NotCompacted
             | Self::PolicyOfTieredTopic
             | Self::RemoteRecordsKept
+            | Self::LocalRetentionTooLong(_)
             | Self::NoTieredStorage => ErrorCode::InvalidConfig,
         }
     }
@@ -343,7 +349,13 @@ fn check_tiering(
         (true, false) if !after.boolean("remote.log.delete.on.disable") => {
             Err(AlterError::RemoteRecordsKept)
         }
-        _ => Ok(()),
+        (_, false) => Ok(()),
+        // As in Kafka. The value -1 has no limit, and the local value -2 stands for the other one.
+        (_, true) => ["retention.ms", "retention.bytes"].into_iter().try_for_each(|name| {
+            let (total, local) = (after.integer(name), after.integer(&format!("local.{name}")));
+            let is_too_long = total >= 0 && (local == -1 || local > total);
+            if is_too_long { Err(AlterError::LocalRetentionTooLong(name)) } else { Ok(()) }
+        }),
     }
 }
 

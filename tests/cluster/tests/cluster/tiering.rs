@@ -803,6 +803,11 @@ fn tiering_ends_only_with_a_confirmation() {
                 "while a topic is tiered",
             ),
             (
+                ConfigResource::Topic(TOPIC.to_owned()),
+                ("local.retention.ms", "-1"),
+                "must not be more than that of retention.ms",
+            ),
+            (
                 ConfigResource::Cluster,
                 ("remote.storage.url", "s3://other"),
                 "while topic orders is tiered",
