@@ -103,7 +103,7 @@ impl NewSegment {
         let last = Offset(
             (offsets.start.0..offsets.end.0).take(SKIPPED_MAX).take_while(is_corrupt).last()?,
         );
-        // After an error, the log does not know these markers either.
+        // This fails if the corruption has hidden the markers from the log too. It then lists none of them.
         let aborted = reader.aborted_transactions(offsets.start, last + 1).unwrap_or_default();
         if aborted.iter().any(|it| it.last_offset <= last) {
             return None;

@@ -204,7 +204,7 @@ fn plan_copy_of_offsets(image: &MetadataImage) -> Vec<MetadataRecord> {
     Vec::from_iter(topic.map(|it| enable(ConfigTarget::Topic(it.id)).into()))
 }
 
-/// A task learns late that the URL has changed. What it has seen in the former bucket says nothing about the next one.
+/// Rejects a change for a bucket that is no longer configured. The backup task notices a new URL only after a delay.
 fn require_bucket(planning: &Planning<'_>, url: &str) -> Result<(), ChangeError> {
     require_version(planning.image)?;
     let layers = planning.image.config_layers(None, planning.fixed());

@@ -350,7 +350,7 @@ fn check_tiering(
             Err(AlterError::RemoteRecordsKept)
         }
         (_, false) => Ok(()),
-        // As in Kafka. The value -1 has no limit, and the local value -2 stands for the other one.
+        // -1 means no limit. A local value of -2 means the same as the total.
         (_, true) => ["retention.ms", "retention.bytes"].into_iter().try_for_each(|name| {
             let (total, local) = (after.integer(name), after.integer(&format!("local.{name}")));
             let is_too_long = total >= 0 && (local == -1 || local > total);

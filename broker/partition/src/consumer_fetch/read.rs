@@ -107,7 +107,7 @@ pub fn rejected(code: ErrorCode) -> PartitionData {
     }
 }
 
-/// `remote_bytes` counts the records of this pass that come from the bucket.
+/// Adds the size of the records that it reads from the bucket to `remote_bytes`.
 fn read_one(
     handle: &PartitionHandle,
     target: &Target,

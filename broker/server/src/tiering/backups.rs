@@ -93,7 +93,7 @@ pub(crate) async fn accept_empty_bucket(broker: &Arc<Broker>) -> Result<(), Back
             && tier.store.newest_own_backup(image.cluster_id()).await?.is_none()
         {
             tier.store.probe().await?;
-            // A new controller knows no numbers, but they rise no faster than the sequence.
+            // A new controller does not know the lost numbers. The sequence is above them, unless they have jumped before.
             let number = tier.store.number_after_loss(image.bucket().sequence);
             write_next(&broker, &tier, number, 0).await?;
             tracing::warn!(

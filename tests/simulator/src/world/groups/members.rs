@@ -3,7 +3,7 @@
 //! - A partition has one holder. If two members read it, one of them was removed, and cannot commit.
 //! - No partition has two holders in one epoch, and a member's epoch does not fall.
 //! - A correct member is not fenced, whatever responses it has lost. The exception is a request that arrives after
-//!   the member's next one. It can raise the epoch, and Kafka then fences a heartbeat without partitions too.
+//!   the member's next one. It can raise the epoch, and a heartbeat without partitions is then fenced.
 //! - Nobody commits a partition with an epoch from before its assignment.
 //! - After the faults, the members read all partitions in equal shares.
 
