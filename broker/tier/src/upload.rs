@@ -89,7 +89,8 @@ impl NewSegment {
     }
 
     /// A segment without records, for the corrupt ones at the start of a range. `None` if the first one is
-    /// readable, or if one is an abort marker: consumers would hide its producer's later records. Waits for the disk.
+    /// readable, or if the log may list an abort marker among them: without that marker, consumers would hide its
+    /// producer's later records. Waits for the disk.
     #[must_use]
     pub fn skip<D: Disk>(
         reader: &LogReader<D>,
@@ -103,9 +104,7 @@ impl NewSegment {
         let last = Offset(
             (offsets.start.0..offsets.end.0).take(SKIPPED_MAX).take_while(is_corrupt).last()?,
         );
-        // This fails if the corruption has hidden the markers from the log too. It then lists none of them.
-        let aborted = reader.aborted_transactions(offsets.start, last + 1).unwrap_or_default();
-        if aborted.iter().any(|it| it.last_offset <= last) {
+        if reader.lists_abort_marker(offsets.start..last + 1).ok()? {
             return None;
         }
         let batch = empty_batch(last + 1, reader.epoch_at(last)?);

@@ -1,5 +1,6 @@
 //! The aborted transactions in a range of a log, for `read_committed` consumers.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use varve_protocol::vocabulary::Offset;
@@ -39,6 +40,26 @@ impl<D: Disk> LogReader<D> {
                 found => return found,
             }
         }
+    }
+
+    /// Whether the log lists an aborted transaction whose marker is in a range. It lists none for a marker that was
+    /// corrupt when it rebuilt its producer state. Waits for the disk.
+    ///
+    /// # Errors
+    /// If the transactions of a segment cannot be loaded.
+    pub fn lists_abort_marker(&self, offsets: Range<Offset>) -> Result<bool, ReadError> {
+        let (segments, Range { start, end }) = (self.shared.segments(), offsets);
+        for segment in
+            segments.iter().filter(|it| it.base_offset < end.0 && start.0 < it.next_offset())
+        {
+            let has_marker = segment.with_transactions(&segments, self.log_start().0, |it| {
+                it.aborted_within(start.0..end.0, start.0..end.0).next().is_some()
+            });
+            if has_marker.map_err(|it| self.explain(segment, start, it.into()))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn aborted_in(

@@ -6,11 +6,18 @@ const KEEPS_ALL: (&str, &str) = ("local.retention.ms", "-2");
 const ONE_REPLICA: (&str, &str) = ("min.insync.replicas", "1");
 
 impl Scene {
+    /// The files of the topic on broker 4, by their offsets.
+    fn files(&self, suffix: &str) -> Vec<String> {
+        let id = self.cluster.newest_image().unwrap().topic_id(TOPIC).unwrap();
+        let is_wanted =
+            |it: &String| it.contains(&format!("{:032x}", id.0)) && it.ends_with(suffix);
+        self.cluster.disk(BrokerId(4)).files().into_iter().filter(is_wanted).collect()
+    }
+
     /// Changes the first segment of broker 4. The position counts from the first batch.
     fn flip_bit(&self, position: u64) {
         let disk = self.cluster.disk(BrokerId(4));
-        let is_log = |it: &String| it.starts_with("p/") && it.ends_with(".log");
-        disk.flip_bit(&disk.files().into_iter().find(is_log).unwrap(), 4_096 + position, 1);
+        disk.flip_bit(&self.files(".log")[0], 4_096 + position, 1);
         disk.evict_all();
     }
 
@@ -174,6 +181,42 @@ fn uploads_skip_no_records_that_may_end_a_transaction() {
             sleep(100 * SECOND).await;
             let described = it.admin.describe_tiering(Some(4), Some(TOPIC), false).await.unwrap();
             assert!(described.partitions[0].end < Offset(60), "{described:?}");
+        });
+    }
+}
+
+/// Regression: if the transactions of one segment were unknown, a gap also replaced the abort marker in another.
+#[test]
+fn a_gap_covers_unknown_transactions_but_no_known_abort_marker() {
+    let (unclean, small) =
+        (("unclean.leader.election.enable", "true"), ("internal.segment.bytes", "1500"));
+    for commits in [true, false] {
+        check(&[KEEPS_ALL, ONE_REPLICA, unclean, small], async |it| {
+            it.move_to(&[4]).await;
+            it.cluster.bucket().set_faults(DOWN);
+            let producer = it.client.producer().transactional_id("writer").build().await.unwrap();
+            let transaction = producer.begin().await.unwrap();
+            transaction.send(record(0)).await.unwrap();
+            end(transaction, commits).await;
+            sleep(SECOND).await;
+            it.send(2..30).await;
+            sleep(5 * SECOND).await;
+            it.cluster.crash(BrokerId(4));
+            let (logs, snapshots) = (it.files(".log"), it.files(".snapshot"));
+            for path in &logs[..2] {
+                it.cluster.disk(BrokerId(4)).flip_bit(path, 4_096 + 16, 1);
+            }
+            it.cluster.disk(BrokerId(4)).lose_file(&snapshots[1]);
+            it.cluster.disk(BrokerId(4)).evict_all();
+            it.cluster.restart(BrokerId(4));
+            it.cluster.bucket().set_faults(BucketFaults::default());
+            sleep(200 * SECOND).await;
+            let described = it.admin.describe_tiering(Some(4), Some(TOPIC), false).await.unwrap();
+            assert_eq!(
+                described.partitions[0].end.0,
+                if commits { 30 } else { 0 },
+                "{described:?}"
+            );
         });
     }
 }
