@@ -79,7 +79,7 @@ pub use log::{AppendBatchesError, AppendError, Appended, AppendedBatches, Log, T
 pub use producers::{AbortedTransaction, BATCHES_RETAINED, ProducerSummary, TransactionCheck};
 pub use reader::{
     Backlog, FileSlice, LogReader, OffsetsChecksum, ReadError, ReadSlices, TimestampOffset,
-    first_record_at,
+    first_record_at, max_timestamp_of,
 };
 pub use recovery::{CorruptLog, OpenError, RecoveryReport};
 pub use reshard::reshard;

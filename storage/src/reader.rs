@@ -33,7 +33,7 @@ use checked::{CheckedRange, RangeLimits, check_range, find_corruption};
 pub use offsets_checksum::OffsetsChecksum;
 pub(crate) use shared::LogShared;
 pub use slice::FileSlice;
-pub use timestamps::first_record_at;
+pub use timestamps::{first_record_at, max_timestamp_of};
 
 /// Maximum number of segments in one read. Each can keep a file open until the records are sent.
 const SLICES_MAX: usize = 64;

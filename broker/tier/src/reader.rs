@@ -13,11 +13,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use varve_protocol::messages::commit_remote_logs::ObjectId;
-use varve_protocol::records::{BatchHeader, Batches};
+use varve_protocol::records::{BatchError, BatchHeader, Batches, RecordBatch};
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs};
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::{Executor, clock, spawn};
-use varve_storage::{AbortedTransaction, TimestampOffset, first_record_at};
+use varve_storage::{AbortedTransaction, TimestampOffset, first_record_at, max_timestamp_of};
 
 use crate::blocks::{Block, Blocks, LogKey, Need, Progress, offsets_of};
 use crate::format::{BlockEntry, Index, directory_of, from_offset};
@@ -445,26 +445,22 @@ impl RemoteReader {
             };
             let index = self.store.index(&at.name, segment).await?;
             for block in index.blocks_from(from).iter().filter(|it| it.max_timestamp >= timestamp) {
-                let turn = Arc::clone(&self.searches).acquire_owned().await;
-                let (batches, log) = (self.batches_of(at, block).await?, at.log);
-                // Decompression takes long, and this thread also runs the uploads.
-                let found = spawn::blocking(move || {
-                    let _turn = turn;
-                    let late = batches.into_iter().filter(|(_, it)| it.max_timestamp >= timestamp);
-                    late.map(|(it, _)| first_record_at(it, timestamp, log.log_start, log.end.0))
+                let log = at.log;
+                let search = move |batches: &[RecordBatch]| {
+                    let late = batches.iter().filter(|it| it.header().max_timestamp >= timestamp);
+                    late.map(|it| first_record_at(it, timestamp, log.log_start, log.end.0))
                         .find_map(Result::transpose)
-                });
-                if let Some(found) = found.await {
-                    return found.map(Some).map_err(|it| {
-                        RemoteError::corrupt(&directory_of(&at.name), it.to_string())
-                    });
+                        .transpose()
+                };
+                if let Some(found) = self.search_block(at, block, search).await? {
+                    return Ok(Some(found));
                 }
             }
             from = segment.end;
         }
     }
 
-    /// The latest timestamp of a remote batch.
+    /// The latest timestamp of a remote record.
     ///
     /// # Errors
     /// If an object cannot be read.
@@ -482,33 +478,40 @@ impl RemoteReader {
         let Some((block, blocks)) = index.blocks_from(start).split_first() else {
             return Ok(None);
         };
-        let batches = self.batches_of(at, block).await?;
+        let end = at.log.end;
+        let search = move |batches: &[RecordBatch]| {
+            batches.iter().try_fold(None, |max, it| Ok(max_timestamp_of(it, start..end)?.max(max)))
+        };
+        let of_block = self.search_block(at, block, search).await?;
         let extents = manifest
             .pages
             .iter()
             .chain(&manifest.segments)
             .chain(&segments)
             .filter(|it| it.start > start);
-        let batches =
-            batches.iter().filter(|(_, it)| it.record_count > 0).map(|(_, it)| it.max_timestamp);
-        let all = batches
+        let all = of_block
+            .into_iter()
             .chain(blocks.iter().map(|it| it.max_timestamp))
             .chain(extents.map(|it| it.max_timestamp));
         Ok(all.max().filter(|it| it.0 > i64::MIN))
     }
 
-    /// The batches of a block that are not deleted.
-    async fn batches_of(
+    /// Calls `search` with the batches of a block that are not deleted.
+    async fn search_block<T: Send + 'static>(
         self: &Arc<Self>,
         at: &RemotePartition,
         block: &BlockEntry,
-    ) -> Result<Vec<(Bytes, BatchHeader)>, RemoteError> {
+        search: impl FnOnce(&[RecordBatch]) -> Result<T, BatchError> + Send + 'static,
+    ) -> Result<T, RemoteError> {
+        let turn = Arc::clone(&self.searches).acquire_owned().await;
         let size = usize::try_from(block.size_bytes).unwrap_or(usize::MAX);
         let read = self.read(at, block.start.max(at.log.log_start), size).await?;
-        Ok(Batches::new(read.batches)
-            .flatten()
-            .map(|it| (it.bytes().clone(), *it.header()))
-            .collect())
+        // Decompression takes long, and this thread also runs the uploads.
+        let found = spawn::blocking(move || {
+            let _turn = turn;
+            search(&Batches::new(read.batches).collect::<Result<Vec<_>, _>>()?)
+        });
+        found.await.map_err(|it| RemoteError::corrupt(&directory_of(&at.name), it.to_string()))
     }
 
     /// The largest epoch of a remote batch that is at most `epoch`, and where the next one starts, if that

@@ -1,5 +1,6 @@
 //! Finds records by timestamp, with the segments' latest timestamps, the index and the batches.
 
+use std::cmp::Reverse;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -74,7 +75,7 @@ impl<D: Disk> LogReader<D> {
             if batch.header().max_timestamp < timestamp {
                 return Ok(None);
             }
-            first_record_at(batch.bytes().clone(), timestamp, log_start, upper)
+            first_record_at(batch, timestamp, log_start, upper)
         })
     }
 
@@ -117,52 +118,78 @@ impl<D: Disk> LogReader<D> {
     /// # Errors
     /// As for [`Self::offset_for_timestamp`].
     pub fn max_timestamp(&self, upper: Offset) -> Result<Option<TimestampOffset>, ReadError> {
-        let log_start = self.log_start();
-        let mut max: Option<i64> = None;
-        // The later segments mostly make a read of the first one unnecessary.
-        for segment in self.shared.segments().iter().rev() {
-            if segment.base_offset >= upper.0
-                || segment.next_offset() <= log_start.0
-                || segment.max_timestamp().get() <= max
-            {
-                continue;
+        for source in [TimestampSource::Summaries, TimestampSource::Batches] {
+            let offsets = self.log_start()..upper;
+            let mut segments = self.shared.segments().to_vec();
+            segments.retain(|it| it.base_offset < upper.0 && offsets.start.0 < it.next_offset());
+            segments.sort_by_cached_key(|it| Reverse(it.max_timestamp()));
+            let mut max = MaxTimestamp::NONE;
+            for segment in &segments {
+                if segment.max_timestamp() > max {
+                    max = max.max(self.max_timestamp_in(segment, offsets.clone(), source)?);
+                }
             }
-            let is_intact = segment.base_offset >= log_start.0 && segment.next_offset() <= upper.0;
-            let of_segment = if is_intact {
-                segment.max_timestamp().get()
-            } else {
-                self.max_timestamp_in(segment, log_start, upper)?
-            };
-            max = max.max(of_segment);
+            let Some(max) = max.get() else { break };
+            if let Some(found) = self.offset_for_timestamp(TimestampMs(max), upper)? {
+                return Ok(Some(found));
+            }
         }
-        match max {
-            None => Ok(None),
-            Some(max) => self.offset_for_timestamp(TimestampMs(max), upper),
-        }
+        Ok(None)
     }
 
-    /// The latest timestamp of a segment's batches between two offsets.
+    /// The latest timestamp that a segment has within a range.
     fn max_timestamp_in(
         &self,
         segment: &Arc<Segment<D>>,
-        log_start: Offset,
-        upper: Offset,
-    ) -> Result<Option<i64>, ReadError> {
-        // The index also counts the records below the log start.
-        let known = (segment.base_offset >= log_start.0)
-            .then(|| segment.max_timestamp_before(upper.0))
-            .transpose()
-            .map_err(|error| self.explain(segment, log_start, error.into()))?;
-        let (start, mut max) = known.unwrap_or((log_start.0, MaxTimestamp::NONE));
-        self.find_in_batches(segment, start..upper.0, |batch| {
-            let header = batch.header();
-            if header.next_offset() <= upper && header.record_count > 0 {
-                max.include(header.max_timestamp.0);
+        offsets: Range<Offset>,
+        source: TimestampSource,
+    ) -> Result<MaxTimestamp, ReadError> {
+        let (start, mut max) = if source == TimestampSource::Batches {
+            (offsets.start.0.max(segment.base_offset), MaxTimestamp::NONE)
+        } else if segment.next_offset() <= offsets.end.0 {
+            return Ok(segment.max_timestamp());
+        } else {
+            let known = segment.max_timestamp_before(offsets.end.0);
+            known.map_err(|error| self.explain(segment, offsets.start, error.into()))?
+        };
+        self.find_in_batches(segment, start.max(offsets.start.0)..offsets.end.0, |batch| {
+            if let Some(timestamp) = max_timestamp_of(batch, offsets.clone())? {
+                max.include(timestamp.0);
             }
             Ok(None::<()>)
         })?;
-        Ok(max.get())
+        Ok(max)
     }
+}
+
+/// What a search for the latest timestamp reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TimestampSource {
+    /// Those of segments and indexes. They give an upper bound, because they can include deleted records.
+    Summaries,
+    Batches,
+}
+
+/// The latest timestamp of a batch's records within a range. Decompresses only a batch that crosses its bounds.
+///
+/// # Errors
+/// If the batch is corrupt.
+pub fn max_timestamp_of(
+    batch: &RecordBatch,
+    offsets: Range<Offset>,
+) -> Result<Option<TimestampMs>, BatchError> {
+    let header = batch.header();
+    if offsets.start <= header.base_offset && header.next_offset() <= offsets.end {
+        return Ok((header.record_count > 0).then_some(header.max_timestamp));
+    }
+    let mut max = None;
+    for record in batch.records(&DecompressLimits::STORED)?.headers_max(0) {
+        let record = record?;
+        if offsets.contains(&batch.offset_of(&record)) {
+            max = max.max(Some(batch.timestamp_of(&record)));
+        }
+    }
+    Ok(max)
 }
 
 /// The first record of a batch within `log_start..upper` whose timestamp is `timestamp` or later.
@@ -170,12 +197,11 @@ impl<D: Disk> LogReader<D> {
 /// # Errors
 /// If the batch is corrupt.
 pub fn first_record_at(
-    bytes: Bytes,
+    batch: &RecordBatch,
     timestamp: TimestampMs,
     log_start: Offset,
     upper: i64,
 ) -> Result<Option<TimestampOffset>, BatchError> {
-    let batch = RecordBatch::parse(&bytes)?;
     batch.check_crc()?;
     let leader_epoch = batch.header().partition_leader_epoch;
     for record in batch.records(&DecompressLimits::STORED)?.headers_max(0) {

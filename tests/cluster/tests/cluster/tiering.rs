@@ -486,6 +486,48 @@ fn searches_by_time_cover_the_bucket_also_after_a_deletion() {
     });
 }
 
+/// Regression: the header of a batch still had the timestamp of a deleted record, so the search found nothing.
+#[test]
+fn the_latest_timestamp_is_not_that_of_a_trimmed_record() {
+    check(&[("local.retention.ms", "-2")], async |it| {
+        let (producer, now) = (it.client.producer().build().await.unwrap(), it.cluster.wall_ms());
+        for age in [0, 30, 10, 20] {
+            drop(producer.enqueue(record(0).timestamp_ms(now - age)).await.unwrap());
+        }
+        producer.flush().await.unwrap();
+        it.admin.delete_records(&[(at(), 1)]).await.unwrap().remove(0).1.unwrap();
+        sleep(5 * SECOND).await;
+        assert_eq!(it.offset(OffsetSpec::MaxTimestamp).await, 2, "on the disk");
+        it.set_topic(&[("local.retention.ms", "0")]).await.unwrap();
+        it.until_remote().await;
+        assert_eq!(it.offset(OffsetSpec::MaxTimestamp).await, 2, "in the bucket");
+    });
+}
+
+/// The last batch of a producer keeps its header, with the timestamp of a removed record.
+#[test]
+fn the_latest_timestamp_is_not_that_of_a_compacted_record() {
+    let off = [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")];
+    check(&off, async |it| {
+        it.compact().await;
+        let now = it.cluster.wall_ms();
+        for (key, age, count) in [("replaced", 0, 1), ("kept", 10, 1), ("replaced", 20, 30)] {
+            let producer = it.client.producer().build().await.unwrap();
+            for number in 0..count {
+                producer.send(record(number).key(key).timestamp_ms(now - age)).await.unwrap();
+            }
+        }
+        sleep(20 * SECOND).await;
+        assert_eq!(it.offset(OffsetSpec::MaxTimestamp).await, 1);
+        it.move_to(&[4]).await;
+        assert_eq!(
+            it.offset(OffsetSpec::MaxTimestamp).await,
+            1,
+            "on a replica that has copied the header"
+        );
+    });
+}
+
 /// R#8959, R#11885.
 #[test]
 fn an_upload_completes_after_its_leader_has_crashed_or_paused_at_any_step() {
