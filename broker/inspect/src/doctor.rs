@@ -278,7 +278,7 @@ fn fragile_topics(facts: &Facts) -> Vec<Finding> {
                 "no-spare-replica",
                 "topics have no spare replica for acks=all, so their producers stop at each restart, or already do",
             ),
-            topics(&|it| it.replicas.len() > 1 && it.min_insync_replicas >= it.replicas.len()),
+            topics(&|it| it.min_insync_replicas >= it.replicas.len().max(2)),
             ("add a replica, or lower min.insync.replicas", "varve topic describe TOPIC"),
         ),
         (

@@ -273,6 +273,20 @@ fn a_missing_rack() {
     });
 }
 
+/// A restore onto one broker leaves such topics.
+#[test]
+fn the_doctor_finds_a_single_replica_that_rejects_producers() {
+    check_with(&[2], async |scene| {
+        let is_found = async || {
+            scene.ask(Question::Doctor).await.iter().any(|it| it.kind == "no-spare-replica")
+        };
+        assert!(!is_found().await);
+        scene.set("min.insync.replicas", "2").await;
+        sleep(SECOND).await;
+        assert!(is_found().await);
+    });
+}
+
 #[test]
 fn a_partition_without_a_leader_stops_a_group() {
     check_with(&[2], async |scene| {
