@@ -11,6 +11,8 @@ use varve_metadata::{BrokerIntent, MetadataImage};
 
 /// The activity in a warning that makes the cluster unhealthy.
 pub(crate) const LOAD: &str = "load a partition from the bucket, which has no leader until then";
+/// The start of another such warning.
+pub(crate) const LOSS: &str = "has found that the bucket lacks offsets";
 
 /// The read-only configuration key of a broker that has its warnings, one in each line. It is
 /// missing if there are none.
@@ -412,6 +414,9 @@ impl ClusterOverview {
         // The metadata names a leader for such a partition.
         let loading = brokers(|it| it.report.warnings.iter().any(|it| it.contains(LOAD)));
         health.reasons.extend(loading.iter().map(|id| format!("broker {id} cannot {LOAD}")));
+        if !brokers(|it| it.report.warnings.iter().any(|it| it.starts_with(LOSS))).is_empty() {
+            health.reasons.push("objects in the bucket are missing or corrupt".to_owned());
+        }
         health.warnings.extend(self.voter_rack_warning());
         let counts = [
             (health.nodes_down.len(), "broker is down", "brokers are down"),

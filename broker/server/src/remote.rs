@@ -18,6 +18,7 @@ use varve_runtime::{Executor, ThreadKind, clock};
 use varve_tier::{Bucket, RemoteReader, SEARCHES_MAX, Store, TierLimits, TierMetrics, open_bucket};
 
 use crate::metadata_log::MetadataHandle;
+use crate::overview::LOSS;
 
 /// How long the failure to open a bucket is remembered.
 const REOPEN_BACKOFF_MS: i64 = 5_000;
@@ -251,7 +252,7 @@ impl RemoteStorage {
             (self.losses(), self.failures_lasting(WARNING_DELAY_MS).into_iter());
         let named = losses.iter().take(NAMED_LOSSES_MAX).map(|(topic, partition, lost)| {
             format!(
-                "has found that the bucket lacks offsets between {} and {} of {topic}/{partition} (damaged partitions: {}); \
+                "{LOSS} between {} and {} of {topic}/{partition} (damaged partitions: {}); \
                  check the endpoint or the mount, and then see \"Repair a damaged bucket\" in docs/tiering.md",
                 lost.start, lost.end.0 - 1, losses.len()
             )

@@ -351,6 +351,8 @@ fn a_corrupt_object_stays_known_until_it_is_put_back() {
             let described = it.admin.describe_tiering(None, Some(TOPIC), false).await.unwrap();
             let lost = described.partitions[0].lost();
             assert_eq!(lost.start.0..lost.end.0, expected);
+            let health = varve_inspect::gather::gather(&it.admin).await.unwrap().overview.health();
+            assert_eq!(health.is_healthy(), lost.is_empty(), "{health:?}");
         }
     });
 }
