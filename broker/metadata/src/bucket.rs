@@ -6,7 +6,7 @@ message! {
     /// Whether the cluster may write to its bucket.
     #[derive(Eq)]
     pub struct BucketRecord, versions 0..=0, flexible NEVER {
-        /// Rises for each backup. A backup with a higher number is ahead of this metadata.
+        /// Rises for each backup. A backup with a higher sequence is ahead of this metadata.
         sequence: u64 = 0, 0..;
         /// The bucket that this cluster has last written a backup to; empty if there is none.
         owned_url: String = String::new(), 0..;
@@ -16,6 +16,8 @@ message! {
         upload_requests: u64 = 0, 0..;
         /// The number of the backup that this cluster was restored from; 0 if there is none.
         restored_from: u64 = 0, 0..;
+        /// The highest number of a backup that this cluster has written to `owned_url`; 0 if there is none.
+        newest_backup: u64 = 0, 0..;
     }
 }
 

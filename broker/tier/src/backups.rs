@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -129,7 +128,6 @@ impl Store {
         let Some(number) = retry(|| self.backup_numbers()).await?.pop() else { return Ok(None) };
         let backup = retry(|| self.backup(number)).await?;
         if backup.cluster_id == cluster_id {
-            self.highest_backup.fetch_max(number, Ordering::Relaxed);
             Ok(Some(backup))
         } else {
             Err(OwnerError::OtherCluster(backup.cluster_id))
@@ -190,32 +188,27 @@ impl Store {
     ) -> Result<(), RemoteError> {
         let (cluster_id, sequence) = (image.cluster_id().to_owned(), image.bucket().sequence);
         let snapshot = image.to_snapshot();
-        self.create(&Backup {
-            number,
-            cluster_id,
-            sequence,
-            written_at: now,
-            snapshot,
-            copy_of: 0,
-        })
-        .await?;
-        self.highest_backup.fetch_max(number, Ordering::Relaxed);
-        Ok(())
+        self.create(&Backup { number, cluster_id, sequence, written_at: now, snapshot, copy_of: 0 })
+            .await
     }
 
-    /// Whether backups after this one have disappeared. A single one does not count, because the operator deletes
-    /// it if it is corrupt.
-    #[must_use]
-    pub fn has_lost_backups(&self, newest: u64) -> bool {
-        newest + 1 < self.highest_backup.load(Ordering::Relaxed)
+    /// Whether the store reports that it has no backup with this number.
+    pub async fn lacks_backup(&self, number: u64) -> bool {
+        self.check_exists(&backup_path(number)).await.is_err_and(|it| it.is(&BucketError::NotFound))
     }
 
-    /// The number of the first backup after a loss, which is above `sequence` too. Lost backups may return, and must
-    /// not be the newest ones then. The next collection finds all kept backups.
+    /// The number of the first backup after the loss of the newest one. Lost backups may return, and must not be the
+    /// newest ones then. A full set of backups precedes the next collection.
     #[must_use]
-    pub fn number_after_loss(&self, sequence: u64) -> u64 {
-        let highest = self.highest_backup.load(Ordering::Relaxed).max(sequence);
-        highest.next_multiple_of(self.limits.backups_kept as u64) + 1
+    pub fn number_after_loss(&self, bucket: &BucketRecord) -> u64 {
+        // A controller may have written one more, and failed before it has committed that number.
+        (bucket.newest_backup + 1).next_multiple_of(self.limits.backups_kept as u64) + 1
+    }
+
+    /// Whether backups expire after the one with this number, and garbage is collected.
+    #[must_use]
+    pub fn collects_after(&self, number: u64) -> bool {
+        number.is_multiple_of(self.limits.backups_kept as u64)
     }
 
     async fn create(&self, backup: &Backup) -> Result<(), RemoteError> {
@@ -227,9 +220,11 @@ impl Store {
     /// # Errors
     /// [`ChoiceError::NoBackup`], or a failed request.
     pub async fn kept_backups(&self) -> Result<RangeInclusive<u64>, ChoiceError> {
-        let numbers = retry(|| self.backup_numbers()).await?;
+        let mut numbers = retry(|| self.backup_numbers()).await?;
         let newest = *numbers.last().ok_or(ChoiceError::NoBackup)?;
-        // A jump of the numbers expires nothing: the next collection comes after a full set of new backups.
+        if let Some(collected) = numbers.iter().copied().rfind(|it| self.collects_after(*it)) {
+            numbers.retain(|it| *it >= self.oldest_kept(collected).min(newest));
+        }
         Ok(numbers[numbers.len().saturating_sub(self.limits.backups_kept)]..=newest)
     }
 

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -141,8 +140,6 @@ pub struct Store {
     lookups: Semaphore,
     /// The newest backup in the last listing.
     pub(crate) seen_backup: Mutex<Option<u64>>,
-    /// The highest number of this cluster's backups that the bucket is known to have had.
-    pub(crate) highest_backup: AtomicU64,
 }
 
 /// Manifests, pages and indexes. The oldest ones are evicted first.
@@ -171,7 +168,6 @@ impl Store {
             lists: Mutex::default(),
             lookups: Semaphore::new(LOOKUPS_MAX),
             seen_backup: Mutex::default(),
-            highest_backup: AtomicU64::new(0),
         }
     }
 

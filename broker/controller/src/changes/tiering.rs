@@ -151,8 +151,8 @@ impl Change for BeginBackup {
 pub struct SetBucketOwner {
     /// Of the bucket that the controller has checked.
     pub url: String,
-    /// Whether the cluster owns it, or why the cluster must not use it.
-    pub owned: Result<(), String>,
+    /// The number of the backup that the cluster has written there, or why the cluster must not use the bucket.
+    pub owned: Result<u64, String>,
 }
 
 impl Change for SetBucketOwner {
@@ -160,11 +160,16 @@ impl Change for SetBucketOwner {
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
         require_bucket(planning, &self.url)?;
-        let (owned_url, problem) = match self.owned {
-            Ok(()) => (self.url, String::new()),
-            Err(problem) => (planning.image.bucket().owned_url.clone(), problem),
+        let old = planning.image.bucket().clone();
+        let record = match self.owned {
+            Ok(number) => BucketRecord {
+                owned_url: self.url,
+                problem: String::new(),
+                newest_backup: old.newest_backup.max(number),
+                ..old
+            },
+            Err(problem) => BucketRecord { problem, ..old },
         };
-        let record = BucketRecord { owned_url, problem, ..planning.image.bucket().clone() };
         if record != *planning.image.bucket() {
             planning.apply(vec![record.into()]);
         }

@@ -278,7 +278,13 @@ fn plan_other_bucket(
         return Err(ConfigError::NeedsVersion(ClusterVersion::TIERING));
     }
     let mut records = vec![
-        BucketRecord { owned_url: String::new(), problem: String::new(), ..*image.bucket() }.into(),
+        BucketRecord {
+            owned_url: String::new(),
+            problem: String::new(),
+            newest_backup: 0,
+            ..*image.bucket()
+        }
+        .into(),
     ];
     for topic in image.topics().filter(|it| it.is_tiered()) {
         if !topic.is_internal {

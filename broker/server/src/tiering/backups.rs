@@ -93,8 +93,7 @@ pub(crate) async fn accept_empty_bucket(broker: &Arc<Broker>) -> Result<(), Back
             && tier.store.newest_own_backup(image.cluster_id()).await?.is_none()
         {
             tier.store.probe().await?;
-            // A new controller does not know the lost numbers. The sequence is above them, unless they have jumped before.
-            let number = tier.store.number_after_loss(image.bucket().sequence);
+            let number = tier.store.number_after_loss(image.bucket());
             write_next(&broker, &tier, number, 0).await?;
             tracing::warn!(
                 url = tier.url,
@@ -124,14 +123,14 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
     }
 }
 
-/// Requests a backup as soon as the bucket is empty. Its failure starts the audit that makes replicas keep their records.
+/// Requests a backup as soon as the bucket has lost the newest one. That starts the audit that makes replicas keep their records.
 async fn watch_bucket(broker: &Broker, tier: &Tier) {
     loop {
         tokio::time::sleep(WATCH_INTERVAL).await;
         let image = broker.metadata.committed();
         if broker.metadata.is_controller()
             && image.bucket().usable_url() == Some(&tier.url)
-            && tier.store.check_not_empty().await == Err(OwnerError::Empty)
+            && tier.store.lacks_backup(image.bucket().newest_backup).await
         {
             broker.remote.wanted_sequence.fetch_max(image.bucket().sequence + 1, Ordering::Relaxed);
         }
@@ -141,7 +140,6 @@ async fn watch_bucket(broker: &Broker, tier: &Tier) {
 async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Option<Round>>) {
     // `None` until this broker has looked at the bucket as the controller.
     let (mut written_at, mut tried_since) = (None::<TimestampMs>, clock::wall());
-    let mut newest_number = 0;
     loop {
         tokio::time::sleep(TICK).await;
         let (image, now) = (broker.metadata.committed(), clock::wall());
@@ -183,46 +181,46 @@ async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Optio
         };
         broker.remote.note(BACKUP, result.as_ref().map(drop).map_err(explain));
         match result {
-            Ok((number, at)) => {
-                // The bucket has been replaced by an old copy, or has just returned.
-                let is_other = number <= newest_number || !image.bucket().problem.is_empty();
-                broker.remote.wants_audit.fetch_or(is_other, Ordering::SeqCst);
-                (newest_number, written_at) = (number, Some(at));
+            Ok(at) => {
+                let has_returned = !image.bucket().problem.is_empty();
+                broker.remote.wants_audit.fetch_or(has_returned, Ordering::SeqCst);
+                written_at = Some(at);
             }
             Err(_) => tokio::time::sleep(RETRY_BACKOFF).await,
         }
     }
 }
 
-/// Writes the next backup, unless the newest one is recent. Returns the number and the time of the newest one.
+/// Writes the next backup, unless the newest one is recent. Returns the time of the newest one.
 async fn write_backup(
     broker: &Broker,
     tier: &Tier,
     rounds: &watch::Sender<Option<Round>>,
     is_recent: impl Fn(TimestampMs) -> bool,
-) -> Result<(u64, TimestampMs), BackupError> {
+) -> Result<TimestampMs, BackupError> {
     let (store, known) = (&tier.store, broker.metadata.committed());
     let newest = store.newest_own_backup(known.cluster_id()).await?;
-    match &newest {
-        Some(it) if is_recent(it.written_at) && it.sequence <= known.bucket().sequence => {
-            return Ok((it.number, it.written_at));
+    let (number, newest_sequence) = match newest {
+        Some(it) if it.number < known.bucket().newest_backup => {
+            broker.remote.wants_audit.store(true, Ordering::SeqCst);
+            (store.number_after_loss(known.bucket()), it.sequence)
         }
-        Some(_) => {}
+        Some(it)
+            if is_recent(it.written_at)
+                && it.number == known.bucket().newest_backup
+                && it.sequence <= known.bucket().sequence =>
+        {
+            return Ok(it.written_at);
+        }
+        Some(it) => (it.number + 1, it.sequence),
         None if has_used(&known, tier) => return Err(OwnerError::Empty.into()),
         None => {
             store.check_unused().await?;
             store.probe().await?;
+            (1, 0)
         }
-    }
-    let (number, newest_sequence) = match newest {
-        Some(it) if store.has_lost_backups(it.number) => {
-            broker.remote.wants_audit.store(true, Ordering::SeqCst);
-            (store.number_after_loss(0), it.sequence)
-        }
-        Some(it) => (it.number + 1, it.sequence),
-        None => (1, 0),
     };
-    let collects = number % broker.remote.limits.backups_kept as u64 == 0;
+    let collects = store.collects_after(number);
     let listed =
         if collects { Some(store.partitions(known.partition_count()).await) } else { None };
     let now = write_next(broker, tier, number, newest_sequence).await?;
@@ -231,7 +229,7 @@ async fn write_backup(
         Some(Err(error)) => broker.remote.note(COLLECTION, Err(error)),
         None => {}
     }
-    Ok((number, now))
+    Ok(now)
 }
 
 /// Returns the time of the backup.
@@ -245,7 +243,7 @@ async fn write_next(
     let image = broker.metadata.submit(begin).await?.ok_or(OwnerError::Ahead)?;
     let now = clock::wall();
     tier.store.write_backup(number, &image, now).await?;
-    broker.metadata.submit(SetBucketOwner { url: tier.url.clone(), owned: Ok(()) }).await?;
+    broker.metadata.submit(SetBucketOwner { url: tier.url.clone(), owned: Ok(number) }).await?;
     broker.remote.written_sequence.fetch_max(image.bucket().sequence, Ordering::Relaxed);
     Ok(now)
 }

@@ -103,6 +103,7 @@ async fn run(
         sequence: backup.sequence,
         owned_url: tier.url.clone(),
         restored_from: order.number,
+        newest_backup: backup.number,
         ..BucketRecord::default()
     };
     metadata.submit(Restore { source, bucket, offsets }).await??;

@@ -56,6 +56,10 @@ impl Scene {
         self.admin.back_up(60 * SECOND).await.unwrap().number
     }
 
+    fn lose_backup(&self, number: u64) {
+        self.cluster.bucket().tamper(&format!("backup/{number:020}"), None);
+    }
+
     async fn damaged_offsets(&self) -> Vec<(i64, i64)> {
         let backup = self.admin.describe_backup(&BackupSource::default()).await.unwrap();
         let topic = backup.topics.iter().find(|it| it.name == TOPIC).unwrap();
@@ -686,17 +690,76 @@ fn a_restore_does_not_lock_its_operator_out() {
 /// Regression: numbers were used twice, so a restore chose an old backup when the lost objects had returned.
 #[test]
 fn backups_after_a_rollback_of_the_bucket_are_the_newest_ones() {
+    for (lost_count, fails_over) in [(2, false), (2, true), (1, false)] {
+        check(&[], async |it| {
+            it.slow_down().await;
+            let kept = it.back_up().await;
+            let lost = kept + lost_count;
+            while it.back_up().await < lost {}
+            (kept + 1..=lost).for_each(|number| it.lose_backup(number));
+            if fails_over {
+                it.cluster.crash(it.cluster.controller().unwrap());
+                sleep(3 * SECOND).await;
+            }
+            assert!(it.back_up().await > lost, "{lost_count}, {fails_over}");
+            let source = BackupSource { url: None, number: Some(kept) };
+            assert_eq!(it.admin.describe_backup(&source).await.unwrap().number, kept);
+        });
+    }
+}
+
+#[test]
+fn no_number_is_reused_although_the_bucket_is_lost_under_each_controller() {
+    check(&[], async |it| {
+        it.slow_down().await;
+        for _ in 0..4 {
+            let lost = it.back_up().await;
+            let controller = it.cluster.controller().unwrap();
+            it.cluster.crash(controller);
+            (1..=lost).for_each(|number| it.lose_backup(number));
+            it.cluster.restart(controller);
+            sleep(10 * SECOND).await;
+            it.admin.accept_empty_bucket().await.unwrap();
+            let next = it.admin.describe_backup(&BackupSource::default()).await.unwrap();
+            assert!(next.oldest_number > lost, "{} after {lost}", next.oldest_number);
+        }
+    });
+}
+
+/// Regression: until the next backup, replicas deleted their last copies of what the rollback had removed.
+#[test]
+fn replicas_keep_their_records_soon_after_a_rollback_of_the_bucket() {
     check(&[("local.retention.ms", "-2")], async |it| {
         it.slow_down().await;
-        let kept = it.back_up().await;
-        let (bucket, old) = (it.cluster.bucket(), it.cluster.bucket().objects());
         it.back_up().await;
-        let lost = it.back_up().await;
+        let (bucket, old) = (it.cluster.bucket(), it.cluster.bucket().objects());
+        it.send(0..20).await;
+        it.back_up().await;
+        sleep(3 * SECOND).await;
         let objects = bucket.objects().into_keys();
         objects.filter(|it| !old.contains_key(it)).for_each(|it| bucket.tamper(&it, None));
-        assert!(it.back_up().await > lost);
-        let source = BackupSource { url: None, number: Some(kept) };
-        assert_eq!(it.admin.describe_backup(&source).await.unwrap().number, kept);
+        sleep(8 * SECOND).await;
+        it.set_topic(&[("local.retention.ms", "0")]).await.unwrap();
+        it.until_remote().await;
+        assert_eq!(it.read().await, numbers(0..20));
+    });
+}
+
+/// Regression: an expired backup took the place of a missing one, although its objects were garbage.
+#[test]
+fn an_expired_backup_is_not_restored() {
+    check(&[], async |it| {
+        it.slow_down().await;
+        while it.back_up().await % 3 != 0 {}
+        let old = it.cluster.bucket().objects();
+        it.back_up().await;
+        let middle = it.back_up().await;
+        it.back_up().await;
+        sleep(SECOND).await;
+        old.into_iter().for_each(|(path, bytes)| it.cluster.bucket().tamper(&path, Some(bytes)));
+        it.lose_backup(middle);
+        let error = it.successor(1).await.restore(Some(middle - 2), false).await.unwrap_err();
+        assert!(error.contains("has expired"), "{error}");
     });
 }
 
