@@ -598,6 +598,16 @@ impl<D: Disk> Log<D> {
         self.cleanup.set_limit(limit);
     }
 
+    /// Lets the next retention check remove the expired segments of a tiered log that end at or below `before`.
+    /// The caller has just found their records in the bucket. See [`LogReader::expired_end`].
+    pub fn allow_retention(&mut self, before: Offset) {
+        self.cleanup.allow_retention(before);
+    }
+
+    pub(crate) fn set_expired_end(&self, end: Offset) {
+        self.shared.set_expired_end(end);
+    }
+
     /// Only a leader applies `retention.ms` and `retention.bytes`. Other logs delete only what is
     /// below their start. A log counts as a leader until this is called.
     pub fn set_leader(&mut self, is_leader: bool) {

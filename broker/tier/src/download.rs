@@ -1,5 +1,7 @@
 //! Reads remote logs from start to end, without the cache of blocks: for restores, repairs and verifications.
 
+use std::ops::Range;
+
 use bytes::{Bytes, BytesMut};
 use futures_util::future::try_join_all;
 use varve_protocol::records::{
@@ -9,11 +11,13 @@ use varve_protocol::records::{
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerId, TimestampMs};
 use varve_storage::ProducerSummary;
 
-use crate::format::{OpenTransaction, SEGMENT, object_path};
+use crate::format::{MANIFEST, OpenTransaction, PAGE, SEGMENT, from_offset, object_path};
 use crate::store::{RemoteError, RemotePartition, Store, retry};
 
 /// The blocks that one download requests in parallel.
 pub const DOWNLOAD_BLOCKS_MAX: usize = 8;
+/// The objects of a partition whose existence is checked at once.
+pub(crate) const CHECKS_MAX: usize = 8;
 
 /// What a leader needs to continue a remote log.
 #[derive(Debug)]
@@ -143,6 +147,44 @@ impl Store {
         let mut own = index.aborted.iter().filter(|it| it.producer_id == producer_id);
         let found = own.find(|it| (it.first_offset..=it.marker_offset).contains(&record));
         Ok(found.map(|it| it.marker_offset))
+    }
+
+    /// Checks that the objects for the uploaded part of a range exist now. Reads the last byte of each segment, so it
+    /// finds a truncated one, but no other corruption.
+    ///
+    /// # Errors
+    /// If an object is missing or too short, or a request fails, several times.
+    pub async fn check_objects(
+        &self,
+        at: &RemotePartition,
+        offsets: Range<Offset>,
+    ) -> Result<(), RemoteError> {
+        let (mut from, end) = (offsets.start.max(at.log.log_start), offsets.end.min(at.log.end));
+        while from < end {
+            let manifest = retry(|| self.manifest(at)).await?;
+            let mut segments = retry(|| self.segments_from(at, from)).await?;
+            segments.retain(|it| it.start < end);
+            // The manifest and the page can come from the cache.
+            let mut objects = vec![(manifest.id, MANIFEST, 1)];
+            objects.extend(from_offset(&manifest.pages, from).first().map(|it| (it.id, PAGE, 1)));
+            objects
+                .extend(segments.iter().map(|it| (it.id, SEGMENT, it.size_bytes + it.index_bytes)));
+            for objects in objects.chunks(CHECKS_MAX) {
+                let checks = objects.iter().map(|&(id, kind, size)| {
+                    retry(move || self.check_size(object_path(&at.name, id, kind), size))
+                });
+                try_join_all(checks.collect::<Vec<_>>()).await?;
+            }
+            from = segments.last().map_or(end, |it| it.end);
+        }
+        Ok(())
+    }
+
+    async fn check_size(&self, path: String, size_min: u64) -> Result<(), RemoteError> {
+        match self.get(&path, Some(size_min.saturating_sub(1)..size_min)).await?.is_empty() {
+            true => Err(RemoteError::corrupt(&path, "it is truncated")),
+            false => Ok(()),
+        }
     }
 
     /// Downloads and checks the whole segment with the offset `from`.

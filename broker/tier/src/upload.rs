@@ -15,15 +15,13 @@ use varve_storage::{AbortedTransaction, Disk, LogReader, ReadError};
 
 use crate::backups::OwnerError;
 use crate::bucket::PutMode;
-use crate::download::empty_batch;
+use crate::download::{CHECKS_MAX, empty_batch};
 use crate::format::{
     AbortedEntry, BlockEntry, EpochStart, Extent, Index, MANIFEST, Manifest, OpenTransaction, PAGE,
     SEGMENT, Sealed, from_offset, object_path,
 };
 use crate::store::{RemoteError, RemotePartition, Store, TierLimits, retry};
 
-/// The objects of an upload that are read back at once.
-const CHECKS_MAX: usize = 8;
 /// The corrupt offsets that one segment stands for.
 const SKIPPED_MAX: usize = 100_000;
 

@@ -9,13 +9,21 @@ pub(crate) struct Cleanup {
     limit: Option<Offset>,
     /// See [`Log::set_leader`](super::Log::set_leader).
     is_leader: bool,
+    /// See [`Log::allow_retention`](super::Log::allow_retention).
+    allowed_end: Option<Offset>,
     retention_due_ms: i64,
     compaction_due_ms: i64,
 }
 
 impl Cleanup {
     pub(super) fn new() -> Self {
-        Self { limit: None, is_leader: true, retention_due_ms: 0, compaction_due_ms: 0 }
+        Self {
+            limit: None,
+            is_leader: true,
+            allowed_end: None,
+            retention_due_ms: 0,
+            compaction_due_ms: 0,
+        }
     }
 
     pub(super) fn limit(&self, durable_end: Offset) -> Offset {
@@ -34,6 +42,15 @@ impl Cleanup {
         if std::mem::replace(&mut self.is_leader, is_leader) != is_leader {
             self.request_retention();
         }
+    }
+
+    pub(super) fn allow_retention(&mut self, before: Offset) {
+        self.allowed_end = Some(before);
+        self.request_retention();
+    }
+
+    pub(crate) fn take_allowed_end(&mut self) -> Option<Offset> {
+        self.allowed_end.take()
     }
 
     /// The time of the next retention check.

@@ -27,6 +27,8 @@ pub(crate) struct LogShared<D: Disk> {
     log_end: AtomicI64,
     /// See [`Log::cleaned_end`](crate::Log::cleaned_end).
     cleaned_end: AtomicI64,
+    /// See [`LogReader::expired_end`](crate::LogReader::expired_end).
+    expired_end: AtomicI64,
     /// Whether this process has appended a batch of a transaction.
     has_transactions: AtomicBool,
     /// Guards the list of segments, by base offset; replaced as a whole.
@@ -54,6 +56,7 @@ impl<D: Disk> LogShared<D> {
             durable_end: AtomicI64::new(log_end),
             log_end: AtomicI64::new(log_end),
             cleaned_end: AtomicI64::new(0),
+            expired_end: AtomicI64::new(0),
             has_transactions: AtomicBool::new(false),
             segments: RwLock::new(segments.into()),
             epochs: RwLock::new(epochs),
@@ -87,6 +90,14 @@ impl<D: Disk> LogShared<D> {
 
     pub(crate) fn cleaned_end(&self) -> Offset {
         Offset(self.cleaned_end.load(Ordering::Acquire))
+    }
+
+    pub(super) fn expired_end(&self) -> Offset {
+        Offset(self.expired_end.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_expired_end(&self, end: Offset) {
+        self.expired_end.store(end.0, Ordering::Relaxed);
     }
 
     pub(crate) fn advance_log_start(&self, offset: Offset) {

@@ -7,6 +7,13 @@ use super::LogReader;
 use crate::disk::Disk;
 
 impl<D: Disk> LogReader<D> {
+    /// The end of the segments that the last retention check has chosen. A tiered log keeps them until
+    /// [`Log::allow_retention`](crate::Log::allow_retention).
+    #[must_use]
+    pub fn expired_end(&self) -> Offset {
+        self.shared.expired_end()
+    }
+
     /// Estimates the size of the batches from an offset on. Does not use the disk.
     #[must_use]
     pub fn bytes_from(&self, from: Offset) -> u64 {

@@ -75,6 +75,8 @@ pub enum Command<A> {
     /// Deletes committed records of a tiered partition from this replica, as far as the bucket has them or
     /// they are deleted there. It has no response.
     DeleteLocally { partition: TopicIdPartition, before: Offset },
+    /// See [`varve_storage::Log::allow_retention`]. It has no response.
+    AllowRetention { partition: TopicIdPartition, before: Offset },
     /// Appends batches from the bucket to a log whose leadership waits for them.
     AppendUploaded { uploaded: UploadedBatches, response: A },
     /// Returns the offsets at which repairs wait for copies.

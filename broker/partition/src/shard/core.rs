@@ -201,6 +201,11 @@ impl<D: Disk, A> ShardCore<D, A> {
             Command::DeleteRecords { partition, before, deadline, response } => {
                 self.on_delete_records(&partition, before, deadline, response);
             }
+            Command::AllowRetention { partition, before } => {
+                if let Some(log) = self.logs.log_mut(&partition) {
+                    log.allow_retention(before);
+                }
+            }
             Command::DeleteLocally { partition, before } => {
                 self.on_delete_locally(&partition, before)
             }

@@ -207,6 +207,12 @@ impl PartitionHandle {
         let _ = self.shared.queue.try_send(Message::Command(command));
     }
 
+    /// See [`varve_storage::Log::allow_retention`]. It never waits: if the queue is full, nothing happens.
+    pub fn allow_retention(&self, before: Offset) {
+        let command = Command::AllowRetention { partition: self.partition(), before };
+        let _ = self.shared.queue.try_send(Message::Command(command));
+    }
+
     /// Appends batches from the bucket, while this replica waits for them before it leads.
     ///
     /// # Errors

@@ -2,6 +2,7 @@
 //!
 //! - `uploads`: each leader uploads its records, and applies retention to the bucket.
 //! - `commits`: a leader asks the controller to move pointers.
+//! - `local_retention`: each replica deletes the records that it finds in the bucket.
 //! - `backups`: the controller writes its metadata, and deletes garbage.
 //! - `audits`: the controller looks for missing and corrupt objects.
 //! - `downloads`: a replica loads or repairs its log from the bucket.
@@ -12,6 +13,7 @@ mod backups;
 mod commits;
 mod downloads;
 mod error;
+mod local_retention;
 mod restore;
 mod uploads;
 
@@ -54,11 +56,13 @@ pub(crate) async fn run(broker: Arc<Broker>) {
             biased;
             () = is_replaced => {}
             () = tier.run(uploads::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
+            () = tier.run(local_retention::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
             () = tier.run(backups::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
             () = tier.run(downloads::repair_logs(Arc::clone(&broker), Arc::clone(&tier))) => {}
         }
         [
             uploads::ACTIVITY,
+            local_retention::ACTIVITY,
             backups::BACKUP,
             backups::COLLECTION,
             audits::ACTIVITY,

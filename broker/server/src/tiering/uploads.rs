@@ -220,7 +220,6 @@ impl Uploader {
                 let it = partitions
                     .entry(at.name)
                     .or_insert(before.remove(&at.name).unwrap_or_default());
-                free_disk(&handle, &at.log.served(), is_space_low);
                 let waiting_bytes = it.note_waiting(&handle, &at.log, now);
                 let named = |error| format!("{}/{}: {error}", topic.name, at.name.partition);
                 let may_start = !it.is_busy && it.retry_at <= now;
@@ -628,18 +627,6 @@ impl Progress {
             local_start > log.end || first.is_none_or(|first| it.removes(&first, log.size_bytes))
         };
         log.has_records() && retention.is_some_and(may_remove)
-    }
-}
-
-/// Deletes the local records that are deleted in the bucket. A nearly full disk also frees the uploaded ones.
-fn free_disk(handle: &PartitionHandle, log: &RemoteLog, is_space_low: bool) {
-    let start = if is_space_low && log.has_records() {
-        log.deletable_end(handle.log_start())
-    } else {
-        log.log_start
-    };
-    if start > handle.log_start() {
-        handle.delete_locally(start);
     }
 }
 

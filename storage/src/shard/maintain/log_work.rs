@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use varve_protocol::vocabulary::Offset;
+
 use crate::config::LogConfig;
 use crate::disk::Disk;
 use crate::format::segment_header::FIRST_POSITION;
@@ -104,7 +106,12 @@ pub(super) fn retain<D: Disk>(
     }
     let behind = segments.iter().take_while(|segment| segment.base_offset < active_base).count();
     let waits_for_checkpoint = choice.rolls_active || choice.segments > behind;
-    let count = choice.segments.min(behind);
+    let mut count = choice.segments.min(behind);
+    log.set_expired_end(Offset(segments[count].base_offset));
+    if config.is_tiered && !config.is_upload_disabled {
+        let allowed = log.cleanup_mut().take_allowed_end().unwrap_or_default().max(log.log_start());
+        count = segments[..count].partition_point(|it| it.next_offset() <= allowed.0);
+    }
     if count == 0 {
         return waits_for_checkpoint;
     }

@@ -801,10 +801,45 @@ fn a_full_disk_frees_uploaded_records() {
         it.send(0..20).await;
         sleep(5 * SECOND).await;
         assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0);
+        it.cluster.bucket().set_faults(BucketFaults { latency: 60 * SECOND, ..DOWN });
+        it.set_topic(&[("local.retention.ms", "0")]).await.unwrap();
+        sleep(10 * SECOND).await;
+        assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0, "retention waits for the bucket");
+        it.set_topic(&[("local.retention.ms", "-2")]).await.unwrap();
         (1..=3).for_each(|id| it.cluster.set_disk_full(BrokerId(id), true));
         it.until_remote().await;
+        it.cluster.bucket().set_faults(BucketFaults::default());
         assert_eq!(it.read().await, numbers(0..20));
     });
+}
+
+/// Regression: a replica deleted its last copy if no audit had found the damage yet, as after each start.
+#[test]
+fn a_replica_deletes_only_records_that_it_finds_in_the_bucket() {
+    for (kind, rest, is_full) in [
+        (".segment", None, false),
+        (".segment", Some(Bytes::new()), true),
+        (".manifest", None, false),
+    ] {
+        check(&[("local.retention.ms", "-2")], async |it| {
+            it.set(ConfigResource::Cluster, &[("remote.backup.interval.ms", "3600000")])
+                .await
+                .unwrap();
+            it.send(0..20).await;
+            sleep(5 * SECOND).await;
+            let (bucket, path) = (it.cluster.bucket(), it.objects(kind).pop().unwrap());
+            let intact = bucket.objects().remove(&path);
+            bucket.tamper(&path, rest);
+            it.set_topic(&[("local.retention.ms", "0")]).await.unwrap();
+            (1..=3).for_each(|id| it.cluster.set_disk_full(BrokerId(id), is_full));
+            sleep(10 * SECOND).await;
+            assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0, "{path}");
+            let described = it.admin.describe_tiering(Some(1), None, false).await.unwrap();
+            assert!(described.failures.iter().any(|it| it.contains(&path)), "{described:?}");
+            bucket.tamper(&path, intact);
+            it.until_remote().await;
+        });
+    }
 }
 
 /// KIP-950.
