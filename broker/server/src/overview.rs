@@ -11,7 +11,8 @@ use varve_metadata::{BrokerIntent, MetadataImage};
 
 /// The activity in a warning that makes the cluster unhealthy.
 pub(crate) const LOAD: &str = "load a partition from the bucket, which has no leader until then";
-/// The start of another such warning.
+/// The starts of two other such warnings.
+pub(crate) const UNUSABLE: &str = "cannot use the bucket";
 pub(crate) const LOSS: &str = "has found that the bucket lacks offsets";
 
 /// The read-only configuration key of a broker that has its warnings, one in each line. It is
@@ -414,8 +415,14 @@ impl ClusterOverview {
         // The metadata names a leader for such a partition.
         let loading = brokers(|it| it.report.warnings.iter().any(|it| it.contains(LOAD)));
         health.reasons.extend(loading.iter().map(|id| format!("broker {id} cannot {LOAD}")));
-        if !brokers(|it| it.report.warnings.iter().any(|it| it.starts_with(LOSS))).is_empty() {
-            health.reasons.push("objects in the bucket are missing or corrupt".to_owned());
+        for (start, reason) in [
+            (UNUSABLE, "the cluster cannot use its bucket"),
+            (LOSS, "objects in the bucket are missing or corrupt"),
+        ] {
+            let mut warnings = self.brokers.iter().flat_map(|it| &it.report.warnings);
+            health
+                .reasons
+                .extend(warnings.any(|it| it.starts_with(start)).then(|| reason.to_owned()));
         }
         health.warnings.extend(self.voter_rack_warning());
         let counts = [

@@ -18,7 +18,7 @@ use varve_runtime::{Executor, ThreadKind, clock};
 use varve_tier::{Bucket, RemoteReader, SEARCHES_MAX, Store, TierLimits, TierMetrics, open_bucket};
 
 use crate::metadata_log::MetadataHandle;
-use crate::overview::LOSS;
+use crate::overview::{LOSS, UNUSABLE};
 
 /// How long the failure to open a bucket is remembered.
 const REOPEN_BACKOFF_MS: i64 = 5_000;
@@ -258,13 +258,11 @@ impl RemoteStorage {
             )
         });
         let problem = self.metadata.committed().bucket().problem.clone();
-        let is_new = self.metadata.is_controller()
-            && !problem.is_empty()
-            && !failures.as_slice().iter().any(|it| it.contains(&problem));
-        failures
-            .chain(is_new.then(|| format!("cannot use the bucket: {problem}")))
-            .chain(named)
-            .collect()
+        let problem = Some(problem).filter(|it| self.metadata.is_controller() && !it.is_empty());
+        let unusable = problem.iter().map(|it| format!("{UNUSABLE}: {it}"));
+        let others =
+            failures.filter(|it| problem.as_ref().is_none_or(|problem| !it.contains(problem)));
+        unusable.chain(others).chain(named).collect()
     }
 
     /// The offsets that the bucket lacks, by topic and partition. Only the controller reports them.

@@ -35,14 +35,15 @@ pub enum OwnerError {
     #[error(transparent)]
     Remote(#[from] RemoteError),
     #[error(
-        "the bucket belongs to cluster {0}; give each cluster its own prefix in remote.storage.url, or let a new \
-         cluster take it over with varve cluster restore; if this cluster has used it before, read \"Recover or restore\" and \
-         \"Repair a damaged bucket\" in the chapter Tiered storage first"
+        "the bucket belongs to cluster {0}; give each cluster its own prefix in remote.storage.url. If this cluster has used \
+         the bucket before, a restore would lose its newer records: read \"Recover or restore\" and \"Repair a damaged bucket\" \
+         in docs/tiering.md. Otherwise a new cluster can take the bucket over with varve cluster restore"
     )]
     OtherCluster(String),
     #[error(
         "the bucket has a backup that is newer than the metadata of this cluster, which is new, an old copy, or \
-         was replaced by a restore; nothing is uploaded or deleted, so that varve cluster restore can use the backup"
+         was replaced by a restore; nothing is uploaded or deleted, so that varve cluster restore can use the backup. To keep \
+         the records of this cluster instead, see \"Repair a damaged bucket\" in docs/tiering.md"
     )]
     Ahead,
     #[error(
@@ -54,6 +55,11 @@ pub enum OwnerError {
         "the bucket has records but no backup, so their owner is unknown; give this cluster an empty prefix in remote.storage.url"
     )]
     UnknownOwner,
+    #[error(
+        "backup {number} belongs to the unrelated cluster {cluster_id}, so the objects of two clusters are mixed; to keep \
+         that cluster's records, copy the bucket; then delete its backups here, and its other objects count as garbage"
+    )]
+    Mixed { number: u64, cluster_id: String },
     #[error(
         "the store ignores conditional writes (If-None-Match), so two clusters could overwrite each other; use another store"
     )]
@@ -310,10 +316,29 @@ impl Store {
     /// Deletes the expired backups, and returns the numbers of the others, up to `newest`.
     ///
     /// # Errors
-    /// If a request fails.
-    pub async fn expire_backups(&self, newest: u64) -> Result<Vec<u64>, RemoteError> {
-        let oldest = self.oldest_kept(newest);
-        for number in self.backup_numbers().await?.into_iter().filter(|it| *it < oldest) {
+    /// A failed request, or [`OwnerError::Mixed`]: the garbage rule would delete all records of that cluster.
+    pub async fn expire_backups(
+        &self,
+        newest: u64,
+        image: &MetadataImage,
+    ) -> Result<Vec<u64>, OwnerError> {
+        let (oldest, numbers) = (self.oldest_kept(newest), self.backup_numbers().await?);
+        let restore_count = BucketRecord::restore_count(image.bucket().sequence);
+        for &number in numbers.iter().filter(|it| **it < newest) {
+            let Backup { cluster_id, sequence, copy_of, .. } =
+                match retry(|| self.backup(number)).await {
+                    Err(error) if error.is_damage() => continue,
+                    backup => backup?,
+                };
+            // A predecessor has had fewer restores, and a failed restore leaves only a copy.
+            if cluster_id != image.cluster_id()
+                && copy_of == 0
+                && BucketRecord::restore_count(sequence) >= restore_count
+            {
+                return Err(OwnerError::Mixed { number, cluster_id });
+            }
+        }
+        for number in numbers.into_iter().filter(|it| *it < oldest) {
             self.delete(&backup_path(number)).await?;
         }
         Ok((oldest..=newest).collect())

@@ -262,13 +262,10 @@ async fn collect_garbage(broker: &Broker, tier: &Tier, mut due: watch::Receiver<
             (number / broker.remote.limits.backups_kept as u64).is_multiple_of(audits::FULL_EVERY);
         collected.retain(|name, _| listed.contains(name) && !is_full);
         let planning = async {
-            tier.store
-                .plan_collection(
-                    &tier.store.expire_backups(number).await?,
-                    image.bucket().sequence,
-                    listed,
-                )
-                .await
+            let kept = tier.store.expire_backups(number, &image).await?;
+            Ok::<_, OwnerError>(
+                tier.store.plan_collection(&kept, image.bucket().sequence, listed).await?,
+            )
         };
         let (mut plan, mut result) = match planning.await {
             Ok(plan) => (plan, Ok(())),
@@ -281,7 +278,7 @@ async fn collect_garbage(broker: &Broker, tier: &Tier, mut due: watch::Receiver<
         while let Some((it, outcome)) = collecting.next().await {
             match outcome {
                 Ok(()) => _ = collected.insert(it.name, it),
-                Err(error) => result = Err(error),
+                Err(error) => result = Err(error.into()),
             }
         }
 

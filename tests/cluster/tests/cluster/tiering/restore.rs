@@ -562,6 +562,8 @@ fn a_backup_succeeds_as_soon_as_the_bucket_is_back() {
         let (bucket, objects) = (it.cluster.bucket(), it.cluster.bucket().objects());
         objects.keys().for_each(|path| bucket.tamper(path, None));
         assert!(it.admin.back_up(10 * SECOND).await.is_err());
+        let health = varve_inspect::gather::gather(&it.admin).await.unwrap().overview.health();
+        assert!(health.reasons[0].contains("cannot use its bucket"), "{health:?}");
         objects.into_iter().for_each(|(path, bytes)| bucket.tamper(&path, Some(bytes)));
         it.back_up().await;
     });
@@ -742,6 +744,25 @@ fn replicas_keep_their_records_soon_after_a_rollback_of_the_bucket() {
         it.set_topic(&[("local.retention.ms", "0")]).await.unwrap();
         it.until_remote().await;
         assert_eq!(it.read().await, numbers(0..20));
+    });
+}
+
+/// Regression: a cluster deleted the objects of another one, which an operator had copied into its bucket.
+#[test]
+fn nothing_is_deleted_while_the_bucket_has_a_backup_of_an_unrelated_cluster() {
+    check(&[], async |old| {
+        old.send(0..5).await;
+        let (number, objects) = (old.back_up().await, old.cluster.bucket().objects());
+        let new = Scene::start(builder().brokers(1).seed(2)).await;
+        new.set(ConfigResource::Cluster, &[("remote.storage.url", URL)]).await.unwrap();
+        while new.back_up().await <= number {}
+        sleep(SECOND).await;
+        let bucket = new.cluster.bucket();
+        objects.iter().for_each(|(path, bytes)| bucket.tamper(path, Some(bytes.clone())));
+        while new.back_up().await <= number + 9 {}
+        assert!(objects.keys().all(|it| bucket.objects().contains_key(it)));
+        let described = new.admin.describe_tiering(None, None, false).await.unwrap();
+        assert!(described.failures[0].contains("unrelated cluster"), "{described:?}");
     });
 }
 
