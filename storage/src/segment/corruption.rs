@@ -79,6 +79,8 @@ impl fmt::Display for Corruption {
                     "its header, or one up to byte {end}, differs from the header that was written"
                 )
             }
-        }
+        }?;
+        self.next_offset
+            .map_or(Ok(()), |next| write!(f, "; the next batch starts at offset {next}"))
     }
 }
