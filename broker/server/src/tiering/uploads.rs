@@ -358,8 +358,19 @@ impl Uploader {
         if uploads && must_replace(handle, &at.log, rules) {
             let (upload, intact_end) =
                 (store.replace_log(&at, clock::wall()), handle.reader().compacted_end());
-            let log =
-                self.upload_all(handle, upload, rules.is_copied.then_some(intact_end)).await?;
+            let log = match self
+                .upload_all(handle, upload, rules.is_copied.then_some(intact_end))
+                .await
+            {
+                // The copy may have the corrupt records, and newer ones must still reach it.
+                Err(error @ JobError::UnreadableCompacted(_))
+                    if can_continue_copy(handle, &at.log) =>
+                {
+                    let upload = store.continue_log(&at).await?;
+                    Some(self.upload_all(handle, upload, Some(at.log.end)).await?.ok_or(error)?)
+                }
+                log => log?,
+            };
             return Ok(RetentionPlan { log: log.unwrap_or(at.log), first: None });
         }
         let plan = store.plan_retention(&at, rules.retention.unwrap_or_default()).await?;
@@ -632,17 +643,22 @@ impl Progress {
 
 /// Whether the next upload starts again at the start of the log: to replace lost objects, or an outdated copy.
 fn must_replace(handle: &PartitionHandle, log: &RemoteLog, rules: Rules) -> bool {
-    let (reader, has_losses) = (handle.reader(), !log.lost().is_empty());
     if !rules.is_copied {
-        return has_losses && handle.log_start() <= log.log_start;
+        return !log.lost().is_empty() && handle.log_start() <= log.log_start;
     }
     let is_old = || clock::wall().0.saturating_sub(log.replaced_at.0) >= COPY_AGE_MS_MAX;
-    let local_bytes = reader.size_bytes();
-    has_losses
-        || !log.is_copy
-        || log.is_abandoned()
-        || (reader.cleaned_end() > log.end && !sabotage::is_on(Sabotage::CopyWithoutTombstones))
+    let local_bytes = handle.reader().size_bytes();
+    !can_continue_copy(handle, log)
         || (log.size_bytes > local_bytes && (log.size_bytes / 2 > local_bytes || is_old()))
+}
+
+/// Whether the copy of a compacted log stays correct if the later records are added to it.
+fn can_continue_copy(handle: &PartitionHandle, log: &RemoteLog) -> bool {
+    log.lost().is_empty()
+        && log.is_copy
+        && !log.is_abandoned()
+        && (handle.reader().cleaned_end() <= log.end
+            || sabotage::is_on(Sabotage::CopyWithoutTombstones))
 }
 
 /// Of [`Uploader::memory`].

@@ -221,6 +221,27 @@ fn a_gap_covers_unknown_transactions_but_no_known_abort_marker() {
     }
 }
 
+/// Regression: the copy was larger than the damaged log, so the leader only tried to replace it, and uploaded nothing.
+#[test]
+fn a_compacted_partition_that_has_lost_uploaded_records_uploads_its_new_ones() {
+    let off = [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")];
+    check(&off, async |it| {
+        let tiered = ("remote.storage.enable", "true");
+        it.set_topic(&[("cleanup.policy", "compact"), tiered, ONE_REPLICA]).await.unwrap();
+        it.move_to(&[4]).await;
+        it.send_keyed(0..30).await;
+        sleep(5 * SECOND).await;
+        it.cluster.crash(BrokerId(4));
+        it.cluster.disk(BrokerId(4)).lose_file(&it.files(".log")[0]);
+        it.cluster.restart(BrokerId(4));
+        sleep(10 * SECOND).await;
+        it.send_keyed(30..32).await;
+        sleep(15 * SECOND).await;
+        let described = it.admin.describe_tiering(Some(4), Some(TOPIC), false).await.unwrap();
+        assert_eq!(described.partitions[0].end, Offset(32), "{described:?}");
+    });
+}
+
 /// The remedy in the documentation.
 #[test]
 fn a_new_replica_of_a_corrupt_compacted_partition_continues_with_the_copy() {
