@@ -11,7 +11,7 @@ use varve_protocol::records::{
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerId, TimestampMs};
 use varve_storage::ProducerSummary;
 
-use crate::format::{MANIFEST, OpenTransaction, PAGE, SEGMENT, from_offset, object_path};
+use crate::format::{MANIFEST, Manifest, OpenTransaction, PAGE, SEGMENT, from_offset, object_path};
 use crate::store::{RemoteError, RemotePartition, Store, retry};
 
 /// The blocks that one download requests in parallel.
@@ -149,11 +149,11 @@ impl Store {
         Ok(found.map(|it| it.marker_offset))
     }
 
-    /// Checks that the objects for the uploaded part of a range exist now. Reads the last byte of each segment, so it
-    /// finds a truncated one, but no other corruption.
+    /// Checks that the objects for the uploaded part of a range exist now. Verifies the manifest, the pages and
+    /// the index at the end of each segment, but does not download the records.
     ///
     /// # Errors
-    /// If an object is missing or too short, or a request fails, several times.
+    /// If an object is missing or corrupt, or a request fails, several times.
     pub async fn check_objects(
         &self,
         at: &RemotePartition,
@@ -165,26 +165,19 @@ impl Store {
             let mut segments = retry(|| self.segments_from(at, from)).await?;
             segments.retain(|it| it.start < end);
             // The manifest and the page can come from the cache.
-            let mut objects = vec![(manifest.id, MANIFEST, 1)];
-            objects.extend(from_offset(&manifest.pages, from).first().map(|it| (it.id, PAGE, 1)));
-            objects
-                .extend(segments.iter().map(|it| (it.id, SEGMENT, it.size_bytes + it.index_bytes)));
-            for objects in objects.chunks(CHECKS_MAX) {
-                let checks = objects.iter().map(|&(id, kind, size)| {
-                    retry(move || self.check_size(object_path(&at.name, id, kind), size))
-                });
+            let page = from_offset(&manifest.pages, from).first().map(|it| (it.id, PAGE));
+            for (id, kind) in page.into_iter().chain([(manifest.id, MANIFEST)]) {
+                let path = object_path(&at.name, id, kind);
+                retry(|| self.look_up::<Manifest>(&path, None)).await?;
+            }
+            for segments in segments.chunks(CHECKS_MAX) {
+                let checks =
+                    segments.iter().map(|it| retry(move || self.download_index(&at.name, it)));
                 try_join_all(checks.collect::<Vec<_>>()).await?;
             }
             from = segments.last().map_or(end, |it| it.end);
         }
         Ok(())
-    }
-
-    async fn check_size(&self, path: String, size_min: u64) -> Result<(), RemoteError> {
-        match self.get(&path, Some(size_min.saturating_sub(1)..size_min)).await?.is_empty() {
-            true => Err(RemoteError::corrupt(&path, "it is truncated")),
-            false => Ok(()),
-        }
     }
 
     /// Downloads and checks the whole segment with the offset `from`.

@@ -297,12 +297,7 @@ impl Store {
         if let Some(List::Index(known)) = self.cached(name, segment.id) {
             return Ok(known);
         }
-        let path = object_path(name, segment.id, SEGMENT);
-        let range = segment.size_bytes..segment.size_bytes + segment.index_bytes;
-        let index: Arc<Index> = Arc::new(self.look_up(&path, Some(range)).await?);
-        if index.id != segment.id {
-            return Err(RemoteError::corrupt(&path, "it belongs to another name"));
-        }
+        let index = Arc::new(self.download_index(name, segment).await?);
         self.keep(
             name,
             index.id,
@@ -312,7 +307,22 @@ impl Store {
         Ok(index)
     }
 
-    async fn look_up<T: Sealed>(
+    pub(crate) async fn download_index(
+        &self,
+        name: &TopicIdPartition,
+        segment: &Extent,
+    ) -> Result<Index, RemoteError> {
+        let path = object_path(name, segment.id, SEGMENT);
+        let range = segment.size_bytes..segment.size_bytes + segment.index_bytes;
+        let index: Index = self.look_up(&path, Some(range)).await?;
+        if index.id != segment.id {
+            return Err(RemoteError::corrupt(&path, "it belongs to another name"));
+        }
+        Ok(index)
+    }
+
+    /// Does not use the cache.
+    pub(crate) async fn look_up<T: Sealed>(
         &self,
         path: &str,
         range: Option<Range<u64>>,

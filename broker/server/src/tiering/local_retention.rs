@@ -66,6 +66,8 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
             _ = ticks.tick() => {}
         }
         let (image, now, mut failure) = (broker.metadata.image(), clock::monotonic(), None);
+        // Another owner deletes the objects that it does not need.
+        let is_owner = image.bucket().usable_url() == Some(&tier.url);
         let mut before = std::mem::take(&mut checks);
         for topic in image.topics().filter(|it| it.is_tiered()) {
             for handle in topic.topic_id_partitions().filter_map(|it| broker.partitions.get(&it)) {
@@ -74,7 +76,8 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
                 if log_start > handle.log_start() {
                     handle.delete_locally(log_start);
                 }
-                let Some(end) = choose_end(&handle, is_space_low(&broker)) else { continue };
+                let end = choose_end(&handle, is_space_low(&broker)).filter(|_| is_owner);
+                let Some(end) = end else { continue };
                 let last = before.remove(&name);
                 let earlier = last.as_ref().and_then(Check::error).cloned();
                 failure = failure.or_else(|| Some(explain(&topic.name, name, earlier.as_ref()?)));

@@ -819,7 +819,7 @@ fn a_replica_deletes_only_records_that_it_finds_in_the_bucket() {
     for (kind, rest, is_full) in [
         (".segment", None, false),
         (".segment", Some(Bytes::new()), true),
-        (".manifest", None, false),
+        (".manifest", Some(Bytes::from("corrupt")), false),
     ] {
         check(&[("local.retention.ms", "-2")], async |it| {
             it.set(ConfigResource::Cluster, &[("remote.backup.interval.ms", "3600000")])

@@ -766,6 +766,25 @@ fn nothing_is_deleted_while_the_bucket_has_a_backup_of_an_unrelated_cluster() {
     });
 }
 
+/// Regression: replicas deleted their records, although the new owner takes those objects for garbage.
+#[test]
+fn a_cluster_that_has_lost_its_bucket_keeps_its_local_records() {
+    check(&[("local.retention.ms", "-2")], async |it| {
+        it.send(0..20).await;
+        it.back_up().await;
+        let store = Store::new(
+            Arc::new(it.cluster.bucket().clone()),
+            TierLimits::default(),
+            Arc::default(),
+        );
+        store.take_over(0, "rehearsal").await.unwrap();
+        sleep(5 * SECOND).await;
+        it.set_topic(&[("local.retention.ms", "0")]).await.unwrap();
+        sleep(10 * SECOND).await;
+        assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0);
+    });
+}
+
 /// Regression: an expired backup took the place of a missing one, although its objects were garbage.
 #[test]
 fn an_expired_backup_is_not_restored() {
