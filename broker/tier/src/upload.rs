@@ -279,6 +279,32 @@ impl Store {
         let log = RemoteLog { replaced_at, ..empty.starting_at(at.log.log_start) };
         Upload { store: self, name: at.name, log, next: Manifest::default(), written: Vec::new() }
     }
+
+    /// Begins an upload that replaces the first lost segment and all later ones. The log must not be compacted. The
+    /// upload must reach the present end, because it keeps the transactions that are open there.
+    ///
+    /// # Errors
+    /// If the manifest or the page of that segment cannot be read.
+    pub async fn replace_lost(
+        &self,
+        at: &RemotePartition,
+        now: TimestampMs,
+    ) -> Result<Upload<'_>, RemoteError> {
+        let (mut next, lost) = (self.continue_log(at).await?.next, at.log.lost().start);
+        if let Some(page) = from_offset(&next.pages, lost).first() {
+            let page = self.page(&at.name, page).await?;
+            next.segments = from_offset(&page.segments, at.log.log_start).to_vec();
+        }
+        next.pages.retain(|it| it.end <= lost);
+        next.segments.retain(|it| it.end <= lost);
+        let mut upload = self.replace_log(at, now);
+        for kept in next.pages.iter().chain(&next.segments) {
+            upload.log.end = kept.end;
+            upload.log.size_bytes += kept.size_bytes;
+        }
+        next.epochs.retain(|it| it.start < upload.log.end);
+        Ok(Upload { next, ..upload })
+    }
 }
 
 /// The next version of a remote log. Its objects are garbage unless its pointer is committed.

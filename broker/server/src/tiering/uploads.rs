@@ -356,8 +356,11 @@ impl Uploader {
         }
         let store = &self.tier.store;
         if uploads && must_replace(handle, &at.log, rules) {
-            let (upload, intact_end) =
-                (store.replace_log(&at, clock::wall()), handle.reader().compacted_end());
+            let upload = match handle.log_start() <= at.log.log_start || rules.is_copied {
+                true => store.replace_log(&at, clock::wall()),
+                false => store.replace_lost(&at, clock::wall()).await?,
+            };
+            let intact_end = handle.reader().compacted_end();
             let log = match self
                 .upload_all(handle, upload, rules.is_copied.then_some(intact_end))
                 .await
@@ -641,10 +644,10 @@ impl Progress {
     }
 }
 
-/// Whether the next upload starts again at the start of the log: to replace lost objects, or an outdated copy.
+/// Whether the next upload replaces lost objects, or an outdated copy.
 fn must_replace(handle: &PartitionHandle, log: &RemoteLog, rules: Rules) -> bool {
     if !rules.is_copied {
-        return !log.lost().is_empty() && handle.log_start() <= log.log_start;
+        return !log.lost().is_empty() && handle.log_start() <= log.lost().start;
     }
     let is_old = || clock::wall().0.saturating_sub(log.replaced_at.0) >= COPY_AGE_MS_MAX;
     let local_bytes = handle.reader().size_bytes();

@@ -785,6 +785,34 @@ fn a_cluster_that_has_lost_its_bucket_keeps_its_local_records() {
     });
 }
 
+/// Regression: only a trim of the older records repaired the partition.
+#[test]
+fn a_leader_without_the_older_records_replaces_a_lost_object() {
+    // Within a page, at the start of one, and in the manifest.
+    for lost in [1, 3, 7] {
+        check(&[], async |it| {
+            it.slow_down().await;
+            for part in 0..8 {
+                it.send(part * 2..part * 2 + 2).await;
+                it.back_up().await;
+                if part == 0 {
+                    it.until_remote().await;
+                    it.set_topic(&[("local.retention.ms", "-2")]).await.unwrap();
+                }
+            }
+            it.cluster.bucket().tamper(&it.objects(".segment")[lost], None);
+            assert_eq!(it.damaged_offsets().await.len(), 1);
+            sleep(3 * SECOND).await;
+            // The replaced objects are collected.
+            let number = it.back_up().await;
+            while it.back_up().await < number + 6 {}
+            let new = it.successor(1).await;
+            new.restore(None, false).await.unwrap();
+            assert_eq!(new.read().await, numbers(0..16));
+        });
+    }
+}
+
 /// Regression: an expired backup took the place of a missing one, although its objects were garbage.
 #[test]
 fn an_expired_backup_is_not_restored() {
