@@ -362,7 +362,10 @@ async fn many_partitions(cluster: &Cluster, client: &Client) -> Result<[Figure; 
         }
     })
     .await?;
-    println!("{WIDE_PARTITIONS} partitions with 3 MB each: {time:.2?}");
+    println!(
+        "{WIDE_PARTITIONS} partitions with 3 MB each: {time:.2?}, from a heap of {} MiB",
+        before / MIB
+    );
     let complete = counts.iter().filter(|it| **it == WIDE_RECORDS).count();
     let budget = TierLimits::default().cache_bytes_max as u64;
     Ok([

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use object_store::GetOptions;
+use futures_util::TryStreamExt;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
@@ -14,6 +14,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
+use object_store::{GetOptions, GetResult, GetResultPayload};
 use varve_runtime::spawn;
 
 use crate::bucket::{Bucket, BucketError, BucketFuture, OBJECT_BYTES_MAX, PutMode};
@@ -117,7 +118,7 @@ impl Bucket for Cloud {
             };
             match response.range.end - response.range.start {
                 size if size > OBJECT_BYTES_MAX => Err(BucketError::TooLarge(size)),
-                _ => response.bytes().await.map_err(explain),
+                size => read_body(response, size as usize).await.map_err(explain),
             }
         })
     }
@@ -152,6 +153,18 @@ impl std::fmt::Debug for Cloud {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "{}", self.store)
     }
+}
+
+/// [`GetResult::bytes`] keeps the first two chunks until the end, and each can hold a whole buffer of the connection.
+async fn read_body(response: GetResult, size: usize) -> object_store::Result<Bytes> {
+    let GetResultPayload::Stream(mut chunks) = response.payload else {
+        return response.bytes().await;
+    };
+    let mut body = Vec::with_capacity(size);
+    while let Some(chunk) = chunks.try_next().await? {
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body.into())
 }
 
 fn explain(error: object_store::Error) -> BucketError {
