@@ -210,7 +210,7 @@ fn a_gap_covers_unknown_transactions_but_no_known_abort_marker() {
             it.cluster.disk(BrokerId(4)).evict_all();
             it.cluster.restart(BrokerId(4));
             it.cluster.bucket().set_faults(BucketFaults::default());
-            sleep(200 * SECOND).await;
+            sleep(90 * SECOND).await;
             let described = it.admin.describe_tiering(Some(4), Some(TOPIC), false).await.unwrap();
             assert_eq!(
                 described.partitions[0].end.0,
