@@ -11,7 +11,7 @@ use varve_metadata::{BrokerIntent, MetadataImage};
 
 /// The activity in a warning that makes the cluster unhealthy.
 pub(crate) const LOAD: &str = "load a partition from the bucket, which has no leader until then";
-/// The starts of two other such warnings.
+/// Warnings with one of these two prefixes also make the cluster unhealthy.
 pub(crate) const UNUSABLE: &str = "cannot use the bucket";
 pub(crate) const LOSS: &str = "has found that the bucket lacks offsets";
 

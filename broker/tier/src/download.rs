@@ -164,7 +164,7 @@ impl Store {
             let manifest = retry(|| self.manifest(at)).await?;
             let mut segments = retry(|| self.segments_from(at, from)).await?;
             segments.retain(|it| it.start < end);
-            // The manifest and the page can come from the cache.
+            // The lookups above may have used the cache, so read the manifest and the page again.
             let page = from_offset(&manifest.pages, from).first().map(|it| (it.id, PAGE));
             for (id, kind) in page.into_iter().chain([(manifest.id, MANIFEST)]) {
                 let path = object_path(&at.name, id, kind);

@@ -165,7 +165,7 @@ impl<D: Disk> LogReader<D> {
 /// What a search for the latest timestamp reads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TimestampSource {
-    /// Those of segments and indexes. They give an upper bound, because they can include deleted records.
+    /// The latest timestamps that segments and indexes store. They can include deleted records, so they are upper bounds.
     Summaries,
     Batches,
 }

@@ -1,4 +1,4 @@
-//! Deletes the local copies of uploaded records. A pointer only says that the bucket has had them, so each replica
+//! Deletes the local copies of uploaded records. A bucket can lose objects after their upload, so each replica
 //! first checks that their objects still exist.
 
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ const TICK: Duration = Duration::from_millis(250);
 const CHECKS_MAX: usize = 32;
 /// The pause before a check is repeated, after a failure or for the same records.
 const REPEAT_BACKOFF_MS: i64 = 5_000;
-/// How long a nearly full disk waits for the bucket.
+/// How long a broker with a nearly full disk waits for a check, including its time in the queue.
 const LOW_SPACE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The last check of a partition.
@@ -103,7 +103,8 @@ fn choose_end(handle: &PartitionHandle, is_space_low: bool) -> Option<Offset> {
     (end > start.max(log.log_start)).then_some(end)
 }
 
-/// A nearly full disk also deletes the records if the store is unavailable. Otherwise producers would wait for it.
+/// If the disk is nearly full, only damage that is found within [`LOW_SPACE_TIMEOUT`] prevents the deletion.
+/// Otherwise producers would wait for the store.
 async fn check_and_delete(
     broker: &Broker,
     tier: &Tier,

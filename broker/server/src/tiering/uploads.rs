@@ -365,7 +365,7 @@ impl Uploader {
                 .upload_all(handle, upload, rules.is_copied.then_some(intact_end))
                 .await
             {
-                // The copy may have the corrupt records, and newer ones must still reach it.
+                // If the corrupt records are already uploaded, the newer ones can still be appended.
                 Err(error @ JobError::UnreadableCompacted(_))
                     if can_continue_copy(handle, &at.log) =>
                 {
