@@ -224,8 +224,7 @@ fn a_gap_covers_unknown_transactions_but_no_known_abort_marker() {
 /// Regression: the copy was larger than the damaged log, so the leader only tried to replace it, and uploaded nothing.
 #[test]
 fn a_compacted_partition_that_has_lost_uploaded_records_uploads_its_new_ones() {
-    let off = [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")];
-    check(&off, async |it| {
+    check(&OFF, async |it| {
         let tiered = ("remote.storage.enable", "true");
         it.set_topic(&[("cleanup.policy", "compact"), tiered, ONE_REPLICA]).await.unwrap();
         it.move_to(&[4]).await;
@@ -245,26 +244,23 @@ fn a_compacted_partition_that_has_lost_uploaded_records_uploads_its_new_ones() {
 /// The remedy in the documentation.
 #[test]
 fn a_new_replica_of_a_corrupt_compacted_partition_continues_with_the_copy() {
-    check(
-        &[("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")],
-        async |it| {
-            let tiered = ("remote.storage.enable", "true");
-            it.set_topic(&[("cleanup.policy", "compact"), tiered, ONE_REPLICA]).await.unwrap();
-            it.move_to(&[4]).await;
-            it.send_keyed(0..30).await;
-            sleep(5 * SECOND).await;
-            it.flip_bit(4_200);
-            it.admin.alter_reassignments(&[(at(), Some(vec![4, 3]))]).await.unwrap();
-            sleep(5 * SECOND).await;
-            assert_eq!(it.cluster.in_sync(TOPIC, 0), [BrokerId(4)]);
-            it.cluster.crash(BrokerId(4));
-            sleep(5 * SECOND).await;
-            it.admin.elect_leaders(ElectionType::Unclean, Some(&[at()])).await.unwrap();
-            sleep(5 * SECOND).await;
-            it.cluster.restart(BrokerId(4));
-            sleep(20 * SECOND).await;
-            assert!(it.read().await.ends_with(&numbers(25..30)));
-            assert_eq!(it.cluster.in_sync(TOPIC, 0).len(), 2);
-        },
-    );
+    check(&OFF, async |it| {
+        let tiered = ("remote.storage.enable", "true");
+        it.set_topic(&[("cleanup.policy", "compact"), tiered, ONE_REPLICA]).await.unwrap();
+        it.move_to(&[4]).await;
+        it.send_keyed(0..30).await;
+        sleep(5 * SECOND).await;
+        it.flip_bit(4_200);
+        it.admin.alter_reassignments(&[(at(), Some(vec![4, 3]))]).await.unwrap();
+        sleep(5 * SECOND).await;
+        assert_eq!(it.cluster.in_sync(TOPIC, 0), [BrokerId(4)]);
+        it.cluster.crash(BrokerId(4));
+        sleep(5 * SECOND).await;
+        it.admin.elect_leaders(ElectionType::Unclean, Some(&[at()])).await.unwrap();
+        sleep(5 * SECOND).await;
+        it.cluster.restart(BrokerId(4));
+        sleep(20 * SECOND).await;
+        assert!(it.read().await.ends_with(&numbers(25..30)));
+        assert_eq!(it.cluster.in_sync(TOPIC, 0).len(), 2);
+    });
 }

@@ -6,8 +6,6 @@ use varve_client::{BackupSource, CommittedOffset, Secret};
 use super::*;
 
 const GROUP: &str = "billing";
-const OFF: [(&str, &str); 2] =
-    [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")];
 
 impl Scene {
     /// A new cluster with the present objects of this one's bucket, and without its URL.
