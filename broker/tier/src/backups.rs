@@ -229,7 +229,7 @@ impl Store {
         let mut numbers = retry(|| self.backup_numbers()).await?;
         let newest = *numbers.last().ok_or(ChoiceError::NoBackup)?;
         if let Some(collected) = numbers.iter().copied().rfind(|it| self.collects_after(*it)) {
-            numbers.retain(|it| *it >= self.oldest_kept(collected).min(newest));
+            numbers.retain(|it| *it >= self.oldest_kept(collected));
         }
         Ok(numbers[numbers.len().saturating_sub(self.limits.backups_kept)]..=newest)
     }
