@@ -23,8 +23,6 @@ const TICK: Duration = Duration::from_millis(250);
 const CHECKS_MAX: usize = 32;
 /// The pause before a check is repeated, after a failure or for the same records.
 const REPEAT_BACKOFF_MS: i64 = 5_000;
-/// How long a broker with a nearly full disk waits for a check, including its time in the queue.
-const LOW_SPACE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The last check of a partition.
 enum Check {
@@ -103,8 +101,6 @@ fn choose_end(handle: &PartitionHandle, is_space_low: bool) -> Option<Offset> {
     (end > start.max(log.log_start)).then_some(end)
 }
 
-/// If the disk is nearly full, only damage that is found within [`LOW_SPACE_TIMEOUT`] prevents the deletion.
-/// Otherwise producers would wait for the store.
 async fn check_and_delete(
     broker: &Broker,
     tier: &Tier,
@@ -112,22 +108,13 @@ async fn check_and_delete(
     handle: PartitionHandle,
     end: Offset,
 ) -> (TopicIdPartition, Check) {
-    let mut checking = std::pin::pin!(async {
-        let _turn = turns.acquire().await;
-        tier.store.check_objects(&handle.remote(), handle.log_start()..end).await
-    });
-    let result = loop {
-        let result = tokio::time::timeout(LOW_SPACE_TIMEOUT, &mut checking).await;
-        match result {
-            Ok(Err(error)) if error.is_damage() => break Err(error),
-            _ if is_space_low(broker) => {
-                handle.delete_locally(end);
-                break Ok(());
-            }
-            Ok(result) => break result.map(|()| handle.allow_retention(end)),
-            Err(_) => {}
-        }
-    };
+    let _turn = turns.acquire().await;
+    let result = tier.store.check_objects(&handle.remote(), handle.log_start()..end).await;
+    match result {
+        Ok(()) if is_space_low(broker) => handle.delete_locally(end),
+        Ok(()) => handle.allow_retention(end),
+        Err(_) => {}
+    }
     let at = clock::monotonic();
     let check = match result {
         Ok(()) => Check::Passed { end, at },

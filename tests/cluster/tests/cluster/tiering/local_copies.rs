@@ -163,7 +163,7 @@ fn followers_keep_their_records_when_a_new_replica_leads() {
 }
 
 #[test]
-fn a_full_disk_frees_uploaded_records() {
+fn a_full_disk_frees_uploaded_records_when_the_bucket_responds() {
     check(&[("local.retention.ms", "-2")], async |it| {
         it.send(0..20).await;
         sleep(5 * SECOND).await;
@@ -174,8 +174,10 @@ fn a_full_disk_frees_uploaded_records() {
         assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0, "retention waits for the bucket");
         it.set_topic(&[("local.retention.ms", "-2")]).await.unwrap();
         (1..=3).for_each(|id| it.cluster.set_disk_full(BrokerId(id), true));
-        it.until_remote().await;
+        sleep(20 * SECOND).await;
+        assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0, "a full disk waits too");
         it.cluster.bucket().set_faults(BucketFaults::default());
+        it.until_remote().await;
         assert_eq!(it.read().await, numbers(0..20));
     });
 }
