@@ -51,6 +51,15 @@ pub(crate) async fn check_bucket(broker: &Broker, url: &str) -> Result<(), Strin
     checked.map_err(|_| "the store does not respond".to_owned())?.map_err(|it| it.to_string())
 }
 
+/// Fails unless the metadata of this broker continues the newest backup in the bucket.
+pub(super) async fn check_newest_backup(broker: &Broker, tier: &Tier) -> Result<(), OwnerError> {
+    let newest = tier.store.newest_own_backup(broker.metadata.image().cluster_id()).await?;
+    if newest.ok_or(OwnerError::Empty)?.sequence > broker.metadata.committed().bucket().sequence {
+        return Err(OwnerError::Ahead);
+    }
+    Ok(())
+}
+
 /// Fails if the cluster must not use its bucket. It first waits for the next attempt, because the operator may just have removed the cause.
 pub(crate) async fn check_usable(broker: &Broker) -> Result<(), BackupError> {
     let problem = || broker.metadata.committed().bucket().problem.clone();

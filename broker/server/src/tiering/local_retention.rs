@@ -1,19 +1,21 @@
 //! Deletes the local copies of uploaded records. A bucket can lose objects after their upload, so each replica
-//! first checks that their objects still exist.
+//! first checks that their objects still exist. It also checks the owner of the bucket, because another cluster would
+//! delete the objects that it does not need.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::time::MissedTickBehavior;
 use varve_partition::shard::PartitionHandle;
 use varve_protocol::vocabulary::{MonotonicMs, Offset, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::clock;
-use varve_tier::RemoteError;
+use varve_tier::backups::OwnerError;
 
+use super::backups::check_newest_backup;
 use crate::broker::Broker;
 use crate::remote::Tier;
 
@@ -23,12 +25,14 @@ const TICK: Duration = Duration::from_millis(250);
 const CHECKS_MAX: usize = 32;
 /// The pause before a check is repeated, after a failure or for the same records.
 const REPEAT_BACKOFF_MS: i64 = 5_000;
+/// How long all partitions share one check of the owner, which costs a listing.
+const OWNER_CHECK_AGE_MS_MAX: i64 = 5_000;
 
 /// The last check of a partition.
 enum Check {
-    Running { earlier: Option<RemoteError> },
+    Running { earlier: Option<OwnerError> },
     Passed { end: Offset, at: MonotonicMs },
-    Failed { error: RemoteError, at: MonotonicMs },
+    Failed { error: OwnerError, at: MonotonicMs },
 }
 
 impl Check {
@@ -41,7 +45,7 @@ impl Check {
         }
     }
 
-    fn error(&self) -> Option<&RemoteError> {
+    fn error(&self) -> Option<&OwnerError> {
         match self {
             Self::Running { earlier } => earlier.as_ref(),
             Self::Passed { .. } => None,
@@ -51,7 +55,9 @@ impl Check {
 }
 
 pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
-    let (turns, mut checks) = (Semaphore::new(CHECKS_MAX), BTreeMap::<_, Check>::new());
+    let turns = Semaphore::new(CHECKS_MAX);
+    let deleter = Deleter { broker: &broker, tier: &tier, turns, owner_check: Mutex::default() };
+    let mut checks = BTreeMap::<_, Check>::new();
     let (mut running, mut ticks) = (FuturesUnordered::new(), tokio::time::interval(TICK));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -64,7 +70,6 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
             _ = ticks.tick() => {}
         }
         let (image, now, mut failure) = (broker.metadata.image(), clock::monotonic(), None);
-        // Another owner deletes the objects that it does not need.
         let is_owner = image.bucket().usable_url() == Some(&tier.url);
         let mut before = std::mem::take(&mut checks);
         for topic in image.topics().filter(|it| it.is_tiered()) {
@@ -80,7 +85,7 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
                 let earlier = last.as_ref().and_then(Check::error).cloned();
                 failure = failure.or_else(|| Some(explain(&topic.name, name, earlier.as_ref()?)));
                 let check = last.filter(|it| !it.allows_next(end, now)).unwrap_or_else(|| {
-                    running.push(check_and_delete(&broker, &tier, &turns, handle, end));
+                    running.push(deleter.check_and_delete(handle, end));
                     Check::Running { earlier }
                 });
                 checks.insert(name, check);
@@ -101,38 +106,62 @@ fn choose_end(handle: &PartitionHandle, is_space_low: bool) -> Option<Offset> {
     (end > start.max(log.log_start)).then_some(end)
 }
 
-async fn check_and_delete(
-    broker: &Broker,
-    tier: &Tier,
-    turns: &Semaphore,
-    handle: PartitionHandle,
-    end: Offset,
-) -> (TopicIdPartition, Check) {
-    let _turn = turns.acquire().await;
-    let result = tier.store.check_objects(&handle.remote(), handle.log_start()..end).await;
-    match result {
-        Ok(()) if is_space_low(broker) => handle.delete_locally(end),
-        Ok(()) => handle.allow_retention(end),
-        Err(_) => {}
+/// What the checks of all partitions share.
+struct Deleter<'a> {
+    broker: &'a Broker,
+    tier: &'a Tier,
+    turns: Semaphore,
+    /// The last result, and its time. Held during a check.
+    owner_check: Mutex<Option<(Result<(), OwnerError>, MonotonicMs)>>,
+}
+
+impl Deleter<'_> {
+    async fn check_and_delete(
+        &self,
+        handle: PartitionHandle,
+        end: Offset,
+    ) -> (TopicIdPartition, Check) {
+        let (result, at) = (self.check(&handle, end).await, clock::monotonic());
+        match result {
+            Ok(()) if is_space_low(self.broker) => handle.delete_locally(end),
+            Ok(()) => handle.allow_retention(end),
+            Err(error) => return (handle.partition(), Check::Failed { error, at }),
+        }
+        (handle.partition(), Check::Passed { end, at })
     }
-    let at = clock::monotonic();
-    let check = match result {
-        Ok(()) => Check::Passed { end, at },
-        Err(error) => Check::Failed { error, at },
-    };
-    (handle.partition(), check)
+
+    async fn check(&self, handle: &PartitionHandle, end: Offset) -> Result<(), OwnerError> {
+        let _turn = self.turns.acquire().await;
+        self.tier.store.check_objects(&handle.remote(), handle.log_start()..end).await?;
+        let mut last = self.owner_check.lock().await;
+        match &*last {
+            Some((result, at)) if clock::monotonic() - *at < OWNER_CHECK_AGE_MS_MAX => {
+                result.clone()
+            }
+            _ => last.insert((self.check_owner().await, clock::monotonic())).0.clone(),
+        }
+    }
+
+    /// The metadata shows a takeover only after the controller's next attempt to write a backup.
+    async fn check_owner(&self) -> Result<(), OwnerError> {
+        let known = self.broker.metadata.committed().bucket().newest_backup;
+        match self.tier.store.backup_numbers().await {
+            Ok(numbers) if numbers.last() == Some(&known) => Ok(()),
+            _ => check_newest_backup(self.broker, self.tier).await,
+        }
+    }
 }
 
 fn is_space_low(broker: &Broker) -> bool {
     broker.metrics.storage.disk_space_alert.value() > 0
 }
 
-fn explain(topic: &str, name: TopicIdPartition, error: &RemoteError) -> String {
-    let advice = match error.is_damage() {
-        true => {
+fn explain(topic: &str, name: TopicIdPartition, error: &OwnerError) -> String {
+    let advice = match error {
+        OwnerError::Remote(error) if error.is_damage() => {
             "; check the endpoint or the mount, and then run varve cluster backup now and varve cluster backup verify"
         }
-        false => "",
+        _ => "",
     };
     format!("{topic}/{}: {error}{advice}", name.partition)
 }

@@ -34,6 +34,7 @@ use varve_tier::{
     DOWNLOAD_BLOCKS_MAX, NewSegment, RemoteError, RemotePartition, Retention, RetentionPlan, Upload,
 };
 
+use super::backups::check_newest_backup;
 use super::commits::commit;
 use super::downloads::{load, waits_for_load};
 use crate::broker::Broker;
@@ -496,12 +497,7 @@ impl Uploader {
         }
         let mut is_verified = self.is_verified.lock().await;
         if !*is_verified {
-            let newest = self.tier.store.newest_own_backup(image.cluster_id()).await?;
-            if newest.ok_or(OwnerError::Empty)?.sequence
-                > self.broker.metadata.committed().bucket().sequence
-            {
-                return Err(OwnerError::Ahead.into());
-            }
+            check_newest_backup(&self.broker, &self.tier).await?;
             *is_verified = true;
         }
         Ok(())

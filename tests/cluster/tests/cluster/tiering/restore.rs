@@ -768,6 +768,8 @@ fn nothing_is_deleted_while_the_bucket_has_a_backup_of_an_unrelated_cluster() {
 #[test]
 fn a_cluster_that_has_lost_its_bucket_keeps_its_local_records() {
     check(&[("local.retention.ms", "-2")], async |it| {
+        // Until its next backup, the controller does not know the new owner.
+        it.slow_down().await;
         it.send(0..20).await;
         it.back_up().await;
         let store = Store::new(
@@ -780,6 +782,8 @@ fn a_cluster_that_has_lost_its_bucket_keeps_its_local_records() {
         it.set_topic(&[("local.retention.ms", "0")]).await.unwrap();
         sleep(10 * SECOND).await;
         assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0);
+        let described = it.admin.describe_tiering(Some(1), None, false).await.unwrap();
+        assert!(described.failures.iter().any(|it| it.contains("rehearsal")), "{described:?}");
     });
 }
 
