@@ -364,9 +364,10 @@ async fn trim_prefix(
     arguments: &TrimPrefixArgs,
 ) -> Result<(), CliError> {
     let range: super::offsets::OffsetRange = arguments.offset.parse().map_err(CliError::usage)?;
-    if range.to.is_some() || matches!(range.from, Position::Start) {
+    let is_absolute = matches!(range.from, Position::Exact(_) | Position::End | Position::Time(_));
+    if range.to.is_some() || !is_absolute {
         return Err(CliError::usage(format!(
-            "-o {}: expected one position, not a range",
+            "-o {}: expected one position, not a range or a relative offset",
             arguments.offset
         ))
         .help("use -o OFFSET, -o end or -o @TIME"));

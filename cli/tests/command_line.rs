@@ -286,6 +286,8 @@ fn a_first_hour() {
 
     let all = dev.varve(&["topic", "trim-prefix", "orders", "-o", "2"], "");
     assert!(String::from_utf8_lossy(&all.stderr).contains("use --yes"), "{all:?}");
+    let relative = dev.varve(&["topic", "trim-prefix", "orders", "--offset=-1", "-p", "1"], "");
+    assert!(String::from_utf8_lossy(&relative.stderr).contains("relative offset"), "{relative:?}");
     let trimmed = dev.says(&["topic", "trim-prefix", "orders", "-o", "2", "-p", "1"], "");
     assert!(trimmed.contains("NEW-START-OFFSET"), "{trimmed}");
     assert_eq!(dev.says(&["consume", "orders", "-o", ":end", "-f", "%v\\n"], ""), "3\n");
