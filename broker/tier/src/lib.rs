@@ -37,7 +37,7 @@ mod upload;
 pub use bucket::{Bucket, BucketError, BucketFuture, PutMode};
 pub use cloud::open_bucket;
 pub use download::{Continuation, DOWNLOAD_BLOCKS_MAX, Verified};
-pub use format::{Backup, Extent, directory_of};
+pub use format::{Backup, Extent, Manifest, directory_of};
 pub use rate::Rate;
 pub use reader::{RemoteReader, RemoteRecords, SEARCHES_MAX};
 pub use store::{RemoteError, RemotePartition, Store, TierLimits, TierMetrics};

@@ -379,6 +379,36 @@ impl Store {
         }
     }
 
+    /// The manifest of a pointer and its pages, with their paths, as far as the cache has them.
+    #[must_use]
+    pub fn cached_manifests(
+        &self,
+        name: &TopicIdPartition,
+        log: &RemoteLog,
+    ) -> Vec<(String, Arc<Manifest>)> {
+        let cached = |id, kind| match self.cached(name, id)? {
+            List::Manifest(it) => Some((object_path(name, id, kind), it)),
+            List::Index(_) => None,
+        };
+        let Some(manifest) = cached(log.manifest, MANIFEST) else { return Vec::new() };
+        let pages = from_offset(&manifest.1.pages, log.log_start).iter();
+        pages.filter_map(|it| cached(it.id, PAGE)).chain([manifest.clone()]).collect()
+    }
+
+    /// Writes one of [`Self::cached_manifests`] again if it is missing or corrupt, and returns whether it was. An
+    /// object never changes, so several brokers can do this at once.
+    ///
+    /// # Errors
+    /// If a request fails several times.
+    pub async fn put_back(&self, path: &str, manifest: &Manifest) -> Result<bool, RemoteError> {
+        match retry(|| self.look_up::<Manifest>(path, None)).await {
+            Ok(found) if found.id == manifest.id => return Ok(false),
+            Err(error) if !error.is_damage() => return Err(error),
+            _ => retry(|| self.put(path, vec![manifest.seal()], PutMode::Overwrite)).await?,
+        }
+        Ok(true)
+    }
+
     fn cached(&self, name: &TopicIdPartition, id: ObjectId) -> Option<List> {
         self.lists.lock().by_id.get(&(*name, id)).cloned()
     }

@@ -5,6 +5,7 @@
 //! - `local_retention`: each replica deletes the records that it finds in the bucket.
 //! - `backups`: the controller writes its metadata, and deletes garbage.
 //! - `audits`: the controller looks for missing and corrupt objects.
+//! - `manifests`: each broker puts back the lost manifests that it has cached.
 //! - `downloads`: a replica loads or repairs its log from the bucket.
 //! - `restore`: the controller of a new cluster takes over a bucket.
 
@@ -14,6 +15,7 @@ mod commits;
 mod downloads;
 mod error;
 mod local_retention;
+mod manifests;
 mod restore;
 mod uploads;
 
@@ -58,6 +60,7 @@ pub(crate) async fn run(broker: Arc<Broker>) {
             () = tier.run(uploads::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
             () = tier.run(local_retention::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
             () = tier.run(backups::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
+            () = tier.run(manifests::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
             () = tier.run(downloads::repair_logs(Arc::clone(&broker), Arc::clone(&tier))) => {}
         }
         [
@@ -66,6 +69,7 @@ pub(crate) async fn run(broker: Arc<Broker>) {
             backups::BACKUP,
             backups::COLLECTION,
             audits::ACTIVITY,
+            manifests::ACTIVITY,
             LOAD,
             downloads::REPAIR,
         ]

@@ -359,21 +359,45 @@ fn a_corrupt_object_stays_known_until_it_is_put_back() {
     });
 }
 
+/// Regression: only a trim of all older records repaired an idle partition.
+#[test]
+fn a_lost_manifest_is_reported_and_then_put_back_from_a_cache() {
+    for (kind, rest) in [(".manifest", None), (".manifest", Some(Bytes::new())), (".page", None)] {
+        check(&[], async |it| {
+            it.send(0..60).await;
+            it.until_remote().await;
+            it.slow_down().await;
+            it.back_up().await;
+            it.objects(kind).iter().for_each(|path| it.cluster.bucket().tamper(path, rest.clone()));
+            assert_eq!(it.damaged_offsets().await, [(0, 60)], "{kind}");
+            sleep(5 * SECOND).await;
+            it.back_up().await;
+            let described = it.admin.describe_tiering(None, Some(TOPIC), false).await.unwrap();
+            assert!(described.partitions[0].lost().is_empty(), "{kind}");
+            let new = it.successor(1).await;
+            new.restore(None, false).await.unwrap();
+            assert_eq!(new.read().await, numbers(0..60));
+        });
+    }
+}
+
 /// Regression: the controller checked its cached copy, and called the next backup intact.
 #[test]
-fn a_corrupt_manifest_stays_known_although_brokers_have_cached_it() {
-    check(&[], async |it| {
-        it.send(0..5).await;
+fn a_corrupt_index_stays_known_although_the_controller_has_cached_it() {
+    check(&[("min.insync.replicas", "1")], async |it| {
+        it.move_to(&[it.cluster.controller().unwrap().0]).await;
+        it.send(0..1).await;
         it.until_remote().await;
         it.back_up().await;
-        it.objects(".manifest")
-            .iter()
-            .for_each(|path| it.cluster.bucket().tamper(path, Some(Bytes::new())));
-        assert_eq!(it.damaged_offsets().await, [(0, 5)]);
+        assert_eq!(it.read().await, [0]);
+        let (bucket, path) = (it.cluster.bucket(), it.objects(".segment").remove(0));
+        let intact = bucket.objects().remove(&path).unwrap();
+        bucket.tamper(&path, Some(intact.slice(..intact.len() - 1)));
+        assert_eq!(it.damaged_offsets().await, [(0, 1)]);
         it.back_up().await;
         sleep(3 * SECOND).await;
         let described = it.admin.describe_tiering(None, Some(TOPIC), false).await.unwrap();
-        assert_eq!(described.partitions[0].lost(), Offset(0)..Offset(5));
+        assert_eq!(described.partitions[0].lost(), Offset(0)..Offset(1));
     });
 }
 

@@ -1,0 +1,58 @@
+//! Puts lost manifests and pages back from the cache of this broker. Without them, intact segments cannot be found.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use varve_metadata::MetadataImage;
+use varve_protocol::vocabulary::TopicIdPartition;
+use varve_tier::backups::OwnerError;
+
+use super::backups::check_newest_backup;
+use crate::broker::Broker;
+use crate::remote::Tier;
+
+pub(super) const ACTIVITY: &str = "put lost manifests back into the bucket";
+const TICK: Duration = Duration::from_secs(1);
+
+/// Visits each partition when its damage is reported, and again after each backup.
+pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
+    let (mut visited, mut sequence) = (BTreeSet::new(), 0);
+    loop {
+        tokio::time::sleep(TICK).await;
+        let image = broker.metadata.image();
+        if sequence != image.bucket().sequence {
+            sequence = image.bucket().sequence;
+            visited.clear();
+        }
+        broker.remote.note(ACTIVITY, put_back(&broker, &tier, &image, &mut visited).await);
+    }
+}
+
+async fn put_back(
+    broker: &Broker,
+    tier: &Tier,
+    image: &MetadataImage,
+    visited: &mut BTreeSet<TopicIdPartition>,
+) -> Result<(), OwnerError> {
+    let tiered = image.topics().filter(|it| it.is_tiered()).flat_map(|it| it.topic_id_partitions());
+    let due: Vec<_> = tiered
+        .filter_map(|name| Some((name, image.partition(&name)?.remote)))
+        .filter(|(name, log)| !log.lost().is_empty() && !visited.contains(name))
+        .map(|(name, log)| (name, tier.store.cached_manifests(&name, &log)))
+        .filter(|(_, manifests)| !manifests.is_empty())
+        .collect();
+    if due.is_empty() || image.bucket().usable_url() != Some(&tier.url) {
+        return Ok(());
+    }
+    check_newest_backup(broker, tier).await?;
+    for (name, manifests) in due {
+        for (path, manifest) in manifests {
+            if tier.store.put_back(&path, &manifest).await? {
+                tracing::warn!(partition = %name, path, "put a lost object back into the bucket");
+            }
+        }
+        visited.insert(name);
+    }
+    Ok(())
+}
