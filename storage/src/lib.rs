@@ -85,8 +85,8 @@ pub use recovery::{CorruptLog, OpenError, RecoveryReport};
 pub use reshard::reshard;
 pub use segment::{Corruption, CorruptionKind};
 pub use set_aside::{
-    SetAside, SetAsideItem, SetAsideReason, expire_set_aside, list_set_aside, renew_dir,
-    set_aside_shards,
+    SetAside, SetAsideItem, SetAsideReason, expire_set_aside, find_set_aside, list_set_aside,
+    renew_dir, set_aside_shards,
 };
 pub use shard::{
     FlushDone, FlushJob, LogSetError, LogShard, MaintenanceDone, MaintenanceJob, MaintenanceTally,

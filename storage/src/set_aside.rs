@@ -8,13 +8,15 @@ use std::fmt;
 use std::io;
 use std::ops::Range;
 
-use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{Offset, TimestampMs, TopicIdPartition};
 
 use crate::disk::{
     Disk, DiskFile, OpenMode, SECTOR_BYTES, is_full, is_unreadable, parent, read_lossy,
     with_reserve,
 };
-use crate::format::layout::{PARTITIONS_DIR, SET_ASIDE_DIR, parse_partition_dir, partition_of_dir};
+use crate::format::layout::{
+    PARTITIONS_DIR, SET_ASIDE_DIR, parse_offset_name, parse_partition_dir, partition_of_dir,
+};
 use crate::format::segment_header::HEADER_PAGE_BYTES;
 use crate::sabotage::{self, Sabotage};
 
@@ -34,11 +36,19 @@ pub enum SetAsideReason {
     Corrupt,
     /// The cluster has replaced metadata that this broker had committed.
     Diverged,
+    /// The bucket should have the records, but the broker has not checked that yet.
+    Uploaded,
 }
 
 impl SetAsideReason {
-    const ALL: [Self; 5] =
-        [Self::UncleanElection, Self::Doubt, Self::UnknownLog, Self::Corrupt, Self::Diverged];
+    const ALL: [Self; 6] = [
+        Self::UncleanElection,
+        Self::Doubt,
+        Self::UnknownLog,
+        Self::Corrupt,
+        Self::Diverged,
+        Self::Uploaded,
+    ];
 
     fn name(self) -> &'static str {
         match self {
@@ -47,6 +57,7 @@ impl SetAsideReason {
             Self::UnknownLog => "unknown-log",
             Self::Corrupt => "corrupt",
             Self::Diverged => "diverged",
+            Self::Uploaded => "uploaded",
         }
     }
 }
@@ -216,6 +227,20 @@ impl SetAsideItem {
         self.partition().or_else(|| partition_of_dir(parent(path)))
     }
 
+    /// Where its first segment starts.
+    #[must_use]
+    pub fn base_offset(&self) -> Option<Offset> {
+        self.files.iter().filter_map(|it| parse_offset_name(file_name(it), "log")).min().map(Offset)
+    }
+
+    /// Removes the item. A crash can bring it back.
+    ///
+    /// # Errors
+    /// An error of the disk.
+    pub fn remove<D: Disk>(&self, disk: &D) -> io::Result<()> {
+        disk.remove(&self.path())
+    }
+
     fn parse(name: &str) -> Option<Self> {
         let (time, rest) = name.split_once('.')?;
         let (reason, rest) = rest.split_once('.')?;
@@ -254,7 +279,19 @@ impl SetAsideItem {
 /// # Errors
 /// An error of the disk.
 pub fn list_set_aside<D: Disk>(disk: &D) -> io::Result<Vec<SetAsideItem>> {
+    find_set_aside(disk, |_| true)
+}
+
+/// Like [`list_set_aside`], but only the items with some reasons.
+///
+/// # Errors
+/// An error of the disk.
+pub fn find_set_aside<D: Disk>(
+    disk: &D,
+    is_wanted: impl Fn(SetAsideReason) -> bool,
+) -> io::Result<Vec<SetAsideItem>> {
     let mut items = list_names(disk)?;
+    items.retain(|it| is_wanted(it.reason));
     for item in &mut items {
         item.add_files(disk, &item.path());
     }
@@ -280,7 +317,7 @@ pub fn expire_set_aside<D: Disk>(
         if !is_expired && !disk.space_guard().is_low(disk.space()?) {
             break;
         }
-        disk.remove(&item.path())?;
+        item.remove(disk)?;
         removed += 1;
     }
     items.truncate(removed);

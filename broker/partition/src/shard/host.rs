@@ -1,10 +1,10 @@
 //! The interface through which the metadata creates and deletes the logs of this broker.
 
 use std::future::Future;
-use std::ops::Range;
 use std::pin::Pin;
 
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
+use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
 use varve_storage::LogConfig;
 
 use crate::shard::PartitionRole;
@@ -21,8 +21,8 @@ pub struct RemovedReplica {
     pub partition: TopicIdPartition,
     /// The last election that may have lost records.
     pub election: Option<LeaderEpoch>,
-    /// The offsets that the bucket lacks.
-    pub lost: Range<Offset>,
+    /// The uploaded records, which the other replicas need not have.
+    pub remote: RemoteLog,
 }
 
 /// The owner of the logs of this broker.

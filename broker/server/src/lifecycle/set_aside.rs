@@ -6,10 +6,12 @@ use std::io;
 
 use varve_protocol::vocabulary::TimestampMs;
 use varve_runtime::metrics::StorageMetrics;
-use varve_storage::{Disk, expire_set_aside, list_set_aside};
+use varve_storage::{Disk, SetAsideReason, expire_set_aside, list_set_aside};
 
 /// An item may have been incomplete when it was measured, so it is measured again after this time.
 const MEASURE_AGAIN_MS: i64 = 10_000;
+/// Uploaded records normally leave within seconds, after a check of the bucket. They are reported if they stay longer.
+const UPLOADED_DELAY_MS: i64 = 30_000;
 
 #[derive(Debug)]
 pub(super) struct SetAsideMonitor {
@@ -54,7 +56,10 @@ impl SetAsideMonitor {
         if removed.is_empty() && count == self.known.len() && is_recent {
             return Ok(());
         }
-        let items = list_set_aside(disk)?;
+        let mut items = list_set_aside(disk)?;
+        items.retain(|it| {
+            it.reason != SetAsideReason::Uploaded || now.0 - it.time.0 >= UPLOADED_DELAY_MS
+        });
         for item in items.iter().filter(|item| !self.known.contains(&item.name)) {
             tracing::warn!(
                 item = item.name, reason = %item.reason, bytes = item.bytes,

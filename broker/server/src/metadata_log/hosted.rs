@@ -58,11 +58,11 @@ pub(super) async fn delete_logs(
     let at_risk = |name: &_| {
         let known = image.partition(name)?;
         let election = known.recovery.filter(|_| !was_copy(name)).map(|it| it.epoch);
-        let lost = known.remote.served().lost();
-        (election.is_some() || !lost.is_empty()).then_some(RemovedReplica {
+        let remote = known.remote.served();
+        (election.is_some() || remote.has_records()).then_some(RemovedReplica {
             partition: *name,
             election,
-            lost,
+            remote,
         })
     };
     let replicas: Vec<_> = gone.iter().filter_map(at_risk).collect();

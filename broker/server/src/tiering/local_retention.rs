@@ -3,16 +3,19 @@
 //! delete the objects that it does not need.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::MissedTickBehavior;
 use varve_partition::shard::PartitionHandle;
 use varve_protocol::vocabulary::{MonotonicMs, Offset, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
-use varve_runtime::clock;
+use varve_runtime::{clock, spawn};
+use varve_storage::{SetAsideItem, SetAsideReason, find_set_aside};
+use varve_tier::RemotePartition;
 use varve_tier::backups::OwnerError;
 
 use super::backups::check_newest_backup;
@@ -21,6 +24,8 @@ use crate::remote::Tier;
 
 pub(super) const ACTIVITY: &str = "delete the local copies of uploaded records";
 const TICK: Duration = Duration::from_millis(250);
+/// How often the removed replicas are checked.
+const SET_ASIDE_INTERVAL: Duration = Duration::from_secs(2);
 /// The partitions that are checked at once.
 const CHECKS_MAX: usize = 32;
 /// The pause before a check is repeated, after a failure or for the same records.
@@ -57,6 +62,15 @@ impl Check {
 pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
     let turns = Semaphore::new(CHECKS_MAX);
     let deleter = Deleter { broker: &broker, tier: &tier, turns, owner_check: Mutex::default() };
+    tokio::select! {
+        biased;
+        () = apply_retention(&deleter) => {}
+        () = remove_set_aside(&deleter) => {}
+    }
+}
+
+async fn apply_retention(deleter: &Deleter<'_>) {
+    let Deleter { broker, tier, .. } = *deleter;
     let mut checks = BTreeMap::<_, Check>::new();
     let (mut running, mut ticks) = (FuturesUnordered::new(), tokio::time::interval(TICK));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -79,7 +93,7 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
                 if log_start > handle.log_start() {
                     handle.delete_locally(log_start);
                 }
-                let end = choose_end(&handle, is_space_low(&broker)).filter(|_| is_owner);
+                let end = choose_end(&handle, is_space_low(broker)).filter(|_| is_owner);
                 let Some(end) = end else { continue };
                 let last = before.remove(&name);
                 let earlier = last.as_ref().and_then(Check::error).cloned();
@@ -94,6 +108,27 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
         checks.extend(before.into_iter().filter(|(_, it)| matches!(it, Check::Running { .. })));
         broker.remote.note(ACTIVITY, failure.map_or(Ok(()), Err));
     }
+}
+
+/// A replica that is removed or starts anew sets its uploaded records aside. The monitor of that data reports the
+/// items that stay, and errors of the disk.
+async fn remove_set_aside(deleter: &Deleter<'_>) {
+    loop {
+        tokio::time::sleep(SET_ASIDE_INTERVAL).await;
+        let disk = deleter.broker.disk.clone();
+        let items =
+            spawn::blocking(move || find_set_aside(&disk, |it| it == SetAsideReason::Uploaded));
+        let items = stream::iter(items.await.unwrap_or_default());
+        items.for_each_concurrent(CHECKS_MAX, |it| deleter.check_and_remove(it)).await;
+    }
+}
+
+/// The pointer that should have the records of an item, unless it has known damage.
+fn intact_pointer(broker: &Broker, item: &SetAsideItem) -> Option<RemotePartition> {
+    let (name, image) = (item.partition()?, broker.metadata.image());
+    let topic = image.topic_by_id(name.topic_id).filter(|it| it.is_tiered())?;
+    let known = topic.partition(name.partition).filter(|it| it.remote.lost().is_empty())?;
+    Some(RemotePartition { name, leader_epoch: known.leader_epoch, log: known.remote })
 }
 
 /// The end of the uploaded records that a replica should delete, if there are any.
@@ -121,7 +156,8 @@ impl Deleter<'_> {
         handle: PartitionHandle,
         end: Offset,
     ) -> (TopicIdPartition, Check) {
-        let (result, at) = (self.check(&handle, end).await, clock::monotonic());
+        let result = self.check(&handle.remote(), handle.log_start()..end).await;
+        let at = clock::monotonic();
         match result {
             Ok(()) if is_space_low(self.broker) => handle.delete_locally(end),
             Ok(()) => handle.allow_retention(end),
@@ -130,9 +166,18 @@ impl Deleter<'_> {
         (handle.partition(), Check::Passed { end, at })
     }
 
-    async fn check(&self, handle: &PartitionHandle, end: Offset) -> Result<(), OwnerError> {
+    async fn check_and_remove(&self, item: SetAsideItem) {
+        let Some(at) = intact_pointer(self.broker, &item) else { return };
+        let start = item.base_offset().unwrap_or(at.log.log_start);
+        if self.check(&at, start..at.log.end).await.is_ok() {
+            let disk = self.broker.disk.clone();
+            let _ = spawn::blocking(move || item.remove(&disk)).await;
+        }
+    }
+
+    async fn check(&self, at: &RemotePartition, offsets: Range<Offset>) -> Result<(), OwnerError> {
         let _turn = self.turns.acquire().await;
-        self.tier.store.check_objects(&handle.remote(), handle.log_start()..end).await?;
+        self.tier.store.check_objects(at, offsets).await?;
         let mut last = self.owner_check.lock().await;
         match &*last {
             Some((result, at)) if clock::monotonic() - *at < OWNER_CHECK_AGE_MS_MAX => {

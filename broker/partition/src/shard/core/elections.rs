@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
 use varve_replication::{Divergence, LogReport, choose_divergence};
-use varve_storage::{Disk, Doubt, LogSetError, SetAsideReason};
+use varve_storage::{Disk, Doubt, LogSetError, SetAsideReason, TruncateError};
 
 use super::ShardCore;
+use super::tiering::set_aside_uploaded;
 use super::truncation::truncate;
 use crate::shard::RemovedReplica;
 use crate::shard::command::Effect;
@@ -133,24 +134,23 @@ impl<D: Disk, A> ShardCore<D, A> {
     /// not been compared with it. It can also have the last copy of records that the bucket has lost.
     pub(super) fn set_aside_last_copy(
         &mut self,
-        RemovedReplica { partition: tp, election, lost }: &RemovedReplica,
+        RemovedReplica { partition: tp, election, remote }: &RemovedReplica,
         now: Now,
     ) -> Result<(), LogSetError> {
         let Some(log) = self.logs.log(tp) else { return Ok(()) };
         let (start, end) = (log.log_start(), log.log_end());
         let followed = log.confirmed_epoch().max(log.latest_epoch().map(|it| it.epoch));
-        let reason = if followed < *election && start < end {
-            SetAsideReason::UncleanElection
-        } else if lost.start.max(start) < lost.end.min(end) {
-            SetAsideReason::Doubt
-        } else {
-            return Ok(());
-        };
+        if followed >= *election || start >= end {
+            return set_aside_uploaded(log, remote, now).map_err(|error| match error {
+                TruncateError::DirectoryFailed(failed) => failed.into(),
+                _ => LogSetError::DiskFull,
+            });
+        }
         tracing::warn!(
-            partition = %tp, log_end = %end, %reason,
-            "setting aside a removed replica that may have acknowledged records that the leader or the \
-             bucket lacks; varve storage set-aside lists them"
+            partition = %tp, log_end = %end,
+            "setting aside a removed replica that may have acknowledged records that the leader \
+             lacks; varve storage set-aside lists them"
         );
-        self.logs.set_aside_records(tp, reason, now.wall)
+        self.logs.set_aside_records(tp, SetAsideReason::UncleanElection, now.wall)
     }
 }

@@ -10,12 +10,11 @@ use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{
     FollowerFetch, FollowerStep, LeaderReplica, LeaderResponse, LeaderResponseError, RoleChange,
 };
-use varve_storage::SetAsideReason;
 use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, TruncateError};
 
 use super::ShardCore;
 use super::position::fetch_position;
-use super::tiering::{is_uploaded, needs_download};
+use super::tiering::{is_uploaded, needs_download, set_aside_uploaded};
 use super::truncation::truncate;
 use crate::shard::command::{Effect, FollowerLag, Outcome, ProduceError};
 use crate::shard::partition::Partition;
@@ -201,12 +200,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                         "discarding log that ends before the leader's log start"
                     );
                 }
-                if remote.deletable_end(log.log_start()) < remote.end.min(log_end)
-                    && log.log_start() < log_end
-                {
-                    log.set_aside_from(log.log_start(), SetAsideReason::Doubt, now.wall)?;
-                    tracing::warn!(partition = %tp, %log_end, "set aside local records that are missing in the bucket; varve storage set-aside lists them");
-                }
+                set_aside_uploaded(log, &remote, now)?;
                 self.check_committed_end(&tp, log_start)?;
                 self.logs.log_mut(&tp).ok_or(gone.clone())?.reset_to(log_start, now.wall)?;
                 let follower = self.partitions.get_mut(&tp).and_then(Partition::follower_mut);

@@ -2,6 +2,14 @@
 
 use super::*;
 
+const NO_AUDITS: (&str, &str) = ("remote.backup.interval.ms", "3600000");
+
+impl Scene {
+    fn has_set_aside(&self, broker: i32) -> bool {
+        self.cluster.disk(BrokerId(broker)).files().iter().any(|it| it.contains("aside"))
+    }
+}
+
 #[test]
 fn a_corrupt_or_missing_object_is_an_error_for_its_offsets_only() {
     check(&[], async |it| {
@@ -56,8 +64,9 @@ fn replicas_keep_the_records_that_the_bucket_has_lost() {
 
 #[test]
 fn a_follower_that_starts_again_sets_aside_the_records_that_the_bucket_has_lost() {
-    for is_lost in [false, true] {
+    for (is_lost, is_known) in [(false, false), (true, false), (true, true)] {
         check(&[("local.retention.ms", "-2"), ("min.insync.replicas", "1")], async |it| {
+            it.set(ConfigResource::Cluster, &[NO_AUDITS]).await.unwrap();
             it.move_to(&[1, 3]).await;
             it.send(0..20).await;
             it.cluster.crash(BrokerId(3));
@@ -70,12 +79,13 @@ fn a_follower_that_starts_again_sets_aside_the_records_that_the_bucket_has_lost(
                     .iter()
                     .for_each(|path| it.cluster.bucket().tamper(path, None));
             }
-            it.admin.back_up(60 * SECOND).await.unwrap();
+            if is_known {
+                it.admin.back_up(60 * SECOND).await.unwrap();
+            }
             it.cluster.restart(BrokerId(3));
             sleep(10 * SECOND).await;
             assert_eq!((it.leader().0, it.cluster.in_sync(TOPIC, 0).len()), (4, 2));
-            let files = it.cluster.disk(BrokerId(3)).files();
-            assert_eq!(files.iter().any(|it| it.contains("aside")), is_lost, "{files:?}");
+            assert_eq!(it.has_set_aside(3), is_lost);
         });
     }
 }
@@ -104,8 +114,36 @@ fn a_removed_replica_sets_aside_the_records_that_the_bucket_has_lost() {
                 it.cluster.restart(BrokerId(3));
             }
             sleep(5 * SECOND).await;
-            let files = it.cluster.disk(BrokerId(3)).files();
-            assert_eq!(files.iter().any(|it| it.contains("aside")), is_lost, "{files:?}");
+            assert_eq!(it.has_set_aside(3), is_lost);
+        });
+    }
+}
+
+/// Regression: a move deleted the last copy while the bucket was away, or before an audit had found the damage.
+#[test]
+fn a_removed_replica_keeps_its_records_until_it_finds_them_in_the_bucket() {
+    for is_away in [false, true] {
+        check(&[("local.retention.ms", "-2"), ("min.insync.replicas", "1")], async |it| {
+            it.set(ConfigResource::Cluster, &[NO_AUDITS]).await.unwrap();
+            it.move_to(&[3]).await;
+            it.send(0..20).await;
+            sleep(5 * SECOND).await;
+            let (bucket, path) = (it.cluster.bucket(), it.objects(".segment").remove(0));
+            let intact = bucket.objects().remove(&path);
+            match is_away {
+                true => bucket.set_faults(DOWN),
+                false => bucket.tamper(&path, Some(Bytes::new())),
+            }
+            it.move_to(&[4]).await;
+            it.cluster.crash(BrokerId(3));
+            it.cluster.restart(BrokerId(3));
+            sleep(10 * SECOND).await;
+            assert!(it.has_set_aside(3));
+            bucket.set_faults(BucketFaults::default());
+            bucket.tamper(&path, intact);
+            it.admin.back_up(60 * SECOND).await.unwrap();
+            sleep(10 * SECOND).await;
+            assert!(!it.has_set_aside(3));
         });
     }
 }
@@ -191,9 +229,7 @@ fn a_replica_deletes_only_records_that_it_finds_in_the_bucket() {
         (".manifest", Some(Bytes::from("corrupt")), false),
     ] {
         check(&[("local.retention.ms", "-2")], async |it| {
-            it.set(ConfigResource::Cluster, &[("remote.backup.interval.ms", "3600000")])
-                .await
-                .unwrap();
+            it.set(ConfigResource::Cluster, &[NO_AUDITS]).await.unwrap();
             it.send(0..20).await;
             sleep(5 * SECOND).await;
             let (bucket, path) = (it.cluster.bucket(), it.objects(kind).pop().unwrap());
