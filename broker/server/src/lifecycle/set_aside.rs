@@ -10,7 +10,7 @@ use varve_storage::{Disk, SetAsideReason, expire_set_aside, list_set_aside};
 
 /// An item may have been incomplete when it was measured, so it is measured again after this time.
 const MEASURE_AGAIN_MS: i64 = 10_000;
-/// Uploaded records normally leave within seconds, after a check of the bucket. They are reported if they stay longer.
+/// An `uploaded` item is normally removed within seconds, so it is reported only after this time.
 const UPLOADED_DELAY_MS: i64 = 30_000;
 
 #[derive(Debug)]

@@ -51,7 +51,7 @@ pub(crate) async fn check_bucket(broker: &Broker, url: &str) -> Result<(), Strin
     checked.map_err(|_| "the store does not respond".to_owned())?.map_err(|it| it.to_string())
 }
 
-/// Fails unless the metadata of this broker continues the newest backup in the bucket.
+/// Fails if the newest backup is missing, belongs to another cluster, or is ahead of this broker's metadata.
 pub(super) async fn check_newest_backup(broker: &Broker, tier: &Tier) -> Result<(), OwnerError> {
     let newest = tier.store.newest_own_backup(broker.metadata.image().cluster_id()).await?;
     if newest.ok_or(OwnerError::Empty)?.sequence > broker.metadata.committed().bucket().sequence {

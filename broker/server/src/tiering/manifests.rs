@@ -12,7 +12,7 @@ use super::backups::check_newest_backup;
 use crate::broker::Broker;
 use crate::remote::Tier;
 
-pub(super) const ACTIVITY: &str = "put lost manifests back into the bucket";
+pub(super) const ACTIVITY: &str = "rewrite missing or corrupt manifests in the bucket";
 const TICK: Duration = Duration::from_secs(1);
 
 /// Visits each partition when its damage is reported, and again after each backup.
@@ -49,7 +49,7 @@ async fn put_back(
     for (name, manifests) in due {
         for (path, manifest) in manifests {
             if tier.store.put_back(&path, &manifest).await? {
-                tracing::warn!(partition = %name, path, "put a lost object back into the bucket");
+                tracing::warn!(partition = %name, path, "rewrote missing or corrupt manifest");
             }
         }
         visited.insert(name);
