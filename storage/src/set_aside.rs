@@ -1,8 +1,8 @@
 //! Keeps data that the broker removes without a user's order, so that an operator can inspect it.
 //!
 //! Each item is a directory in `set-aside/`. Its name contains the time, the reason and the source,
-//! and its files keep their names. The broker never reads them. An item stays until it expires, or
-//! until the disk needs its space.
+//! and its files keep their names. The broker never reads them. [`expire_set_aside`] decides how long
+//! an item stays.
 
 use std::fmt;
 use std::io;
@@ -36,7 +36,7 @@ pub enum SetAsideReason {
     Corrupt,
     /// The cluster has replaced metadata that this broker had committed.
     Diverged,
-    /// The bucket should have the records, but the broker has not checked that yet.
+    /// The bucket should have the records, but the broker has not found them there yet.
     Uploaded,
 }
 
@@ -299,18 +299,20 @@ pub fn find_set_aside<D: Disk>(
 }
 
 /// Removes the items that are older than `retention_ms`. While the disk is about to reject records,
-/// it also removes younger ones, oldest first. Returns the removed items, without their files, and
-/// the number of remaining ones.
+/// it also removes younger ones, oldest first. It never removes one that `is_needed`. Returns the
+/// removed items, without their files, and the number of remaining ones.
 ///
 /// # Errors
 /// An error of the disk.
 pub fn expire_set_aside<D: Disk>(
     disk: &D,
     retention_ms: i64,
+    is_needed: impl Fn(&SetAsideItem) -> bool,
     now: TimestampMs,
 ) -> io::Result<(Vec<SetAsideItem>, usize)> {
     let mut items = list_names(disk)?;
     let count = items.len();
+    items.retain(|it| !is_needed(it));
     let mut removed = 0;
     for item in &items {
         let is_expired = now.0.saturating_sub(item.time.0) >= retention_ms;

@@ -6,6 +6,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use varve_config::BrokerConfig;
+use varve_metadata::MetadataImage;
+use varve_metadata::topic_config::CLEANUP_PAUSED;
 use varve_net::listener::{Admission, DescriptorPlan};
 use varve_partition::consumer_fetch::session::SessionCache;
 use varve_partition::replica_fetch::ReplicationThrottle;
@@ -117,6 +119,11 @@ impl Broker {
     pub(crate) fn must_hand_over(&self) -> bool {
         self.metrics.storage.failed_directories.value() > 0
             && self.metadata.load().brokers().count() > 1
+    }
+
+    /// Whether neither this broker nor the cluster has paused cleanup.
+    pub(crate) fn may_clean_up(&self, image: &MetadataImage) -> bool {
+        !self.is_cleanup_paused && !self.metadata.layers(image).broker_boolean(CLEANUP_PAUSED)
     }
 
     /// Whether no controller responds to this broker's heartbeats.

@@ -113,11 +113,12 @@ fn items_stay_until_they_expire_or_the_disk_needs_their_space() {
     }
     let item = list_set_aside(&disk).unwrap().remove(0);
     assert_eq!((item.reason, item.partition()), (REASON, Some(partition(0))));
-    let remaining = |now| expire_set_aside(&disk, 10_000, TimestampMs(now)).unwrap().1;
+    let remaining = |now| expire_set_aside(&disk, 10_000, |_| false, TimestampMs(now)).unwrap().1;
     assert_eq!((remaining(10_999), remaining(11_000)), (3, 2));
     let limits = SpaceLimits { free_bytes_min: 8_000, reserve_bytes: 0 };
     disk.set_capacity(Some(disk.bytes_used() + 9_000));
     disk.space_guard().open(&disk, limits).unwrap();
+    assert_eq!(expire_set_aside(&disk, 0, |_| true, TimestampMs(11_000)).unwrap().1, 2);
     assert_eq!(remaining(11_000), 1);
     assert_eq!(set_aside_batches(&disk), BTreeSet::from([370]));
 }

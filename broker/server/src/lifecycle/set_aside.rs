@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use varve_metadata::MetadataImage;
 use varve_protocol::vocabulary::TimestampMs;
 use varve_runtime::metrics::StorageMetrics;
-use varve_storage::{Disk, SetAsideReason, expire_set_aside, list_set_aside};
+use varve_storage::{Disk, SetAsideItem, SetAsideReason, expire_set_aside, list_set_aside};
 
 /// An item may have been incomplete when it was measured, so it is measured again after this time.
 const MEASURE_AGAIN_MS: i64 = 10_000;
@@ -33,8 +34,14 @@ impl SetAsideMonitor {
     }
 
     /// Blocks on the disk.
-    pub(super) fn check(&mut self, disk: &impl Disk, metrics: &StorageMetrics, now: TimestampMs) {
-        let checked = self.try_check(disk, metrics, now);
+    pub(super) fn check(
+        &mut self,
+        disk: &impl Disk,
+        image: &MetadataImage,
+        metrics: &StorageMetrics,
+        now: TimestampMs,
+    ) {
+        let checked = self.try_check(disk, image, metrics, now);
         if let Some(error) = checked.as_ref().err().filter(|_| !self.has_failed) {
             tracing::warn!(%error, "failed to check the data that is set aside");
         }
@@ -44,10 +51,12 @@ impl SetAsideMonitor {
     fn try_check(
         &mut self,
         disk: &impl Disk,
+        image: &MetadataImage,
         metrics: &StorageMetrics,
         now: TimestampMs,
     ) -> io::Result<()> {
-        let (removed, count) = expire_set_aside(disk, self.retention_ms, now)?;
+        let (removed, count) =
+            expire_set_aside(disk, self.retention_ms, |it| waits_for_bucket(it, image), now)?;
         for item in &removed {
             let age_ms = now.0.saturating_sub(item.time.0);
             tracing::info!(item = item.name, age_ms, "removed data that was set aside");
@@ -72,4 +81,10 @@ impl SetAsideMonitor {
         self.measured = now;
         Ok(())
     }
+}
+
+/// Whether the item may be the last copy of tiered records. Only local retention removes such an item.
+fn waits_for_bucket(item: &SetAsideItem, image: &MetadataImage) -> bool {
+    let topic = item.partition().and_then(|it| image.topic_by_id(it.topic_id));
+    item.reason == SetAsideReason::Uploaded && topic.is_some_and(|it| it.is_tiered())
 }

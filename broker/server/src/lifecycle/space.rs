@@ -43,8 +43,9 @@ pub(super) async fn monitor_disk_space(
         let measured;
         (set_aside, measured) = {
             let (disk, metrics) = (disk.clone(), Arc::clone(&broker.metrics));
+            let image = broker.metadata.image();
             spawn::blocking(move || {
-                set_aside.check(&disk, &metrics.storage, clock::wall());
+                set_aside.check(&disk, &image, &metrics.storage, clock::wall());
                 (set_aside, disk.space_guard().measure(&disk))
             })
             .await

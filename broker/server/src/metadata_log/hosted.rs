@@ -46,11 +46,33 @@ pub(super) fn missing_logs(
     wanted.map(|(name, _)| name).filter(|name| !found.contains(name)).collect()
 }
 
-/// Deletes the logs of removed topics and replicas. An election or the bucket may have lost records that
-/// only a removed replica has, so those are set aside first. An election does not concern a replica
-/// that `was_copy` in an unfinished move.
+/// Deletes the logs of removed topics and replicas, after [`keep_last_copies`].
 pub(super) async fn delete_logs(
     mut gone: Vec<TopicIdPartition>,
+    image: &MetadataImage,
+    was_copy: impl Fn(&TopicIdPartition) -> bool,
+    host: &dyn PartitionHost,
+) -> Vec<HostError> {
+    let mut errors = keep_last_copies(&mut gone, image, was_copy, host).await;
+    errors.extend(host.delete(gone).await.into_iter().filter_map(Result::err));
+    errors
+}
+
+/// Sets aside the logs that the metadata does not know. Those items expire, so uploaded records get another one.
+pub(super) async fn set_aside_logs(
+    mut unknown: Vec<TopicIdPartition>,
+    image: &MetadataImage,
+    host: &dyn PartitionHost,
+) -> Vec<HostError> {
+    let mut errors = keep_last_copies(&mut unknown, image, |_| true, host).await;
+    errors.extend(host.set_aside(unknown).await.into_iter().filter_map(Result::err));
+    errors
+}
+
+/// Sets aside the records that an election or the bucket may have lost. An election does not concern a replica
+/// that `was_copy` in an unfinished move. Takes a log out of `gone` if that fails.
+async fn keep_last_copies(
+    gone: &mut Vec<TopicIdPartition>,
     image: &MetadataImage,
     was_copy: impl Fn(&TopicIdPartition) -> bool,
     host: &dyn PartitionHost,
@@ -77,7 +99,6 @@ pub(super) async fn delete_logs(
             }
         }
     }
-    errors.extend(host.delete(gone).await.into_iter().filter_map(Result::err));
     errors
 }
 

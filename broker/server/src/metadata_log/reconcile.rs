@@ -6,7 +6,7 @@ use varve_partition::shard::{HostError, PartitionHost};
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use super::handle::MetadataHandle;
-use super::hosted::{delete_logs, hosted_logs, hosted_partitions};
+use super::hosted::{delete_logs, hosted_logs, hosted_partitions, set_aside_logs};
 use super::roles::all_roles;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -77,7 +77,8 @@ pub async fn reconcile(
     }
     if let Some(example) = unknown.first() {
         tracing::warn!(logs = set_aside, %example, "setting aside logs that are not in the metadata");
-        log_failures("failed to set logs aside", host.set_aside(unknown).await);
+        let errors = set_aside_logs(unknown, &image, host).await;
+        log_failures("failed to set logs aside", errors.into_iter().map(Err).collect());
     }
     // Before new logs are created, which can take long: without settings, logs neither apply
     // retention nor accept records.

@@ -9,7 +9,7 @@ use futures_util::stream::{self, StreamExt};
 use tokio::sync::watch;
 use varve_controller::{BeginBackup, ChangeError, SetBucketOwner};
 use varve_metadata::MetadataImage;
-use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_BACKUP_INTERVAL};
+use varve_metadata::topic_config::REMOTE_BACKUP_INTERVAL;
 use varve_protocol::ErrorCode;
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 use varve_runtime::clock;
@@ -263,8 +263,7 @@ async fn collect_garbage(broker: &Broker, tier: &Tier, mut due: watch::Receiver<
     while due.changed().await.is_ok() {
         let Some((number, listed)) = due.borrow_and_update().clone() else { continue };
         let image = broker.metadata.image();
-        if broker.is_cleanup_paused || broker.metadata.layers(&image).broker_boolean(CLEANUP_PAUSED)
-        {
+        if !broker.may_clean_up(&image) {
             continue;
         }
         let is_full =

@@ -22,7 +22,8 @@ use super::backups::check_newest_backup;
 use crate::broker::Broker;
 use crate::remote::Tier;
 
-pub(super) const ACTIVITY: &str = "delete the local copies of uploaded records";
+pub(super) const RETENTION: &str = "delete the local copies of uploaded records";
+pub(super) const SET_ASIDE: &str = "find the records of a removed replica in the bucket";
 const TICK: Duration = Duration::from_millis(250);
 /// How often the removed replicas are checked.
 const SET_ASIDE_INTERVAL: Duration = Duration::from_secs(2);
@@ -106,29 +107,37 @@ async fn apply_retention(deleter: &Deleter<'_>) {
             }
         }
         checks.extend(before.into_iter().filter(|(_, it)| matches!(it, Check::Running { .. })));
-        broker.remote.note(ACTIVITY, failure.map_or(Ok(()), Err));
+        broker.remote.note(RETENTION, failure.map_or(Ok(()), Err));
     }
 }
 
 /// A replica that is removed or starts anew sets its uploaded records aside. The monitor of that data reports the
 /// items that stay, and errors of the disk.
 async fn remove_set_aside(deleter: &Deleter<'_>) {
+    let broker = deleter.broker;
     loop {
         tokio::time::sleep(SET_ASIDE_INTERVAL).await;
-        let disk = deleter.broker.disk.clone();
+        if !broker.may_clean_up(&broker.metadata.image()) && !is_space_low(broker) {
+            broker.remote.end(SET_ASIDE);
+            continue;
+        }
+        let disk = broker.disk.clone();
         let items =
             spawn::blocking(move || find_set_aside(&disk, |it| it == SetAsideReason::Uploaded));
-        let items = stream::iter(items.await.unwrap_or_default());
-        items.for_each_concurrent(CHECKS_MAX, |it| deleter.check_and_remove(it)).await;
+        let checks =
+            stream::iter(items.await.unwrap_or_default()).map(|it| deleter.check_and_remove(it));
+        let results: Vec<_> = checks.buffer_unordered(CHECKS_MAX).collect().await;
+        broker.remote.note(SET_ASIDE, results.into_iter().collect::<Result<(), _>>());
     }
 }
 
-/// The pointer that should have the records of an item, unless it has known damage.
-fn intact_pointer(broker: &Broker, item: &SetAsideItem) -> Option<RemotePartition> {
+/// The topic of an item, and the pointer that should have its records. `None` if that has known damage.
+fn intact_pointer(broker: &Broker, item: &SetAsideItem) -> Option<(String, RemotePartition)> {
     let (name, image) = (item.partition()?, broker.metadata.image());
     let topic = image.topic_by_id(name.topic_id).filter(|it| it.is_tiered())?;
     let known = topic.partition(name.partition).filter(|it| it.remote.lost().is_empty())?;
-    Some(RemotePartition { name, leader_epoch: known.leader_epoch, log: known.remote })
+    let at = RemotePartition { name, leader_epoch: known.leader_epoch, log: known.remote };
+    Some((topic.name.to_string(), at))
 }
 
 /// The end of the uploaded records that a replica should delete, if there are any.
@@ -166,13 +175,16 @@ impl Deleter<'_> {
         (handle.partition(), Check::Passed { end, at })
     }
 
-    async fn check_and_remove(&self, item: SetAsideItem) {
-        let Some(at) = intact_pointer(self.broker, &item) else { return };
+    async fn check_and_remove(&self, item: SetAsideItem) -> Result<(), String> {
+        let Some((topic, at)) = intact_pointer(self.broker, &item) else { return Ok(()) };
         let start = item.base_offset().unwrap_or(at.log.log_start);
-        if self.check(&at, start..at.log.end).await.is_ok() {
+        self.check(&at, start..at.log.end).await.map_err(|it| explain(&topic, at.name, &it))?;
+        // A verification may have found damage in the meantime.
+        if intact_pointer(self.broker, &item).is_some() {
             let disk = self.broker.disk.clone();
             let _ = spawn::blocking(move || item.remove(&disk)).await;
         }
+        Ok(())
     }
 
     async fn check(&self, at: &RemotePartition, offsets: Range<Offset>) -> Result<(), OwnerError> {

@@ -65,7 +65,8 @@ pub(crate) async fn run(broker: Arc<Broker>) {
         }
         [
             uploads::ACTIVITY,
-            local_retention::ACTIVITY,
+            local_retention::RETENTION,
+            local_retention::SET_ASIDE,
             backups::BACKUP,
             backups::COLLECTION,
             audits::ACTIVITY,

@@ -17,8 +17,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::MissedTickBehavior;
 use varve_metadata::topic_config::{
-    CLEANUP_PAUSED, REMOTE_COPY_DISABLE, REMOTE_DOWNLOAD_RATE, REMOTE_UPLOAD_INTERVAL,
-    REMOTE_UPLOAD_RATE,
+    REMOTE_COPY_DISABLE, REMOTE_DOWNLOAD_RATE, REMOTE_UPLOAD_INTERVAL, REMOTE_UPLOAD_RATE,
 };
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_partition::shard::PartitionHandle;
@@ -299,8 +298,7 @@ impl Uploader {
                 && topic.configs.contains_key(UNCLEAN_ELECTION),
             wait_ms_max: (!values.boolean(REMOTE_COPY_DISABLE))
                 .then(|| layers.broker_integer(REMOTE_UPLOAD_INTERVAL).min(local_ms)),
-            retention: (!self.broker.is_cleanup_paused && !layers.broker_boolean(CLEANUP_PAUSED))
-                .then_some(retention),
+            retention: self.broker.may_clean_up(image).then_some(retention),
         }
     }
 

@@ -56,7 +56,9 @@ struct Scene {
 
 /// The cache has room for two blocks.
 fn builder() -> TestClusterBuilder {
-    TestCluster::builder().brokers(4).configure(|_, setup| {
+    TestCluster::builder().brokers(4).configure(|config, setup| {
+        config.storage.set_aside_retention_ms.0 = 5_000;
+        setup.snapshot_bytes_min = 16 << 10;
         setup.storage.checkpoint_interval_ms = 1_000;
         setup.tier = TierLimits {
             segment_bytes_max: 4_096,

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
 use varve_replication::{Divergence, LogReport, choose_divergence};
-use varve_storage::{Disk, Doubt, LogSetError, SetAsideReason, TruncateError};
+use varve_storage::{Disk, Doubt, LogSetError, SetAsideReason};
 
 use super::ShardCore;
-use super::tiering::set_aside_uploaded;
+use super::tiering::has_uploaded_records;
 use super::truncation::truncate;
 use crate::shard::RemovedReplica;
 use crate::shard::command::Effect;
@@ -140,11 +140,11 @@ impl<D: Disk, A> ShardCore<D, A> {
         let Some(log) = self.logs.log(tp) else { return Ok(()) };
         let (start, end) = (log.log_start(), log.log_end());
         let followed = log.confirmed_epoch().max(log.latest_epoch().map(|it| it.epoch));
+        if has_uploaded_records(log, remote) {
+            self.logs.set_aside_records(tp, SetAsideReason::Uploaded, now.wall)?;
+        }
         if followed >= *election || start >= end {
-            return set_aside_uploaded(log, remote, now).map_err(|error| match error {
-                TruncateError::DirectoryFailed(failed) => failed.into(),
-                _ => LogSetError::DiskFull,
-            });
+            return Ok(());
         }
         tracing::warn!(
             partition = %tp, log_end = %end,

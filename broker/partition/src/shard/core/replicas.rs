@@ -10,11 +10,11 @@ use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{
     FollowerFetch, FollowerStep, LeaderReplica, LeaderResponse, LeaderResponseError, RoleChange,
 };
-use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, TruncateError};
+use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, SetAsideReason, TruncateError};
 
 use super::ShardCore;
 use super::position::fetch_position;
-use super::tiering::{is_uploaded, needs_download, set_aside_uploaded};
+use super::tiering::{has_uploaded_records, is_uploaded, needs_download};
 use super::truncation::truncate;
 use crate::shard::command::{Effect, FollowerLag, Outcome, ProduceError};
 use crate::shard::partition::Partition;
@@ -200,7 +200,9 @@ impl<D: Disk, A> ShardCore<D, A> {
                         "discarding log that ends before the leader's log start"
                     );
                 }
-                set_aside_uploaded(log, &remote, now)?;
+                if has_uploaded_records(log, &remote) {
+                    log.set_aside_from(log.log_start(), SetAsideReason::Uploaded, now.wall)?;
+                }
                 self.check_committed_end(&tp, log_start)?;
                 self.logs.log_mut(&tp).ok_or(gone.clone())?.reset_to(log_start, now.wall)?;
                 let follower = self.partitions.get_mut(&tp).and_then(Partition::follower_mut);

@@ -1,8 +1,6 @@
 //! The local log of a tiered partition. It starts at or below the end of the uploaded records, so the two tiers
 //! have no gap. The log itself does not know the bucket: its start is the local one.
 
-use std::ops::Range;
-
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
@@ -161,23 +159,8 @@ pub(super) fn is_uploaded<D: Disk>(log: &Log<D>, remote: &RemoteLog) -> bool {
     remote.contains(last) && log.reader().epoch_at(last) == Some(remote.end_epoch)
 }
 
-/// Precedes the removal of all records of a log. It may have the last copy of uploaded ones, so they stay until
-/// the broker has found them in the bucket. A full disk prevents the removal only if the bucket is known to lack some.
-pub(super) fn set_aside_uploaded<D: Disk>(
-    log: &Log<D>,
-    remote: &RemoteLog,
-    now: Now,
-) -> Result<(), TruncateError> {
-    let (start, end) = (log.log_start(), log.log_end());
-    let has_any = |offsets: Range<Offset>| offsets.start.max(start) < offsets.end.min(end);
-    if has_any(remote.lost()) {
-        return log.set_aside_from(start, SetAsideReason::Doubt, now.wall);
-    }
-    if !has_any(remote.log_start..remote.end) {
-        return Ok(());
-    }
-    match log.set_aside_from(start, SetAsideReason::Uploaded, now.wall) {
-        Err(TruncateError::DiskFull) => Ok(()),
-        result => result,
-    }
+/// Whether a log has records that the bucket should have. It may be their last copy, so it is set aside before its
+/// removal, until the broker has found them there.
+pub(super) fn has_uploaded_records<D: Disk>(log: &Log<D>, remote: &RemoteLog) -> bool {
+    log.log_start().max(remote.log_start) < log.log_end().min(remote.end)
 }

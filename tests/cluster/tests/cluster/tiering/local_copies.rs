@@ -1,12 +1,21 @@
 //! When replicas keep their copies of uploaded records, and what happens if the bucket loses objects.
 
+use varve_storage::{Disk, SetAsideReason, list_set_aside};
+
 use super::*;
 
 const NO_AUDITS: (&str, &str) = ("remote.backup.interval.ms", "3600000");
 
 impl Scene {
     fn has_set_aside(&self, broker: i32) -> bool {
-        self.cluster.disk(BrokerId(broker)).files().iter().any(|it| it.contains("aside"))
+        self.cluster.disk(BrokerId(broker)).files().iter().any(|it| it.contains(".uploaded."))
+    }
+
+    /// Broker 3 becomes the only replica, and uploads 20 records.
+    async fn upload_from_broker_3(&self) {
+        self.move_to(&[3]).await;
+        self.send(0..20).await;
+        sleep(5 * SECOND).await;
     }
 }
 
@@ -95,9 +104,7 @@ fn a_follower_that_starts_again_sets_aside_the_records_that_the_bucket_has_lost(
 fn a_removed_replica_sets_aside_the_records_that_the_bucket_has_lost() {
     for (is_lost, is_down) in [(false, false), (true, false), (true, true)] {
         check(&[("local.retention.ms", "-2"), ("min.insync.replicas", "1")], async |it| {
-            it.move_to(&[3]).await;
-            it.send(0..20).await;
-            sleep(5 * SECOND).await;
+            it.upload_from_broker_3().await;
             it.move_to(&[4, 3]).await;
             it.fail_over().await;
             assert_eq!(it.leader(), BrokerId(4));
@@ -122,12 +129,10 @@ fn a_removed_replica_sets_aside_the_records_that_the_bucket_has_lost() {
 /// Regression: a move deleted the last copy while the bucket was away, or before an audit had found the damage.
 #[test]
 fn a_removed_replica_keeps_its_records_until_it_finds_them_in_the_bucket() {
-    for is_away in [false, true] {
+    for (is_away, is_full) in [(false, false), (true, false), (true, true)] {
         check(&[("local.retention.ms", "-2"), ("min.insync.replicas", "1")], async |it| {
             it.set(ConfigResource::Cluster, &[NO_AUDITS]).await.unwrap();
-            it.move_to(&[3]).await;
-            it.send(0..20).await;
-            sleep(5 * SECOND).await;
+            it.upload_from_broker_3().await;
             let (bucket, path) = (it.cluster.bucket(), it.objects(".segment").remove(0));
             let intact = bucket.objects().remove(&path);
             match is_away {
@@ -137,13 +142,78 @@ fn a_removed_replica_keeps_its_records_until_it_finds_them_in_the_bucket() {
             it.move_to(&[4]).await;
             it.cluster.crash(BrokerId(3));
             it.cluster.restart(BrokerId(3));
-            sleep(10 * SECOND).await;
-            assert!(it.has_set_aside(3));
+            it.cluster.set_disk_full(BrokerId(3), is_full);
+            sleep(15 * SECOND).await;
+            assert!(it.has_set_aside(3), "it neither expires nor makes room");
+            let described = it.admin.describe_tiering(Some(3), None, false).await.unwrap();
+            assert!(
+                described.failures.iter().any(|it| it.contains("removed replica")),
+                "{described:?}"
+            );
             bucket.set_faults(BucketFaults::default());
             bucket.tamper(&path, intact);
             it.admin.back_up(60 * SECOND).await.unwrap();
             sleep(10 * SECOND).await;
             assert!(!it.has_set_aside(3));
+        });
+    }
+}
+
+#[test]
+fn a_removed_replica_stays_while_cleanup_is_paused_and_expires_without_its_topic() {
+    check(&[("local.retention.ms", "-2"), ("min.insync.replicas", "1")], async |it| {
+        it.upload_from_broker_3().await;
+        it.set(ConfigResource::Cluster, &[("log.cleanup.paused", "true")]).await.unwrap();
+        it.move_to(&[4]).await;
+        sleep(10 * SECOND).await;
+        assert!(it.has_set_aside(3));
+        it.admin.delete_topic(TOPIC).await.unwrap();
+        sleep(2 * SECOND).await;
+        assert!(!it.has_set_aside(3));
+    });
+}
+
+/// A start does not see a removal that precedes the snapshot of the metadata.
+#[test]
+fn the_uploaded_records_of_an_unknown_log_do_not_expire() {
+    check(&[("local.retention.ms", "-2"), ("min.insync.replicas", "1")], async |it| {
+        it.upload_from_broker_3().await;
+        it.cluster.bucket().set_faults(DOWN);
+        it.move_to(&[4]).await;
+        for bytes in 100_000..100_400 {
+            it.set_topic(&[("max.message.bytes", &bytes.to_string())]).await.unwrap();
+        }
+        sleep(3 * SECOND).await;
+        it.cluster.crash(BrokerId(3));
+        // As if the removal had failed.
+        let disk = it.cluster.disk(BrokerId(3));
+        let item = list_set_aside(&disk).unwrap().remove(0);
+        disk.rename(&format!("set-aside/{}", item.name), &format!("p/{}", item.source)).unwrap();
+        it.cluster.restart(BrokerId(3));
+        let reasons = || {
+            let items = list_set_aside(&it.cluster.disk(BrokerId(3))).unwrap();
+            Vec::from_iter(items.iter().map(|item| item.reason))
+        };
+        sleep(3 * SECOND).await;
+        assert!(reasons().contains(&SetAsideReason::UnknownLog), "{:?}", reasons());
+        sleep(10 * SECOND).await;
+        assert_eq!(reasons(), [SetAsideReason::Uploaded]);
+    });
+}
+
+#[test]
+fn a_replica_keeps_its_records_if_the_disk_fails_during_its_removal() {
+    for nth in 0..6 {
+        check(&[("local.retention.ms", "-2"), ("min.insync.replicas", "1")], async |it| {
+            it.upload_from_broker_3().await;
+            it.move_to(&[4, 3]).await;
+            it.cluster.bucket().set_faults(DOWN);
+            it.cluster.disk(BrokerId(3)).fail_sync_at(nth);
+            it.move_to(&[4]).await;
+            it.cluster.crash(BrokerId(3));
+            it.cluster.restart(BrokerId(3));
+            sleep(10 * SECOND).await;
+            assert!(it.has_set_aside(3), "sync {nth}");
         });
     }
 }
