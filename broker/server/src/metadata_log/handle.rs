@@ -217,7 +217,7 @@ impl MetadataHandle {
         (Self { shared: shared.clone(), commands }, receiver, shared)
     }
 
-    /// Triggers another attempt to create missing logs, without waiting for it.
+    /// Triggers another attempt to create missing logs and delete removed ones, without waiting for it.
     pub(crate) fn retry_logs(&self) {
         self.shared.retry_due.notify_one();
     }

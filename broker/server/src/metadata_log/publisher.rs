@@ -20,7 +20,7 @@ use super::handle::{MetadataHandle, MetadataState, MetadataUpdate};
 use super::hosted::{delete_logs, hosted_logs, hosted_partitions, is_hosted, missing_logs};
 use super::node::Batch;
 use super::reconcile::{ReconcileError, Reconciled, reconcile};
-use super::roles::changed_roles;
+use super::roles::{changed_roles, role_of};
 
 /// How many logs are created or deleted at once. Other work of their shards, such as appends, waits
 /// in the meantime.
@@ -83,7 +83,7 @@ impl MetadataPublisher {
         host: Arc<dyn PartitionHost>,
         mut unmade: BTreeSet<TopicIdPartition>,
     ) {
-        let mut is_complete = false;
+        let (mut is_complete, mut undeleted) = (false, BTreeSet::new());
         loop {
             if !is_complete && unmade.is_empty() {
                 is_complete = true;
@@ -93,9 +93,10 @@ impl MetadataPublisher {
                 biased;
                 batch = self.batches.recv() => {
                     let Some(batch) = batch else { return };
-                    finish(batch, &self.shared, &*host, &mut unmade).await;
+                    finish(batch, &self.shared, &*host, &mut unmade, &mut undeleted).await;
                 }
                 () = self.shared.retry_due.notified() => {
+                    retry_deletions(&self.shared, &*host, &mut undeleted).await;
                     retry(&self.shared, &*host, &mut unmade).await;
                 }
             }
@@ -104,12 +105,14 @@ impl MetadataPublisher {
 }
 
 /// Completes a batch. `unmade` are logs that could not be created because the disk was full. The
-/// publisher tries again with every change of the metadata, and from time to time.
+/// publisher tries again with every change of the metadata, and from time to time. `undeleted` are
+/// logs whose removal has failed.
 async fn finish(
     batch: Batch,
     shared: &MetadataState,
     host: &dyn PartitionHost,
     unmade: &mut BTreeSet<TopicIdPartition>,
+    undeleted: &mut BTreeSet<TopicIdPartition>,
 ) {
     let previous = shared.image.load_full();
     let (image, mut delta) = (Arc::clone(&batch.image), batch.delta.clone());
@@ -118,7 +121,7 @@ async fn finish(
     let failed = create_logs(&previous, &image, &delta, shared, host, unmade).await;
     set_roles(&image, &delta, shared, host).await;
     show(shared, &image, &delta);
-    remove_logs(&previous, &image, &delta, shared.broker_id, host).await;
+    undeleted.extend(remove_logs(&previous, &image, &delta, shared, host).await);
     change_configs(&previous, &image, &delta, shared, host).await;
     publish(batch, shared, &failed);
 }
@@ -139,6 +142,25 @@ async fn retry(
         tracing::info!(logs = count, "created logs on retry");
         set_roles(&image, &delta, shared, host).await;
     }
+}
+
+async fn retry_deletions(
+    shared: &MetadataState,
+    host: &dyn PartitionHost,
+    undeleted: &mut BTreeSet<TopicIdPartition>,
+) {
+    let image = shared.image.load_full();
+    let mut gone = Vec::from_iter(std::mem::take(undeleted));
+    gone.retain(|name| !is_hosted(&image, name, shared.broker_id));
+    for next in gone.chunks(LOGS_AT_ONCE_MAX) {
+        // The first failure was logged.
+        delete_logs(next.to_vec(), &image, |_| false, host).await;
+        undeleted.extend(existing_logs(next, host));
+    }
+}
+
+fn existing_logs(names: &[TopicIdPartition], host: &dyn PartitionHost) -> Vec<TopicIdPartition> {
+    host.list().into_iter().filter(|name| names.contains(name)).collect()
 }
 
 /// Replaces the image that the rest of the broker reads.
@@ -243,23 +265,32 @@ fn removed_logs(
     gone
 }
 
+/// Returns the logs that still exist. They no longer lead.
 async fn remove_logs(
     previous: &MetadataImage,
     image: &MetadataImage,
     delta: &Delta,
-    broker: BrokerId,
+    shared: &MetadataState,
     host: &dyn PartitionHost,
-) {
+) -> Vec<TopicIdPartition> {
+    let (broker, mut undeleted) = (shared.broker_id, Vec::new());
     let was_copy = |name: &_| {
         previous
             .partition(name)
             .is_some_and(|it| it.adding.contains(&broker) && it.leader.is_some())
     };
     for next in removed_logs(previous, image, delta, broker).chunks(LOGS_AT_ONCE_MAX) {
-        for error in delete_logs(next.to_vec(), image, was_copy, host).await {
+        if let Some(error) = delete_logs(next.to_vec(), image, was_copy, host).await.first() {
+            let names = existing_logs(next, host);
             tracing::warn!(%error, "failed to delete log, retrying no later than at the next start");
+            let roles =
+                names.iter().filter_map(|name| role_of(image, *name, broker, &shared.fixed));
+            // It fails only for a deleted log.
+            host.set_roles(roles.collect()).await;
+            undeleted.extend(names);
         }
     }
+    undeleted
 }
 
 async fn change_configs(

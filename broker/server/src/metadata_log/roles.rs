@@ -65,6 +65,18 @@ pub(super) fn changed_roles(
     roles
 }
 
+/// The role of one partition, also if `broker` no longer has a replica of it.
+pub(super) fn role_of(
+    image: &MetadataImage,
+    name: TopicIdPartition,
+    broker: BrokerId,
+    fixed: &StaticConfig,
+) -> Option<PartitionRole> {
+    let topic = image.topic_by_id(name.topic_id)?;
+    let rule = image.config_layers(Some(broker), fixed).topic_values(&topic.configs).min_in_sync();
+    Some(role(image, name, topic.partition(name.partition)?, rule))
+}
+
 /// The partitions of which one of these brokers has a replica.
 fn held_by<'a>(
     image: &'a MetadataImage,

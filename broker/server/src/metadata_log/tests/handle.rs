@@ -301,6 +301,23 @@ fn a_log_that_cannot_be_created_is_created_once_there_is_space() {
     });
 }
 
+#[test]
+fn a_log_that_cannot_be_deleted_is_deleted_once_there_is_space() {
+    with_new_metadata(async |handle, _, host| {
+        handle.create_topics(vec![topic("a", 2), topic("b", 1)], false).await.unwrap();
+        *host.rejects.lock() = true;
+        handle.submit(DeleteTopics(vec![TopicSelector::Name("a".to_owned())])).await.unwrap();
+        for (rejects, count) in [(true, 3), (false, 1)] {
+            *host.rejects.lock() = rejects;
+            handle.retry_logs();
+            for _ in 0..20 {
+                tokio::task::yield_now().await;
+            }
+            assert_eq!(host.list().len(), count);
+        }
+    });
+}
+
 /// Regression: a start with older metadata deleted the logs of newer topics.
 #[test]
 fn a_start_deletes_only_logs_whose_removal_it_has_seen() {

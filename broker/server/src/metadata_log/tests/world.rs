@@ -95,7 +95,7 @@ impl QuorumLog for MemoryLog {
     }
 }
 
-/// A host that only records calls. `rejects` makes the creation of logs fail.
+/// A host that only records calls. `rejects` makes the creation and deletion of logs fail.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryHost {
     pub(crate) logs: Mutex<BTreeMap<TopicIdPartition, LogConfig>>,
@@ -135,6 +135,9 @@ impl PartitionHost for MemoryHost {
         self.note_call(partitions.len());
         Box::pin(async move {
             let remove = |partition: TopicIdPartition| {
+                if *self.rejects.lock() {
+                    return Err(HostError("no space left".to_owned()));
+                }
                 self.logs.lock().remove(&partition);
                 Ok(())
             };
