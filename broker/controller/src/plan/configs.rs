@@ -5,7 +5,7 @@ use varve_metadata::record::{
     MetadataRecord, RemoteLogRecord,
 };
 use varve_metadata::topic_config::{
-    AlterError, ConfigEdit, ConfigMap, ConfigScope, MAINTENANCE, MIN_INSYNC_REPLICAS,
+    AlterError, ConfigEdit, ConfigLayers, ConfigMap, ConfigScope, MAINTENANCE, MIN_INSYNC_REPLICAS,
     REMOTE_ENABLE, REMOTE_URL, StaticConfig, alter_broker_configs, alter_group_configs,
     alter_topic_configs, broker_config,
 };
@@ -96,9 +96,13 @@ pub enum ConfigError {
     )]
     BucketInUse(String),
     #[error(
-        "log.cleanup.policy cannot change while the tiered topic {0} uses it. Set cleanup.policy for that topic first."
+        "log.cleanup.policy cannot change while the topic {0} uses it, which is or was tiered. Set cleanup.policy for that topic first."
     )]
     PolicyInUse(String),
+    #[error(
+        "Compaction cannot be turned on for a topic that was tiered, because some replicas may lack its older records. Copy its records to a new topic."
+    )]
+    CompactionAfterTiering,
     /// An edit is rejected.
     #[error(transparent)]
     Rejected(#[from] AlterError),
@@ -123,6 +127,7 @@ impl ConfigError {
             | Self::FixedPartitionCount(..)
             | Self::NotForOneBroker(_) => ErrorCode::InvalidRequest,
             Self::NeedsVersion(_) => ErrorCode::UnsupportedVersion,
+            Self::CompactionAfterTiering => ErrorCode::InvalidConfig,
             Self::TooManyGroups => ErrorCode::PolicyViolation,
             Self::Rejected(error) => error.code(),
             Self::Unavailable(code, _) => *code,
@@ -158,6 +163,7 @@ pub fn plan_config_change(
             if !topic.is_internal {
                 image.check_setting_room(&topic.configs, &changes)?;
             }
+            check_policy(topic, &changes, &layers)?;
             let is_switched = changes.iter().any(|(name, _)| name == REMOTE_ENABLE);
             if is_switched && topic.is_tiered() {
                 effects.extend(plan_end_of_tiering(topic));
@@ -298,6 +304,33 @@ fn plan_other_bucket(
     Ok(records)
 }
 
+/// Whether some replicas may lack records that others have, because those were uploaded. That lasts after tiering.
+fn may_have_partial_replicas(topic: &TopicImage) -> bool {
+    // The end of tiering takes a version, too.
+    let without_uploads = u64::from(!topic.is_tiered());
+    topic
+        .partitions
+        .iter()
+        .any(|it| it.replicas.len() > 1 && it.remote.manifest.version > without_uploads)
+}
+
+/// Every replica of a compacted topic must have the whole log. Otherwise a new leader would remove keys, also from the backup.
+fn check_policy(
+    topic: &TopicImage,
+    changes: &[(String, Option<String>)],
+    layers: &ConfigLayers<'_>,
+) -> Result<(), ConfigError> {
+    let Some((name, value)) = changes.iter().find(|(name, _)| name == CLEANUP_POLICY) else {
+        return Ok(());
+    };
+    let next: ConfigMap = value.iter().map(|it| (name.clone(), it.clone())).collect();
+    let is_compacted = |configs: &ConfigMap| layers.topic_values(configs).has_policy(COMPACT);
+    if is_compacted(&next) && !is_compacted(&topic.configs) && may_have_partial_replicas(topic) {
+        return Err(ConfigError::CompactionAfterTiering);
+    }
+    Ok(())
+}
+
 /// The policy of a tiered topic decides whether its replicas keep all records.
 fn check_default_policy(
     image: &MetadataImage,
@@ -306,8 +339,10 @@ fn check_default_policy(
     if !changes.iter().any(|(name, _)| name == "log.cleanup.policy") {
         return Ok(());
     }
-    let topic =
-        image.topics().find(|it| it.is_tiered() && !it.configs.contains_key(CLEANUP_POLICY));
+    let topic = image.topics().find(|it| {
+        (it.is_tiered() || may_have_partial_replicas(it))
+            && !it.configs.contains_key(CLEANUP_POLICY)
+    });
     topic.map_or(Ok(()), |it| Err(ConfigError::PolicyInUse(it.name.to_string())))
 }
 

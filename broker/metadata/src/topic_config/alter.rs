@@ -127,8 +127,7 @@ pub enum AlterError {
     )]
     NoTieredStorage,
     #[error(
-        "Compaction cannot be turned on or off while a topic is tiered. Copy its records to a new topic, or turn tiering \
-         off first, which deletes the records that only the bucket has."
+        "Compaction cannot be turned on or off while a topic is tiered. Copy its records to a new topic."
     )]
     PolicyOfTieredTopic,
     #[error(

@@ -347,7 +347,7 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         "remote.log.delete.on.disable",
         "false",
         None,
-        "Allows turning remote.storage.enable off, which deletes the records that are only in the bucket.",
+        "Allows turning remote.storage.enable off, which deletes the uploaded records, unless every replica has them on its disk.",
     ),
     boolean(
         "remote.storage.enable",

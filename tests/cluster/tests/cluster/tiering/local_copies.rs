@@ -316,3 +316,24 @@ fn a_replica_deletes_only_records_that_it_finds_in_the_bucket() {
         });
     }
 }
+
+/// Regression: the new replica became the leader, and removed the older keys from all replicas and from the backup.
+#[test]
+fn a_topic_whose_replicas_may_lack_records_cannot_become_compacted() {
+    check(&[("local.retention.ms", "-2"), ("min.insync.replicas", "1")], async |it| {
+        it.upload_from_broker_3().await;
+        it.move_to(&[3, 4]).await;
+        let compact = ("cleanup.policy", "compact");
+        let together = it.set_topic(&[OFF[0], OFF[1], compact]).await;
+        it.set_topic(&OFF).await.unwrap();
+        let later = it.set_topic(&[compact]).await;
+        let by_default =
+            it.set(ConfigResource::Cluster, &[("log.cleanup.policy", "compact")]).await;
+        for result in [together, later, by_default] {
+            assert!(result.as_ref().is_err_and(|it| it.contains("was tiered")), "{result:?}");
+        }
+        it.set_topic(&[("cleanup.policy", "delete")]).await.unwrap();
+        it.move_to(&[3]).await;
+        it.set_topic(&[compact]).await.unwrap();
+    });
+}
