@@ -67,7 +67,8 @@ fn list(items: &[SetAsideItem], arguments: &SetAsideArgs) -> Result<(), CliError
     let directory = arguments.directory.display();
     print_text(&format!(
         "{}\n\nTo print the records of an item: varve storage set-aside {directory} ITEM\n\
-         Items expire, so save the records that you need. To give an item up, remove it from \
+         An item may be the only copy of its records, and most items expire, so save what you need.\n\
+         To give an item up, remove it from \
          {directory}/{SET_ASIDE_DIR}.",
         table.text(Style::of_stdout())
     ))
