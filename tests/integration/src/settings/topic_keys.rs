@@ -8,6 +8,8 @@ use varve_harness::clock::wait_for;
 use varve_harness::connection::Connection;
 use varve_harness::process::BrokerProcess;
 use varve_metadata::topic_config::{Support, TOPIC_CONFIGS};
+use varve_protocol::messages::IncrementalAlterConfigsRequest;
+use varve_protocol::messages::incremental_alter_configs::{AlterConfigsResource, AlterableConfig};
 use varve_protocol::records::{BatchHeader, Batches, DecompressLimits};
 
 use super::comparison::{both, check_all, check_seen, check_used};
@@ -244,21 +246,29 @@ fn updates(trial: &Trial<'_>) -> String {
     compacted(trial, || count(&mut connection, trial, "a", true) < 20)
 }
 
+fn set_policy(connection: &mut Connection, trial: &Trial<'_>, policy: &str) {
+    const TOPIC_RESOURCE: i8 = 2;
+    let (name, value) = ("cleanup.policy".to_owned(), Some(policy.to_owned()));
+    let resources = vec![AlterConfigsResource {
+        resource_type: TOPIC_RESOURCE,
+        resource_name: trial.name.clone(),
+        configs: vec![AlterableConfig { name, value, ..Default::default() }],
+    }];
+    let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+    assert_eq!(connection.call(1, &request).unwrap().responses[0].error_code, 0);
+}
+
 /// Whether a log with few new records is compacted again.
 fn few_updates(trial: &Trial<'_>) -> String {
     let mut connection = topic(trial);
-    let mut keys = (0..).map(|number| format!("key-{number}"));
-    // A round may cover only a part, and the next one needs as many new records. Nothing is written
-    // during the wait, so that few records are new afterwards.
-    let is_compacted = [100, 400, 1_600].into_iter().any(|records| {
-        let mut written: Vec<String> = keys.by_ref().take(records).collect();
-        // The last keys fill the segment.
-        written.splice(records - 8..records - 8, ["first".to_owned(), "first".to_owned()]);
-        for key in &written {
-            put(&mut connection, trial, key, Some(&[b'v'; 500]));
-        }
-        within(2 * CLEANED_WITHIN, || count(&mut connection, trial, "first", true) < 2)
-    });
+    // A round during these writes could leave too few new records for the next one.
+    set_policy(&mut connection, trial, "delete");
+    let keys = (0..100).map(|number| format!("key-{number}"));
+    for key in ["first".to_owned(), "first".to_owned()].into_iter().chain(keys) {
+        put(&mut connection, trial, &key, Some(&[b'v'; 500]));
+    }
+    set_policy(&mut connection, trial, "compact");
+    let is_compacted = within(PATIENCE, || count(&mut connection, trial, "first", true) < 2);
     assert!(is_compacted, "a log that consists of new records is compacted");
     for _ in 0..24 {
         put(&mut connection, trial, "second", Some(&[b'v'; 500]));
