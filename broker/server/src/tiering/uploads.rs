@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, select_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::MissedTickBehavior;
@@ -124,7 +124,6 @@ enum JobError {
 enum Event {
     /// A job has ended with the pointer that it started from, and the next one.
     Job(RemotePartition, Result<RetentionPlan, JobError>),
-    Committed(Vec<(TopicIdPartition, Option<String>)>),
     /// A load has ended, with the next value of [`Progress::loading`].
     Loaded(TopicIdPartition, Option<LeaderEpoch>, Option<String>),
 }
@@ -153,6 +152,7 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
     let (mut partitions, mut commits) =
         (BTreeMap::<TopicIdPartition, Progress>::new(), Vec::<RemotePartition>::new());
     let mut running = FuturesUnordered::<BoxFuture<'_, Event>>::new();
+    let mut committing = Vec::new();
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -160,11 +160,11 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
             biased;
             _ = ticks.tick() => {
                 running.extend(uploader.start_jobs(&mut partitions));
-                running.extend((!commits.is_empty()).then(|| uploader.commit(std::mem::take(&mut commits))));
+                committing.extend((!commits.is_empty()).then(|| uploader.commit(std::mem::take(&mut commits))));
                 continue;
             }
+            results = take_first_ready(&mut committing), if !committing.is_empty() => results,
             Some(event) = running.next() => match event {
-                Event::Committed(results) => results,
                 Event::Loaded(name, loading, error) => {
                     partitions.entry(name).or_default().loading = loading;
                     vec![(name, error)]
@@ -198,6 +198,14 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
                 (false, error, clock::monotonic().after(backoff.as_millis() as i64));
         }
     }
+}
+
+/// Polls in a fixed order, unlike `FuturesUnordered`. Commits wait for the same `watch`, which wakes them in a random
+/// order, so a simulation could not be replayed.
+async fn take_first_ready<T>(futures: &mut Vec<BoxFuture<'_, T>>) -> T {
+    let (output, index, _) = select_all(futures.iter_mut()).await;
+    drop(futures.remove(index));
+    output
 }
 
 impl Uploader {
@@ -544,7 +552,10 @@ impl Uploader {
         Ok((segments, permits))
     }
 
-    fn commit(&self, pointers: Vec<RemotePartition>) -> BoxFuture<'_, Event> {
+    fn commit(
+        &self,
+        pointers: Vec<RemotePartition>,
+    ) -> BoxFuture<'_, Vec<(TopicIdPartition, Option<String>)>> {
         Box::pin(async move {
             let results = commit(&self.broker, &pointers).await;
             let explain = |code: ErrorCode| {
@@ -556,13 +567,7 @@ impl Uploader {
                 };
                 format!("the controller has not confirmed an upload: {reason}")
             };
-            Event::Committed(
-                pointers
-                    .iter()
-                    .zip(results)
-                    .map(|(at, it)| (at.name, it.err().map(explain)))
-                    .collect(),
-            )
+            pointers.iter().zip(results).map(|(at, it)| (at.name, it.err().map(explain))).collect()
         })
     }
 }
