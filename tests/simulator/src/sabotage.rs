@@ -185,9 +185,11 @@ impl Bug {
         )
         .only_if(|run| run.resizes && !run.has_damage()),
         core("promise that a recovery loses nothing", Sabotage::PromiseNoLoss, 100)
-            .only_if(|run| run.has_disaster),
+            .only_if(|run| run.has_disaster)
+            .slow(),
         core("let any survivor lead", Sabotage::TrustAnySurvivor, 300)
-            .only_if(|run| run.has_disaster),
+            .only_if(|run| run.has_disaster)
+            .slow(),
         core("let lost voters return", Sabotage::AcceptLostDirectories, 50)
             .only_if(|run| run.has_disaster),
         core("trust the IDs of topics", Sabotage::TrustTopicIds, 10).only_if(|run| run.has_logins),
