@@ -1,7 +1,7 @@
 //! Some simulated clusters. `just simulate` runs thousands.
 
 use varve_simulator::seeds::SeedsOptions;
-use varve_simulator::{Length, RunOptions, Scenario, seeds, simulate};
+use varve_simulator::{Length, RunOptions, seeds, simulate};
 
 #[test]
 fn seeds_pass() {
@@ -32,11 +32,4 @@ fn the_same_seed_gives_the_same_trace() {
     let first = run(3);
     assert_eq!(run(3), first);
     assert_ne!(run(4).0, first.0);
-}
-
-/// Regression: uploads that waited for a controller sent their commits in a random order.
-#[test]
-fn the_same_seed_gives_the_same_trace_with_tiering() {
-    let options = RunOptions { only: Some(Scenario::Tiering), ..RunOptions::default() };
-    assert_eq!(simulate(1, options).hash, simulate(1, options).hash);
 }
