@@ -242,7 +242,7 @@ impl Bug {
         in_transactions("do not fence the former producer", Sabotage::KeepEpochAtInit, 50),
         in_transactions("apply offsets before the commit", Sabotage::ApplyPendingOffsets, 50),
         in_transactions("keep markers of offsets in memory", Sabotage::KeepMarkersInMemory, 50),
-        in_transactions("confirm any partition", Sabotage::ConfirmAnyPartition, 400),
+        in_transactions("confirm any partition", Sabotage::ConfirmAnyPartition, 400).slow(),
         in_transactions("forget markers after a failover", Sabotage::ForgetMarkers, 200),
         in_transactions("count failed markers", Sabotage::CountFailedMarkers, 200),
         in_transactions(
