@@ -698,6 +698,8 @@ fn tiering_ends_only_with_a_confirmation() {
         .await
         .unwrap();
         sleep(20 * SECOND).await;
+        // Otherwise the reader can fail at its committed offset, before it seeks.
+        it.admin.delete_group("readers").await.unwrap();
         assert_eq!((it.read().await, it.objects(".segment")), (numbers(10..20), Vec::new()));
         it.set_topic(&[("remote.storage.enable", "true")]).await.unwrap();
         assert!(it.set_topic(&[("remote.storage.enable", "false")]).await.is_err());
