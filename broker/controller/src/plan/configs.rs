@@ -96,7 +96,7 @@ pub enum ConfigError {
     )]
     BucketInUse(String),
     #[error(
-        "log.cleanup.policy cannot change while the topic {0} uses it, which is or was tiered. Set cleanup.policy for that topic first."
+        "log.cleanup.policy cannot change, because the topic {0} uses it and is or was tiered. Set cleanup.policy for that topic first."
     )]
     PolicyInUse(String),
     #[error(
@@ -306,7 +306,7 @@ fn plan_other_bucket(
 
 /// Whether some replicas may lack records that others have, because those were uploaded. That lasts after tiering.
 fn may_have_partial_replicas(topic: &TopicImage) -> bool {
-    // The end of tiering takes a version, too.
+    // Turning tiering off also increments the manifest version.
     let without_uploads = u64::from(!topic.is_tiered());
     topic
         .partitions
