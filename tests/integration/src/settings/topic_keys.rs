@@ -246,9 +246,9 @@ fn updates(trial: &Trial<'_>) -> String {
     compacted(trial, || count(&mut connection, trial, "a", true) < 20)
 }
 
-fn set_policy(connection: &mut Connection, trial: &Trial<'_>, policy: &str) {
+fn set_lag_max(connection: &mut Connection, trial: &Trial<'_>, lag_ms: i64) {
     const TOPIC_RESOURCE: i8 = 2;
-    let (name, value) = ("cleanup.policy".to_owned(), Some(policy.to_owned()));
+    let (name, value) = ("max.compaction.lag.ms".to_owned(), Some(lag_ms.to_string()));
     let resources = vec![AlterConfigsResource {
         resource_type: TOPIC_RESOURCE,
         resource_name: trial.name.clone(),
@@ -261,15 +261,15 @@ fn set_policy(connection: &mut Connection, trial: &Trial<'_>, policy: &str) {
 /// Whether a log with few new records is compacted again.
 fn few_updates(trial: &Trial<'_>) -> String {
     let mut connection = topic(trial);
-    // A round during these writes could leave too few new records for the next one.
-    set_policy(&mut connection, trial, "delete");
     let keys = (0..100).map(|number| format!("key-{number}"));
-    for key in ["first".to_owned(), "first".to_owned()].into_iter().chain(keys) {
+    for key in keys.chain(["first".to_owned(), "first".to_owned()]) {
         put(&mut connection, trial, &key, Some(&[b'v'; 500]));
     }
-    set_policy(&mut connection, trial, "compact");
+    // A round can cover only a part of these records. The deadline forces rounds up to the last one.
+    set_lag_max(&mut connection, trial, 2_000);
     let is_compacted = within(PATIENCE, || count(&mut connection, trial, "first", true) < 2);
-    assert!(is_compacted, "a log that consists of new records is compacted");
+    assert!(is_compacted, "a log is compacted after its deadline");
+    set_lag_max(&mut connection, trial, i64::MAX);
     for _ in 0..24 {
         put(&mut connection, trial, "second", Some(&[b'v'; 500]));
     }
