@@ -410,7 +410,8 @@ settings! {
         /// retry. Offset commits, and everything that frees space, still work.
         free_bytes_min: ByteSize = ByteSize::mib(64);
         /// How long the broker keeps data that it has removed without a user's order. It removes
-        /// such data earlier if the disk needs the space.
+        /// such data earlier if the disk needs the space. The copy of a tiered replica always stays
+        /// until the bucket has its records.
         set_aside_retention_ms: DurationMs = DurationMs::days(1);
         /// How fast the broker reads all logs in the background to find corrupt records while other
         /// replicas can still replace them. 0 turns this off.
