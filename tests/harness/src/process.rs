@@ -485,6 +485,12 @@ fn build(arguments: &[&str]) -> PathBuf {
         build.arg("--release");
     }
     build.env("CARGO_TARGET_DIR", profile.parent().expect("profiles lie in the target folder"));
+    // Cargo sets these for a test. The build script of `ring` watches them, so most crates would compile again.
+    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+            build.env_remove(name);
+        }
+    }
     let status = build.status().expect("cargo runs");
     assert!(status.success(), "{build:?} failed");
     profile
