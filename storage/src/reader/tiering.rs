@@ -1,10 +1,17 @@
 //! What the leader of a tiered partition needs to know about its log.
 
+use std::io;
+use std::ops::Range;
+
 use bytes::Bytes;
+use varve_protocol::records::Batches;
 use varve_protocol::vocabulary::{Offset, TimestampMs};
 
-use super::LogReader;
+use super::{LogReader, ReadError};
 use crate::disk::Disk;
+use crate::producers::{ProducerStates, marker_in};
+
+const READ_BYTES_MAX: usize = 1 << 20;
 
 impl<D: Disk> LogReader<D> {
     /// The end of the segments that the last retention check has chosen. A tiered log keeps them until
@@ -48,16 +55,61 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// The state of the producers at an offset, for [`Log::install_producers`](crate::Log::install_producers).
-    /// `None` if the log lacks the offset, or cannot be read up to it. Waits for the disk.
-    #[must_use]
-    pub fn producers_at(&self, offset: Offset, now: TimestampMs) -> Option<Bytes> {
-        self.check_range(offset, self.log_end()).ok()?;
-        let (log_start, segments) = (self.log_start(), self.shared.segments());
-        let mut producers =
-            segments.last()?.producers_at(&segments, log_start.0..offset.0, now.0).ok()?;
-        producers.set_aborted(offset.0, Vec::new());
+    /// Waits for the disk.
+    ///
+    /// # Errors
+    /// As [`Self::read`], also for the batches between the newest snapshot and the offset.
+    pub fn producers_at(&self, offset: Offset, now: TimestampMs) -> Result<Bytes, ReadError> {
+        self.check_range(offset, self.log_end())?;
+        let log_start = self.log_start();
+        let producers = self.replay_producers(log_start.0..offset.0, now);
+        let changed = || self.io_error(io::ErrorKind::NotFound.into());
         // Retention may have removed the snapshot that the states should have started from.
-        let snapshot = producers.snapshot(&self.partition(), offset.0, 0)?;
-        (self.log_start() == log_start).then(|| snapshot.into())
+        if self.log_start() != log_start {
+            return Err(changed());
+        }
+        let mut producers = producers?;
+        producers.set_aborted(offset.0, Vec::new());
+        producers.snapshot(&self.partition(), offset.0, 0).map(Bytes::from).ok_or_else(changed)
+    }
+
+    /// The producers at the end of `offsets`, which begin at the log start.
+    fn replay_producers(
+        &self,
+        offsets: Range<i64>,
+        now: TimestampMs,
+    ) -> Result<ProducerStates, ReadError> {
+        let segments = self.shared.segments();
+        let scan_to = |end| {
+            let last = segments.last().ok_or(io::ErrorKind::NotFound)?;
+            last.producers_at(&segments, offsets.start..end, now.0)
+        };
+        let scanned = scan_to(offsets.end).map_err(|it| self.io_error(it))?;
+        let Some(unknown) = scanned.unknown() else { return Ok(scanned) };
+        // A scan does not tell which batch is corrupt. A read does, and it skips the deleted ones.
+        let mut next = Offset(unknown.gap_start.max(offsets.start));
+        let mut producers = scan_to(next.0).map_err(|it| self.io_error(it))?;
+        loop {
+            let read = self.read(next, READ_BYTES_MAX, Offset(offsets.end), true)?;
+            if read.len == 0 {
+                return Ok(producers);
+            }
+            for slice in &read.slices {
+                for batch in Batches::new(slice.bytes().map_err(|it| self.io_error(it))?) {
+                    let batch =
+                        batch.map_err(|source| ReadError::Batch { offset: next, source })?;
+                    producers.apply(
+                        batch.header(),
+                        marker_in(batch.header(), batch.bytes()),
+                        now.0,
+                    );
+                }
+            }
+            next = read.next_offset;
+        }
+    }
+
+    fn io_error(&self, source: io::Error) -> ReadError {
+        ReadError::Io { partition: self.partition(), source }
     }
 }

@@ -386,9 +386,8 @@ fn read_target(target: &Target, bytes_max: usize, is_first: bool) -> ReadOutcome
         reader: handle.reader(),
         leader_positions: positions(handle),
     };
-    read_partition(&leader_partition, *position, *has_positions, |log_end| {
-        read(target, log_end, bytes_max, is_first)
-    })
+    let read = |log_end| read(target, log_end, bytes_max, is_first);
+    read_partition(&leader_partition, *position, *has_positions, read, |it| handle.report(it))
 }
 
 /// The state of a leader's partition when it checks a follower's position.
@@ -400,12 +399,13 @@ pub(crate) struct LeaderPartition<'a, D: Disk> {
 }
 
 /// Compares a follower's position with the leader's log, and builds the response. `read` returns
-/// the records from the position up to the given end offset.
+/// the records from the position up to the given end offset. `report` gets each error of the log.
 pub(crate) fn read_partition<D: Disk>(
     leader_partition: &LeaderPartition<'_, D>,
     position: FollowerPosition,
     has_positions: bool,
     read: impl FnOnce(Offset) -> Result<ReadSlices<D>, ReadError>,
+    report: impl Fn(&ReadError),
 ) -> ReadOutcome {
     let LeaderPartition { partition: tp, role, reader, leader_positions } = *leader_partition;
     let view = LeaderView {
@@ -421,15 +421,29 @@ pub(crate) fn read_partition<D: Disk>(
             ..rejection(tp, ErrorCode::OffsetOutOfRange, role.leader_epoch.0)
         })
     };
+    let failed = |error: ReadError| {
+        report(&error);
+        if error.is_unexpected() {
+            tracing::error!(
+                partition = %tp, offset = position.fetch_offset.0, %error,
+                "failed to read records"
+            );
+        }
+        ReadOutcome::Response(ReplicaFetchedPartition {
+            log_start: leader_positions.log_start.0,
+            ..rejection(tp, read_error(&error), role.leader_epoch.0)
+        })
+    };
+    // A confirmed follower can join the ISR, so it must wait if its producers cannot be read.
     let confirmation = || {
         let is_needed = needs_producers(position, role, has_positions)
             && !sabotage::is_on(Sabotage::StartWithoutProducers);
         let producers =
-            is_needed.then(|| reader.producers_at(position.fetch_offset, clock::wall())).flatten();
-        ReplicaFetchedPartition {
-            producers: producers.unwrap_or_default(),
+            is_needed.then(|| reader.producers_at(position.fetch_offset, clock::wall()));
+        Ok(ReplicaFetchedPartition {
+            producers: producers.transpose()?.unwrap_or_default(),
             ..accepted(tp, role, leader_positions)
-        }
+        })
     };
     let check = check_position(view, position, |epoch| reader.end_offset_for_epoch(epoch));
     if matches!(check, PositionCheck::OutOfRange | PositionCheck::Records)
@@ -450,7 +464,9 @@ pub(crate) fn read_partition<D: Disk>(
         }
         PositionCheck::OutOfRange => out_of_range(leader_positions.log_start),
         PositionCheck::Nothing if has_positions => ReadOutcome::Nothing,
-        PositionCheck::Nothing => ReadOutcome::Positions(confirmation(), leader_positions),
+        PositionCheck::Nothing => {
+            confirmation().map_or_else(failed, |it| ReadOutcome::Positions(it, leader_positions))
+        }
         PositionCheck::Records => match read(view.log_end) {
             // The records may lack tombstones after the cleaned end of the response. The change
             // marks the partition, so it is read again.
@@ -458,23 +474,14 @@ pub(crate) fn read_partition<D: Disk>(
                 ReadOutcome::ResponseFull
             }
             Ok(read) if read.len == 0 => ReadOutcome::ResponseFull,
-            Ok(read) => ReadOutcome::Response(ReplicaFetchedPartition {
-                offsets_checksum: read.offsets_checksum.value().into(),
-                records: record_set(read),
-                ..confirmation()
-            }),
-            Err(error) => {
-                if error.is_unexpected() {
-                    tracing::error!(
-                        partition = %tp, offset = position.fetch_offset.0, %error,
-                        "failed to read records"
-                    );
-                }
+            Ok(read) => confirmation().map_or_else(failed, |confirmation| {
                 ReadOutcome::Response(ReplicaFetchedPartition {
-                    log_start: leader_positions.log_start.0,
-                    ..rejection(tp, read_error(&error), role.leader_epoch.0)
+                    offsets_checksum: read.offsets_checksum.value().into(),
+                    records: record_set(read),
+                    ..confirmation
                 })
-            }
+            }),
+            Err(error) => failed(error),
         },
     }
 }
@@ -503,11 +510,10 @@ fn read(
     let (reader, from) = (handle.reader(), position.fetch_offset);
     // No CRC covers the leader epoch of a batch. A follower can check it only if one value is possible.
     let has_one_epoch = position.last_fetched_epoch == position.leader_epoch;
-    let read = match *has_positions && has_one_epoch {
+    match *has_positions && has_one_epoch {
         true => reader.read_for_follower(from, bytes_max, log_end, is_first),
         false => reader.read_checked_for_follower(from, bytes_max, log_end, is_first),
-    };
-    read.inspect_err(|error| handle.report(error))
+    }
 }
 
 pub(crate) fn accepted(

@@ -217,7 +217,7 @@ impl Node {
         let position =
             FollowerPosition { leader_epoch, fetch_offset, last_fetched_epoch, lacks_producers };
         let read = |_| self.read_and_report(fetch_offset, bytes_max, now_ms);
-        match read_partition(&partition, position, false, read) {
+        match read_partition(&partition, position, false, read, |_| ()) {
             ReadOutcome::Positions(response, _) | ReadOutcome::Response(response) => {
                 read_response(response)
             }

@@ -128,6 +128,23 @@ impl Scene {
         self.set(ConfigResource::Topic(TOPIC.to_owned()), settings).await
     }
 
+    /// Sends the first batch of an idempotent producer. Returns the error code and the offset.
+    async fn send_same_batch(&self) -> (i16, i64) {
+        let mut batch = BatchBuilder::new(Compression::None);
+        batch.set_producer(ProducerId(1 << 30), ProducerEpoch(0), 0);
+        let timestamp = TimestampMs(self.cluster.wall_ms());
+        batch.push(NewRecord { timestamp, value: Some(b"0"), ..Default::default() }).unwrap();
+        let partition_data = vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
+        let topic_data =
+            vec![TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() }];
+        let request =
+            ProduceRequest { acks: -1, timeout_ms: 1_000, topic_data, ..Default::default() };
+        let mut stream = self.cluster.dial(self.leader()).await.unwrap();
+        let mut response = call(&mut stream, 9, &request).await.unwrap();
+        let result = response.responses.remove(0).partition_responses.remove(0);
+        (result.error_code, result.base_offset)
+    }
+
     async fn move_to(&self, replicas: &[i32]) {
         self.admin.alter_reassignments(&[(at(), Some(replicas.to_vec()))]).await.unwrap();
         sleep(3 * SECOND).await;
@@ -330,26 +347,7 @@ fn a_new_replica_skips_the_uploaded_records_while_the_bucket_is_away() {
 fn a_replica_that_has_lost_its_snapshots_learns_the_producers_again() {
     for lost in [".snapshot", ""] {
         check(&[("min.insync.replicas", "1")], async |it| {
-            let mut batch = BatchBuilder::new(Compression::None);
-            batch.set_producer(ProducerId(1 << 30), ProducerEpoch(0), 0);
-            let timestamp = TimestampMs(it.cluster.wall_ms());
-            batch.push(NewRecord { timestamp, value: Some(b"0"), ..Default::default() }).unwrap();
-            let partition_data =
-                vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
-            let topic_data = vec![TopicProduceData {
-                name: TOPIC.to_owned(),
-                partition_data,
-                ..Default::default()
-            }];
-            let request =
-                ProduceRequest { acks: -1, timeout_ms: 1_000, topic_data, ..Default::default() };
-            let append = async || {
-                let mut stream = it.cluster.dial(it.leader()).await.unwrap();
-                let mut response = call(&mut stream, 9, &request).await.unwrap();
-                let result = response.responses.remove(0).partition_responses.remove(0);
-                (result.error_code, result.base_offset)
-            };
-            assert_eq!(append().await, (0, 0));
+            assert_eq!(it.send_same_batch().await, (0, 0));
             it.until_remote().await;
             it.cluster.bucket().set_faults(DOWN);
             it.send(1..10).await;
@@ -367,7 +365,7 @@ fn a_replica_that_has_lost_its_snapshots_learns_the_producers_again() {
             it.cluster.restart(damaged);
             sleep(5 * SECOND).await;
             it.move_to(&[damaged.0]).await;
-            assert_eq!(append().await, (0, 0), "without the files *{lost}");
+            assert_eq!(it.send_same_batch().await, (0, 0), "without the files *{lost}");
         });
     }
 }

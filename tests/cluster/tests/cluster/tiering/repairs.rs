@@ -61,6 +61,28 @@ fn the_only_replica_repairs_corrupt_records_from_the_bucket() {
     });
 }
 
+/// Regression: the leader could not read the producers, and the new replica became in sync without them.
+#[test]
+fn a_new_replica_learns_the_producers_from_a_corrupt_leader() {
+    const MAGIC_POSITION: u64 = 16;
+    // Nothing repairs a deleted batch.
+    for deleted_end in [0, 35] {
+        check(&[KEEPS_ALL, ONE_REPLICA], async |it| {
+            it.move_to(&[4]).await;
+            it.send(0..40).await;
+            assert_eq!(it.send_same_batch().await, (0, 40));
+            sleep(5 * SECOND).await;
+            it.admin.delete_records(&[(at(), deleted_end)]).await.unwrap().remove(0).1.unwrap();
+            sleep(2 * SECOND).await;
+            it.flip_bit(MAGIC_POSITION);
+            it.admin.alter_reassignments(&[(at(), Some(vec![1]))]).await.unwrap();
+            sleep(20 * SECOND).await;
+            assert_eq!(it.leader(), BrokerId(1));
+            assert_eq!(it.send_same_batch().await, (0, 40), "deleted up to {deleted_end}");
+        });
+    }
+}
+
 /// Regression: the repair of a segment waited for records that nobody had, and its uploaded ones stayed unreadable.
 #[test]
 fn uploaded_records_are_readable_if_the_rest_of_their_segment_is_lost() {
