@@ -136,19 +136,16 @@ impl Ledger {
         }
         let image = run.cluster.newest_image()?;
         for (topic, partition) in PARTITIONS {
-            let found = image
-                .topic(topic)
-                .filter(|it| it.is_tiered())
-                .and_then(|it| it.partition(PartitionIndex(partition)));
+            let found = image.topic(topic).and_then(|it| it.partition(PartitionIndex(partition)));
             let Some(found) = found else { continue };
+            let is_in_sync = found.isr.len() >= found.replicas.len();
+            if is_in_sync && !image.topic(topic).is_some_and(|it| it.is_tiered()) {
+                continue;
+            }
             let end = offset(admin, topic, partition, OffsetSpec::Latest).await;
             let local_start = offset(admin, topic, partition, OffsetSpec::EarliestLocal).await;
 
-            if end.is_none()
-                || end != local_start
-                || found.is_reassigning()
-                || found.isr.len() < found.replicas.len()
-            {
+            if end.is_none() || end != local_start || found.is_reassigning() || !is_in_sync {
                 return Some(format!(
                     "{topic}/{partition} has {local_start:?}..{end:?} locally, and {found:?}"
                 ));
@@ -230,21 +227,25 @@ impl State {
     }
 }
 
-/// Deletes all records of [`SINGLE`] if one that is not uploaded is corrupt, so that uploads continue.
+/// Deletes all records of a topic if the only copy of one is corrupt, so that uploads and replication continue.
+/// [`UNCLEAN`] has only one copy after its follower has lost cached records.
 pub(super) async fn give_up_corrupt_records(link: &mut Link, admin: &Admin) {
     let image = link.run.cluster.newest_image().unwrap_or_default();
-    let Some(mut from) =
-        image.topic(SINGLE).and_then(|it| Some(it.partitions.first()?.remote.end.0))
-    else {
-        return;
-    };
-    link.open = None;
-    while let Some(data) = fetch(link, (SINGLE, 0), from, true).await {
-        if data.error_code == ErrorCode::CorruptMessage.code() {
-            drop(admin.delete_records(&[(TopicPartition::new(SINGLE, 0), -1)]).await);
+    for topic in [SINGLE, UNCLEAN] {
+        let partition = image.topic(topic).and_then(|it| it.partitions.first());
+        let Some(partition) = partition.filter(|it| it.isr.len() <= 1) else { continue };
+        let mut from = match image.topic(topic).is_some_and(|it| it.is_tiered()) {
+            true => partition.remote.end.0,
+            false => offset(admin, topic, 0, OffsetSpec::Earliest).await.unwrap_or(0),
+        };
+        link.open = None;
+        while let Some(data) = fetch(link, (topic, 0), from, true).await {
+            if data.error_code == ErrorCode::CorruptMessage.code() {
+                drop(admin.delete_records(&[(TopicPartition::new(topic, 0), -1)]).await);
+            }
+            let Some(last) = decode(&link.run, &data, from).pop() else { break };
+            from = last.offset + 1;
         }
-        let Some(last) = decode(&link.run, &data, from).pop() else { return };
-        from = last.offset + 1;
     }
 }
 
