@@ -100,6 +100,7 @@ impl<D: Disk> Log<D> {
         let shared =
             LogShared::new(parts.segments, parts.log_start, parts.epochs, context.options());
         shared.set_cleaned_end(Offset(parts.cleaned_end));
+        shared.set_earlier_producers(parts.producers.before(parts.log_start));
         let mut damage = Damage::new(parts.lost_end);
         damage.update(&shared, &parts.producers);
         let high_watermark = Offset(parts.high_watermark.unwrap_or(parts.log_start));
@@ -231,8 +232,10 @@ impl<D: Disk> Log<D> {
     }
 
     pub(crate) fn expire_producers(&mut self, config: &LogConfig, now_ms: i64) {
-        if self.producers.len() > 0 {
-            self.producers.expire(now_ms, config.producer_expiration_ms, config.producers_max);
+        let count = self.producers.len();
+        self.producers.expire(now_ms, config.producer_expiration_ms, config.producers_max);
+        if self.producers.len() < count {
+            self.share_producers_before(self.log_start());
         }
     }
 
@@ -661,6 +664,7 @@ impl<D: Disk> Log<D> {
     }
 
     fn apply_log_start(&mut self, offset: Offset) {
+        self.share_producers_before(offset.max(self.log_start()));
         self.shared.advance_log_start(offset);
         self.checkpoint.note_changed();
         self.cleanup.request_retention();
@@ -855,6 +859,7 @@ impl<D: Disk> Log<D> {
         self.damage.clear();
         self.checkpoint.set_high_watermark(None);
         self.producers = ProducerStates::starting_at(offset.0);
+        self.share_producers_before(offset);
         self.unsynced.drop_pending_from(0);
         self.shared.set_segments(&[]);
         self.forget(&segments);
@@ -889,6 +894,7 @@ impl<D: Disk> Log<D> {
         if self.log_start() < offset || self.producers.len() > 0 || producers.len() == 0 {
             if self.lacks_producers() {
                 self.producers.adopt(producers);
+                self.share_producers_before(self.log_start());
                 self.publish_producers();
             }
             return Ok(());
@@ -903,6 +909,7 @@ impl<D: Disk> Log<D> {
         self.forget(&segments);
         self.files.discard(&segments, offset.0);
         self.producers = producers;
+        self.share_producers_before(offset);
         self.begin_generation(file, now);
         Ok(())
     }
@@ -1074,6 +1081,13 @@ impl<D: Disk> Log<D> {
         self.producers = self.files.read_producers(&self.shared, self.log_end().0, now)?;
         self.publish_producers();
         Ok(())
+    }
+
+    /// Lets replays of the producers work without the snapshot at the log start.
+    fn share_producers_before(&self, log_start: Offset) {
+        let is_tiered = self.config().is_none_or(|config| config.is_tiered);
+        let earlier = is_tiered.then(|| self.producers.before(log_start.0));
+        self.shared.set_earlier_producers(earlier.unwrap_or_default());
     }
 
     /// Passes replaced producer states on to readers and to the next checkpoint.

@@ -87,6 +87,16 @@ impl ProducerEntry {
         &self.batches[..usize::from(self.count)]
     }
 
+    /// What the entry still shows of the time before an offset. `None` if that is nothing.
+    fn before(&self, offset: i64) -> Option<Self> {
+        let last_marker = self.last_marker.filter(|last| last.offset < offset);
+        let mut entry = Self { count: 0, open_transaction: -1, last_marker, ..self.clone() };
+        let batches = self.batches().iter().filter(|batch| batch.last_offset < offset);
+        batches.for_each(|batch| entry.add_batch(*batch));
+        // Otherwise the epoch may have begun later.
+        (entry.count > 0 || (self.count == 0 && last_marker.is_some())).then_some(entry)
+    }
+
     fn add_batch(&mut self, batch: BatchMetadata) {
         let count = usize::from(self.count);
         if count == BATCHES_RETAINED {
@@ -196,6 +206,25 @@ impl ProducerStates {
         self.producers.extend(other.producers);
         self.unstable = unstable_transactions(&self.producers);
         self.complete_end = 0;
+    }
+
+    /// The remembered batches and markers before an offset, for [`Self::add_earlier`].
+    pub(crate) fn before(&self, offset: i64) -> Self {
+        let entries = self.producers.iter().filter_map(|(id, it)| Some((*id, it.before(offset)?)));
+        Self { producers: entries.collect(), ..Self::default() }
+    }
+
+    /// Adds the producers and batches of an earlier state that these states lack.
+    pub(crate) fn add_earlier(&mut self, earlier: Self) {
+        for (id, old) in earlier.producers {
+            let entry = self.producers.entry(id).or_insert_with(|| old.clone());
+            let first = entry.batches().first().map_or(i64::MAX, |batch| batch.base_offset);
+            if let Some(mut all) = old.before(first).filter(|old| old.epoch == entry.epoch) {
+                entry.batches().iter().for_each(|batch| all.add_batch(*batch));
+                (entry.batches, entry.count) = (all.batches, all.count);
+            }
+            entry.last_marker = entry.last_marker.or(old.last_marker);
+        }
     }
 
     pub(crate) fn len(&self) -> usize {

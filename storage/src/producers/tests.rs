@@ -61,6 +61,24 @@ fn out_of_order(expected: i32, found: i32) -> Validation {
 }
 
 #[test]
+fn earlier_producers_complete_a_replay_without_a_snapshot() {
+    // Producer, epoch and sequence of each offset. The log starts at 3, and the replay ends at 5.
+    let log = [(1, 0, 0), (2, 0, 0), (3, 0, 0), (2, 0, 1), (3, 1, 0), (2, 0, 2), (4, 0, 0)];
+    let replay = |offsets: Range<i64>| {
+        let mut states = ProducerStates::starting_at(offsets.start);
+        for (offset, (id, epoch, sequence)) in (0..).zip(log).filter(|it| offsets.contains(&it.0)) {
+            states.apply(&header(id, epoch, sequence, 1, offset), None, 1);
+        }
+        states
+    };
+    for known_end in [3, 7] {
+        let mut states = replay(3..5);
+        states.add_earlier(replay(0..known_end).before(3));
+        assert_eq!(stored(&states, 5).producers, stored(&replay(0..5), 5).producers);
+    }
+}
+
+#[test]
 fn an_unknown_producer_begins_at_zero_unless_the_log_may_have_forgotten_it() {
     let is_rejected = |states: &ProducerStates, sequence, log_end| {
         states.lacks_first_batch(&header(9, 0, sequence, 1, -1), Offset(log_end))

@@ -10,6 +10,7 @@ use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 use crate::config::ShardOptions;
 use crate::disk::Disk;
 use crate::format::epochs::EpochCache;
+use crate::producers::ProducerStates;
 use crate::segment::Segment;
 
 /// The positions, segments and epochs of a log. Only the log changes them.
@@ -31,6 +32,9 @@ pub(crate) struct LogShared<D: Disk> {
     expired_end: AtomicI64,
     /// Whether this process has appended a batch of a transaction.
     has_transactions: AtomicBool,
+    /// Guards the producers of the batches before the start of a tiered log. On the disk, only one
+    /// snapshot has them.
+    earlier_producers: RwLock<ProducerStates>,
     /// Guards the list of segments, by base offset; replaced as a whole.
     segments: RwLock<Arc<[Arc<Segment<D>>]>>,
     epochs: RwLock<EpochCache>,
@@ -58,6 +62,7 @@ impl<D: Disk> LogShared<D> {
             cleaned_end: AtomicI64::new(0),
             expired_end: AtomicI64::new(0),
             has_transactions: AtomicBool::new(false),
+            earlier_producers: RwLock::default(),
             segments: RwLock::new(segments.into()),
             epochs: RwLock::new(epochs),
         }
@@ -98,6 +103,17 @@ impl<D: Disk> LogShared<D> {
 
     pub(crate) fn set_expired_end(&self, end: Offset) {
         self.expired_end.store(end.0, Ordering::Relaxed);
+    }
+
+    /// Completes the states at an offset, if they were replayed without a snapshot.
+    pub(crate) fn add_earlier_producers(&self, producers: &mut ProducerStates, offset: i64) {
+        if producers.lacks_earlier() {
+            producers.add_earlier(self.earlier_producers.read().before(offset));
+        }
+    }
+
+    pub(crate) fn set_earlier_producers(&self, producers: ProducerStates) {
+        *self.earlier_producers.write() = producers;
     }
 
     pub(crate) fn advance_log_start(&self, offset: Offset) {

@@ -69,6 +69,7 @@ impl<D: Disk> LogReader<D> {
             return Err(changed());
         }
         let mut producers = producers?;
+        self.shared.add_earlier_producers(&mut producers, offset.0);
         producers.set_aborted(offset.0, Vec::new());
         producers.snapshot(&self.partition(), offset.0, 0).map(Bytes::from).ok_or_else(changed)
     }

@@ -83,6 +83,29 @@ fn a_new_replica_learns_the_producers_from_a_corrupt_leader() {
     }
 }
 
+/// Regression: the leader sent only the producers of its local records.
+#[test]
+fn a_new_replica_learns_the_producers_from_a_leader_without_snapshots() {
+    for restarts in [false, true] {
+        check(&[ONE_REPLICA], async |it| {
+            it.move_to(&[4]).await;
+            assert_eq!(it.send_same_batch().await, (0, 0));
+            it.until_remote().await;
+            sleep(2 * SECOND).await;
+            it.files(".snapshot")
+                .iter()
+                .for_each(|path| it.cluster.disk(BrokerId(4)).lose_file(path));
+            if restarts {
+                it.cluster.crash(BrokerId(4));
+                it.cluster.restart(BrokerId(4));
+                sleep(3 * SECOND).await;
+            }
+            it.move_to(&[1]).await;
+            assert_eq!(it.send_same_batch().await, (0, 0), "restart: {restarts}");
+        });
+    }
+}
+
 /// Regression: the repair of a segment waited for records that nobody had, and its uploaded ones stayed unreadable.
 #[test]
 fn uploaded_records_are_readable_if_the_rest_of_their_segment_is_lost() {
