@@ -40,7 +40,8 @@ pub enum LogState {
     /// The log may lack records that the replica has confirmed, or cannot read some of them.
     Damaged,
     /// The log is damaged, and cannot read the records at its reported end. As a leader, it commits
-    /// nothing until another replica has supplied them.
+    /// nothing until another replica has supplied them. Also a new tiered replica that still waits
+    /// for its producers: every other log with the same end is better.
     UnreadableEnd,
 }
 

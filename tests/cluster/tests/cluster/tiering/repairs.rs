@@ -106,6 +106,31 @@ fn a_new_replica_learns_the_producers_from_a_leader_without_snapshots() {
     }
 }
 
+/// Regression: the empty replica was elected, because it was intact and had the same end.
+#[test]
+fn a_replica_that_waits_for_its_producers_loses_the_election_against_a_damaged_one() {
+    check(&[KEEPS_ALL, ONE_REPLICA], async |it| {
+        let damaged = BrokerId(4);
+        it.move_to(&[4]).await;
+        assert_eq!(it.send_same_batch().await, (0, 0));
+        sleep(5 * SECOND).await;
+        it.cluster.bucket().set_faults(DOWN);
+        it.cluster.crash(damaged);
+        it.cluster.disk(damaged).lose_file(&it.files(".log")[0]);
+        it.cluster.restart(damaged);
+        sleep(3 * SECOND).await;
+        it.admin.alter_reassignments(&[(at(), Some(vec![1, 4]))]).await.unwrap();
+        sleep(3 * SECOND).await;
+        it.cluster.crash(damaged);
+        it.cluster.restart(damaged);
+        sleep(3 * SECOND).await;
+        it.cluster.bucket().set_faults(BucketFaults::default());
+        sleep(10 * SECOND).await;
+        it.move_to(&[1]).await;
+        assert_eq!(it.send_same_batch().await, (0, 0));
+    });
+}
+
 /// Regression: the repair of a segment waited for records that nobody had, and its uploaded ones stayed unreadable.
 #[test]
 fn uploaded_records_are_readable_if_the_rest_of_their_segment_is_lost() {
