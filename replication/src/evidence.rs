@@ -40,8 +40,8 @@ pub enum LogState {
     /// The log may lack records that the replica has confirmed, or cannot read some of them.
     Damaged,
     /// The log is damaged, and cannot read the records at its reported end. As a leader, it commits
-    /// nothing until another replica has supplied them. Also a new tiered replica that still waits
-    /// for its producers: every other log with the same end is better.
+    /// nothing until another replica has supplied them. A new tiered replica also reports this
+    /// until it has the producer state, so that it ranks last among logs with the same end.
     UnreadableEnd,
 }
 

@@ -87,13 +87,13 @@ impl ProducerEntry {
         &self.batches[..usize::from(self.count)]
     }
 
-    /// What the entry still shows of the time before an offset. `None` if that is nothing.
+    /// The entry with only its batches and its marker before an offset. `None` if it has none.
     fn before(&self, offset: i64) -> Option<Self> {
         let last_marker = self.last_marker.filter(|last| last.offset < offset);
         let mut entry = Self { count: 0, open_transaction: -1, last_marker, ..self.clone() };
         let batches = self.batches().iter().filter(|batch| batch.last_offset < offset);
         batches.for_each(|batch| entry.add_batch(*batch));
-        // Otherwise the epoch may have begun later.
+        // If all batches come after the offset, their epoch may be newer than that of the marker.
         (entry.count > 0 || (self.count == 0 && last_marker.is_some())).then_some(entry)
     }
 

@@ -32,8 +32,8 @@ pub(crate) struct LogShared<D: Disk> {
     expired_end: AtomicI64,
     /// Whether this process has appended a batch of a transaction.
     has_transactions: AtomicBool,
-    /// Guards the producers of the batches before the start of a tiered log. On the disk, only one
-    /// snapshot has them.
+    /// Guards the producers of the batches before the start of a tiered log. A replay needs them
+    /// if its snapshot is lost.
     earlier_producers: RwLock<ProducerStates>,
     /// Guards the list of segments, by base offset; replaced as a whole.
     segments: RwLock<Arc<[Arc<Segment<D>>]>>,

@@ -109,10 +109,10 @@ impl Candidacy {
     pub(crate) fn report(&self, log: &StoredLog, now: MonotonicMs) -> Option<LogReport> {
         let waited_ms = self.leaderless_since.map_or(0, |since| now - since);
         // It has skipped the uploaded records, and has received nothing since.
-        let has_only_end = log.lacks_producers && log.epochs.is_empty() && !self.is_eligible;
+        let is_new_replica = log.lacks_producers && log.epochs.is_empty() && !self.is_eligible;
         let report = LogReport {
             end: self.end_of(log),
-            state: if log.is_end_unreadable || has_only_end {
+            state: if log.is_end_unreadable || is_new_replica {
                 LogState::UnreadableEnd
             } else {
                 self.state(log.doubt)
