@@ -40,8 +40,7 @@ pub enum LogState {
     /// The log may lack records that the replica has confirmed, or cannot read some of them.
     Damaged,
     /// The log is damaged, and cannot read the records at its reported end. As a leader, it commits
-    /// nothing until another replica has supplied them. A new tiered replica also reports this
-    /// until it has the producer state, so that it ranks last among logs with the same end.
+    /// nothing until another replica has supplied them.
     UnreadableEnd,
 }
 

@@ -96,6 +96,8 @@ pub enum Sabotage {
     CollectByFormerCluster,
     /// A new replica of a tiered partition gets no state of the producers.
     StartWithoutProducers,
+    /// Manifests have no state of the producers.
+    UploadWithoutProducers,
     /// Blocks from the bucket are not verified.
     TrustBlocks,
     /// A search by time ignores the bucket.

@@ -76,7 +76,9 @@ pub use format::fields::{EnvelopeError, FieldError, open_envelope, seal_envelope
 pub use format::layout::{FORMAT_FILE, RESTORED_FILE, SET_ASIDE_DIR};
 pub use label::{read_label, write_label};
 pub use log::{AppendBatchesError, AppendError, Appended, AppendedBatches, Log, TruncateError};
-pub use producers::{AbortedTransaction, BATCHES_RETAINED, ProducerSummary, TransactionCheck};
+pub use producers::{
+    AbortedTransaction, BATCHES_RETAINED, ProducerSummary, TransactionCheck, UploadedProducers,
+};
 pub use reader::{
     Backlog, FileSlice, LogReader, OffsetsChecksum, ReadError, ReadSlices, TimestampOffset,
     first_record_at, max_timestamp_of,

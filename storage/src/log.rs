@@ -45,7 +45,7 @@ use crate::format::epochs::{EpochCache, EpochStart};
 use crate::format::partition_state::StateWrite;
 use crate::format::segment_header::{FIRST_POSITION, SegmentHeader};
 use crate::journal::checkpoint::{LogRecord, RecordedProducers};
-use crate::producers::{ProducerStates, ProducerSummary, marker_in};
+use crate::producers::{ProducerStates, ProducerSummary, UploadedProducers, marker_in};
 use crate::reader::{LogReader, LogShared, ReadError};
 use crate::segment::{Corruption, Segment};
 use crate::set_aside::SetAsideReason;
@@ -100,7 +100,7 @@ impl<D: Disk> Log<D> {
         let shared =
             LogShared::new(parts.segments, parts.log_start, parts.epochs, context.options());
         shared.set_cleaned_end(Offset(parts.cleaned_end));
-        shared.set_earlier_producers(parts.producers.before(parts.log_start));
+        shared.set_producers_start(parts.producers.start());
         let mut damage = Damage::new(parts.lost_end);
         damage.update(&shared, &parts.producers);
         let high_watermark = Offset(parts.high_watermark.unwrap_or(parts.log_start));
@@ -232,10 +232,8 @@ impl<D: Disk> Log<D> {
     }
 
     pub(crate) fn expire_producers(&mut self, config: &LogConfig, now_ms: i64) {
-        let count = self.producers.len();
-        self.producers.expire(now_ms, config.producer_expiration_ms, config.producers_max);
-        if self.producers.len() < count {
-            self.share_producers_before(self.log_start());
+        if self.producers.len() > 0 {
+            self.producers.expire(now_ms, config.producer_expiration_ms, config.producers_max);
         }
     }
 
@@ -664,7 +662,6 @@ impl<D: Disk> Log<D> {
     }
 
     fn apply_log_start(&mut self, offset: Offset) {
-        self.share_producers_before(offset.max(self.log_start()));
         self.shared.advance_log_start(offset);
         self.checkpoint.note_changed();
         self.cleanup.request_retention();
@@ -859,7 +856,6 @@ impl<D: Disk> Log<D> {
         self.damage.clear();
         self.checkpoint.set_high_watermark(None);
         self.producers = ProducerStates::starting_at(offset.0);
-        self.share_producers_before(offset);
         self.unsynced.drop_pending_from(0);
         self.shared.set_segments(&[]);
         self.forget(&segments);
@@ -868,18 +864,22 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Whether the log may not know the producers of batches before its start, because it has no
-    /// snapshot of them.
+    /// See [`LogReader::producers_start`].
     #[must_use]
-    pub fn lacks_producers(&self) -> bool {
-        self.producers.lacks_earlier()
+    pub fn producers_start(&self) -> Offset {
+        self.shared.producers_start()
     }
 
-    /// Takes the result of [`LogReader::producers_at`] on another replica, if this log is empty and has no
-    /// producers, or [lacks some](Self::lacks_producers). Ignores the state at another offset than the log end.
-    ///
-    /// For an empty log, the producers are durable on return. Another log stores them with its next
-    /// checkpoint, and lacks them again after an earlier crash or a truncation.
+    /// Adds the producers before [`Self::producers_start`], which is 0 afterwards. The log stores them with its
+    /// next checkpoint. It can lack them again after an earlier crash, a truncation or a repair.
+    pub fn complete_producers(&mut self, uploaded: &UploadedProducers) {
+        self.producers.complete(uploaded);
+        self.shared.set_producers_start(self.producers.start());
+        self.checkpoint.note_changed();
+    }
+
+    /// Takes the result of [`LogReader::producers_at`] on another replica, if this log is empty and knows less.
+    /// Ignores the state at another offset than the log end. Durable on return.
     ///
     /// # Errors
     /// [`TruncateError::DiskFull`], [`TruncateError::DirectoryFailed`].
@@ -891,14 +891,33 @@ impl<D: Disk> Log<D> {
         let (tp, offset) = (self.partition(), self.log_end());
         let decoded = ProducerStates::decode_snapshot(state, Some(tp), offset.0);
         let Ok((producers, _)) = decoded else { return Ok(()) };
-        if self.log_start() < offset || self.producers.len() > 0 || producers.len() == 0 {
-            if self.lacks_producers() {
-                self.producers.adopt(producers);
-                self.share_producers_before(self.log_start());
-                self.publish_producers();
-            }
-            return Ok(());
+        let knows_less = self.producers.start() > producers.start()
+            || (self.producers.len() == 0 && producers.len() > 0);
+        match self.log_start() == offset && knows_less {
+            true => self.reset_with(offset, producers, now),
+            false => Ok(()),
         }
+    }
+
+    /// Like [`Self::reset_to`], but the earlier producers count as expired: [`Self::producers_start`] is 0.
+    ///
+    /// # Errors
+    /// [`TruncateError::DiskFull`], [`TruncateError::DirectoryFailed`]. The records may be gone then.
+    pub fn reset_and_expire_producers(
+        &mut self,
+        offset: Offset,
+        now: TimestampMs,
+    ) -> Result<(), TruncateError> {
+        self.reset_with(offset, ProducerStates::default(), now)
+    }
+
+    fn reset_with(
+        &mut self,
+        offset: Offset,
+        producers: ProducerStates,
+        now: TimestampMs,
+    ) -> Result<(), TruncateError> {
+        let tp = self.partition();
         // Leaves one segment, and no snapshot that a start could prefer.
         self.reset_to(offset, now)?;
         let (context, segments) = (self.files.context(), self.segments());
@@ -909,7 +928,6 @@ impl<D: Disk> Log<D> {
         self.forget(&segments);
         self.files.discard(&segments, offset.0);
         self.producers = producers;
-        self.share_producers_before(offset);
         self.begin_generation(file, now);
         Ok(())
     }
@@ -922,6 +940,7 @@ impl<D: Disk> Log<D> {
         self.active.segment().note_synced(FIRST_POSITION);
         self.active.segment().note_name_synced();
         self.unsynced.drop_synced();
+        self.shared.set_producers_start(self.producers.start());
         self.checkpoint.note_changed();
     }
 
@@ -1079,21 +1098,10 @@ impl<D: Disk> Log<D> {
             }
         }
         self.producers = self.files.read_producers(&self.shared, self.log_end().0, now)?;
-        self.publish_producers();
-        Ok(())
-    }
-
-    /// Lets replays of the producers work without the snapshot at the log start.
-    fn share_producers_before(&self, log_start: Offset) {
-        let is_tiered = self.config().is_none_or(|config| config.is_tiered);
-        let earlier = is_tiered.then(|| self.producers.before(log_start.0));
-        self.shared.set_earlier_producers(earlier.unwrap_or_default());
-    }
-
-    /// Passes replaced producer states on to readers and to the next checkpoint.
-    fn publish_producers(&mut self) {
+        self.shared.set_producers_start(self.producers.start());
         self.producers.on_high_watermark(Offset(self.checkpoint.high_watermark().unwrap_or(0)));
         self.active.segment().set_transactions(self.producers.segment_transactions());
         self.checkpoint.note_changed();
+        Ok(())
     }
 }

@@ -16,6 +16,7 @@
 
 mod encoding;
 mod transactions;
+mod uploaded;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -32,14 +33,13 @@ use transactions::{
 };
 pub use transactions::{AbortedTransaction, TransactionCheck};
 pub(crate) use transactions::{SegmentTransactions, marker_in};
+pub use uploaded::UploadedProducers;
 
 /// The number of batches that are remembered for each producer. A client has at most this many in
 /// flight.
 pub const BATCHES_RETAINED: usize = 5;
 
 const NO_EPOCH: i16 = -1;
-/// The complete end of states that lack the producers of deleted batches.
-const START_UNKNOWN: i64 = -1;
 /// A state with more producers than this is stored in a snapshot file instead of the checkpoint.
 const INLINE_PRODUCERS_MAX: usize = 16;
 /// The same limit for aborted transactions.
@@ -85,16 +85,6 @@ struct LastMarker {
 impl ProducerEntry {
     fn batches(&self) -> &[BatchMetadata] {
         &self.batches[..usize::from(self.count)]
-    }
-
-    /// The entry with only its batches and its marker before an offset. `None` if it has none.
-    fn before(&self, offset: i64) -> Option<Self> {
-        let last_marker = self.last_marker.filter(|last| last.offset < offset);
-        let mut entry = Self { count: 0, open_transaction: -1, last_marker, ..self.clone() };
-        let batches = self.batches().iter().filter(|batch| batch.last_offset < offset);
-        batches.for_each(|batch| entry.add_batch(*batch));
-        // If all batches come after the offset, their epoch may be newer than that of the marker.
-        (entry.count > 0 || (self.count == 0 && last_marker.is_some())).then_some(entry)
     }
 
     fn add_batch(&mut self, batch: BatchMetadata) {
@@ -177,8 +167,8 @@ pub(crate) struct ProducerStates {
     producers: BTreeMap<i64, ProducerEntry>,
     /// Invariant: `producers` contains the producer of every batch from offset 0 up to this one. It
     /// advances only with a batch that starts here. So it stays behind the log end for ever once a
-    /// producer was removed, or a batch was never applied, for whatever reason. It is
-    /// [`START_UNKNOWN`] if the states began after offset 0 without a snapshot.
+    /// producer was removed, or a batch was never applied, for whatever reason. A negative value is
+    /// the negated [`Self::start`].
     complete_end: i64,
     unstable: UnstableTransactions,
     /// `aborted` contains all markers from this offset on.
@@ -193,38 +183,12 @@ pub(crate) struct ProducerStates {
 impl ProducerStates {
     /// The states of a log that begins at this offset, and has no snapshot there.
     pub(crate) fn starting_at(offset: i64) -> Self {
-        Self { complete_end: if offset > 0 { START_UNKNOWN } else { 0 }, ..Self::default() }
+        Self { complete_end: -offset, ..Self::default() }
     }
 
-    /// Whether [`Self::adopt`] may add producers. Unreadable batches must be repaired first.
-    pub(crate) fn lacks_earlier(&self) -> bool {
-        self.complete_end == START_UNKNOWN && self.unknown.is_none()
-    }
-
-    /// Takes the producers that another replica has at the same offset.
-    pub(crate) fn adopt(&mut self, other: Self) {
-        self.producers.extend(other.producers);
-        self.unstable = unstable_transactions(&self.producers);
-        self.complete_end = 0;
-    }
-
-    /// The remembered batches and markers before an offset, for [`Self::add_earlier`].
-    pub(crate) fn before(&self, offset: i64) -> Self {
-        let entries = self.producers.iter().filter_map(|(id, it)| Some((*id, it.before(offset)?)));
-        Self { producers: entries.collect(), ..Self::default() }
-    }
-
-    /// Adds the producers and batches of an earlier state that these states lack.
-    pub(crate) fn add_earlier(&mut self, earlier: Self) {
-        for (id, old) in earlier.producers {
-            let entry = self.producers.entry(id).or_insert_with(|| old.clone());
-            let first = entry.batches().first().map_or(i64::MAX, |batch| batch.base_offset);
-            if let Some(mut all) = old.before(first).filter(|old| old.epoch == entry.epoch) {
-                entry.batches().iter().for_each(|batch| all.add_batch(*batch));
-                (entry.batches, entry.count) = (all.batches, all.count);
-            }
-            entry.last_marker = entry.last_marker.or(old.last_marker);
-        }
+    /// The states were built without the batches before this offset, or without some of them.
+    pub(crate) fn start(&self) -> i64 {
+        self.complete_end.min(0).saturating_neg()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -370,7 +334,7 @@ impl ProducerStates {
             *self = Self::starting_at(gap.end);
             return;
         }
-        self.complete_end = self.complete_end.min(0);
+        self.complete_end = self.complete_end.min(-gap.end);
         let (gap_start, gap_end) = (gap.start, gap.end);
         let first_offset = first_open.map_or(gap_start, |first| first.min(gap_start));
         let new = UnknownTransactions { first_offset, gap_start, gap_end, end_offset: gap_end };

@@ -9,8 +9,10 @@ pub use varve_controller::balancer::STOP_PERMIT_MS;
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{BrokerIntent, MetadataImage};
 
-/// The activity in a warning that makes the cluster unhealthy.
+/// The two activities in a warning that make the cluster unhealthy.
 pub(crate) const LOAD: &str = "load a partition from the bucket, which has no leader until then";
+pub(crate) const LOAD_PRODUCERS: &str =
+    "load lost producer state from the bucket, without which a leader rejects idempotent producers";
 /// Warnings with one of these two prefixes also make the cluster unhealthy.
 pub(crate) const UNUSABLE: &str = "cannot use the bucket";
 pub(crate) const LOSS: &str = "has found that the bucket lacks offsets";
@@ -413,8 +415,12 @@ impl ClusterOverview {
         }
         health.reasons.extend(self.brokers.iter().filter_map(BrokerOverview::sickness));
         // The metadata names a leader for such a partition.
-        let loading = brokers(|it| it.report.warnings.iter().any(|it| it.contains(LOAD)));
-        health.reasons.extend(loading.iter().map(|id| format!("broker {id} cannot {LOAD}")));
+        for activity in [LOAD, LOAD_PRODUCERS] {
+            let is_failing =
+                |it: &&BrokerOverview| it.report.warnings.iter().any(|it| it.contains(activity));
+            let failing = self.brokers.iter().filter(is_failing);
+            health.reasons.extend(failing.map(|it| format!("broker {} cannot {activity}", it.id)));
+        }
         for (start, reason) in [
             (UNUSABLE, "the cluster cannot use its bucket"),
             (LOSS, "objects in the bucket are missing or corrupt"),

@@ -9,7 +9,7 @@ use varve_protocol::records::{
     patch_base_offset_and_epoch,
 };
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerId, TimestampMs};
-use varve_storage::ProducerSummary;
+use varve_storage::{ProducerSummary, UploadedProducers};
 
 use crate::format::{MANIFEST, Manifest, OpenTransaction, PAGE, SEGMENT, from_offset, object_path};
 use crate::store::{RemoteError, RemotePartition, Store, retry};
@@ -89,6 +89,14 @@ impl Store {
         let manifest = retry(|| self.manifest(at)).await?;
         let markers = markers(&manifest.open, at.log.end, at.leader_epoch, now).freeze();
         Ok(Continuation { markers, cleaned_end: manifest.cleaned_end })
+    }
+
+    /// The producers of the uploaded records.
+    ///
+    /// # Errors
+    /// If reading the manifest fails several times.
+    pub async fn producers(&self, at: &RemotePartition) -> Result<UploadedProducers, RemoteError> {
+        decode_producers(at, &*retry(|| self.manifest(at)).await?)
     }
 
     /// Batches that stand for a damaged segment from the offset `from` on, and start the leader epoch of `at`
@@ -205,6 +213,15 @@ impl Store {
             damage => Ok(Verified { start, end, size_bytes, damage }),
         }
     }
+}
+
+pub(crate) fn decode_producers(
+    at: &RemotePartition,
+    manifest: &Manifest,
+) -> Result<UploadedProducers, RemoteError> {
+    UploadedProducers::decode(&manifest.producers, &at.name).map_err(|error| {
+        RemoteError::corrupt(&object_path(&at.name, manifest.id, MANIFEST), error.to_string())
+    })
 }
 
 /// One marker for each transaction, with the offsets from `start` on.

@@ -423,7 +423,8 @@ impl Store {
             manifest.pages.len()
                 + manifest.segments.len()
                 + manifest.epochs.len()
-                + manifest.open.len(),
+                + manifest.open.len()
+                + manifest.producers.len().div_ceil(ENTRY_BYTES),
         );
         let manifest = Arc::new(manifest);
         self.keep(name, it, entries, List::Manifest(Arc::clone(&manifest)));

@@ -11,11 +11,11 @@ use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
 use varve_protocol::records::{BatchError, Batches};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerId, TimestampMs, TopicIdPartition};
 use varve_runtime::random;
-use varve_storage::{AbortedTransaction, Disk, LogReader, ReadError};
+use varve_storage::{AbortedTransaction, Disk, LogReader, ReadError, UploadedProducers};
 
 use crate::backups::OwnerError;
 use crate::bucket::PutMode;
-use crate::download::{CHECKS_MAX, empty_batch};
+use crate::download::{CHECKS_MAX, decode_producers, empty_batch};
 use crate::format::{
     AbortedEntry, BlockEntry, EpochStart, Extent, Index, MANIFEST, Manifest, OpenTransaction, PAGE,
     SEGMENT, Sealed, from_offset, object_path,
@@ -34,6 +34,7 @@ pub struct NewSegment {
     epochs: Vec<EpochStart>,
     /// For each transactional producer in it: the transaction that is open at its end.
     open: BTreeMap<ProducerId, Option<OpenTransaction>>,
+    producers: UploadedProducers,
 }
 
 impl NewSegment {
@@ -124,7 +125,7 @@ impl NewSegment {
         let mut extent =
             Extent { start, end: start, newest: TimestampMs(i64::MIN), ..Extent::default() };
         let (mut blocks, mut epochs) = (Vec::<BlockEntry>::new(), Vec::new());
-        let mut open = BTreeMap::new();
+        let (mut open, mut producers) = (BTreeMap::new(), UploadedProducers::default());
         for batch in Batches::new(batches.clone()) {
             let batch = batch?;
             batch.check_crc()?;
@@ -140,6 +141,7 @@ impl NewSegment {
                 &mut epochs,
                 EpochStart { epoch: header.partition_leader_epoch, start: extent.end },
             );
+            producers.apply(header, batch.bytes(), now);
             if header.attributes.is_transactional() {
                 let (producer_id, producer_epoch) = (header.producer_id, header.producer_epoch);
                 let transaction = OpenTransaction { producer_id, producer_epoch, is_commit: true };
@@ -177,7 +179,14 @@ impl NewSegment {
         };
         let index =
             Index { blocks, aborted: aborted.iter().map(entry).collect(), ..Index::default() };
-        Ok((!batches.is_empty()).then_some(Self { batches, extent, index, epochs, open }))
+        Ok((!batches.is_empty()).then_some(Self {
+            batches,
+            extent,
+            index,
+            epochs,
+            open,
+            producers,
+        }))
     }
 
     #[must_use]
@@ -260,14 +269,15 @@ impl Store {
         let (start, old) = (at.log.log_start, self.manifest(at).await?);
         let first_epoch = old.epochs.partition_point(|it| it.start <= start).saturating_sub(1);
         let next = Manifest {
-            id: ObjectId::default(),
             pages: from_offset(&old.pages, start).to_vec(),
             segments: from_offset(&old.segments, start).to_vec(),
             epochs: old.epochs[first_epoch..].to_vec(),
             open: old.open.clone(),
             cleaned_end: old.cleaned_end,
+            ..Manifest::default()
         };
-        Ok(Upload { store: self, name: at.name, log: at.log, next, written: Vec::new() })
+        let producers = decode_producers(at, &old)?;
+        Ok(Upload { store: self, name: at.name, log: at.log, next, producers, written: Vec::new() })
     }
 
     /// Begins an upload that replaces all segments, from the start of the pointer on. Replacing only some could
@@ -277,7 +287,8 @@ impl Store {
         let replaced_at = now.max(TimestampMs(at.log.replaced_at.0.saturating_add(1)));
         let empty = RemoteLog { manifest: at.log.manifest, ..RemoteLog::default() };
         let log = RemoteLog { replaced_at, ..empty.starting_at(at.log.log_start) };
-        Upload { store: self, name: at.name, log, next: Manifest::default(), written: Vec::new() }
+        let (next, producers) = Default::default();
+        Upload { store: self, name: at.name, log, next, producers, written: Vec::new() }
     }
 
     /// Begins an upload that replaces the first lost segment and all later ones. The log must not be compacted. The
@@ -290,7 +301,8 @@ impl Store {
         at: &RemotePartition,
         now: TimestampMs,
     ) -> Result<Upload<'_>, RemoteError> {
-        let (mut next, lost) = (self.continue_log(at).await?.next, at.log.lost().start);
+        let Upload { mut next, producers, .. } = self.continue_log(at).await?;
+        let lost = at.log.lost().start;
         if let Some(page) = from_offset(&next.pages, lost).first() {
             let page = self.page(&at.name, page).await?;
             next.segments = from_offset(&page.segments, at.log.log_start).to_vec();
@@ -303,7 +315,7 @@ impl Store {
             upload.log.size_bytes += kept.size_bytes;
         }
         next.epochs.retain(|it| it.start < upload.log.end);
-        Ok(Upload { next, ..upload })
+        Ok(Upload { next, producers, ..upload })
     }
 }
 
@@ -315,6 +327,7 @@ pub struct Upload<'a> {
     /// It has the old manifest until the end.
     log: RemoteLog,
     next: Manifest,
+    producers: UploadedProducers,
     /// The paths of its objects.
     written: Vec<String>,
 }
@@ -340,6 +353,11 @@ impl Upload<'_> {
         }
     }
 
+    /// The producers that the manifest gets.
+    pub fn producers_mut(&mut self) -> &mut UploadedProducers {
+        &mut self.producers
+    }
+
     /// Writes segments in parallel.
     ///
     /// # Errors
@@ -349,7 +367,7 @@ impl Upload<'_> {
     /// Unless the segments continue the remote log without a gap.
     pub async fn add(&mut self, segments: Vec<NewSegment>) -> Result<(), RemoteError> {
         let mut objects = Vec::new();
-        for NewSegment { batches, extent, index, epochs, open } in segments {
+        for NewSegment { batches, extent, index, epochs, open, producers } in segments {
             assert_eq!(extent.start, self.log.end, "remote segments have no gap and no overlap");
             let (id, next) = (self.new_id(), &mut self.next);
             let index = Index { id, ..index }.seal();
@@ -358,6 +376,7 @@ impl Upload<'_> {
             next.open.retain(|it| !open.contains_key(&it.producer_id));
             next.open.extend(open.into_values().flatten());
             objects.push((object_path(&self.name, id, SEGMENT), vec![batches, index]));
+            self.producers.merge(&producers);
             self.log.end = extent.end;
             self.log.size_bytes += extent.size_bytes;
         }
@@ -385,7 +404,10 @@ impl Upload<'_> {
     /// If a request fails several times, or if the objects are not in the same place as the backups.
     pub async fn finish(mut self, high_watermark: Offset) -> Result<RemoteLog, OwnerError> {
         self.next.id = self.new_id();
-        let Self { store, name, log, next, mut written } = self;
+        let Self { store, name, log, mut next, producers, mut written } = self;
+        if !log.is_copy {
+            next.producers = producers.encode(&name).into();
+        }
         let (path, sealed) = (object_path(&name, next.id, MANIFEST), next.seal());
         retry(|| store.put(&path, vec![sealed.clone()], PutMode::Overwrite)).await?;
         written.push(path);

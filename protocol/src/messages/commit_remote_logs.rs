@@ -75,6 +75,12 @@ impl RemoteLog {
         (self.log_start..self.end).contains(&offset)
     }
 
+    /// Whether the manifest has producers that a replica lacks. The replica knows those from `producers_start` on.
+    #[must_use]
+    pub fn completes_producers(&self, producers_start: Offset, local_start: Offset) -> bool {
+        !self.is_copy && self.log_start < producers_start.min(self.end) && local_start <= self.end
+    }
+
     /// The part that brokers read instead of their logs. A copy has none.
     #[must_use]
     pub fn served(self) -> Self {

@@ -31,9 +31,6 @@ message! {
         fetch_offset: i64 = 0, 0..;
         /// The epoch of the follower's last batch; -1 if its log is empty.
         last_fetched_epoch: i32 = -1, 0..;
-    } tagged {
-        // The log of a tiered partition has lost the state of the producers at its start.
-        0 => lacks_producers: bool = false, 0..;
     }
 
     /// Part of [`ReplicaFetchRequest`].
@@ -69,7 +66,7 @@ message! {
         // A checksum of the base offsets and leader epochs in `records`, as an unsigned number of
         // 32 bits; -1 for none.
         3 => offsets_checksum: i64 = -1, 0..;
-        // For a tiered log that is empty or lacks producers: their state at the fetch offset.
+        // For the empty log of a tiered partition: the state of the producers at the fetch offset.
         4 => producers: Bytes = Bytes::new(), 0..;
     }
 

@@ -220,7 +220,6 @@ fn messages_between_brokers_return() {
             leader_epoch: 6,
             fetch_offset: 1 << 40,
             last_fetched_epoch: 5,
-            lacks_producers: false,
         }],
         forgotten: vec![replica_fetch::ForgottenPartition { topic_id, partition: 8 }],
     });

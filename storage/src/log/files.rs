@@ -309,10 +309,7 @@ impl<D: Disk> LogFiles<D> {
         now: TimestampMs,
     ) -> io::Result<ProducerStates> {
         let offsets = shared.log_start().0..end;
-        let mut producers =
-            producers_at(self.disk(), self.dir.path(), &shared.segments(), offsets, now.0)?;
-        shared.add_earlier_producers(&mut producers, end);
-        Ok(producers)
+        producers_at(self.disk(), self.dir.path(), &shared.segments(), offsets, now.0)
     }
 
     /// Writes the snapshot at an offset. Returns false if the states are incomplete, or if the disk

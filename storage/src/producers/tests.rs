@@ -61,20 +61,39 @@ fn out_of_order(expected: i32, found: i32) -> Validation {
 }
 
 #[test]
-fn earlier_producers_complete_a_replay_without_a_snapshot() {
-    // Producer, epoch and sequence of each offset. The log starts at 3, and the replay ends at 5.
-    let log = [(1, 0, 0), (2, 0, 0), (3, 0, 0), (2, 0, 1), (3, 1, 0), (2, 0, 2), (4, 0, 0)];
-    let replay = |offsets: Range<i64>| {
-        let mut states = ProducerStates::starting_at(offsets.start);
-        for (offset, (id, epoch, sequence)) in (0..).zip(log).filter(|it| offsets.contains(&it.0)) {
-            states.apply(&header(id, epoch, sequence, 1, offset), None, 1);
-        }
-        states
+fn uploaded_producers_complete_a_log_without_snapshots() {
+    // The producer, epoch and sequence at each offset.
+    let mut log = vec![(1, 0, 0), (2, 0, 0), (3, 0, 0), (2, 0, 1), (3, 1, 0), (4, 0, 0)];
+    log.extend((2..8).map(|sequence| (2, 0, sequence)));
+    let end = log.len() as i64;
+    let headers = |offsets: Range<i64>| {
+        let batches = (0..).zip(&log).filter(move |it| offsets.contains(&it.0));
+        batches.map(|(offset, (id, epoch, sequence))| header(*id, *epoch, *sequence, 1, offset))
     };
-    for known_end in [3, 7] {
-        let mut states = replay(3..5);
-        states.add_earlier(replay(0..known_end).before(3));
-        assert_eq!(stored(&states, 5).producers, stored(&replay(0..5), 5).producers);
+    let replay = |states: &mut ProducerStates, offsets| {
+        headers(offsets).for_each(|it| _ = states.apply(&it, None, 1));
+    };
+    let mut expected = ProducerStates::default();
+    replay(&mut expected, 0..end);
+    let mut uploaded = UploadedProducers::default();
+    for uploaded_end in 1..=end {
+        let mut segment = UploadedProducers::default();
+        headers(uploaded_end - 2..uploaded_end)
+            .for_each(|it| segment.apply(&it, &bytes::Bytes::new(), TimestampMs(1)));
+        uploaded.merge(&segment);
+        for gap in (1..=uploaded_end).flat_map(|end| (0..end).map(move |start| start..end)) {
+            for log_end in gap.end..=end {
+                let mut states = ProducerStates::default();
+                replay(&mut states, 0..gap.start);
+                states.note_gap(gap.clone(), None, 0);
+                replay(&mut states, gap.end..log_end);
+                assert_eq!(states.start(), gap.end);
+                states.complete(&uploaded);
+                assert_eq!(states.start(), 0);
+                replay(&mut states, log_end..end);
+                assert_eq!(stored(&states, end).producers, stored(&expected, end).producers);
+            }
+        }
     }
 }
 

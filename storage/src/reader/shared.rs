@@ -10,7 +10,6 @@ use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 use crate::config::ShardOptions;
 use crate::disk::Disk;
 use crate::format::epochs::EpochCache;
-use crate::producers::ProducerStates;
 use crate::segment::Segment;
 
 /// The positions, segments and epochs of a log. Only the log changes them.
@@ -30,11 +29,9 @@ pub(crate) struct LogShared<D: Disk> {
     cleaned_end: AtomicI64,
     /// See [`LogReader::expired_end`](crate::LogReader::expired_end).
     expired_end: AtomicI64,
+    producers_start: AtomicI64,
     /// Whether this process has appended a batch of a transaction.
     has_transactions: AtomicBool,
-    /// Guards the producers of the batches before the start of a tiered log. A replay needs them
-    /// if its snapshot is lost.
-    earlier_producers: RwLock<ProducerStates>,
     /// Guards the list of segments, by base offset; replaced as a whole.
     segments: RwLock<Arc<[Arc<Segment<D>>]>>,
     epochs: RwLock<EpochCache>,
@@ -61,8 +58,8 @@ impl<D: Disk> LogShared<D> {
             log_end: AtomicI64::new(log_end),
             cleaned_end: AtomicI64::new(0),
             expired_end: AtomicI64::new(0),
+            producers_start: AtomicI64::new(0),
             has_transactions: AtomicBool::new(false),
-            earlier_producers: RwLock::default(),
             segments: RwLock::new(segments.into()),
             epochs: RwLock::new(epochs),
         }
@@ -105,15 +102,12 @@ impl<D: Disk> LogShared<D> {
         self.expired_end.store(end.0, Ordering::Relaxed);
     }
 
-    /// Completes the states at an offset, if they were replayed without a snapshot.
-    pub(crate) fn add_earlier_producers(&self, producers: &mut ProducerStates, offset: i64) {
-        if producers.lacks_earlier() {
-            producers.add_earlier(self.earlier_producers.read().before(offset));
-        }
+    pub(crate) fn producers_start(&self) -> Offset {
+        Offset(self.producers_start.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn set_earlier_producers(&self, producers: ProducerStates) {
-        *self.earlier_producers.write() = producers;
+    pub(crate) fn set_producers_start(&self, start: i64) {
+        self.producers_start.store(start, Ordering::Relaxed);
     }
 
     pub(crate) fn advance_log_start(&self, offset: Offset) {

@@ -21,6 +21,13 @@ impl<D: Disk> LogReader<D> {
         self.shared.expired_end()
     }
 
+    /// The log may not know the producers of the batches before this offset. It is 0 unless those were
+    /// deleted or are unreadable, and the log had no snapshot after them.
+    #[must_use]
+    pub fn producers_start(&self) -> Offset {
+        self.shared.producers_start()
+    }
+
     /// Estimates the size of the batches from an offset on. Does not use the disk.
     #[must_use]
     pub fn bytes_from(&self, from: Offset) -> u64 {
@@ -69,7 +76,6 @@ impl<D: Disk> LogReader<D> {
             return Err(changed());
         }
         let mut producers = producers?;
-        self.shared.add_earlier_producers(&mut producers, offset.0);
         producers.set_aborted(offset.0, Vec::new());
         producers.snapshot(&self.partition(), offset.0, 0).map(Bytes::from).ok_or_else(changed)
     }

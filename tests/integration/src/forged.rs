@@ -229,7 +229,6 @@ fn replica_fetch(scene: &Scene) -> ReplicaFetchRequest {
         leader_epoch: scene.state.leader_epoch,
         fetch_offset: scene.log_end,
         last_fetched_epoch: scene.state.leader_epoch,
-        ..ReplicaFetchPartition::default()
     };
     ReplicaFetchRequest { partitions: vec![partition], ..ReplicaFetchRequest::default() }
 }

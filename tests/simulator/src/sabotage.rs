@@ -225,6 +225,7 @@ impl Bug {
         in_tiering("restore offsets beyond the end", Sabotage::RestoreLaterOffsets, 50),
         in_tiering("collect garbage by the former cluster", Sabotage::CollectByFormerCluster, 200),
         in_tiering("start replicas without producers", Sabotage::StartWithoutProducers, 100),
+        in_tiering("upload no producers", Sabotage::UploadWithoutProducers, 100),
         in_tiering("trust downloaded blocks", Sabotage::TrustBlocks, 50),
         in_tiering("search only the local log", Sabotage::SearchOnlyLocally, 50),
         core("describe default settings", Sabotage::DescribeDefaults, 50),

@@ -163,7 +163,6 @@ impl FetchPlan {
                 leader_epoch: planned.position.leader_epoch.0,
                 fetch_offset: planned.position.fetch_offset.0,
                 last_fetched_epoch: planned.position.last_fetched_epoch.0,
-                lacks_producers: planned.position.lacks_producers,
             });
         }
         let forgotten = std::mem::take(&mut self.forgotten).into_iter();
@@ -221,8 +220,8 @@ impl FetchPlan {
         let Some(planned) = self.planned.get_mut(tp) else { return };
         if planned.stage != Stage::Appending {
             // The partition was followed again in the meantime, or the response had only positions.
-            // After such a response, the position changes only if the shard has dropped the log, or
-            // has got its producers. The leader must get the new position.
+            // After such a response, the position changes only if the shard has dropped the log.
+            // The leader compares the position with its own log, so it must get the new one.
             if let (Stage::Sent(_), Ok(position)) = (planned.stage, result)
                 && position.leader_epoch == planned.position.leader_epoch
                 && position != planned.position
@@ -353,7 +352,6 @@ mod tests {
             leader_epoch: LeaderEpoch(1),
             fetch_offset: Offset(offset),
             last_fetched_epoch: LeaderEpoch(0),
-            lacks_producers: false,
         }
     }
 

@@ -234,7 +234,6 @@ impl State {
                 leader_epoch: LeaderEpoch(requested.leader_epoch),
                 fetch_offset: Offset(requested.fetch_offset),
                 last_fetched_epoch: LeaderEpoch(requested.last_fetched_epoch),
-                lacks_producers: requested.lacks_producers,
             };
             let (slot, _) = self.session.on_fetch_position(tp, position);
             self.attach(slot, handle, outbox);
@@ -306,14 +305,14 @@ fn positions(handle: &PartitionHandle) -> LeaderPositions {
 fn is_hot(target: &Target) -> bool {
     let (from, reader) = (target.position.fetch_offset, target.handle.reader());
     (from >= reader.log_end() || reader.is_hot(from))
-        && (!target.position.may_need_producers()
+        && (target.position.last_fetched_epoch.0 >= 0
             || !needs_producers(target.position, &target.handle.role(), target.has_positions))
 }
 
-/// Whether the follower may not know the producers of uploaded records. The first response to its position has
-/// their state.
+/// Whether the follower has an empty log after uploaded records, whose producers it has never seen. The
+/// first response to its position has their state.
 fn needs_producers(position: FollowerPosition, role: &RoleView, has_positions: bool) -> bool {
-    position.may_need_producers()
+    position.last_fetched_epoch.0 < 0
         && position.leader_epoch == role.leader_epoch
         && role.pointer.served().end.0 > 0
         && !has_positions

@@ -30,15 +30,6 @@ pub(crate) struct FollowerPosition {
     pub(crate) fetch_offset: Offset,
     /// The epoch of the follower's last batch; −1 if it has none.
     pub(crate) last_fetched_epoch: LeaderEpoch,
-    /// See [`FetchPosition::lacks_producers`](crate::shard::FetchPosition::lacks_producers).
-    pub(crate) lacks_producers: bool,
-}
-
-impl FollowerPosition {
-    /// Whether the log is empty, or has lost the state of its producers.
-    pub(crate) fn may_need_producers(self) -> bool {
-        self.last_fetched_epoch.0 < 0 || self.lacks_producers
-    }
 }
 
 /// The leader's offsets that a follower gets in addition to records.
@@ -93,10 +84,9 @@ impl FetchSession {
         if let Some(&slot) = self.slots.get(&partition) {
             let followed = self.at(slot).expect("a slot with a name is taken");
             // A follower repeats a position if it could not use the response. One that has just emptied its
-            // log or lost its producers needs another confirmation.
+            // log needs another confirmation.
             if followed.position.leader_epoch != position.leader_epoch
                 || position.last_fetched_epoch.0 < 0
-                || (position.lacks_producers && !followed.position.lacks_producers)
                 || followed.position == position
             {
                 followed.leader_positions = None;
@@ -346,12 +336,7 @@ mod tests {
 
     fn position(fetch_offset: i64) -> FollowerPosition {
         let (leader_epoch, last_fetched_epoch) = (LeaderEpoch(3), LeaderEpoch(2));
-        FollowerPosition {
-            leader_epoch,
-            fetch_offset: Offset(fetch_offset),
-            last_fetched_epoch,
-            lacks_producers: false,
-        }
+        FollowerPosition { leader_epoch, fetch_offset: Offset(fetch_offset), last_fetched_epoch }
     }
 
     fn ready(session: &mut FetchSession) -> Vec<u32> {
@@ -510,7 +495,6 @@ mod tests {
             leader_epoch: LeaderEpoch(leader_epoch),
             fetch_offset: Offset(fetch_offset),
             last_fetched_epoch: LeaderEpoch(last_fetched_epoch),
-            lacks_producers: false,
         };
         check(at(2, 15, 1), PositionCheck::Fenced);
         check(at(4, 15, 1), PositionCheck::UnknownEpoch);

@@ -203,9 +203,7 @@ impl Node {
 
     /// Responds to a fetch as a session does. `None` for an error that the fetcher retries.
     fn serve(&mut self, position: FetchPosition, bytes_max: usize, now_ms: i64) -> Option<Fetched> {
-        let FetchPosition {
-            leader_epoch, fetch_offset, last_fetched_epoch, lacks_producers, ..
-        } = position;
+        let FetchPosition { leader_epoch, fetch_offset, last_fetched_epoch, .. } = position;
         let (role, reader) = (&self.core.role(&TIP).unwrap(), &self.core.reader(&TIP).unwrap());
         let high_watermark = self.core.high_watermark(&TIP).unwrap();
         let leader_positions = LeaderPositions {
@@ -214,8 +212,7 @@ impl Node {
             cleaned_end: reader.cleaned_end(),
         };
         let partition = LeaderPartition { partition: TIP, role, reader, leader_positions };
-        let position =
-            FollowerPosition { leader_epoch, fetch_offset, last_fetched_epoch, lacks_producers };
+        let position = FollowerPosition { leader_epoch, fetch_offset, last_fetched_epoch };
         let read = |_| self.read_and_report(fetch_offset, bytes_max, now_ms);
         match read_partition(&partition, position, false, read, |_| ()) {
             ReadOutcome::Positions(response, _) | ReadOutcome::Response(response) => {

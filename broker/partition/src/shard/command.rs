@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use thiserror::Error;
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::{BatchHeader, ValidatedBatch};
 use varve_protocol::vocabulary::{
     Acks, BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Offset, TimestampMs, TopicIdPartition,
@@ -11,7 +12,7 @@ use varve_protocol::vocabulary::{
 use varve_storage::config::LogConfig;
 use varve_storage::{
     AppendError, AppendOrigin, Corruption, DirectoryFailed, LogSetError, ProducerSummary,
-    TransactionCheck, TruncateError,
+    TransactionCheck, TruncateError, UploadedProducers,
 };
 
 use super::replica::{
@@ -77,6 +78,12 @@ pub enum Command<A> {
     DeleteLocally { partition: TopicIdPartition, before: Offset },
     /// See [`varve_storage::Log::allow_retention`]. It has no response.
     AllowRetention { partition: TopicIdPartition, before: Offset },
+    /// Gives a log the producers from the manifest of `remote`, if it lacks them. It has no response.
+    CompleteProducers {
+        partition: TopicIdPartition,
+        remote: Box<RemoteLog>,
+        producers: Box<UploadedProducers>,
+    },
     /// Appends batches from the bucket to a log whose leadership waits for them.
     AppendUploaded { uploaded: UploadedBatches, response: A },
     /// Returns the offsets at which repairs wait for copies.
@@ -193,6 +200,12 @@ pub enum ProduceError {
     /// This broker does not lead the partition, or no longer does.
     #[error("this broker is not the partition's leader")]
     NotLeader,
+    /// The log cannot recognise retries of uploaded batches yet. The batch is not written.
+    #[error(
+        "the leader has lost the state of its producers, and must load it from the bucket; send the \
+         batch again, and see varve cluster health if this lasts"
+    )]
+    LoadingProducers,
     /// The queue of the log's shard has no room for more records. The batch is not written.
     #[error(
         "the log shard's queue is full (memory.shard_queue_bytes_max): the disk is slower than the \

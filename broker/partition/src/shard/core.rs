@@ -209,6 +209,9 @@ impl<D: Disk, A> ShardCore<D, A> {
             Command::DeleteLocally { partition, before } => {
                 self.on_delete_locally(&partition, before)
             }
+            Command::CompleteProducers { partition, remote, producers } => {
+                self.on_complete_producers(&partition, &remote, &producers);
+            }
             Command::AppendUploaded { uploaded, response } => {
                 let result = self.on_append_uploaded(&uploaded, now);
                 self.respond(response, Outcome::UploadedAppended(result));
@@ -466,7 +469,13 @@ impl<D: Disk, A> ShardCore<D, A> {
         if acks == Acks::All && leader.is_under_min_in_sync() {
             return Err(ProduceError::NotEnoughReplicas);
         }
-        let leader_epoch = leader.epoch();
+        let (leader_epoch, remote) = (leader.epoch(), partition.remote());
+        if remote.has_records()
+            && batch.header.has_producer()
+            && self.logs.log(&tp).is_some_and(|log| tiering::lacks_producers(log, remote))
+        {
+            return Err(ProduceError::LoadingProducers);
+        }
         if let Some(error) = partition.rejections.error_for(&batch.header, now.monotonic)
             && !self.logs.log(&tp).is_some_and(|log| log.continues_producer(&batch.header))
         {

@@ -43,6 +43,7 @@ pub fn produce_error(error: &ProduceError) -> ErrorCode {
         ProduceError::DirectoryFailed(_) => ErrorCode::KafkaStorageError,
         ProduceError::NotEnoughReplicas => ErrorCode::NotEnoughReplicas,
         ProduceError::NotEnoughReplicasAfterAppend => ErrorCode::NotEnoughReplicasAfterAppend,
+        ProduceError::LoadingProducers => ErrorCode::KafkaStorageError,
         // Clients retry this code after a backoff with the same broker, which is right for a full
         // queue.
         ProduceError::TimedOut | ProduceError::QueueFull => ErrorCode::RequestTimedOut,

@@ -8,13 +8,16 @@ use std::task::{Wake, Waker};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::RwLock;
 use tokio::sync::mpsc;
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::Positions;
 use varve_runtime::Executor;
 use varve_runtime::metrics::{Metrics, TopicMetrics};
 use varve_storage::config::LogConfig;
-use varve_storage::{AnyDisk, LogSetError, ProducerSummary, ReadError, shard_of};
+use varve_storage::{
+    AnyDisk, LogSetError, ProducerSummary, ReadError, UploadedProducers, shard_of,
+};
 use varve_tier::RemotePartition;
 
 use super::command::{Command, FollowerLag, NewLog, Outcome, ProduceError};
@@ -204,6 +207,19 @@ impl PartitionHandle {
     /// Deletes uploaded records from this replica. It never waits: if the queue is full, nothing happens.
     pub fn delete_locally(&self, before: Offset) {
         let command = Command::DeleteLocally { partition: self.partition(), before };
+        let _ = self.shared.queue.try_send(Message::Command(command));
+    }
+
+    /// Whether the replica needs [`Self::complete_producers`]. Until then, a leader rejects idempotent producers.
+    #[must_use]
+    pub fn lacks_producers(&self) -> bool {
+        self.pointer().log.completes_producers(self.reader().producers_start(), self.log_start())
+    }
+
+    /// Takes the producers from the manifest of `remote`. It never waits: if the queue is full, nothing happens.
+    pub fn complete_producers(&self, remote: RemoteLog, producers: UploadedProducers) {
+        let (remote, producers) = (Box::new(remote), Box::new(producers));
+        let command = Command::CompleteProducers { partition: self.partition(), remote, producers };
         let _ = self.shared.queue.try_send(Message::Command(command));
     }
 

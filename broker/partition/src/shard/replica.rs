@@ -142,8 +142,6 @@ pub struct FetchPosition {
     pub fetch_offset: Offset,
     /// The epoch of the last record; −1 if the log has none.
     pub last_fetched_epoch: LeaderEpoch,
-    /// Whether the log needs the state of the producers of uploaded records.
-    pub lacks_producers: bool,
 }
 
 /// What a leader returned for one partition of a fetch.

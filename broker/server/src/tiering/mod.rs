@@ -7,6 +7,7 @@
 //! - `audits`: the controller looks for missing and corrupt objects.
 //! - `manifests`: each broker puts back the lost manifests that it has cached.
 //! - `downloads`: a replica loads or repairs its log from the bucket.
+//! - `producers`: a replica loads the producers that it has lost.
 //! - `restore`: the controller of a new cluster takes over a bucket.
 
 mod audits;
@@ -16,6 +17,7 @@ mod downloads;
 mod error;
 mod local_retention;
 mod manifests;
+mod producers;
 mod restore;
 mod uploads;
 
@@ -28,7 +30,7 @@ pub(crate) use self::commits::{commit_start, decide_commits};
 pub(crate) use self::error::BackupError;
 pub(crate) use self::restore::{RestoreOptions, restore};
 use crate::broker::Broker;
-use crate::overview::LOAD;
+use crate::overview::{LOAD, LOAD_PRODUCERS};
 
 /// How often the URL of the bucket is compared.
 const URL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,10 +41,14 @@ pub(crate) async fn run(broker: Arc<Broker>) {
         let index = broker.metadata.applied_index();
         let Some(tier) = broker.remote.tier() else {
             let url = broker.remote.url();
-            let is_blocked = url.is_some() && downloads::is_any_waiting(&broker);
-            broker
-                .remote
-                .note(LOAD, if is_blocked { Err("the bucket is not open") } else { Ok(()) });
+            let note = |activity, is_blocked| {
+                let result = if is_blocked { Err("the bucket is not open") } else { Ok(()) };
+                broker.remote.note(activity, result);
+            };
+            let lacks_producers =
+                || !producers::waiting(&broker, &broker.metadata.image()).is_empty();
+            note(LOAD, url.is_some() && downloads::is_any_waiting(&broker));
+            note(LOAD_PRODUCERS, url.is_some() && lacks_producers());
             match url {
                 Some(_) => tokio::time::sleep(URL_CHECK_INTERVAL).await,
                 None => broker.metadata.wait_applied_change(index).await,
@@ -61,6 +67,7 @@ pub(crate) async fn run(broker: Arc<Broker>) {
             () = tier.run(local_retention::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
             () = tier.run(backups::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
             () = tier.run(manifests::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
+            () = tier.run(producers::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
             () = tier.run(downloads::repair_logs(Arc::clone(&broker), Arc::clone(&tier))) => {}
         }
         [
@@ -72,6 +79,7 @@ pub(crate) async fn run(broker: Arc<Broker>) {
             audits::ACTIVITY,
             manifests::ACTIVITY,
             LOAD,
+            LOAD_PRODUCERS,
             downloads::REPAIR,
         ]
         .into_iter()

@@ -43,7 +43,7 @@ use crate::remote::Tier;
 pub(super) const ACTIVITY: &str = "upload records";
 const TICK: Duration = Duration::from_millis(250);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(8));
-const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
+pub(super) const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
 const JOBS_MAX: usize = 32;
 /// The segments that one job writes in parallel.
 const SEGMENTS_MAX: usize = 4;
@@ -482,8 +482,15 @@ impl Uploader {
     async fn finish(
         &self,
         handle: &PartitionHandle,
-        upload: Upload<'_>,
+        mut upload: Upload<'_>,
     ) -> Result<RemoteLog, OwnerError> {
+        let (now, config) = (clock::both(), handle.config().unwrap_or_default());
+        let expiration_ms = match self.broker.metadata.clock().is_trusted(now) {
+            _ if sabotage::is_on(Sabotage::UploadWithoutProducers) => 0,
+            true => config.producer_expiration_ms,
+            false => i64::MAX,
+        };
+        upload.producers_mut().expire(now.wall, expiration_ms, config.producers_max);
         let log = upload.finish(handle.high_watermark()).await;
         if log == Err(OwnerError::Empty) {
             *self.is_verified.lock().await = false;

@@ -130,8 +130,13 @@ impl Scene {
 
     /// Sends the first batch of an idempotent producer. Returns the error code and the offset.
     async fn send_same_batch(&self) -> (i16, i64) {
+        self.send_as(0, 0).await
+    }
+
+    /// Sends the first batch of a producer's epoch.
+    async fn send_as(&self, producer: i64, epoch: i16) -> (i16, i64) {
         let mut batch = BatchBuilder::new(Compression::None);
-        batch.set_producer(ProducerId(1 << 30), ProducerEpoch(0), 0);
+        batch.set_producer(ProducerId((1 << 30) + producer), ProducerEpoch(epoch), 0);
         let timestamp = TimestampMs(self.cluster.wall_ms());
         batch.push(NewRecord { timestamp, value: Some(b"0"), ..Default::default() }).unwrap();
         let partition_data = vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
@@ -365,6 +370,8 @@ fn a_replica_that_has_lost_its_snapshots_learns_the_producers_again() {
             it.cluster.restart(damaged);
             sleep(5 * SECOND).await;
             it.move_to(&[damaged.0]).await;
+            it.cluster.bucket().set_faults(BucketFaults::default());
+            sleep(2 * SECOND).await;
             assert_eq!(it.send_same_batch().await, (0, 0), "without the files *{lost}");
         });
     }

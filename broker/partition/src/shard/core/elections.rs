@@ -8,7 +8,6 @@ use varve_replication::{Divergence, LogReport, choose_divergence};
 use varve_storage::{Disk, Doubt, LogSetError, SetAsideReason};
 
 use super::ShardCore;
-use super::position::lacks_producers;
 use super::tiering::has_uploaded_records;
 use super::truncation::truncate;
 use crate::shard::RemovedReplica;
@@ -47,7 +46,6 @@ impl<D: Disk, A> ShardCore<D, A> {
             start: log.log_start(),
             end: unreadable.unwrap_or(log.log_end()),
             is_end_unreadable: unreadable.is_some(),
-            lacks_producers: lacks_producers(partition, log),
             doubt: log.doubt(),
         };
         partition.candidacy.report(&stored, now.monotonic)

@@ -15,21 +15,8 @@ pub(super) fn fetch_position<D: Disk>(
         Some(request) => (request.source, REPAIR_EPOCH, request.offset),
         None => partition.follower().map(|it| (it.leader(), it.epoch(), log.log_end()))?,
     };
-    let lacks_producers = lacks_producers(partition, log);
     // The epoch of the last record. The leader could not compare an epoch without records.
     let last_epoch = log.reader().epoch_at(Offset(fetch_offset.0 - 1));
     let (partition, last_fetched_epoch) = (log.partition(), last_epoch.unwrap_or(LeaderEpoch(-1)));
-    Some(FetchPosition {
-        partition,
-        leader,
-        leader_epoch,
-        fetch_offset,
-        last_fetched_epoch,
-        lacks_producers,
-    })
-}
-
-/// Whether the log needs the state of the producers of uploaded records.
-pub(super) fn lacks_producers<D: Disk>(partition: &Partition, log: &Log<D>) -> bool {
-    log.lacks_producers() && partition.remote().served().end.0 > 0
+    Some(FetchPosition { partition, leader, leader_epoch, fetch_offset, last_fetched_epoch })
 }

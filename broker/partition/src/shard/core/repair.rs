@@ -65,7 +65,6 @@ impl<D: Disk, A> ShardCore<D, A> {
             return;
         };
         let before = partition.copy_request();
-        let mut needs_producers = false;
         if log.has_unreadable_range() {
             let mut sources = partition.replicas().to_vec();
             sources.retain(|id| *id != self.settings.broker);
@@ -82,14 +81,12 @@ impl<D: Disk, A> ShardCore<D, A> {
         } else if partition.repair.take().is_some() {
             tracing::warn!(partition = %tp, "repaired corrupt records, or removed their range");
             self.effects.push(Effect::CorruptionRepaired);
-            // The log has rebuilt its producers and transactions.
-            needs_producers = fetch_position(partition, log).is_some_and(|it| it.lacks_producers);
+            // The log has rebuilt its transactions.
             let high_watermark = partition.high_watermark();
             self.on_high_watermark(tp, high_watermark);
             self.report_progress(tp);
         }
-        if needs_producers || self.partitions.get(tp).is_some_and(|it| it.copy_request() != before)
-        {
+        if self.partitions.get(tp).is_some_and(|partition| partition.copy_request() != before) {
             self.update_fetcher(tp);
         }
     }

@@ -5,7 +5,7 @@ use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
-use varve_storage::{Disk, Log, LogConfig, SetAsideReason, TruncateError};
+use varve_storage::{Disk, Log, LogConfig, SetAsideReason, TruncateError, UploadedProducers};
 
 use super::ShardCore;
 use crate::shard::command::Effect;
@@ -42,6 +42,19 @@ impl<D: Disk, A> ShardCore<D, A> {
             partition.on_log_start(log_start);
             self.effects.push(Effect::LogStartAdvanced { partition: *tp });
             self.report_progress(tp);
+        }
+    }
+
+    /// The log may have changed since the download from `remote`.
+    pub(super) fn on_complete_producers(
+        &mut self,
+        tp: &TopicIdPartition,
+        remote: &RemoteLog,
+        producers: &UploadedProducers,
+    ) {
+        if let Some(log) = self.logs.log_mut(tp).filter(|log| lacks_producers(log, remote)) {
+            log.complete_producers(producers);
+            tracing::info!(partition = %tp, "loaded the producers of uploaded records");
         }
     }
 
@@ -88,9 +101,10 @@ impl<D: Disk, A> ShardCore<D, A> {
             log.set_aside_from(log_start, SetAsideReason::UncleanElection, now.wall)?;
             tracing::warn!(partition = %tp, %log_end, "local log is behind the remote log, moved it aside");
         }
-        log.reset_to(start, now.wall)?;
+        // The uploaded state of the producers is older than what they have sent, and would reject their next batches.
+        let result = log.reset_and_expire_producers(start, now.wall);
         self.renew_partition(tp);
-        Ok(())
+        result
     }
 
     /// Gives a partition without a leader the positions of its log, and no role.
@@ -145,6 +159,12 @@ impl<D: Disk, A> ShardCore<D, A> {
             let _ = self.set_role(role, now);
         }
     }
+}
+
+/// Whether the log could take the retry of an uploaded batch for a new one.
+pub(super) fn lacks_producers<D: Disk>(log: &Log<D>, remote: &RemoteLog) -> bool {
+    remote.completes_producers(log.producers_start(), log.log_start())
+        && !sabotage::is_on(Sabotage::StartWithoutProducers)
 }
 
 /// Whether a log that continues the uploaded records needs more than their end.

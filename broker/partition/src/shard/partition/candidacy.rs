@@ -33,8 +33,6 @@ pub(crate) struct StoredLog {
     pub(crate) end: Offset,
     /// Whether the log has further records, which it may be unable to read.
     pub(crate) is_end_unreadable: bool,
-    /// Whether the log needs the state of the producers of uploaded records.
-    pub(crate) lacks_producers: bool,
     pub(crate) doubt: Option<Doubt>,
 }
 
@@ -108,11 +106,9 @@ impl Candidacy {
     /// election and has a better log.
     pub(crate) fn report(&self, log: &StoredLog, now: MonotonicMs) -> Option<LogReport> {
         let waited_ms = self.leaderless_since.map_or(0, |since| now - since);
-        // It has skipped the uploaded records, and has received nothing since.
-        let is_new_replica = log.lacks_producers && log.epochs.is_empty() && !self.is_eligible;
         let report = LogReport {
             end: self.end_of(log),
-            state: if log.is_end_unreadable || is_new_replica {
+            state: if log.is_end_unreadable {
                 LogState::UnreadableEnd
             } else {
                 self.state(log.doubt)

@@ -39,6 +39,20 @@ impl Scene {
         sleep(20 * SECOND).await;
     }
 
+    /// Uploads the batches of more producers than a checkpoint contains, in epoch 1. Then the only replica stops, and
+    /// loses its snapshots.
+    async fn lose_producers(&self) {
+        self.move_to(&[4]).await;
+        for producer in 0..20 {
+            assert_eq!(self.send_as(producer, 1).await, (0, producer));
+        }
+        sleep(20 * SECOND).await;
+        self.cluster.crash(BrokerId(4));
+        for path in self.files(".snapshot") {
+            self.cluster.disk(BrokerId(4)).lose_file(&path);
+        }
+    }
+
     async fn assert_readable(&self, offsets: std::ops::Range<i64>) {
         for offset in offsets {
             let data = self.fetch(offset).await;
@@ -106,9 +120,44 @@ fn a_new_replica_learns_the_producers_from_a_leader_without_snapshots() {
     }
 }
 
+/// Regression: it stored retries twice, accepted old epochs, and gave that state to new replicas.
+#[test]
+fn a_leader_without_snapshots_waits_for_the_uploaded_producers() {
+    for replica in [4, 1] {
+        check(&[ONE_REPLICA], async |it| {
+            it.lose_producers().await;
+            it.cluster.bucket().set_faults(DOWN);
+            it.cluster.restart(BrokerId(4));
+            sleep(3 * SECOND).await;
+            it.move_to(&[replica]).await;
+            assert_eq!(it.send_as(3, 1).await.0, ErrorCode::KafkaStorageError.code());
+            it.cluster.bucket().set_faults(BucketFaults::default());
+            sleep(2 * SECOND).await;
+            assert_eq!(it.send_as(3, 1).await, (0, 3));
+            assert_eq!(it.send_as(4, 0).await.0, ErrorCode::InvalidProducerEpoch.code());
+        });
+    }
+}
+
+#[test]
+fn a_leader_without_snapshots_and_manifest_continues_only_if_the_topic_allows_it() {
+    check(&[ONE_REPLICA], async |it| {
+        it.lose_producers().await;
+        it.objects(".manifest").iter().for_each(|path| _ = it.cluster.bucket().tamper(path, None));
+        it.cluster.restart(BrokerId(4));
+        sleep(15 * SECOND).await;
+        assert_eq!(it.send_as(20, 0).await.0, ErrorCode::KafkaStorageError.code());
+        let failures = it.admin.describe_tiering(Some(4), None, false).await.unwrap().failures;
+        assert!(failures.iter().any(|it| it.contains("risk duplicates")), "{failures:?}");
+        it.set_topic(&[("unclean.leader.election.enable", "true")]).await.unwrap();
+        sleep(3 * SECOND).await;
+        assert_eq!(it.send_as(20, 0).await, (0, 20));
+    });
+}
+
 /// Regression: the empty replica was elected, because it was intact and had the same end.
 #[test]
-fn a_replica_that_waits_for_its_producers_loses_the_election_against_a_damaged_one() {
+fn a_new_replica_knows_the_producers_after_an_election_against_a_damaged_one() {
     check(&[KEEPS_ALL, ONE_REPLICA], async |it| {
         let damaged = BrokerId(4);
         it.move_to(&[4]).await;

@@ -480,7 +480,7 @@ async fn produce_to_fragile(mut link: Link, ledger: Ledger) {
         else {
             continue;
         };
-        let batch = new_batch(&link, |_| ());
+        let batch = new_batch(&mut link, |_| ());
         if let Some(offset) = append(&mut link, topic, batch).await.filter(|_| topic == SINGLE) {
             link.run.check(
                 offset >= uploaded_end,
@@ -492,12 +492,13 @@ async fn produce_to_fragile(mut link: Link, ledger: Ledger) {
     ledger.on_client_ended();
 }
 
-fn new_batch(link: &Link, prepare: impl FnOnce(&mut BatchBuilder)) -> Bytes {
+fn new_batch(link: &mut Link, prepare: impl FnOnce(&mut BatchBuilder)) -> Bytes {
     let (mut builder, timestamp) =
         (BatchBuilder::new(Compression::None), TimestampMs(link.run.cluster.wall_ms()));
     prepare(&mut builder);
+    let value = format!("r{:<99}", link.random.draw());
     builder
-        .push(NewRecord { timestamp, key: None, value: Some(&[b'r'; 100]), headers: &[] })
+        .push(NewRecord { timestamp, key: None, value: Some(value.as_bytes()), headers: &[] })
         .expect("it is small");
     builder.build().expect("it has a record")
 }
@@ -514,42 +515,56 @@ async fn append(link: &mut Link, topic: &str, batch: Bytes) -> Option<i64> {
     (result.error_code == 0).then_some(result.base_offset)
 }
 
-/// An idempotent producer that repeats its only batch, long after that is uploaded.
+/// Idempotent producers that repeat their only batch, long after that is uploaded.
 struct Repeater {
     link: Link,
-    batch: Bytes,
-    offset: Option<i64>,
+    /// Each batch, and its first acknowledged offset.
+    batches: Vec<(Bytes, Option<i64>)>,
 }
 
 impl Repeater {
+    /// More than a checkpoint contains, so only the snapshots have them.
+    const MANY: usize = 17;
+
     async fn start(mut link: Link) -> Self {
-        let id = loop {
-            let response = link
-                .call(
-                    None,
-                    1,
-                    &InitProducerIdRequest { transactional_id: None, ..Default::default() },
-                )
-                .await;
-            if let Some(response) = response.filter(|it| it.error_code == 0) {
-                break ProducerId(response.producer_id);
-            }
-        };
-        let batch = new_batch(&link, |builder| _ = builder.set_producer(id, ProducerEpoch(0), 0));
-        Self { link, batch, offset: None }
+        let (count, mut batches) = (if link.random.one_in(3) { Self::MANY } else { 1 }, Vec::new());
+        while batches.len() < count {
+            let request = InitProducerIdRequest { transactional_id: None, ..Default::default() };
+            let response = link.call(None, 1, &request).await.filter(|it| it.error_code == 0);
+            let Some(id) = response.map(|it| ProducerId(it.producer_id)) else { continue };
+            let batch =
+                new_batch(&mut link, |builder| _ = builder.set_producer(id, ProducerEpoch(0), 0));
+            batches.push((batch, None));
+        }
+        Self { link, batches }
     }
 
     async fn run(mut self) {
-        loop {
-            if let Some(offset) = append(&mut self.link, KEPT, self.batch.clone()).await {
-                let first = *self.offset.get_or_insert(offset);
+        for turn in (0..self.batches.len()).cycle() {
+            let (batch, first) = &mut self.batches[turn];
+            if let Some(offset) = append(&mut self.link, KEPT, batch.clone()).await {
+                let Some(first) = first.replace(offset) else { continue };
                 self.link.run.check(
                     offset == first,
                     "every replica knows the producers of uploaded records",
                     || format!("{first}, then {offset}"),
                 );
             }
+            if !self.link.run.is_healed() && self.link.random.one_in(20) {
+                self.lose_snapshots();
+            }
             self.link.pause(1_000).await;
+        }
+    }
+
+    /// Removes the producer snapshots of all replicas.
+    fn lose_snapshots(&self) {
+        let cluster = &self.link.run.cluster;
+        let image = cluster.newest_image().unwrap_or_default();
+        let Some(id) = image.topic_id(KEPT).map(|it| format!("{:032x}", it.0)) else { return };
+        for disk in image.brokers().map(|it| cluster.disk(it.id)) {
+            let is_lost = |path: &&String| path.contains(&id) && path.ends_with(".snapshot");
+            disk.files().iter().filter(is_lost).for_each(|path| disk.lose_file(path));
         }
     }
 }
