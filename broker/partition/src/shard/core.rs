@@ -474,6 +474,8 @@ impl<D: Disk, A> ShardCore<D, A> {
             && batch.header.has_producer()
             && self.logs.log(&tp).is_some_and(|log| tiering::lacks_producers(log, remote))
         {
+            // Another replica may know them, and the bucket may be unavailable.
+            self.leave_isr(&tp, now);
             return Err(ProduceError::LoadingProducers);
         }
         if let Some(error) = partition.rejections.error_for(&batch.header, now.monotonic)

@@ -369,9 +369,10 @@ fn a_replica_that_has_lost_its_snapshots_learns_the_producers_again() {
             disk.files().into_iter().filter(is_lost).for_each(|path| disk.lose_file(&path));
             it.cluster.restart(damaged);
             sleep(5 * SECOND).await;
-            it.move_to(&[damaged.0]).await;
+            assert!(!it.cluster.in_sync(TOPIC, 0).contains(&damaged));
             it.cluster.bucket().set_faults(BucketFaults::default());
             sleep(2 * SECOND).await;
+            it.move_to(&[damaged.0]).await;
             assert_eq!(it.send_same_batch().await, (0, 0), "without the files *{lost}");
         });
     }

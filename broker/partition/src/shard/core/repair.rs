@@ -11,13 +11,20 @@
 use std::collections::BTreeSet;
 
 use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
-use varve_storage::{Corruption, Disk};
+use varve_storage::{Corruption, Disk, Log};
 
 use super::cleaning::accepts_copies;
 use super::position::fetch_position;
+use super::tiering::lacks_producers;
 use super::{ShardCore, first_unstable};
 use crate::shard::command::Effect;
+use crate::shard::partition::Partition;
 use crate::shard::replica::{Fetched, ProposedIsr};
+
+/// Whether the replica could not serve all requests as a leader. It then does not join the ISR.
+pub(super) fn is_damaged<D: Disk>(partition: &Partition, log: &Log<D>) -> bool {
+    log.has_unreadable_range() || lacks_producers(log, partition.remote())
+}
 
 impl<D: Disk, A> ShardCore<D, A> {
     /// Processes corruption that a reader found.
@@ -127,7 +134,7 @@ impl<D: Disk, A> ShardCore<D, A> {
     /// Asks the controller to remove a damaged replica from the ISR. The last one asks only if
     /// the range may block its followers. If it reported the range and was still elected, it waits
     /// until a follower has reached the range. Otherwise it would be elected again.
-    fn leave_isr(&mut self, tp: &TopicIdPartition, now: Now) {
+    pub(super) fn leave_isr(&mut self, tp: &TopicIdPartition, now: Now) {
         let broker = self.settings.broker;
         let (Some(partition), Some(log)) = (self.partitions.get_mut(tp), self.logs.log(tp)) else {
             return;
@@ -139,7 +146,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             leader.followers().any(|(_, it)| reported_end != Some(offset) || it.log_end() >= offset)
         });
         let may_leave = view.isr.len() > 1 || is_blocking;
-        if !log.has_unreadable_range() || !view.isr.contains(&broker) || !may_leave {
+        if !is_damaged(partition, log) || !view.isr.contains(&broker) || !may_leave {
             return;
         }
         if let Some(leader) = partition.leader_mut()

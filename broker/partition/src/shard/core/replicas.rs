@@ -14,6 +14,7 @@ use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, SetAsideReason, 
 
 use super::ShardCore;
 use super::position::fetch_position;
+use super::repair::is_damaged;
 use super::tiering::{has_uploaded_records, is_uploaded, needs_download};
 use super::truncation::truncate;
 use crate::shard::command::{Effect, FollowerLag, Outcome, ProduceError};
@@ -422,14 +423,14 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
     }
 
-    /// Reports to the leader what this follower has made durable. A follower with an unreadable
-    /// range reports only while it is in the ISR, so that it does not rejoin. A follower that has
+    /// Reports to the leader what this follower has made durable. A damaged follower
+    /// reports only while it is in the ISR, so that it does not rejoin. A follower that has
     /// reached the start of the leader's epoch first stores that epoch as confirmed.
     pub(super) fn report_progress(&mut self, tp: &TopicIdPartition) {
         let Some(partition) = self.partitions.get(tp) else { return };
         let Some(follower) = partition.follower() else { return };
         if !partition.is_in_sync(self.settings.broker)
-            && self.logs.log(tp).is_some_and(Log::has_unreadable_range)
+            && self.logs.log(tp).is_some_and(|log| is_damaged(partition, log))
         {
             return;
         }

@@ -39,15 +39,15 @@ impl Scene {
         sleep(20 * SECOND).await;
     }
 
-    /// Uploads the batches of more producers than a checkpoint contains, in epoch 1. Then the only replica stops, and
-    /// loses its snapshots.
-    async fn lose_producers(&self) {
-        self.move_to(&[4]).await;
+    /// Uploads the batches of more producers than a checkpoint contains, in epoch 1. Then the replicas stop, and
+    /// broker 4 loses its snapshots.
+    async fn lose_producers(&self, replicas: &[i32]) {
+        self.move_to(replicas).await;
         for producer in 0..20 {
             assert_eq!(self.send_as(producer, 1).await, (0, producer));
         }
         sleep(20 * SECOND).await;
-        self.cluster.crash(BrokerId(4));
+        replicas.iter().for_each(|id| self.cluster.crash(BrokerId(*id)));
         for path in self.files(".snapshot") {
             self.cluster.disk(BrokerId(4)).lose_file(&path);
         }
@@ -125,24 +125,48 @@ fn a_new_replica_learns_the_producers_from_a_leader_without_snapshots() {
 fn a_leader_without_snapshots_waits_for_the_uploaded_producers() {
     for replica in [4, 1] {
         check(&[ONE_REPLICA], async |it| {
-            it.lose_producers().await;
+            it.lose_producers(&[4]).await;
             it.cluster.bucket().set_faults(DOWN);
             it.cluster.restart(BrokerId(4));
             sleep(3 * SECOND).await;
-            it.move_to(&[replica]).await;
+            it.admin.alter_reassignments(&[(at(), Some(vec![replica]))]).await.unwrap();
+            sleep(3 * SECOND).await;
             assert_eq!(it.send_as(3, 1).await.0, ErrorCode::KafkaStorageError.code());
             it.cluster.bucket().set_faults(BucketFaults::default());
-            sleep(2 * SECOND).await;
+            sleep(5 * SECOND).await;
+            assert_eq!(it.leader(), BrokerId(replica));
             assert_eq!(it.send_as(3, 1).await, (0, 3));
             assert_eq!(it.send_as(4, 0).await.0, ErrorCode::InvalidProducerEpoch.code());
         });
     }
 }
 
+/// Regression: producers waited for the bucket, although an in-sync replica knew them.
+#[test]
+fn a_leader_without_snapshots_hands_over_to_an_intact_replica() {
+    check(&[ONE_REPLICA], async |it| {
+        it.move_to(&[4]).await;
+        it.lose_producers(&[4, 1]).await;
+        it.cluster.bucket().set_faults(DOWN);
+        for id in [1, 4] {
+            it.cluster.restart(BrokerId(id));
+        }
+        sleep(10 * SECOND).await;
+        assert_eq!(it.leader(), BrokerId(4));
+        assert_eq!(it.send_as(3, 1).await.0, ErrorCode::KafkaStorageError.code());
+        sleep(SECOND).await;
+        assert_eq!(it.leader(), BrokerId(1));
+        assert_eq!(it.send_as(3, 1).await, (0, 3));
+        // Its log is empty, so it gets the producers from the leader, like a new replica.
+        it.move_to(&[4]).await;
+        assert_eq!(it.send_as(3, 1).await, (0, 3));
+    });
+}
+
 #[test]
 fn a_leader_without_snapshots_and_manifest_continues_only_if_the_topic_allows_it() {
     check(&[ONE_REPLICA], async |it| {
-        it.lose_producers().await;
+        it.lose_producers(&[4]).await;
         it.objects(".manifest").iter().for_each(|path| _ = it.cluster.bucket().tamper(path, None));
         it.cluster.restart(BrokerId(4));
         sleep(15 * SECOND).await;
