@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pending_deletion::PendingDeletion;
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{
     Acks, BrokerId, LeaderEpoch, MonotonicMs, Now, Offset, TopicIdPartition,
@@ -472,7 +473,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let (leader_epoch, remote) = (leader.epoch(), partition.remote());
         if remote.has_records()
             && batch.header.has_producer()
-            && self.logs.log(&tp).is_some_and(|log| tiering::lacks_producers(log, remote))
+            && self.logs.log(&tp).is_some_and(|log| lacks_producers(log, remote))
         {
             // Another replica may know them, and the bucket may be unavailable.
             self.leave_isr(&tp, now);
@@ -626,6 +627,12 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.advance(&tp);
         Ok(())
     }
+}
+
+/// Whether the log could take the retry of an uploaded batch for a new one.
+fn lacks_producers<D: Disk>(log: &Log<D>, remote: &RemoteLog) -> bool {
+    remote.completes_producers(log.producers_start(), log.log_start())
+        && !sabotage::is_on(Sabotage::StartWithoutProducers)
 }
 
 /// The limit for the last stable offset. An unreadable range may hide an open transaction, so the

@@ -15,8 +15,7 @@ use varve_storage::{Corruption, Disk, Log};
 
 use super::cleaning::accepts_copies;
 use super::position::fetch_position;
-use super::tiering::lacks_producers;
-use super::{ShardCore, first_unstable};
+use super::{ShardCore, first_unstable, lacks_producers};
 use crate::shard::command::Effect;
 use crate::shard::partition::Partition;
 use crate::shard::replica::{Fetched, ProposedIsr};

@@ -7,7 +7,7 @@ use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_storage::{Disk, Log, LogConfig, SetAsideReason, TruncateError, UploadedProducers};
 
-use super::ShardCore;
+use super::{ShardCore, lacks_producers};
 use crate::shard::command::Effect;
 use crate::shard::partition::Partition;
 use crate::shard::replica::{PartitionRole, ReplicaAppendError, UploadedBatches};
@@ -159,12 +159,6 @@ impl<D: Disk, A> ShardCore<D, A> {
             let _ = self.set_role(role, now);
         }
     }
-}
-
-/// Whether the log could take the retry of an uploaded batch for a new one.
-pub(super) fn lacks_producers<D: Disk>(log: &Log<D>, remote: &RemoteLog) -> bool {
-    remote.completes_producers(log.producers_start(), log.log_start())
-        && !sabotage::is_on(Sabotage::StartWithoutProducers)
 }
 
 /// Whether a log that continues the uploaded records needs more than their end.
