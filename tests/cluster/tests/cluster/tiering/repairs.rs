@@ -167,7 +167,7 @@ fn a_leader_without_snapshots_hands_over_to_an_intact_replica() {
 fn a_leader_without_snapshots_and_manifest_continues_only_if_the_topic_allows_it() {
     check(&[ONE_REPLICA], async |it| {
         it.lose_producers(&[4]).await;
-        it.objects(".manifest").iter().for_each(|path| _ = it.cluster.bucket().tamper(path, None));
+        it.objects(".manifest").iter().for_each(|path| it.cluster.bucket().tamper(path, None));
         it.cluster.restart(BrokerId(4));
         sleep(15 * SECOND).await;
         assert_eq!(it.send_as(20, 0).await.0, ErrorCode::KafkaStorageError.code());
