@@ -1,5 +1,5 @@
-//! Loads the producers of uploaded records for the replicas that have lost them, together with their snapshots.
-//! Followers load them too, so that a later failover does not need the bucket.
+//! Loads the producer state from the bucket for replicas that have lost their snapshots.
+//! Followers load it too, so that a later failover does not need the bucket.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +70,7 @@ async fn load(
                     "{name}: {error}; check the endpoint or the mount of the bucket first; then put the object back, or set {UNCLEAN_ELECTION}=true for this topic to continue and risk duplicates"
                 ));
             }
-            tracing::error!(partition = %at.name, %error, "skipped damaged manifest, retries of its batches can be duplicates");
+            tracing::error!(partition = %at.name, %error, "lost producer state because of a damaged manifest, retries can create duplicates");
             UploadedProducers::default()
         }
         Err(error) => return Err(format!("{name}: {error}")),

@@ -54,7 +54,7 @@ impl<D: Disk, A> ShardCore<D, A> {
     ) {
         if let Some(log) = self.logs.log_mut(tp).filter(|log| lacks_producers(log, remote)) {
             log.complete_producers(producers);
-            tracing::info!(partition = %tp, "loaded the producers of uploaded records");
+            tracing::info!(partition = %tp, "loaded producer state from the bucket");
         }
     }
 
