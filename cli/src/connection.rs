@@ -255,12 +255,12 @@ fn client_config(given: Profile, stored: Profile) -> Result<ClientConfig, CliErr
         .unwrap_or_else(|| vec![DEFAULT_BROKER.to_owned()]);
     config.tls.ca_file = given.ca.clone().or(config.tls.ca_file).or(stored.ca.clone());
     if login.tls_cert.is_some() {
-        (config.tls.certificate_file, config.tls.key_file) =
-            (login.tls_cert.clone(), login.tls_key.clone());
+        config.tls.certificate_file = login.tls_cert.clone();
+        config.tls.key_file = login.tls_key.clone();
     }
     if login.user.is_some() {
-        (config.sasl.username, config.sasl.password) =
-            (login.user.clone(), login.password.as_ref().map(Secret::new));
+        config.sasl.username = login.user.clone();
+        config.sasl.password = login.password.as_ref().map(Secret::new);
     } else if let Some(path) = &login.token_file {
         config.sasl.token_url = Some(format!("file:{}", path.display()));
     }

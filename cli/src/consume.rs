@@ -180,9 +180,10 @@ async fn read_shared(
     printer: &Printer,
     count_max: Option<u64>,
 ) -> Result<(), CliError> {
-    let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let (mut printed, count_max) = (0, count_max.unwrap_or(u64::MAX));
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut printed = 0;
+    let count_max = count_max.unwrap_or(u64::MAX);
     while printed < count_max {
         let first = tokio::select! {
             biased;

@@ -88,7 +88,8 @@ impl Write for LogOutput {
 
 /// The IDs of unknown topics stay. Paths have the IDs in another form, so they stay too.
 fn with_names(line: &str, image: &MetadataImage) -> String {
-    let (mut named, mut copied) = (String::with_capacity(line.len()), 0);
+    let mut named = String::with_capacity(line.len());
+    let mut copied = 0;
     for (dash, _) in line.match_indices('-') {
         let has_number = line[dash + 1..].starts_with(|it: char| it.is_ascii_digit());
         let Some(start) = dash.checked_sub(ID_LENGTH).filter(|it| has_number && *it >= copied)
@@ -126,7 +127,8 @@ mod tests {
     #[test]
     fn partitions_of_known_topics_get_their_names() {
         // The text of this ID has dashes and digits of its own.
-        let (known, unknown) = (TopicId::parse("-1-2AAAAAAAAAAAAAAA-3A").unwrap(), TopicId(7));
+        let known = TopicId::parse("-1-2AAAAAAAAAAAAAAA-3A").unwrap();
+        let unknown = TopicId(7);
         let mut image = MetadataImage::default();
         let topic = TopicRecord { id: known, name: "orders".to_owned(), is_internal: false };
         image.apply_all(&[topic.into()]).unwrap();

@@ -131,10 +131,12 @@ pub(crate) async fn print_status(admin: &Admin, output: &OutputArgs) -> Result<(
     let mut status = Status::measure(admin).await?;
     let mut left_ms = None;
     if !status.running.is_empty() {
-        let (began, before) = (clock::now(), status.bytes_left());
+        let began = clock::now();
+        let before = status.bytes_left();
         tokio::time::sleep(CHECK_INTERVAL).await;
         status = Status::measure(admin).await?;
-        let (left, passed) = (status.bytes_left(), clock::now() - began);
+        let left = status.bytes_left();
+        let passed = clock::now() - began;
         left_ms = (left < before)
             .then(|| (passed.as_secs_f64() * 1e3 * left as f64 / (before - left) as f64) as i64);
     }
@@ -151,7 +153,8 @@ pub(crate) async fn print_status(admin: &Admin, output: &OutputArgs) -> Result<(
             (*left).into(),
         ]);
     }
-    let (planned, obstacles) = (status.plan.moves.len(), &status.plan.obstacles);
+    let planned = status.plan.moves.len();
+    let obstacles = &status.plan.obstacles;
     if output.is_json() {
         return print_json(&json!({
             "running": table.json(),
@@ -189,7 +192,8 @@ pub(crate) async fn follow(
     is_wanted: impl Fn(&TopicPartition, &[i32]) -> bool,
     is_done: impl AsyncFn(usize, usize) -> Result<bool, CliError>,
 ) -> Result<(), CliError> {
-    let (progress, mut printed) = (Progress::of_bytes("moving"), Vec::new());
+    let progress = Progress::of_bytes("moving");
+    let mut printed = Vec::new();
     loop {
         let mut status = Status::measure(admin).await?;
         status.retain(&is_wanted);

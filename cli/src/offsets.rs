@@ -61,7 +61,8 @@ fn time_range(text: &str) -> Result<OffsetRange, String> {
         return Ok(OffsetRange { from: time(text), to: None });
     }
     for (at, _) in text.match_indices(':') {
-        let (from, to) = (&text[..at], text[at + 1..].trim_start_matches('@'));
+        let from = &text[..at];
+        let to = text[at + 1..].trim_start_matches('@');
         if from.is_empty() || is_timestamp(from) {
             let from = if from.is_empty() { Position::Start } else { time(from) };
             if to == "end" {

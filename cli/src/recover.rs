@@ -234,7 +234,8 @@ fn check_owner(directory: &Path) -> Result<(), CliError> {
 }
 
 fn apply(sources: &Sources, plan_id: Option<&str>, is_confirmed: bool) -> Result<(), CliError> {
-    let (paths, survivors) = (&sources.paths, read_all(sources)?);
+    let paths = &sources.paths;
+    let survivors = read_all(sources)?;
     let brokers: Vec<_> = survivors.iter().map(|survivor| survivor.broker).collect();
     let local: Vec<_> = paths.iter().zip(&survivors).filter(|(path, _)| path.is_dir()).collect();
     if local.is_empty() {

@@ -108,7 +108,8 @@ fn check(arguments: &CheckArgs) -> Result<(), CliError> {
 pub(crate) fn with_check_progress<T>(
     check: impl FnOnce(&mut dyn FnMut(data_dir::CheckProgress)) -> T,
 ) -> T {
-    let (mut progress, mut done) = (None, 0);
+    let mut progress = None;
+    let mut done = 0;
     let outcome = check(&mut |at| {
         let bar =
             progress.get_or_insert_with(|| Progress::new("segments checked", Some(at.segments)));

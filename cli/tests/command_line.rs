@@ -475,7 +475,8 @@ fn logs_that_restored_metadata_does_not_know_are_set_aside() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let start = || Dev::start(&["--persist", folder.path().to_str().expect("UTF-8")]);
     let data = folder.path().join("broker-1");
-    let (metadata, backup) = (data.join("metadata"), folder.path().join("backup"));
+    let metadata = data.join("metadata");
+    let backup = folder.path().join("backup");
     let data = data.to_str().expect("UTF-8");
     start().says(&["produce", "old", "-o", ""], "kept\n");
     std::fs::create_dir(&backup).expect("a new folder");

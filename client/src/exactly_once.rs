@@ -270,7 +270,8 @@ impl TimeLimit {
     /// Names this limit in the error of a transaction whose handler has exceeded it. Brokers report
     /// only the consequences, such as an old producer epoch.
     fn explain(self, error: ExactlyOnceError, call: &HandlerCall) -> ExactlyOnceError {
-        let (TimeLimit { setting, limit }, &HandlerCall { records, took, .. }) = (self, call);
+        let TimeLimit { setting, limit } = self;
+        let &HandlerCall { records, took, .. } = call;
         match error {
             ExactlyOnceError::Transaction(source) if took > limit => {
                 let source = Box::new(source);
@@ -410,7 +411,8 @@ async fn process(
     let mut transaction = producer.begin().await?;
     let called_at = clock::now();
     let handled = if records.is_empty() { Ok(()) } else { handler(records, &transaction).await };
-    (call.took, call.has_succeeded) = (clock::now() - called_at, handled.is_ok());
+    call.took = clock::now() - called_at;
+    call.has_succeeded = handled.is_ok();
     match handled {
         Ok(()) => {
             if let Err(error) = transaction.commit_offsets(consumer).await {

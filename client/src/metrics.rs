@@ -161,10 +161,12 @@ mod tests {
         let values = Values::default();
         let labels = labels!("client_id" => "shop");
         let stats = |records, bytes| {
-            let (records_enqueued, buffer_bytes) = (records, bytes);
+            let records_enqueued = records;
+            let buffer_bytes = bytes;
             producer_metrics(ProducerStats { records_enqueued, buffer_bytes, ..Default::default() })
         };
-        let (mut first, mut second) = ([0; 12], [0; 12]);
+        let mut first = [0; 12];
+        let mut second = [0; 12];
         ::metrics::with_local_recorder(&values, || {
             export(stats(3, 100), &labels, &mut first);
             export(stats(4, 50), &labels, &mut second);

@@ -188,7 +188,8 @@ impl Acl {
     /// Allows one operation on one resource, from all hosts.
     #[must_use]
     pub fn allow(principal: &str, operation: Operation, resource: Resource<'_>) -> Self {
-        let (name, principal) = (resource.name.to_owned(), principal.to_owned());
+        let name = resource.name.to_owned();
+        let principal = principal.to_owned();
         Self { resource_type: resource.kind, name, principal, operation, ..Self::default() }
     }
 

@@ -286,7 +286,8 @@ mod tests {
 
         #[test]
         fn uniform_is_balanced_and_then_moves_nothing(mut group in any_group()) {
-            let (shares, subscribers) = (group.uniform(), group.subscribers());
+            let shares = group.uniform();
+            let subscribers = group.subscribers();
             for share in &shares {
                 let mut others = share.iter().flat_map(|it| &subscribers[it.topic]);
                 prop_assert!(others.all(|other| shares[*other].len() + 1 >= share.len()));
@@ -328,7 +329,8 @@ mod tests {
     fn uniform_prefers_the_rack_of_a_replica() {
         let mut group = group(&[0], 2);
         group.topics[0] = vec![1, 1, 2, 4, 2, 4];
-        (group.members[0].rack, group.members[1].rack) = (2, 1);
+        group.members[0].rack = 2;
+        group.members[1].rack = 1;
         let shares = group.uniform();
         let racks = |group: &Group, share: &[Partition]| -> Vec<_> {
             share.iter().map(|it| group.topics[0][it.index]).collect()

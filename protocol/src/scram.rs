@@ -230,8 +230,8 @@ impl ServerExchange {
         }
         let Credential { mechanism, stored_key, server_key, .. } = &self.credential;
         let all = format!("{},{},{signed}", self.client.bare, self.first);
-        let (proof, signature) =
-            (decode(proof)?, mechanism.sign(stored_key.expose(), all.as_bytes()));
+        let proof = decode(proof)?;
+        let signature = mechanism.sign(stored_key.expose(), all.as_bytes());
         let found = digest::digest(mechanism.digest(), &xor(&proof, signature.as_ref()));
         let is_equal: bool = found.as_ref().ct_eq(stored_key.expose()).into();
         if !is_equal || proof.len() != signature.as_ref().len() {
@@ -270,7 +270,8 @@ impl ClientExchange {
         challenge: &[u8],
         password: &Secret,
     ) -> Result<(Vec<u8>, ServerSignature), ScramError> {
-        let (first, mechanism) = (as_text(challenge)?, self.mechanism);
+        let first = as_text(challenge)?;
+        let mechanism = self.mechanism;
         let [nonce, salt, iterations] = attributes(first, ["r=", "s=", "i="])?;
         if !nonce.starts_with(&self.nonce) {
             return Err(ScramError::Malformed("the nonce has changed"));

@@ -145,7 +145,8 @@ fn best<'a>(
     reports: impl Iterator<Item = (BrokerId, &'a LogReport)>,
 ) -> Option<(BrokerId, &'a LogReport)> {
     reports.reduce(|best, next| {
-        let (best_end, next_end) = (best.1.end, next.1.end);
+        let best_end = best.1.end;
+        let next_end = next.1.end;
         let is_better = next_end.is_after(best_end)
             || (!best_end.is_after(next_end) && next.1.state < best.1.state);
         if is_better { next } else { best }

@@ -188,7 +188,8 @@ impl FollowerReplica {
                 Ok(FollowerStep::ResetTo(begins))
             }
             LeaderResponse::Records { high_watermark, log_start, epoch_start } => {
-                (self.is_reconciled, self.epoch_start) = (true, epoch_start);
+                self.is_reconciled = true;
+                self.epoch_start = epoch_start;
                 // Everything below the leader's log start was committed.
                 let committed = high_watermark.max(log_start);
                 self.leader_high_watermark = self.leader_high_watermark.max(committed);

@@ -259,7 +259,8 @@ impl Model {
     fn fetch(&mut self, at: usize) {
         let node = &self.nodes[at];
         let Role::Follower(follower) = node.replica.role() else { return };
-        let (leader, epoch) = (follower.leader().0 as usize, follower.epoch());
+        let leader = follower.leader().0 as usize;
+        let epoch = follower.epoch();
         if !node.is_alive || !self.nodes[leader].is_alive {
             return;
         }
@@ -267,7 +268,8 @@ impl Model {
         if leading.epoch() != epoch {
             return;
         }
-        let (from, last) = (node.end(), node.last_epoch());
+        let from = node.end();
+        let last = node.last_epoch();
         let source = &self.nodes[leader];
         let diverging = (last >= 0)
             .then(|| source.end_of(LeaderEpoch(last)))

@@ -138,7 +138,8 @@ mod tests {
                 prop_assert_eq!(in_racks, factor.min(rack_count));
                 *leads.get_mut(&replicas[0]).unwrap() += 1;
             }
-            let (least, most) = (leads.values().min().unwrap(), leads.values().max().unwrap());
+            let least = leads.values().min().unwrap();
+            let most = leads.values().max().unwrap();
             prop_assert!(most - least <= 1);
         }
     }

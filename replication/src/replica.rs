@@ -125,13 +125,15 @@ impl Replica {
     /// Applies new partition metadata. If it names this broker as the leader but not as in sync, it
     /// is invalid, and the partition has no leader here.
     pub fn on_assignment(&mut self, assignment: Assignment, now: MonotonicMs) -> RoleChange {
-        let (epoch, partition_epoch) = (assignment.leader_epoch, assignment.partition_epoch);
+        let epoch = assignment.leader_epoch;
+        let partition_epoch = assignment.partition_epoch;
         if partition_epoch < self.partition_epoch || epoch < self.leader_epoch {
             return RoleChange::Stale;
         }
         let broker = self.settings.broker;
         let is_same_epoch = epoch == self.leader_epoch;
-        (self.leader_epoch, self.partition_epoch) = (epoch, partition_epoch);
+        self.leader_epoch = epoch;
+        self.partition_epoch = partition_epoch;
         let may_lead =
             assignment.isr.contains(&broker) && assignment.replicas.contains_key(&broker);
         match (assignment.leader, &mut self.role) {

@@ -182,7 +182,8 @@ impl<D: Disk> CompactionJob<D> {
     /// Runs the next part of the round.
     pub(crate) fn run(mut self, pacing: &mut Pacing<'_>) -> CompactedLog<D> {
         let mut rewritten = VecDeque::new();
-        let (tp, generation) = (self.tp, self.generation);
+        let tp = self.tp;
+        let generation = self.generation;
         let (rest, failure) = match self.work(&mut rewritten, pacing) {
             Ok(true) => (None, None),
             Ok(false) => (Some(Box::new(self)), None),
@@ -231,7 +232,8 @@ impl<D: Disk> CompactionJob<D> {
         let segment = &self.segments[number];
         let from = segment.dirty_from.unwrap_or(segment.base_offset);
         let aborted = AbortedBatches::load(&self.reader, segment)?;
-        let (keys, rules) = (&mut self.keys, &mut self.rules);
+        let keys = &mut self.keys;
+        let rules = &mut self.rules;
         each_batch(&self.context, segment, pacing, |file, scanned| {
             let header = &scanned.header;
             let attributes = header.attributes;

@@ -31,7 +31,8 @@ pub fn write_label(disk: &impl Disk, tp: &TopicIdPartition, label: &[u8]) -> io:
     if disk.space_guard().refuses(AppendOrigin::Leader) {
         return Err(io::ErrorKind::StorageFull.into());
     }
-    let (path, scratch) = (path_of(tp), format!("{}.new", path_of(tp)));
+    let path = path_of(tp);
+    let scratch = format!("{}.new", path_of(tp));
     let file = disk.try_open(&scratch, OpenMode::Replace)?;
     file.write_at(0, &[&seal_envelope(MAGIC, VERSION, label)])?;
     disk.rename(&scratch, &path)

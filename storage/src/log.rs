@@ -341,7 +341,8 @@ impl<D: Disk> Log<D> {
         if self.must_roll(&header, 0, &config, now) {
             self.roll(now.0)?;
         }
-        let (records, latest) = (batch.bytes.slice(HEADER_BYTES..), self.latest_epoch());
+        let records = batch.bytes.slice(HEADER_BYTES..);
+        let latest = self.latest_epoch();
         self.active.write(
             &self.files,
             [&header].into_iter(),
@@ -373,7 +374,8 @@ impl<D: Disk> Log<D> {
             return Err(AppendBatchesError::SpaceLow);
         }
         let headers = check_fetched(records, &self.shared)?;
-        let (mut rest, mut unwritten) = (headers.as_slice(), records.clone());
+        let mut rest = headers.as_slice();
+        let mut unwritten = records.clone();
         while let Some(first) = rest.first() {
             if self.must_roll(first, 0, &config, now) {
                 self.roll(now.0)?;
@@ -473,7 +475,8 @@ impl<D: Disk> Log<D> {
         let created = self.files.create_rolled(base_offset, now_ms);
         let (file, allocated) =
             created.map_err(|error| self.files.write_error("new segment", &error))?;
-        let (segment, seal) = (Arc::clone(self.active.segment()), self.active.seal());
+        let segment = Arc::clone(self.active.segment());
+        let seal = self.active.seal();
         segment.seal();
         segment.set_first_append_ms(seal.first_append_ms);
         // Before there is a next segment: readers use it to decide whether they need that one too.
@@ -533,7 +536,8 @@ impl<D: Disk> Log<D> {
     pub(crate) fn record(&self) -> LogRecord {
         let epochs = self.shared.epochs();
         let (saved, unsaved) = epochs.starts().split_at(self.saved_epoch_count(&epochs));
-        let (seal, log_end) = (self.active.seal(), self.log_end().0);
+        let seal = self.active.seal();
+        let log_end = self.log_end().0;
         LogRecord {
             tp: self.partition(),
             generation: self.generation(),
@@ -640,7 +644,8 @@ impl<D: Disk> Log<D> {
     pub fn advance_log_start(&mut self, offset: Offset) -> Result<Offset, TruncateError> {
         // After a failed write, the current start may exist only in memory.
         self.files.disk().latch().check()?;
-        let (log_start, log_end) = (self.log_start(), self.log_end());
+        let log_start = self.log_start();
+        let log_end = self.log_end();
         if offset > log_end {
             return Err(TruncateError::OutOfRange { offset, log_start, log_end });
         }
@@ -760,7 +765,8 @@ impl<D: Disk> Log<D> {
         now: TimestampMs,
     ) -> Result<Offset, TruncateError> {
         self.files.disk().latch().check()?;
-        let (log_start, log_end) = (self.log_start(), self.log_end());
+        let log_start = self.log_start();
+        let log_end = self.log_end();
         let is_past = offset >= log_end;
         let latest = self.latest_epoch();
         if is_past && latest.is_none_or(|latest| latest.start_offset < log_end) {
@@ -803,7 +809,9 @@ impl<D: Disk> Log<D> {
     }
 
     fn cut(&mut self, cut: &Truncation, now: TimestampMs) -> Result<(), WriteError> {
-        let (tp, end_offset, segments) = (self.partition(), cut.end_offset(), self.segments());
+        let tp = self.partition();
+        let end_offset = cut.end_offset();
+        let segments = self.segments();
         let producers = cut.read_producers(&self.files, &self.shared, now);
         let producers = producers.map_err(|error| self.files.failed("read", &error))?;
         let generation = self.files.context().take_generation();
@@ -847,7 +855,8 @@ impl<D: Disk> Log<D> {
     /// [`TruncateError::DiskFull`], [`TruncateError::DirectoryFailed`].
     pub fn reset_to(&mut self, offset: Offset, now: TimestampMs) -> Result<(), TruncateError> {
         self.files.disk().latch().check()?;
-        let (context, segments) = (self.files.context(), self.segments());
+        let context = self.files.context();
+        let segments = self.segments();
         let header =
             context.first_header(self.partition(), offset.0, context.take_generation(), now.0);
         let file = self.files.reset(&header, &segments)?;
@@ -888,7 +897,8 @@ impl<D: Disk> Log<D> {
         state: &[u8],
         now: TimestampMs,
     ) -> Result<(), TruncateError> {
-        let (tp, offset) = (self.partition(), self.log_end());
+        let tp = self.partition();
+        let offset = self.log_end();
         let decoded = ProducerStates::decode_snapshot(state, Some(tp), offset.0);
         let Ok((producers, _)) = decoded else { return Ok(()) };
         let knows_less = self.producers.start() > producers.start()
@@ -920,7 +930,8 @@ impl<D: Disk> Log<D> {
         let tp = self.partition();
         // Leaves one segment, and no snapshot that a start could prefer.
         self.reset_to(offset, now)?;
-        let (context, segments) = (self.files.context(), self.segments());
+        let context = self.files.context();
+        let segments = self.segments();
         let header = context.first_header(tp, offset.0, context.take_generation(), now.0);
         let snapshot = producers.snapshot(&tp, offset.0, header.generation);
         let file = self.files.truncate(&header, snapshot.as_deref(), &segments)?;
@@ -995,7 +1006,8 @@ impl<D: Disk> Log<D> {
         if self.first_unreadable(offset) == Some(offset) {
             return None;
         }
-        let (reader, end) = (self.reader(), self.log_end());
+        let reader = self.reader();
+        let end = self.log_end();
         // A read that returns batches ends before the corruption.
         let read = reader.read(offset, CONFIRM_BYTES, end, true);
         let read = read.and_then(|read| reader.read(read.next_offset, 1, end, true)).err();
@@ -1041,7 +1053,8 @@ impl<D: Disk> Log<D> {
 
     /// The next piece of a repair. One runs at a time.
     pub(crate) fn take_repair_job(&mut self) -> Option<RepairJob<D>> {
-        let (reader, base) = (self.reader(), self.checkpointed_base());
+        let reader = self.reader();
+        let base = self.checkpointed_base();
         self.damage.take_job(&self.files, reader, base, self.config.as_ref()?)
     }
 
@@ -1051,13 +1064,15 @@ impl<D: Disk> Log<D> {
         job: RepairJob<D>,
         now: TimestampMs,
     ) -> io::Result<Option<InstalledSegment<D>>> {
-        let (damaged, segments) = (Arc::clone(job.segment()), self.segments());
+        let damaged = Arc::clone(job.segment());
+        let segments = self.segments();
         let number = segments.iter().position(|segment| Arc::ptr_eq(segment, &damaged));
         let is_current = number.is_some() && job.generation() == self.generation();
         let rewrite = self.damage.finish_job(job, is_current);
         let (Some(number), Some(rewrite)) = (number, rewrite) else { return Ok(None) };
         let mut rewritten = rewrite.rewritten(&damaged);
-        let (base_offset, end) = (rewritten.start.base_offset, rewritten.start.next_offset);
+        let base_offset = rewritten.start.base_offset;
+        let end = rewritten.start.next_offset;
         if end < damaged.next_offset() {
             // The missing records need more than one file.
             let halves = damaged.split_missing(end);

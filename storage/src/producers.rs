@@ -306,7 +306,8 @@ impl ProducerStates {
         {
             return Err(TransactionError::CoordinatorFenced { current, found });
         }
-        let (current, found) = (entry.epoch, header.producer_epoch.0);
+        let current = entry.epoch;
+        let found = header.producer_epoch.0;
         if is_in_new_epoch && entry.open_transaction >= 0 && found <= current {
             return Err(TransactionError::OldMarker { current, found });
         }
@@ -316,7 +317,8 @@ impl ProducerStates {
     /// Whether a stored batch only continues what its producer was doing. A corrupt header of such a
     /// batch cannot begin or end a transaction.
     pub(crate) fn is_expected(&self, header: &BatchHeader) -> bool {
-        let (attributes, entry) = (header.attributes, self.producers.get(&header.producer_id.0));
+        let attributes = header.attributes;
+        let entry = self.producers.get(&header.producer_id.0);
         let is_same_kind = |entry: &ProducerEntry| match attributes.is_transactional() {
             true => entry.open_transaction >= 0,
             false => entry.open_transaction < 0 && entry.last_marker.is_none(),
@@ -335,7 +337,8 @@ impl ProducerStates {
             return;
         }
         self.complete_end = self.complete_end.min(-gap.end);
-        let (gap_start, gap_end) = (gap.start, gap.end);
+        let gap_start = gap.start;
+        let gap_end = gap.end;
         let first_offset = first_open.map_or(gap_start, |first| first.min(gap_start));
         let new = UnknownTransactions { first_offset, gap_start, gap_end, end_offset: gap_end };
         let known = self.unknown.unwrap_or(new);

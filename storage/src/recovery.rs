@@ -154,7 +154,8 @@ fn find_doubt(
         report.damage.push(format!("{}: {}", fault.path, fault.what));
     }
     let Some(checkpoint) = &copies.newest else { return Some(Doubt::Damaged) };
-    let (epoch, epoch_min) = (checkpoint.lineage.broker_epoch, options.broker_epoch_min);
+    let epoch = checkpoint.lineage.broker_epoch;
+    let epoch_min = options.broker_epoch_min;
     if epoch < epoch_min {
         let [epoch, epoch_min] = [epoch, epoch_min].map(BrokerEpoch::to_wire);
         report.damage.push(format!(

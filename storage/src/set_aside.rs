@@ -94,7 +94,8 @@ impl<D: Disk> SetAside<D> {
         source: &str,
         now: TimestampMs,
     ) -> io::Result<Self> {
-        let (time, source) = (now.0.max(0), file_name(source));
+        let time = now.0.max(0);
+        let source = file_name(source);
         let dir = format!("{SET_ASIDE_DIR}/{time:013}.{reason}.{source}.{:08x}", disk.salt() >> 32);
         with_reserve(disk, || disk.create_dir(SET_ASIDE_DIR).and_then(|()| disk.create_dir(&dir)))?;
         let item = Self { disk: disk.clone(), dir, origins: Vec::new(), is_finished: false };
@@ -147,7 +148,8 @@ impl<D: Disk> SetAside<D> {
     pub fn copy_batches(&mut self, path: &str, range: Range<u64>) -> io::Result<()> {
         let from = self.disk.open(path, OpenMode::Read)?;
         let to = self.disk.open(&self.target(path), OpenMode::Replace)?;
-        let (first, len) = (u64::from(HEADER_PAGE_BYTES), from.len()?);
+        let first = u64::from(HEADER_PAGE_BYTES);
+        let len = from.len()?;
         to.allocate(first)?;
         copy_range(&from, 0..SECTOR_BYTES.min(len), &to, 0)?;
         let end = range.end.min(len);

@@ -373,7 +373,8 @@ impl<D: Disk> LogShard<D> {
     ) -> Result<Appended, AppendError> {
         self.clock.advance(now);
         let log = self.logs.get_mut(tp).ok_or(AppendError::UnknownPartition)?;
-        let (had_pending, was_due) = (log.unsynced().has_pending(), log.is_write_back_due());
+        let had_pending = log.unsynced().has_pending();
+        let was_due = log.is_write_back_due();
         let appended = log.append(NewBatch { batch, leader_epoch, origin, transaction }, now)?;
         if !was_due && log.is_write_back_due() {
             self.write_backs.add(*tp);
@@ -401,7 +402,8 @@ impl<D: Disk> LogShard<D> {
     ) -> Result<AppendedBatches, AppendBatchesError> {
         self.clock.advance(now);
         let log = self.logs.get_mut(tp).ok_or(AppendBatchesError::UnknownPartition)?;
-        let (had_pending, was_due) = (log.unsynced().has_pending(), log.is_write_back_due());
+        let had_pending = log.unsynced().has_pending();
+        let was_due = log.is_write_back_due();
         let appended = log.append_batches(records, now);
         if !was_due && log.is_write_back_due() {
             self.write_backs.add(*tp);

@@ -258,7 +258,8 @@ impl Loader {
     fn file(&mut self, file: &str, text: &str) {
         let (table, errors) = DeTable::parse_recoverable(text);
         if !errors.is_empty() && !file.ends_with(".toml") && Self::may_be_secret(text) {
-            let (message, location) = ("invalid TOML".to_owned(), Location::Named(file.to_owned()));
+            let message = "invalid TOML".to_owned();
+            let location = Location::Named(file.to_owned());
             return self.problems.push(Problem { code: "VV0101", message, location, help: None });
         }
         for error in errors {

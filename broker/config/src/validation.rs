@@ -47,7 +47,9 @@ impl BrokerConfig {
 
     /// Other machines may only reach a port without authentication if the operator allows it.
     fn check_authentication(&self, found: &mut InvalidValues) {
-        let (internal, security, http) = (&self.listeners.internal, &self.security, &self.http);
+        let internal = &self.listeners.internal;
+        let security = &self.security;
+        let http = &self.http;
         let is_internal_open = self.has_internal_listener() && internal.tls.ca.is_none();
         found.add_if(
             "listeners.internal.tls.ca",

@@ -28,7 +28,9 @@ impl Voter {
                     return Some(format!("has voter {} twice", voter.id));
                 }
                 if earlier.address == voter.address {
-                    let (one, other, address) = (earlier.id, voter.id, &voter.address);
+                    let one = earlier.id;
+                    let other = voter.id;
+                    let address = &voter.address;
                     return Some(format!(
                         "has the same address {address} for the voters {one} and {other}"
                     ));

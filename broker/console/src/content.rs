@@ -92,7 +92,9 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Indents valid JSON. It keeps the order of the keys and all digits, which a parser would not.
 fn json(text: &str) -> Markup {
-    let (mut rest, mut depth, mut parts) = (text.trim(), 0, Vec::new());
+    let mut rest = text.trim();
+    let mut depth = 0;
+    let mut parts = Vec::new();
     let new_line = |depth: usize| format!("\n{}", "  ".repeat(depth.min(INDENT_MAX)));
     while let Some(first) = rest.chars().next() {
         let length = match first {

@@ -47,7 +47,8 @@ pub(crate) async fn list(
     Query(listing): Query<Listing>,
 ) -> Result<Page, Page> {
     let totals = visit.totals(false).await?;
-    let (notices, mut groups) = (totals.notices(), totals.groups);
+    let notices = totals.notices();
+    let mut groups = totals.groups;
     groups.retain(|it| listing.accepts(&it.group));
     let rows = html! {
         @for group in listing.rows(&groups) {
@@ -140,7 +141,8 @@ fn partitions(lag: &GroupLag, group: &GroupDescription, listing: &Listing) -> Ma
         .members
         .iter()
         .flat_map(|it| it.assignment.iter().map(move |at| ((&*at.topic, at.partition), it)));
-    let (owners, all): (BTreeMap<_, _>, Vec<_>) = (assigned.collect(), lag.partitions().collect());
+    let owners: BTreeMap<_, _> = assigned.collect();
+    let all: Vec<_> = lag.partitions().collect();
     let rows = html! {
         @for (topic, it) in listing.rows(&all) {
             tr {

@@ -28,7 +28,8 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>) -> Page {
         return Page::new("Overview", body).section(Section::Overview);
     };
     let facts = Facts::of(&visit.admin, overview, visit.now_ms, RATE_WINDOW).await;
-    let (brokers, partitions) = (&facts.overview.brokers, &facts.overview.partitions);
+    let brokers = &facts.overview.brokers;
+    let partitions = &facts.overview.partitions;
     let topics = || facts.activity.values().flat_map(|activity| &activity.topics);
     let sum = |value: String| or_dash(facts.gaps.is_empty().then_some(value));
     let chart = |title, format, base| Chart { title, now_ms: visit.now_ms, format, base };
@@ -60,7 +61,8 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>) -> Page {
 }
 
 fn health(facts: &Facts) -> Markup {
-    let (health, causes) = (facts.overview.health(), why_slow(facts));
+    let health = facts.overview.health();
+    let causes = why_slow(facts);
     let (tone, title) = match (
         health.is_healthy(),
         causes.is_empty() && health.warnings.is_empty() && facts.gaps.is_empty(),
@@ -126,7 +128,8 @@ fn racks(facts: &Facts) -> Markup {
 }
 
 fn broker(facts: &Facts, broker: &BrokerOverview) -> Markup {
-    let (id, overview) = (broker.id, &facts.overview);
+    let id = broker.id;
+    let overview = &facts.overview;
     let activity = facts.activity.get(&id);
     let leads = overview.partitions.iter().filter(|it| it.leader == Some(id)).count();
     let holds = overview.partitions.iter().filter(|it| it.replicas.contains(&id)).count();

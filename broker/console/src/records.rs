@@ -78,7 +78,8 @@ impl Selection {
         visit: &Visit,
         topic: &TopicDescription,
     ) -> Result<(BTreeMap<i32, Range<i64>>, [usize; 2]), Page> {
-        let (only, cursor) = (number::<i32>(&self.partition, "The partition")?, self.cursor());
+        let only = number::<i32>(&self.partition, "The partition")?;
+        let cursor = self.cursor();
         let mut partitions = topic.partitions.clone();
         partitions.retain(|it| {
             only.is_none_or(|only| only == it.partition)
@@ -287,7 +288,8 @@ async fn find(
 
 pub(crate) async fn show(Extension(visit): Extension<Visit>, place: Place) -> Result<Page, Page> {
     let record = find(&visit, place).await?;
-    let (topic, path) = (&*record.topic, path_of(&record.topic, record.partition, record.offset));
+    let topic = &*record.topic;
+    let path = path_of(&record.topic, record.partition, record.offset);
     let headers = html! { @for it in record.headers.iter().take(HEADERS_SHOWN) { tr { td.data.key { (preview(Some(&it.key))) } td.data { (preview(it.value.as_ref())) } } } };
     let dialog = Dialog {
         button: "Send again",

@@ -107,7 +107,9 @@ impl Scan<'_> {
             found: VecDeque::new(),
         };
         let mut readers: Vec<_> = ranges.into_iter().map(reader).collect();
-        let (began, effort, mut rows) = (clock::now(), Effort::default(), Vec::new());
+        let began = clock::now();
+        let effort = Effort::default();
+        let mut rows = Vec::new();
         while rows.len() < ROWS_MAX {
             let may_read = effort.records.load(Ordering::Relaxed) < SCAN_RECORDS_MAX
                 && effort.bytes.load(Ordering::Relaxed) < SCAN_BYTES_MAX
@@ -145,7 +147,8 @@ impl Scan<'_> {
             false => start..end.min(start.saturating_add(reader.window)),
         };
         reader.unread = if self.is_backward { start..window.start } else { window.end..end };
-        let (mut offset, mut bytes) = (window.start, 0);
+        let mut offset = window.start;
+        let mut bytes = 0;
         let bytes_max = (reader.window as usize * 1_024).clamp(FETCH_BYTES.start, FETCH_BYTES.end);
         while offset < window.end {
             let mut page =

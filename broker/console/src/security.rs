@@ -38,13 +38,16 @@ pub(crate) async fn show(
             html! { h1 { "Security" } section.card { (empty("Logins and ACLs are off", advice)) } };
         return Ok(Page::new("Security", body).section(Section::Security));
     }
-    let (ids, all) = (visit.broker_ids().await?, AclFilter::default());
+    let ids = visit.broker_ids().await?;
+    let all = AclFilter::default();
     let (users, acls, brokers) = tokio::join!(
         visit.admin.list_users(),
         visit.admin.describe_acls(&all),
         ask_each(&ids, |id| visit.admin.describe_security(Some(id))),
     );
-    let (mut users, mut acls, mut members) = (users?, acls?, security.members);
+    let mut users = users?;
+    let mut acls = acls?;
+    let mut members = security.members;
     let mut denials: Vec<_> = brokers.into_values().flat_map(|it| it.denials).collect();
     users.retain(|it| listing.accepts(&it.name));
     members.retain(|it| listing.accepts(&it.user) || listing.accepts(&it.role));

@@ -71,6 +71,7 @@ fn cookie(access: &ConsoleAccess, token: &str) -> String {
 }
 
 fn token<'a>(access: &ConsoleAccess, headers: &'a HeaderMap) -> Option<&'a str> {
-    let (cookies, name) = (headers.get(header::COOKIE)?.to_str().ok()?, name(access));
+    let cookies = headers.get(header::COOKIE)?.to_str().ok()?;
+    let name = name(access);
     cookies.split(';').find_map(|cookie| cookie.trim().strip_prefix(&name))
 }

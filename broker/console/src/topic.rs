@@ -30,7 +30,8 @@ pub(crate) async fn frame(
     tab: &str,
     content: Markup,
 ) -> Result<Page, Page> {
-    let (name, totals) = (&topic.name, visit.totals(true).await?);
+    let name = &topic.name;
+    let totals = visit.totals(true).await?;
     let usage = totals.usage.as_ref().map(|all| all.get(name).copied().unwrap_or_default());
     let readers =
         totals.groups.iter().filter(|group| group.topics.iter().any(|it| it.topic == *name));

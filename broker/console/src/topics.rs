@@ -23,7 +23,8 @@ pub(crate) async fn list(
     Query(listing): Query<Listing>,
 ) -> Result<Page, Page> {
     let (topics, totals) = tokio::join!(visit.admin.list_topics(), visit.totals(true));
-    let (mut topics, totals) = (topics?, totals?);
+    let mut topics = topics?;
+    let totals = totals?;
     topics
         .retain(|it| listing.accepts(&it.name) && (!it.is_internal || !listing.filter.is_empty()));
     topics.sort_by(|left, right| left.name.cmp(&right.name));

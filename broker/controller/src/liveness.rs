@@ -179,7 +179,9 @@ impl Liveness {
             let last_heartbeat = *self.last_heartbeat.entry(broker.id).or_insert(now);
             let silent_ms = now - last_heartbeat;
             if silent_ms > SILENCE_MS_MAX {
-                let (id, epoch, why) = (broker.id, broker.epoch, "missed heartbeats");
+                let id = broker.id;
+                let epoch = broker.epoch;
+                let why = "missed heartbeats";
                 silent.push(Fencing { id, epoch, why, silent_ms });
                 self.stirred_at = now;
             }

@@ -103,7 +103,8 @@ impl PartitionLoad {
 
     /// Offsets are the same on all replicas, so a change of the leader does not disturb the rate.
     fn on_report(&mut self, log: &LogSize, now: MonotonicMs) {
-        (self.bytes, self.log_start) = (log.bytes, log.log_start);
+        self.bytes = log.bytes;
+        self.log_start = log.log_start;
         let passed_ms = now - self.last_at;
         if passed_ms <= 0 {
             return;
@@ -115,6 +116,7 @@ impl PartitionLoad {
         let window_ms = (now - self.first_at).min(TRAFFIC_WINDOW_MS).max(passed_ms);
         self.bytes_per_second +=
             (rate - self.bytes_per_second) * passed_ms as f64 / window_ms as f64;
-        (self.log_end, self.last_at) = (log.log_end, now);
+        self.log_end = log.log_end;
+        self.last_at = now;
     }
 }

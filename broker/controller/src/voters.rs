@@ -160,7 +160,8 @@ fn plan_voter(
     status: &QuorumStatus,
     own: BrokerId,
 ) -> Result<Option<MembershipChange>, VoterError> {
-    let (request, id) = (&attempt.change, attempt.change.broker);
+    let request = &attempt.change;
+    let id = attempt.change.broker;
     let matched = |id| status.matched.iter().find(|it| it.0 == id).map(|it| it.1);
     let has_synced = |id| matched(id) >= Some(attempt.synced_index);
     let mut voters = status.membership.voters.clone();

@@ -63,7 +63,9 @@ impl ByteEstimate {
     }
 
     pub(crate) fn set(&mut self, now: MonotonicMs, bytes: usize) {
-        (self.counted, self.added, self.counted_at) = (bytes, 0, Some(now));
+        self.counted = bytes;
+        self.added = 0;
+        self.counted_at = Some(now);
     }
 
     pub(crate) fn clear(&mut self) {

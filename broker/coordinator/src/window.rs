@@ -258,7 +258,8 @@ impl Window {
             let offsets = self.end..readable_end.min(self.end + room);
             return (!offsets.is_empty()).then_some(Candidates { offsets, is_suspect: false });
         };
-        let (mut end, failures) = (run.end, suspicion(run, at.rules));
+        let mut end = run.end;
+        let failures = suspicion(run, at.rules);
         for (next, run) in due.take_while(|(_, next)| next.delivery_count == run.delivery_count) {
             end = if *next == end { run.end } else { end };
         }
@@ -285,8 +286,9 @@ impl Window {
             count if count < at.rules.unfinished_max => 2 * at.rules.unfinished_max - count,
             _ => 0,
         };
-        let (mut position, mut left, mut acquired) =
-            (candidates.offsets.start, read.count_max, Vec::new());
+        let mut position = candidates.offsets.start;
+        let mut left = read.count_max;
+        let mut acquired = Vec::new();
         for batch in &read.batches {
             let batch = batch.start.clamp(position, end)..batch.end.clamp(position, end);
             self.skip(position..batch.start);
@@ -298,7 +300,8 @@ impl Window {
                     state: State::Available { from: at.now },
                 };
                 self.unfinished.extend((count > 0).then_some((self.end, run)));
-                (self.end, new_left) = (self.end + count, new_left - count);
+                self.end = self.end + count;
+                new_left = new_left - count;
             }
             self.split_at(batch.start);
             self.split_at(batch.end);
@@ -332,7 +335,8 @@ impl Window {
         run.delivery_count = run.delivery_count.saturating_add(1);
         run.state =
             State::Acquired { holder: Arc::clone(holder), until: at.now.after(at.rules.lock_ms) };
-        let (delivery_count, last_offset) = (run.delivery_count, offsets.end - 1);
+        let delivery_count = run.delivery_count;
+        let last_offset = offsets.end - 1;
         match acquired
             .last_mut()
             .filter(|it| (it.last_offset + 1, it.delivery_count) == (offsets.start, delivery_count))
@@ -352,7 +356,8 @@ impl Window {
             (!matches!(run.state, State::Available { .. })).then_some(run)
         });
         if offsets.contains(&self.end) {
-            (self.end, self.version) = (offsets.end, self.version + 1);
+            self.end = offsets.end;
+            self.version = self.version + 1;
         }
     }
 
@@ -431,7 +436,8 @@ impl Window {
         self.split_at(offsets.end);
         let is_locked = |run: &Run| matches!(run.state, State::Acquired { .. });
         for (first, run) in self.unfinished.extract_if(offsets, |_, _| true).collect::<Vec<_>>() {
-            let (was_locked, changed) = (is_locked(&run), change(run));
+            let was_locked = is_locked(&run);
+            let changed = change(run);
             self.version +=
                 i64::from(changed.as_ref().is_none_or(|it| is_locked(it) != was_locked));
             self.unfinished.extend(changed.map(|run| (first, run)));

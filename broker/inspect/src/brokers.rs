@@ -103,7 +103,8 @@ impl Facts {
     /// A broker that keeps crashing or freezing looks healthy in between.
     fn instability(&self, id: i32) -> Option<Finding> {
         let subject = format!("broker {id}");
-        let (mut failures, mut is_planned) = (Vec::new(), false);
+        let mut failures = Vec::new();
+        let mut is_planned = false;
         for event in self.events.iter().filter(|it| it.subject == subject) {
             match event.change.as_str() {
                 "shutting down" => is_planned = true,
@@ -114,7 +115,8 @@ impl Facts {
                 _ => {}
             }
         }
-        let (first, last) = (failures.first()?, failures.last()?);
+        let first = failures.first()?;
+        let last = failures.last()?;
         if failures.len() < FAILURES_MIN || self.now_ms - last.time_ms > RECENT_MS {
             return None;
         }
@@ -134,10 +136,8 @@ impl Facts {
 
     fn sickness(&self, broker: &BrokerOverview) -> Option<Finding> {
         let id = broker.id;
-        let (slow_syncs, slow_link) = (
-            self.conditions(id, SLOW_SYNCS).next(),
-            self.conditions(id, SLOW_LINK).find(|it| self.is_up(&it.subject)),
-        );
+        let slow_syncs = self.conditions(id, SLOW_SYNCS).next();
+        let slow_link = self.conditions(id, SLOW_LINK).find(|it| self.is_up(&it.subject));
         let fault = (broker.report.fault.as_deref().or(broker.ejected_for.as_deref()))
             .or(slow_syncs.map(|_| "slow disk"))
             .or(slow_link
@@ -258,7 +258,8 @@ impl Facts {
             }
         }
         let finding = |((principal, operation), found): ((&str, &str), Vec<&DescribedDenial>)| {
-            let (first, last) = (found[0], found[found.len() - 1]);
+            let first = found[0];
+            let last = found[found.len() - 1];
             let count = plural(found.iter().map(|it| it.count).sum::<i64>(), "denial");
             let user = quote(principal.strip_prefix("User:").unwrap_or(principal));
             let (kind, name) = resource.split_once(':').unwrap_or_default();

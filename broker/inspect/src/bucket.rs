@@ -46,7 +46,8 @@ pub(crate) async fn bucket_causes(
     else {
         return Vec::new();
     };
-    let (name, lost) = (format!("{}/{}", at.topic, at.partition), log.lost());
+    let name = format!("{}/{}", at.topic, at.partition);
+    let lost = log.lost();
     let state =
         format!("the bucket has {} of it, up to before offset {}", size(log.size_bytes), log.end);
     let failures = described.failures.into_iter().map(|failure| {

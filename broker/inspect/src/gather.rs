@@ -47,8 +47,11 @@ pub async fn describe_brokers(
     timeout: Duration,
 ) -> Result<Vec<BrokerOverview>, AdminError> {
     let ask = |broker: &varve_client::BrokerDescription| {
-        let (id, rack, is_fenced) = (broker.id, broker.rack.clone(), broker.is_fenced);
-        let (ejected_for, has_stop_permit) = (broker.ejected_for.clone(), broker.has_stop_permit);
+        let id = broker.id;
+        let rack = broker.rack.clone();
+        let is_fenced = broker.is_fenced;
+        let ejected_for = broker.ejected_for.clone();
+        let has_stop_permit = broker.has_stop_permit;
         let intent = match (broker.is_drained, broker.is_decommissioned) {
             (_, true) => BrokerIntent::Decommission,
             (true, _) => BrokerIntent::Drain,

@@ -307,7 +307,8 @@ impl Case<'_> {
     }
 
     fn rebalances(&self) -> Option<Finding> {
-        let (lag, now_ms) = (self.lag, self.facts.now_ms);
+        let lag = self.lag;
+        let now_ms = self.facts.now_ms;
         let times = lag
             .history
             .iter()
@@ -388,7 +389,8 @@ impl Case<'_> {
 
     /// Partitions that the group cannot read.
     async fn blocked(&self, client: &Client) -> Vec<Finding> {
-        let (mut findings, admin) = (Vec::<Finding>::new(), client.admin());
+        let mut findings = Vec::<Finding>::new();
+        let admin = client.admin();
         let name = |(topic, it): (&str, &PartitionLag)| TopicPartition::new(topic, it.partition);
         let offline = self.facts.overview.partitions.iter().filter(|it| it.leader.is_none());
         if let Some(it) =
@@ -614,7 +616,8 @@ impl Case<'_> {
     }
 
     fn too_slow(&self) -> Finding {
-        let (lag, now_ms) = (self.lag, self.facts.now_ms);
+        let lag = self.lag;
+        let now_ms = self.facts.now_ms;
         // The trend begins at the last peak, because the backlog may have arrived at once.
         let recent = || lag.history.iter().filter(|it| now_ms - it.time_ms <= TREND_WINDOW_MS);
         let peak = recent()

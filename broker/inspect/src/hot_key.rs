@@ -20,7 +20,8 @@ const KEY_CHARACTERS_MAX: usize = 80;
 /// producers then fill one partition after the other.
 pub(crate) async fn explain(client: &Client, at: &TopicPartition, offset: i64) -> Option<Finding> {
     let mut page = client.read_records(at, offset, SAMPLE_BYTES_MAX).await.ok()?;
-    let (mut counts, mut total) = (BTreeMap::<_, usize>::new(), 0);
+    let mut counts = BTreeMap::<_, usize>::new();
+    let mut total = 0;
     for record in std::iter::from_fn(|| page.next_record().ok()?).take(SAMPLE_RECORDS_MAX as usize)
     {
         *counts.entry(record.key).or_default() += 1;
@@ -28,7 +29,8 @@ pub(crate) async fn explain(client: &Client, at: &TopicPartition, offset: i64) -
     }
     let (key, count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
     let key: String = String::from_utf8_lossy(&key?).chars().take(KEY_CHARACTERS_MAX).collect();
-    let (name, percent) = (format!("{}/{}", at.topic, at.partition), 100 * count / total);
+    let name = format!("{}/{}", at.topic, at.partition);
+    let percent = 100 * count / total;
     let command = format!("varve consume {} -p {} -o -20 -n 20 -f '%k\\n'", at.topic, at.partition);
     let finding = match percent >= PERCENT_MIN {
         true => Finding::new("hot-key", format!("the hot key {key:?} overloads {name}")).next(

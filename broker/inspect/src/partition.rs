@@ -60,7 +60,8 @@ impl Facts {
 /// What is wrong with the replicas of a partition, and with their brokers.
 pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding> {
     let Some(partition) = facts.partition(at) else { return Vec::new() };
-    let (name, topic) = (partition.name(), &partition.topic);
+    let name = partition.name();
+    let topic = &partition.topic;
     let state = format!(
         "{name} has the leader {}, the replicas {} and the in-sync replicas {}; min.insync.replicas is {}",
         some_of(partition.leader),
@@ -283,10 +284,8 @@ async fn uneven_load(
             (0..partitions).map(|it| (TopicPartition::new(&at.topic, it), spec)).collect();
         admin.list_offsets(&asked, IsolationLevel::ReadUncommitted).await.ok()
     };
-    let (starts, ends) = (
-        list(OffsetSpec::Timestamp(now_ms - LOAD_WINDOW_MS)).await?,
-        list(OffsetSpec::Latest).await?,
-    );
+    let starts = list(OffsetSpec::Timestamp(now_ms - LOAD_WINDOW_MS)).await?;
+    let ends = list(OffsetSpec::Latest).await?;
     let ranges = starts
         .into_iter()
         .zip(ends)
@@ -296,7 +295,8 @@ async fn uneven_load(
         if start.offset < 0 { 0 } else { end - start.offset }
     };
     let range = ranges.get(usize::try_from(at.partition).ok()?)?;
-    let (own, all) = (records(range), ranges.iter().map(records).sum::<i64>());
+    let own = records(range);
+    let all = ranges.iter().map(records).sum::<i64>();
     let mean = (all - own).checked_div(i64::from(partitions) - 1)?;
     if own < hot_key::RECORDS_MIN.max(hot_key::FACTOR_MIN * mean) {
         return None;

@@ -83,7 +83,8 @@ pub fn why_slow(facts: &Facts) -> Vec<Finding> {
 fn slow_requests(id: i32, activity: &BrokerActivity) -> Option<Finding> {
     let is_slow = |it: &&ActivitySample| it.produce_local_us + it.produce_remote_us >= SLOW_US_MIN;
     let slow: Vec<_> = activity.samples.iter().rev().take_while(is_slow).collect();
-    let (last, first) = (*slow.first().filter(|_| slow.len() >= SLOW_SAMPLES_MIN)?, *slow.last()?);
+    let last = *slow.first().filter(|_| slow.len() >= SLOW_SAMPLES_MIN)?;
+    let first = *slow.last()?;
     let finding = match last.produce_local_us > last.produce_remote_us {
         true => Finding::new(
             "overload",

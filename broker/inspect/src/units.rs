@@ -4,7 +4,9 @@
 #[must_use]
 pub fn span(milliseconds: i64) -> String {
     let seconds = milliseconds / 1_000;
-    let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3_600;
+    let days = seconds / 86_400;
     match () {
         () if milliseconds == 0 => "0s".to_owned(),
         () if seconds == 0 => format!("{milliseconds}ms"),

@@ -178,7 +178,8 @@ mod tests {
         let what = (select(&Operation::ALL[..8]), select(Permission::ALL));
         (pattern, who, what).prop_map(|(pattern, (principal, host), (operation, permission))| {
             let (resource_type, pattern_type, name) = pattern;
-            let (principal, host) = (principal.to_owned(), host.to_owned());
+            let principal = principal.to_owned();
+            let host = host.to_owned();
             Acl { resource_type, pattern_type, name, principal, host, operation, permission }
         })
     }

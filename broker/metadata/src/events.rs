@@ -317,7 +317,8 @@ mod tests {
     }
 
     fn fail_over(index: i32) -> MetadataRecord {
-        let (leader, isr) = (Some(Some(BrokerId(2))), Some(vec![BrokerId(2)]));
+        let leader = Some(Some(BrokerId(2)));
+        let isr = Some(vec![BrokerId(2)]);
         let unchanged = PartitionChangeRecord::new(TOPIC, PartitionIndex(index));
         PartitionChangeRecord { leader, isr, ..unchanged }.into()
     }
@@ -328,8 +329,8 @@ mod tests {
         assert_eq!(create(&mut image, 2), ["topic t: created"]);
         let expected = ["election t/1: leader 1 -> 2; in sync 1,2 -> 2"];
         assert_eq!(apply(&mut image, vec![fail_over(1)]), expected);
-        let (target, value) =
-            (ConfigTarget::Topic(TOPIC), Some(format!("\x1b{}", "x".repeat(200))));
+        let target = ConfigTarget::Topic(TOPIC);
+        let value = Some(format!("\x1b{}", "x".repeat(200)));
         let config = ConfigRecord { target, name: "n".to_owned(), value };
         let expected = format!("config t: n=\\u{{1b}}{}...", "x".repeat(99));
         assert_eq!(apply(&mut image, vec![config.into()]), [expected]);

@@ -85,7 +85,8 @@ mod tests {
     #[test]
     fn a_dead_broker_is_soon_removed_from_the_list() {
         let mut fenced_since = FencedSince::default();
-        let (alive, dead) = (image(1, false), image(1, true));
+        let alive = image(1, false);
+        let dead = image(1, true);
         fenced_since.on_image(&alive, MonotonicMs(0));
         check(&fenced_since, &alive, 0, true);
         fenced_since.on_image(&dead, MonotonicMs(1_000));

@@ -197,7 +197,8 @@ mod tests {
     #[test]
     fn the_most_specific_quota_applies() {
         use EntityName::{Absent, Default as Any, Named};
-        let (user, id) = (|| Named("u".into()), || Named("".into()));
+        let user = || Named("u".into());
+        let id = || Named("".into());
         let entity = |(user, client_id)| QuotaEntity { user, client_id, ip: Absent };
         let order = [
             ((user(), id()), (user(), id())),
@@ -209,7 +210,8 @@ mod tests {
             ((Absent, id()), (Absent, id())),
             ((Absent, Any), (Absent, id())),
         ];
-        let (mut image, key) = (SecurityImage::default(), QuotaKey::ProducerByteRate);
+        let mut image = SecurityImage::default();
+        let key = QuotaKey::ProducerByteRate;
         for (rank, (stored, sharing)) in (1..).map(f64::from).zip(order.into_iter().rev()) {
             Arc::make_mut(&mut image.quotas).insert((key, entity(stored)), rank.into());
             assert_eq!(image.quota(key, &entity((user(), id()))), Some((rank, entity(sharing))));

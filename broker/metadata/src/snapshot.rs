@@ -79,7 +79,9 @@ impl MetadataImage {
         records.extend((*bucket != Default::default()).then(|| bucket.clone().into()));
         for (group, configs) in group_configs.iter() {
             records.extend(configs.iter().map(|(name, value)| {
-                let (group, name, value) = (group.to_string(), name.clone(), Some(value.clone()));
+                let group = group.to_string();
+                let name = name.clone();
+                let value = Some(value.clone());
                 MetadataRecord::from(GroupConfigRecord { group, name, value })
             }));
         }

@@ -37,7 +37,8 @@ impl<R> LogRateLimit<R> {
         let new = Logged { began_at: now, logged: 0, suppressed: 0 };
         let reason = reasons.entry(discriminant(reason)).or_insert(new);
         if now - reason.began_at >= INTERVAL_MS {
-            (reason.began_at, reason.logged) = (now, 0);
+            reason.began_at = now;
+            reason.logged = 0;
         }
         if reason.logged == self.messages_max {
             reason.suppressed += 1;

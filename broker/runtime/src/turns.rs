@@ -135,9 +135,12 @@ mod tests {
 
     #[tokio::test]
     async fn another_task_does_not_wait_for_the_queue() {
-        let (turns, done, mut tasks) = (Turns::new(1), Arc::new(AtomicUsize::new(0)), Tasks::new());
+        let turns = Turns::new(1);
+        let done = Arc::new(AtomicUsize::new(0));
+        let mut tasks = Tasks::new();
         for _ in 0..100 {
-            let (turns, done) = (turns.clone(), Arc::clone(&done));
+            let turns = turns.clone();
+            let done = Arc::clone(&done);
             tasks.spawn("costly", async move {
                 turns.run(async { done.fetch_add(1, Ordering::Relaxed) }).await;
             });
@@ -151,10 +154,12 @@ mod tests {
     /// Regression: a heartbeat waited for a call on each of a thousand connections, and the broker was fenced.
     #[tokio::test]
     async fn another_task_does_not_wait_for_the_calls_of_all_connections() {
-        let (queue, done, mut tasks) =
-            (CallQueue::new(4), Arc::new(AtomicUsize::new(0)), Tasks::new());
+        let queue = CallQueue::new(4);
+        let done = Arc::new(AtomicUsize::new(0));
+        let mut tasks = Tasks::new();
         for _ in 0..200 {
-            let (queue, done) = (Arc::clone(&queue), Arc::clone(&done));
+            let queue = Arc::clone(&queue);
+            let done = Arc::clone(&done);
             let call = move || {
                 // Blocks the thread, as decoding a request does.
                 std::thread::sleep(BUSY_MAX / 4);

@@ -51,7 +51,8 @@ pub(crate) async fn with_situation<T: Send + 'static>(
 ) -> T {
     let metadata = metadata.clone();
     spawn::blocking(move || {
-        let (image, status) = (metadata.committed(), metadata.quorum_status());
+        let image = metadata.committed();
+        let status = metadata.quorum_status();
         let mut shared_loads = metadata.loads().lock();
         shared_loads.retain(&image);
         let loads = shared_loads.clone();

@@ -70,8 +70,8 @@ impl ClientConnection {
 
 impl Drop for ClientConnection {
     fn drop(&mut self) {
-        let (members, has_share_session) =
-            (std::mem::take(self.members.get_mut()), *self.has_share_session.get_mut());
+        let members = std::mem::take(self.members.get_mut());
+        let has_share_session = *self.has_share_session.get_mut();
         if has_share_session || !members.is_empty() {
             // The receiver ends with the broker.
             let _ = self.closed.send(ClosedConnection { id: self.id, members, has_share_session });

@@ -157,7 +157,8 @@ mod tests {
 
     #[test]
     fn a_link_is_slow_when_many_recent_pings_are_late() {
-        let (mut samples, peer) = (HealthSamples::default(), BrokerId(2));
+        let mut samples = HealthSamples::default();
+        let peer = BrokerId(2);
         for index in 0..11 {
             assert_eq!(samples.summary().slow_peers, []);
             samples.on_ping(peer, index % 2 == 0);
@@ -170,7 +171,9 @@ mod tests {
     /// Regression: in a network with many delays, healthy brokers were ejected in turn.
     #[test]
     fn a_link_is_not_slow_if_the_others_are_often_late_too() {
-        let (mut samples, peer, other) = (HealthSamples::default(), BrokerId(2), BrokerId(3));
+        let mut samples = HealthSamples::default();
+        let peer = BrokerId(2);
+        let other = BrokerId(3);
         for index in 0..60 {
             samples.on_ping(other, index % 6 == 0);
             samples.on_ping(peer, index % 2 == 1);

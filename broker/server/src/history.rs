@@ -78,7 +78,8 @@ impl History {
 
     /// The traffic of all topics in about the last `window_ms`, and the time that it covers.
     pub(crate) fn traffic(&self, window_ms: u64) -> (BTreeMap<NameHash, Traffic>, u64) {
-        let (mut sums, mut covered_ms) = (BTreeMap::<NameHash, Traffic>::new(), 0);
+        let mut sums = BTreeMap::<NameHash, Traffic>::new();
+        let mut covered_ms = 0;
         for (sample, rows) in self.with_rows().rev() {
             if covered_ms >= window_ms {
                 break;

@@ -47,7 +47,8 @@ impl Incidents {
         if let Some(known) =
             incidents.get_mut(&key).filter(|it| now_ms - it.last_ms <= PAUSE_MS_MAX)
         {
-            (known.last_ms, known.count) = (now_ms, known.count + count);
+            known.last_ms = now_ms;
+            known.count = known.count + count;
             return;
         }
         if incidents.len() >= INCIDENTS_MAX

@@ -83,7 +83,8 @@ pub fn scan(
         // As in the report for an election.
         let confirmed = log.confirmed_epoch.filter(|_| log.is_intact);
         let epoch = confirmed.max(Some(log.epoch)).filter(|epoch| epoch.0 >= 0);
-        let (end, is_intact) = (LogEnd { epoch, offset: log.end }, log.is_intact);
+        let end = LogEnd { epoch, offset: log.end };
+        let is_intact = log.is_intact;
         SurvivingLog {
             topic_id: name.topic_id,
             partition: name.partition,
@@ -285,7 +286,8 @@ impl Recovery {
         let survivor = self.survivors.iter().find(|survivor| survivor.broker == broker);
         let survivor = survivor.ok_or(RecoveryError::NoMetadata)?;
         if survivor.metadata.is_empty() {
-            let (directory, voters) = (survivor.directory, vec![self.voter]);
+            let directory = survivor.directory;
+            let voters = vec![self.voter];
             set_log_aside(&disk, &LogOwner { broker, directory, voters }, now)?;
         }
         let owner = inspect_log(&disk)?.ok_or(RecoveryError::NoMetadata)?.owner;

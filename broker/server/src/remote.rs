@@ -144,7 +144,8 @@ impl RemoteStorage {
 
     /// The bucket of the cluster. `None` if there is none, or if it cannot be opened.
     pub(crate) fn tier(&self) -> Option<Arc<Tier>> {
-        let (url, now) = (self.url()?, clock::monotonic());
+        let url = self.url()?;
+        let now = clock::monotonic();
         let mut state = self.state.lock();
         if let Some((known, opened, at)) = &state.opened
             && *known == url
@@ -170,7 +171,8 @@ impl RemoteStorage {
 
     /// Opens a bucket with empty caches. Requests that follow each other share connections and credentials.
     pub(crate) fn open_again(&self, url: &str) -> Result<Arc<Tier>, String> {
-        let (state, now) = (&mut *self.state.lock(), clock::monotonic());
+        let state = &mut *self.state.lock();
+        let now = clock::monotonic();
         let bucket = match state
             .recent
             .take()
@@ -242,14 +244,15 @@ impl RemoteStorage {
     }
 
     fn failures_lasting(&self, ms_min: i64) -> Vec<String> {
-        let (state, now) = (self.state.lock(), clock::monotonic());
+        let state = self.state.lock();
+        let now = clock::monotonic();
         let lasting = state.failures.iter().filter(|(_, (since, _))| now - *since >= ms_min);
         lasting.map(|(activity, (_, error))| format!("cannot {activity}: {error}")).collect()
     }
 
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let (losses, failures) =
-            (self.losses(), self.failures_lasting(WARNING_DELAY_MS).into_iter());
+        let losses = self.losses();
+        let failures = self.failures_lasting(WARNING_DELAY_MS).into_iter();
         let named = losses.iter().take(NAMED_LOSSES_MAX).map(|(topic, partition, lost)| {
             format!(
                 "{LOSS} between {} and {} of {topic}/{partition} (damaged partitions: {}); \

@@ -51,8 +51,8 @@ async fn search_local(
     wanted: Option<TimestampMs>,
     upper: Offset,
 ) -> Result<Option<TimestampOffset>, ErrorCode> {
-    let (reader, turn) =
-        (handle.reader().clone(), Arc::clone(&remote.searches).acquire_owned().await);
+    let reader = handle.reader().clone();
+    let turn = Arc::clone(&remote.searches).acquire_owned().await;
     let found = spawn::blocking(move || {
         // The job continues after a timeout of its request.
         let _turn = turn;

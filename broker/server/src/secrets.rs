@@ -87,7 +87,8 @@ fn open_tls(section: &str, files: Option<TlsFiles>) -> Result<Option<Arc<Tls>>, 
 }
 
 fn peer_transport(config: &BrokerConfig) -> Result<PeerTransport, StartError> {
-    let (listener, tls) = (&config.listeners.internal, &config.listeners.internal.tls);
+    let listener = &config.listeners.internal;
+    let tls = &config.listeners.internal.tls;
     let files = files([&tls.cert, &tls.key, &tls.ca, &tls.crl], false);
     let Some(files) = files.filter(|files| files.ca.is_some() && !config.cluster.voters.is_empty())
     else {

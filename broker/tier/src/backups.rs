@@ -176,7 +176,8 @@ impl Store {
         };
         // MinIO closes the connection after a rejected write, so the next request can fail.
         retry(create).await?;
-        let (again, read) = (retry(create).await, retry(|| self.get(&path, None)).await);
+        let again = retry(create).await;
+        let read = retry(|| self.get(&path, None)).await;
         retry(|| self.delete(&path)).await?;
         read?;
         if again? { Err(OwnerError::NoConditionalWrites) } else { Ok(()) }
@@ -192,7 +193,8 @@ impl Store {
         image: &MetadataImage,
         now: TimestampMs,
     ) -> Result<(), RemoteError> {
-        let (cluster_id, sequence) = (image.cluster_id().to_owned(), image.bucket().sequence);
+        let cluster_id = image.cluster_id().to_owned();
+        let sequence = image.bucket().sequence;
         let snapshot = image.to_snapshot();
         self.create(&Backup { number, cluster_id, sequence, written_at: now, snapshot, copy_of: 0 })
             .await
@@ -247,7 +249,8 @@ impl Store {
         number: u64,
         kept: &RangeInclusive<u64>,
     ) -> Result<Backup, ChoiceError> {
-        let (oldest, newest) = (*kept.start(), *kept.end());
+        let oldest = *kept.start();
+        let newest = *kept.end();
         let number = if number == 0 { newest } else { number };
         if !kept.contains(&number) {
             // A restore that was interrupted has copied it, which has made it too old.
@@ -322,7 +325,8 @@ impl Store {
         newest: u64,
         image: &MetadataImage,
     ) -> Result<Vec<u64>, OwnerError> {
-        let (oldest, numbers) = (self.oldest_kept(newest), self.backup_numbers().await?);
+        let oldest = self.oldest_kept(newest);
+        let numbers = self.backup_numbers().await?;
         let restore_count = BucketRecord::restore_count(image.bucket().sequence);
         for &number in numbers.iter().filter(|it| **it < newest) {
             let Backup { cluster_id, sequence, copy_of, .. } =
@@ -405,8 +409,8 @@ impl Store {
             }
             None => BTreeSet::new(),
         };
-        let (directory, version_max) =
-            (directory_of(&name), oldest.map_or(u64::MAX, |it| it.manifest.version));
+        let directory = directory_of(&name);
+        let version_max = oldest.map_or(u64::MAX, |it| it.manifest.version);
         let names =
             BTreeSet::from_iter(self.list(&directory, 2 * live.len() + UNEXPECTED_NAMES).await?);
         let is_garbage = |id: ObjectId| {
@@ -441,7 +445,8 @@ impl Store {
         let listed = BTreeSet::from_iter(names.iter().filter_map(|it| parse_object(it)));
         let missing = objects.into_iter().filter(|(_, it)| !listed.contains(&it.id));
         let describe = |(kind, it): (_, Extent)| {
-            let (path, source) = (object_path(&at.name, it.id, kind), BucketError::NotFound);
+            let path = object_path(&at.name, it.id, kind);
+            let source = BucketError::NotFound;
             (RemoteError::Request { operation: "find", path, source }, it.start..it.end)
         };
         Ok(missing.map(describe).collect())
@@ -476,7 +481,8 @@ impl Store {
     }
 
     async fn all_segments(&self, at: &RemotePartition) -> Result<Vec<Extent>, RemoteError> {
-        let (mut all, mut from) = (Vec::<Extent>::new(), at.log.log_start);
+        let mut all = Vec::<Extent>::new();
+        let mut from = at.log.log_start;
         while from < at.log.end {
             all.extend(self.segments_from(at, from).await?);
             from = all.last().map_or(at.log.end, |it| it.end);

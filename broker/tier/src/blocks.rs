@@ -157,7 +157,10 @@ impl Blocks {
             .get_mut(&(log, offsets.start))
             .filter(|it| it.end == offsets.end && it.block.is_none());
         match (slot, block) {
-            (Some(slot), Some(block)) => (slot.block, slot.used_at) = (Some(Arc::new(block)), now),
+            (Some(slot), Some(block)) => {
+                slot.block = Some(Arc::new(block));
+                slot.used_at = now;
+            }
             (Some(_), None) => self.remove(log, offsets.start),
             (None, _) => {}
         }

@@ -43,8 +43,8 @@ pub fn open_bucket(url: &str) -> Result<Arc<dyn Bucket>, BucketError> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     // The callers retry, and the simulator tests them.
-    let (retry, timeout) =
-        (RetryConfig { max_retries: 0, ..RetryConfig::default() }, ClientConfigKey::Timeout);
+    let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
+    let timeout = ClientConfigKey::Timeout;
     let store: Box<dyn ObjectStore> = match scheme {
         "s3" => {
             let builder = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry);

@@ -126,7 +126,8 @@ impl Store {
                 Err(error) if error.is_damage() => Some(from),
                 marker => marker?,
             };
-            let (producer_id, producer_epoch) = (it.producer_id, it.epoch);
+            let producer_id = it.producer_id;
+            let producer_epoch = it.epoch;
             let is_commit = marker.is_none();
             let transaction = OpenTransaction { producer_id, producer_epoch, is_commit };
             ended.extend(marker.is_none_or(|it| it < end).then_some(transaction));
@@ -167,7 +168,8 @@ impl Store {
         at: &RemotePartition,
         offsets: Range<Offset>,
     ) -> Result<(), RemoteError> {
-        let (mut from, end) = (offsets.start.max(at.log.log_start), offsets.end.min(at.log.end));
+        let mut from = offsets.start.max(at.log.log_start);
+        let end = offsets.end.min(at.log.end);
         while from < end {
             let manifest = retry(|| self.manifest(at)).await?;
             let mut segments = retry(|| self.segments_from(at, from)).await?;
@@ -197,14 +199,18 @@ impl Store {
         at: &RemotePartition,
         mut from: Offset,
     ) -> Result<Verified, RemoteError> {
-        let (mut start, mut end, mut size_bytes) = (at.log.log_start, at.log.end, 0);
+        let mut start = at.log.log_start;
+        let mut end = at.log.end;
+        let mut size_bytes = 0;
         let checking = async {
             let segment = retry(|| self.segments_from(at, from)).await?[0];
-            (start, end) = (segment.start.max(at.log.log_start), segment.end);
+            start = segment.start.max(at.log.log_start);
+            end = segment.end;
             from = start;
             while from < end {
                 let (batches, next) = self.download(at, from).await?;
-                (from, size_bytes) = (next, size_bytes + batches.len() as u64);
+                from = next;
+                size_bytes = size_bytes + batches.len() as u64;
             }
             Ok::<(), RemoteError>(())
         };

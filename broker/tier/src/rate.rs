@@ -32,7 +32,8 @@ impl Rate {
     pub(crate) async fn take(&self, bytes: u64) {
         let mut state = self.debt.lock().await;
         loop {
-            let (rate, now) = (self.bytes_per_second.load(Ordering::Relaxed), clock::monotonic());
+            let rate = self.bytes_per_second.load(Ordering::Relaxed);
+            let now = clock::monotonic();
             let paid = rate.saturating_mul((now - state.1).max(0).unsigned_abs()) / 1_000;
             let debt = state.0.saturating_sub(paid);
             if debt == 0 || rate >= i64::MAX.unsigned_abs() {

@@ -143,7 +143,8 @@ impl RemoteReader {
         at_least_one: bool,
         waker: &Waker,
     ) -> Poll<Result<RemoteRecords, RemoteError>> {
-        let (log, now) = (key_of(at), clock::monotonic());
+        let log = key_of(at);
+        let now = clock::monotonic();
         let mut state = self.state.lock();
         let is_served = state.shortage.as_mut().is_some_and(|it| {
             it.called.remove(&log);
@@ -153,9 +154,11 @@ impl RemoteReader {
             self.wait_for_memory(&mut state, log, waker);
             return Poll::Pending;
         }
-        let (mut read, mut parts, mut size) =
-            (RemoteRecords { next_offset: offsets.start, ..Default::default() }, Vec::new(), 0);
-        let (mut ahead, mut is_found) = (None, false);
+        let mut read = RemoteRecords { next_offset: offsets.start, ..Default::default() };
+        let mut parts = Vec::new();
+        let mut size = 0;
+        let mut ahead = None;
+        let mut is_found = false;
         while let Some(slot) = state.blocks.find(log, read.next_offset)
             && let Some(block) = slot.block.clone()
         {
@@ -168,7 +171,8 @@ impl RemoteReader {
                 room,
                 at_least_one && size == 0,
             );
-            (is_found, slot.used_at) = (true, now);
+            is_found = true;
+            slot.used_at = now;
             if part.is_empty() {
                 break;
             }
@@ -176,7 +180,8 @@ impl RemoteReader {
                 it.first_offset < end && it.last_offset >= read.next_offset
             };
             read.aborted.extend(block.aborted.iter().filter(overlaps));
-            (size, read.next_offset) = (size + part.len(), end);
+            size = size + part.len();
+            read.next_offset = end;
             slot.cursor = (end, part.end);
             parts.push((block.bytes.slice(part), block.bytes.len() as u64));
             let progress = if end < slot.end { Progress::Begun } else { Progress::Finished };
@@ -244,7 +249,8 @@ impl RemoteReader {
         offset: Offset,
         waker: &Waker,
     ) -> Option<RemoteError> {
-        let (log, now) = (key_of(at), clock::monotonic());
+        let log = key_of(at);
+        let now = clock::monotonic();
         state.failures.retain(|_, (_, at)| now - *at < FAILURE_KEPT_MS);
         if let Some((error, _)) = state.failures.remove(&(log, offset)) {
             return Some(error);
@@ -300,7 +306,8 @@ impl RemoteReader {
             tokio::time::sleep(RECHECK_BACKOFF).await;
             result = self.download_demanded(&at, offset).await;
         }
-        let (log, mut state) = (key_of(&at), self.state.lock());
+        let log = key_of(&at);
+        let mut state = self.state.lock();
         state.demands.remove(&(log, offset));
         if let Err(error) = result {
             self.store.metrics.damaged_reads.add(error.is_damage().into());
@@ -320,14 +327,16 @@ impl RemoteReader {
         at: &RemotePartition,
         offset: Offset,
     ) -> Result<(), RemoteError> {
-        let (log, demanded_at) = (key_of(at), clock::monotonic());
+        let log = key_of(at);
+        let demanded_at = clock::monotonic();
         let segment = self.store.segments_from(at, offset).await?[0];
         let index = self.store.index(&at.name, &segment).await?;
         let lacks = || {
             RemoteError::corrupt(&directory_of(&at.name), format!("no block has offset {offset}"))
         };
         let entries = index.blocks_from(offset).get(..1).ok_or_else(lacks)?;
-        let (place, turn) = ((demanded_at, log, offset), Arc::new(Notify::new()));
+        let place = (demanded_at, log, offset);
+        let turn = Arc::new(Notify::new());
         self.state.lock().queue.insert(place, Arc::clone(&turn));
         loop {
             if self.state.lock().queue.keys().next() != Some(&place) {
@@ -353,11 +362,13 @@ impl RemoteReader {
 
     /// Starts the downloads of the next `window` blocks. After an error, the reader demands them itself.
     async fn read_ahead(self: Arc<Self>, at: RemotePartition, mut from: Offset, window: usize) {
-        let (log, mut count) = (key_of(&at), 0);
+        let log = key_of(&at);
+        let mut count = 0;
         while count < window && at.log.contains(from) {
             if let Some(slot) = self.state.lock().blocks.find(log, from) {
-                (from, count, slot.window) =
-                    (slot.end, count + slot.block_count, slot.window.max(window));
+                from = slot.end;
+                count = count + slot.block_count;
+                slot.window = slot.window.max(window);
                 continue;
             }
             let Ok(segments) = self.store.segments_from(&at, from).await else { return };
@@ -387,7 +398,8 @@ impl RemoteReader {
                     Box::pin(async move { drop(store.index(&at.name, &next).await) }),
                 );
             }
-            let (reader, id) = (Arc::clone(&self), segments[0].id);
+            let reader = Arc::clone(&self);
+            let id = segments[0].id;
             let download = async move { drop(reader.download(&at, id, &index, &entries).await) };
             self.executor.spawn("read-ahead", Box::pin(download));
         }
@@ -401,8 +413,8 @@ impl RemoteReader {
         index: &Index,
         entries: &[BlockEntry],
     ) -> Result<(), RemoteError> {
-        let (result, offsets) =
-            (self.store.blocks(&at.name, segment, entries).await, offsets_of(entries));
+        let result = self.store.blocks(&at.name, segment, entries).await;
+        let offsets = offsets_of(entries);
         let overlapping = index
             .aborted
             .iter()
@@ -412,7 +424,8 @@ impl RemoteReader {
             first_offset: it.first_offset,
             last_offset: it.marker_offset,
         });
-        let (log, mut state) = (key_of(at), self.state.lock());
+        let log = key_of(at);
+        let mut state = self.state.lock();
         let block = result.clone().ok().map(|bytes| Block { bytes, aborted: aborted.collect() });
         state.blocks.finish(log, entries, block, clock::monotonic());
         wake(state, log);
@@ -428,7 +441,8 @@ impl RemoteReader {
         at: &RemotePartition,
         timestamp: TimestampMs,
     ) -> Result<Option<TimestampOffset>, RemoteError> {
-        let (manifest, mut from) = (self.store.manifest(at).await?, at.log.log_start);
+        let manifest = self.store.manifest(at).await?;
+        let mut from = at.log.log_start;
         loop {
             // Each step skips what has only earlier records: pages, then segments, then blocks.
             let mut extents = from_offset(&manifest.pages, from)
@@ -472,7 +486,8 @@ impl RemoteReader {
             return Ok(None);
         }
         // The first page, segment and block can have deleted records, so only their parts count.
-        let (manifest, start) = (self.store.manifest(at).await?, at.log.log_start);
+        let manifest = self.store.manifest(at).await?;
+        let start = at.log.log_start;
         let segments = self.store.segments_from(at, start).await?;
         let index = self.store.index(&at.name, &segments[0]).await?;
         let Some((block, blocks)) = index.blocks_from(start).split_first() else {
@@ -574,7 +589,8 @@ fn cut(
     room: usize,
     at_least_one: bool,
 ) -> (Range<usize>, Offset) {
-    let (mut taken, mut end) = (position..position, offsets.start);
+    let mut taken = position..position;
+    let mut end = offsets.start;
     while let Some(header) = block.get(taken.end..).and_then(|rest| BatchHeader::parse(rest).ok()) {
         let next = taken.end + header.size();
         let fits = next - taken.start <= room || (at_least_one && taken.is_empty());
@@ -585,7 +601,8 @@ fn cut(
             && offsets.start < offsets.end
             && next <= block.len()
         {
-            (taken.end, end) = (next, header.next_offset());
+            taken.end = next;
+            end = header.next_offset();
         } else {
             break;
         }

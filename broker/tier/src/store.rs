@@ -338,7 +338,8 @@ impl Store {
         segment: ObjectId,
         blocks: &[BlockEntry],
     ) -> Result<Bytes, RemoteError> {
-        let (path, start) = (object_path(name, segment, SEGMENT), blocks[0].position);
+        let path = object_path(name, segment, SEGMENT);
+        let start = blocks[0].position;
         let size = blocks.iter().map(|it| it.size_bytes).sum();
         self.download_rate.take(size).await;
         let bytes = self.get(&path, Some(start..start + size)).await?;
@@ -348,7 +349,8 @@ impl Store {
             if part.map(crc32c::crc32c) != Some(block.crc.cast_unsigned())
                 && !sabotage::is_on(Sabotage::TrustBlocks)
             {
-                let (start, end) = (block.start, block.end);
+                let start = block.start;
+                let end = block.end;
                 let reason = format!("wrong checksum for the offsets from {start} to before {end}");
                 return Err(RemoteError::corrupt(&path, reason));
             }
@@ -418,21 +420,20 @@ impl Store {
         name: &TopicIdPartition,
         manifest: Manifest,
     ) -> Arc<Manifest> {
-        let (it, entries) = (
-            manifest.id,
-            manifest.pages.len()
-                + manifest.segments.len()
-                + manifest.epochs.len()
-                + manifest.open.len()
-                + manifest.producers.len().div_ceil(ENTRY_BYTES),
-        );
+        let it = manifest.id;
+        let entries = manifest.pages.len()
+            + manifest.segments.len()
+            + manifest.epochs.len()
+            + manifest.open.len()
+            + manifest.producers.len().div_ceil(ENTRY_BYTES);
         let manifest = Arc::new(manifest);
         self.keep(name, it, entries, List::Manifest(Arc::clone(&manifest)));
         manifest
     }
 
     fn keep(&self, name: &TopicIdPartition, id: ObjectId, entries: usize, list: List) {
-        let (lists, bytes) = (&mut *self.lists.lock(), LIST_BYTES + entries * ENTRY_BYTES);
+        let lists = &mut *self.lists.lock();
+        let bytes = LIST_BYTES + entries * ENTRY_BYTES;
         if lists.by_id.insert((*name, id), list).is_none() {
             lists.order.push_back((*name, id, bytes));
             lists.bytes += bytes;
@@ -467,7 +468,8 @@ mod tests {
     /// Regression: a backup that was too large to read stopped all later backups, and the restore of earlier ones.
     #[tokio::test]
     async fn an_object_that_is_too_large_is_not_written_and_counts_as_corrupt() {
-        let (directory, path) = (tempfile::tempdir().unwrap(), backup_path(1));
+        let directory = tempfile::tempdir().unwrap();
+        let path = backup_path(1);
         let bucket = crate::open_bucket(&format!("file://{}", directory.path().display())).unwrap();
         let store = Store::new(bucket, TierLimits::default(), Arc::default());
         let parts = vec![Bytes::from(vec![0; 1 << 20]); 257];

@@ -49,7 +49,9 @@ impl NewSegment {
         limits: &TierLimits,
         now: TimestampMs,
     ) -> Result<Option<Self>, ReadError> {
-        let (mut parts, mut size, mut end) = (Vec::new(), 0, offsets.start);
+        let mut parts = Vec::new();
+        let mut size = 0;
+        let mut end = offsets.start;
         while end < offsets.end && size < limits.segment_bytes_max {
             let read =
                 match reader.read(end, limits.segment_bytes_max - size, offsets.end, size == 0) {
@@ -60,7 +62,8 @@ impl NewSegment {
             if read.len == 0 {
                 break;
             }
-            (size, end) = (size + read.len, read.next_offset);
+            size = size + read.len;
+            end = read.next_offset;
             parts.extend(read.slices);
         }
         let mut batches = BytesMut::zeroed(size);
@@ -124,12 +127,15 @@ impl NewSegment {
     ) -> Result<Option<Self>, BatchError> {
         let mut extent =
             Extent { start, end: start, newest: TimestampMs(i64::MIN), ..Extent::default() };
-        let (mut blocks, mut epochs) = (Vec::<BlockEntry>::new(), Vec::new());
-        let (mut open, mut producers) = (BTreeMap::new(), UploadedProducers::default());
+        let mut blocks = Vec::<BlockEntry>::new();
+        let mut epochs = Vec::new();
+        let mut open = BTreeMap::new();
+        let mut producers = UploadedProducers::default();
         for batch in Batches::new(batches.clone()) {
             let batch = batch?;
             batch.check_crc()?;
-            let (header, size) = (batch.header(), batch.bytes().len() as u64);
+            let header = batch.header();
+            let size = batch.bytes().len() as u64;
             if blocks.last().is_none_or(|it| it.size_bytes + size > block_bytes_max as u64) {
                 blocks.push(BlockEntry {
                     start: extent.end,
@@ -143,7 +149,8 @@ impl NewSegment {
             );
             producers.apply(header, batch.bytes(), now);
             if header.attributes.is_transactional() {
-                let (producer_id, producer_epoch) = (header.producer_id, header.producer_epoch);
+                let producer_id = header.producer_id;
+                let producer_epoch = header.producer_epoch;
                 let transaction = OpenTransaction { producer_id, producer_epoch, is_commit: true };
                 open.insert(
                     producer_id,
@@ -151,13 +158,15 @@ impl NewSegment {
                 );
             }
             let block = blocks.last_mut().expect("one was just added");
-            (block.end, block.size_bytes) = (header.next_offset(), block.size_bytes + size);
+            block.end = header.next_offset();
+            block.size_bytes = block.size_bytes + size;
             block.crc =
                 crc32c::crc32c_append(block.crc.cast_unsigned(), batch.bytes()).cast_signed();
             if header.record_count > 0 {
                 block.max_timestamp = block.max_timestamp.max(header.max_timestamp);
             }
-            (extent.end, extent.size_bytes) = (block.end, extent.size_bytes + size);
+            extent.end = block.end;
+            extent.size_bytes = extent.size_bytes + size;
             extent.max_timestamp = extent.max_timestamp.max(block.max_timestamp);
             extent.newest = extent.newest.max(if header.max_timestamp.0 < 0 {
                 now
@@ -244,8 +253,8 @@ impl Store {
         if !log.has_records() {
             return Ok(RetentionPlan { log, first: None });
         }
-        let (manifest, oldest) =
-            (self.manifest(at).await?, self.segments_from(at, log.log_start).await?);
+        let manifest = self.manifest(at).await?;
+        let oldest = self.segments_from(at, log.log_start).await?;
         let listed_end = oldest.last().map_or(log.end, |it| it.end);
         let later = [&manifest.pages, &manifest.segments]
             .into_iter()
@@ -266,7 +275,8 @@ impl Store {
     /// # Errors
     /// If the manifest cannot be read.
     pub async fn continue_log(&self, at: &RemotePartition) -> Result<Upload<'_>, RemoteError> {
-        let (start, old) = (at.log.log_start, self.manifest(at).await?);
+        let start = at.log.log_start;
+        let old = self.manifest(at).await?;
         let first_epoch = old.epochs.partition_point(|it| it.start <= start).saturating_sub(1);
         let next = Manifest {
             pages: from_offset(&old.pages, start).to_vec(),
@@ -369,7 +379,8 @@ impl Upload<'_> {
         let mut objects = Vec::new();
         for NewSegment { batches, extent, index, epochs, open, producers } in segments {
             assert_eq!(extent.start, self.log.end, "remote segments have no gap and no overlap");
-            let (id, next) = (self.new_id(), &mut self.next);
+            let id = self.new_id();
+            let next = &mut self.next;
             let index = Index { id, ..index }.seal();
             next.segments.push(Extent { id, index_bytes: index.len() as u64, ..extent });
             epochs.into_iter().for_each(|it| add_epoch(&mut next.epochs, it));
@@ -408,7 +419,8 @@ impl Upload<'_> {
         if !log.is_copy {
             next.producers = producers.encode(&name).into();
         }
-        let (path, sealed) = (object_path(&name, next.id, MANIFEST), next.seal());
+        let path = object_path(&name, next.id, MANIFEST);
+        let sealed = next.seal();
         retry(|| store.put(&path, vec![sealed.clone()], PutMode::Overwrite)).await?;
         written.push(path);
         // A missing mount accepts objects too. The first check fails while it is missing, the second after its return.

@@ -123,7 +123,9 @@ async fn consume(client: &Client, arguments: &TopicArgs) -> Result<(), CliError>
     let total = ends.iter().map(|(partition, end)| end - starts[partition]).sum::<i64>();
     let progress = Progress::new("consuming", Some(total.unsigned_abs()));
     let mut consumer = open_consumer(client, &arguments.topic, count, &Position::Start).await?;
-    let (mut side, mut verifier, began) = (Side::new(), Verifier::default(), clock::now());
+    let mut side = Side::new();
+    let mut verifier = Verifier::default();
+    let began = clock::now();
     // A partition that ends with a transaction marker has no last record.
     while !ends.is_empty()
         && let Ok(received) = tokio::time::timeout(IDLE_TIMEOUT, consumer.recv()).await
@@ -249,7 +251,8 @@ impl Run<'_> {
         let (sender, mut deliveries) = mpsc::unbounded_channel();
         let sending = async move {
             let topic = Topic::from(&self.arguments.common.topic);
-            let (mut values, count) = (Values::new(record_size), self.sent.borrow().len() as u64);
+            let mut values = Values::new(record_size);
+            let count = self.sent.borrow().len() as u64;
             for number in 0.. {
                 let due = self.due(number).await;
                 if due >= duration {
@@ -276,7 +279,8 @@ impl Run<'_> {
             Ok(())
         };
         let measuring = async {
-            let (mut side, mut pending) = (Side::new(), FuturesUnordered::new());
+            let mut side = Side::new();
+            let mut pending = FuturesUnordered::new();
             let mut is_sending = true;
             while is_sending || !pending.is_empty() {
                 tokio::select! {
@@ -329,7 +333,8 @@ impl Run<'_> {
         consumer: &mut Consumer,
         verifier: &mut Verifier,
     ) -> Result<Side, CliError> {
-        let (mut side, mut finished) = (Side::new(), self.is_finished.subscribe());
+        let mut side = Side::new();
+        let mut finished = self.is_finished.subscribe();
         loop {
             let is_finished = *finished.borrow_and_update();
             let outstanding =

@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn the_verifier_finds_each_kind_of_fault() {
-        let (mut values, mut verifier) = (Values::new(100), Verifier::of_run(7, 2));
+        let mut values = Values::new(100);
+        let mut verifier = Verifier::of_run(7, 2);
         let mut value = |index| values.make(Stamp { run: 7, index, due_us: 0 });
         let mut changed = value(5);
         changed[99] ^= 1;

@@ -31,8 +31,9 @@ impl Side {
     }
 
     pub(super) fn add(&mut self, bytes: usize, elapsed: Duration) {
-        (self.records, self.bytes, self.elapsed) =
-            (self.records + 1, self.bytes + bytes as u64, elapsed);
+        self.records = self.records + 1;
+        self.bytes = self.bytes + bytes as u64;
+        self.elapsed = elapsed;
     }
 
     /// The last record was due at this time.
@@ -58,7 +59,8 @@ pub(super) fn print(
     verifier: Option<&Verifier>,
     output: &OutputArgs,
 ) -> Result<(), CliError> {
-    let (mut document, mut lines) = (Map::new(), Vec::new());
+    let mut document = Map::new();
+    let mut lines = Vec::new();
     for (name, side) in sides {
         let (records, bytes) = side.rates();
         let latency_us: Map<_, _> =
@@ -71,7 +73,8 @@ pub(super) fn print(
             "latency_us": latency_us,
         });
         document.insert((*name).to_owned(), fields);
-        let (total, seconds) = (plural(side.records, "record"), side.elapsed.as_secs_f64());
+        let total = plural(side.records, "record");
+        let seconds = side.elapsed.as_secs_f64();
         lines.push(format!(
             "{name:<10}{total} in {seconds:.1} s: {} records/s, {:.1} MB/s",
             count(records as u64),

@@ -254,8 +254,8 @@ fn left_out(backup: &BackupDescription) -> Vec<String> {
 
 async fn verify(admin: &Admin, source: &BackupSource, output: &OutputArgs) -> Result<(), CliError> {
     let backup = admin.describe_backup(source).await?;
-    let (progress, total) =
-        (Progress::of_bytes("verifying"), backup.topics.iter().map(size_of).sum());
+    let progress = Progress::of_bytes("verifying");
+    let total = backup.topics.iter().map(size_of).sum();
     progress.set_left(total);
     let partitions = backup
         .topics
@@ -269,7 +269,8 @@ async fn verify(admin: &Admin, source: &BackupSource, output: &OutputArgs) -> Re
         )
     });
     let mut table = Table::new(["TOPIC", "PARTITION", "FIRST-OFFSET", "LAST-OFFSET", "PROBLEM"]);
-    let (checks, mut count) = (checks.buffered(VERIFICATIONS_MAX).collect::<Vec<_>>().await, 0);
+    let checks = checks.buffered(VERIFICATIONS_MAX).collect::<Vec<_>>().await;
+    let mut count = 0;
     progress.finish();
     // The cluster deletes the objects of a backup that has expired during a long check.
     let newest = admin.describe_backup(&BackupSource { number: None, ..source.clone() }).await;

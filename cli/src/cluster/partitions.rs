@@ -255,7 +255,8 @@ async fn print_moves(
     reassignments: &[(TopicPartition, Option<Vec<i32>>)],
     output: &OutputArgs,
 ) -> Result<(), CliError> {
-    let (overview, sizes) = (gather(admin).await?.overview, log_sizes(admin).await?);
+    let overview = gather(admin).await?.overview;
+    let sizes = log_sizes(admin).await?;
     let mut table = Table::new(["TOPIC", "PARTITION", "FROM", "TO", "BYTES"]);
     for (at, to) in reassignments {
         let to = to.as_deref().unwrap_or_default();

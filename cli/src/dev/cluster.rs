@@ -243,7 +243,8 @@ impl Member {
     fn begin(&mut self, started: mpsc::Sender<Started>) {
         self.is_serving = false;
         let Some(child) = &mut self.child else { return };
-        let (id, process) = (self.id, child.id());
+        let id = self.id;
+        let process = child.id();
         child.when_serving(move |ports| {
             // The send fails only if `varve dev` is shutting down.
             let _ = started.blocking_send(Started { id, process, ports });

@@ -56,7 +56,8 @@ pub(super) fn kill(arguments: &BrokerSelector) -> Result<(), CliError> {
 
 /// Requests a restart from `varve dev`, and waits until the broker accepts connections.
 pub(super) fn revive(arguments: &BrokerSelector) -> Result<(), CliError> {
-    let (folder, id) = (&arguments.folder()?, arguments.id);
+    let folder = &arguments.folder()?;
+    let id = arguments.id;
     let before = entry(folder, id)?;
     let is_listening = || TcpStream::connect(&before.kafka).is_ok();
     // A killed broker closes its port before it exits. `varve dev` cannot restart it in between.

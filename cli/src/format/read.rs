@@ -296,7 +296,9 @@ impl<R: BufRead> RecordReader<R> {
     /// Reads one JSON value. Brackets and quotes show where it ends.
     fn json(&mut self) -> Result<Vec<u8>, ReadError> {
         let mut bytes = Vec::new();
-        let (mut depth, mut in_text, mut escaped) = (0usize, false, false);
+        let mut depth = 0usize;
+        let mut in_text = false;
+        let mut escaped = false;
         while let Some(byte) = self.input.fill_buf()?.first().copied() {
             let is_blank = byte.is_ascii_whitespace();
             if bytes.is_empty() && is_blank {

@@ -202,7 +202,8 @@ impl Lags {
             for (at, lag) in partitions.iter_mut().filter(|(at, _)| *at.topic == *topic.name) {
                 let offset =
                     |from: &positions::Listed| from.get(&at.partition)?.as_ref().ok().copied();
-                (lag.log_start, lag.log_end) = (offset(&starts), offset(&ends));
+                lag.log_start = offset(&starts);
+                lag.log_end = offset(&ends);
             }
         }
         Ok(Self { partitions })
@@ -216,7 +217,8 @@ impl Lags {
             else {
                 continue;
             };
-            (lag.unread, lag.behind_ms) = (known(unread.records), known(unread.age_ms));
+            lag.unread = known(unread.records);
+            lag.behind_ms = known(unread.age_ms);
             lag.time_to_loss_ms = known(unread.time_to_loss_ms);
         }
     }

@@ -124,8 +124,8 @@ async fn list(connection: &ConnectionArgs, arguments: &ListArgs) -> Result<(), C
 async fn config(connection: &ConnectionArgs, arguments: &ConfigArgs) -> Result<(), CliError> {
     let mut changes = crate::config::parse_settings(&arguments.settings, GROUP_CONFIGS)?;
     changes.extend(arguments.reset.iter().map(ConfigChange::delete));
-    let (admin, group) =
-        (connection.admin().await?, ConfigResource::Group(arguments.group.clone()));
+    let admin = connection.admin().await?;
+    let group = ConfigResource::Group(arguments.group.clone());
     if !changes.is_empty() {
         admin.alter_config(&group, &changes, false).await?;
         if let Some(finding) =

@@ -156,7 +156,8 @@ async fn wanted_offsets(
 async fn check_ends(admin: &Admin, wanted: &BTreeMap<TopicPartition, i64>) -> Result<(), CliError> {
     let asked: Vec<_> = wanted.keys().map(|at| (at.clone(), OffsetSpec::Latest)).collect();
     for (at, end) in admin.list_offsets(&asked, IsolationLevel::ReadUncommitted).await? {
-        let (offset, end) = (wanted[&at], end?.offset);
+        let offset = wanted[&at];
+        let end = end?.offset;
         if offset > end {
             let message =
                 format!("{at} ends at offset {end}, before {offset}; nothing was changed");

@@ -162,7 +162,8 @@ pub(super) async fn run(connection: &ConnectionArgs, command: &AclCommand) -> Re
             for Acl { resource_type, pattern_type, name, principal, host, operation, permission } in
                 acls
             {
-                let (kind, pattern) = (resource_type.name().into(), pattern_type.name().into());
+                let kind = resource_type.name().into();
+                let pattern = pattern_type.name().into();
                 table.row([
                     principal.into(),
                     permission.name().into(),
@@ -176,8 +177,8 @@ pub(super) async fn run(connection: &ConnectionArgs, command: &AclCommand) -> Re
             table.print(output)
         }
         AclCommand::Delete { principal, operation, resource, deny, host, yes } => {
-            let (principal, permission) =
-                (Some(principal.clone()), deny.then_some(Permission::Deny));
+            let principal = Some(principal.clone());
+            let permission = deny.then_some(Permission::Deny);
             let filter = AclFilter {
                 principal,
                 operation: *operation,

@@ -82,7 +82,8 @@ pub(super) fn run(command: &CertCommand) -> Result<(), CliError> {
         CertCommand::DevCa(arguments) => return dev_ca(arguments),
         CertCommand::Issue(arguments) => arguments,
     };
-    let (authority, name) = (Authority::open(directory)?, client.as_deref().unwrap_or_default());
+    let authority = Authority::open(directory)?;
+    let name = client.as_deref().unwrap_or_default();
     let file = broker.map_or_else(|| format!("client-{}.pem", name.replace('/', "_")), broker_file);
     match broker {
         Some(id) => {
@@ -116,7 +117,8 @@ fn dev_ca(arguments: &DevCaArgs) -> Result<(), CliError> {
     (1..=arguments.nodes).try_for_each(|id| authority.issue_for_broker(id, &hosts))?;
     let directory = directory.canonicalize()?;
     let at = |name: &str| directory.join(name).display().to_string();
-    let (ca, brokers) = (at(CA), arguments.nodes);
+    let ca = at(CA);
+    let brokers = arguments.nodes;
     print_text(&format!(
         "Created a CA and certificates for development in {}.\n\
          The brokers' certificates are valid for {}. Keep the keys (*-key.pem) secret.\n\n\

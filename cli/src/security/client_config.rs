@@ -41,7 +41,8 @@ pub(super) fn client_config(
         ClientKind::Java => {
             // Once for the login module, and once for the file.
             let escaped = |text: &str| ascii(&text.replace('\\', r"\\\\").replace('"', r#"\\""#));
-            let (user, password) = (escaped(user), escaped(password));
+            let user = escaped(user);
+            let password = escaped(password);
             let module = "org.apache.kafka.common.security.scram.ScramLoginModule";
             lines.push(format!(
                 "sasl.jaas.config={module} required username=\"{user}\" password=\"{password}\";"

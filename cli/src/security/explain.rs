@@ -61,8 +61,8 @@ pub(super) async fn explain(
     for member in described.members {
         Arc::make_mut(&mut image.roles).entry(member.user).or_default().insert(member.role);
     }
-    let (principal, resource) =
-        (format!("{USER_PREFIX}{name}"), Resource { kind: resource.kind, name: &resource.name });
+    let principal = format!("{USER_PREFIX}{name}");
+    let resource = Resource { kind: resource.kind, name: &resource.name };
     if host.is_none()
         && image.acls.iter().any(|acl| acl.host != WILDCARD && acl.covers(resource.name))
     {
@@ -113,7 +113,8 @@ pub(super) async fn denials(
     arguments: &DenialsArgs,
 ) -> Result<(), CliError> {
     let admin = connection.admin().await?;
-    let (mut all, mut failure) = (Vec::new(), None);
+    let mut all = Vec::new();
+    let mut failure = None;
     for broker in
         admin.describe_cluster().await?.brokers.into_iter().filter(|broker| !broker.is_fenced)
     {

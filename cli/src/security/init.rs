@@ -47,10 +47,14 @@ pub(super) fn generate_password() -> String {
 pub(crate) fn secure(config: &mut BrokerConfig, directory: &Path, id: u16) {
     let [cert, key, ca] = [broker_file(id), key_file(&broker_file(id)), CA.to_owned()]
         .map(|name| Some(directory.join(name)));
-    let (kafka, internal) = (&mut config.listeners.kafka, &mut config.listeners.internal.tls);
+    let kafka = &mut config.listeners.kafka;
+    let internal = &mut config.listeners.internal.tls;
     kafka.auth = vec!["password".to_owned()];
-    (kafka.tls.cert, kafka.tls.key) = (cert.clone(), key.clone());
-    (internal.cert, internal.key, internal.ca) = (cert, key, ca);
+    kafka.tls.cert = cert.clone();
+    kafka.tls.key = key.clone();
+    internal.cert = cert;
+    internal.key = key;
+    internal.ca = ca;
     config.security.admin_password_file = Some(directory.join(PASSWORD_FILE));
 }
 
@@ -146,10 +150,12 @@ impl Broker<'_> {
             (_, true) => Ipv4Addr::LOCALHOST.into(),
             (_, false) => Ipv4Addr::UNSPECIFIED.into(),
         };
-        let (kafka, internal) = (&mut config.listeners.kafka, &mut config.listeners.internal);
-        (kafka.bind, kafka.advertised) = (SocketAddr::new(ip, self.port), Some(self.address(0)));
-        (internal.bind, internal.advertised) =
-            (SocketAddr::new(ip, self.port + INTERNAL_OFFSET), Some(self.address(INTERNAL_OFFSET)));
+        let kafka = &mut config.listeners.kafka;
+        let internal = &mut config.listeners.internal;
+        kafka.bind = SocketAddr::new(ip, self.port);
+        kafka.advertised = Some(self.address(0));
+        internal.bind = SocketAddr::new(ip, self.port + INTERNAL_OFFSET);
+        internal.advertised = Some(self.address(INTERNAL_OFFSET));
         config.http.bind = Some(
             (
                 if self.is_local() { ip } else { Ipv4Addr::LOCALHOST.into() },
@@ -170,7 +176,8 @@ impl Broker<'_> {
     }
 
     fn address(&self, offset: u16) -> String {
-        let (host, port) = (self.host, self.port + offset);
+        let host = self.host;
+        let port = self.port + offset;
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 }

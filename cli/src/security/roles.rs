@@ -36,7 +36,8 @@ pub(super) async fn run(
             print_text(&format!("Added to the role {}: {}", bare(role), users.join(", ")))
         }
         RoleCommand::Remove(MembersArgs { role, users }) => {
-            let (role, members) = (bare(role), members(&admin).await?);
+            let role = bare(role);
+            let members = members(&admin).await?;
             if let Some(user) = users
                 .iter()
                 .find(|user| !members.iter().any(|it| it.role == role && it.user == **user))

@@ -64,7 +64,8 @@ pub(super) async fn run(
     match command {
         UserCommand::Create { user, rights, role } => create(connection, user, rights, role).await,
         UserCommand::Password(user) => {
-            let (password, admin) = (user.new_password()?, connection.admin().await?);
+            let password = user.new_password()?;
+            let admin = connection.admin().await?;
             if !exists(&admin, &user.name).await? {
                 return Err(unknown(&user.name));
             }
@@ -89,7 +90,8 @@ pub(super) async fn run(
         }
         UserCommand::List(output) => {
             let admin = connection.admin().await?;
-            let (users, members) = (admin.list_users().await?, roles::members(&admin).await?);
+            let users = admin.list_users().await?;
+            let members = roles::members(&admin).await?;
             let mut table = Table::new(["USER", "MECHANISMS", "ROLES"]);
             for user in users {
                 let roles: Vec<_> =
@@ -113,11 +115,13 @@ async fn create(
     rights: &Rights,
     roles: &[String],
 ) -> Result<(), CliError> {
-    let (name, password) = (&user.name, user.new_password()?);
+    let name = &user.name;
+    let password = user.new_password()?;
     if ["*", "ANONYMOUS"].contains(&name.as_str()) {
         return Err(CliError::usage(format!("a user cannot have the name {name}")));
     }
-    let (acls, admin) = (rights.acls(&format!("{USER_PREFIX}{name}"))?, connection.admin().await?);
+    let acls = rights.acls(&format!("{USER_PREFIX}{name}"))?;
+    let admin = connection.admin().await?;
     if exists(&admin, name).await? {
         let help = format!(
             "add rights with varve security grant {0}, or use varve security user password {0}",
@@ -166,7 +170,8 @@ async fn delete(admin: &Admin, name: &str, is_confirmed: bool) -> Result<(), Cli
         return Err(unknown(name));
     }
     confirm(&format!("Delete the user {name} and its {} ACLs?", acls.len()), is_confirmed, false)?;
-    let (members, quotas) = (roles::members(admin).await?, admin.describe_quotas().await?);
+    let members = roles::members(admin).await?;
+    let quotas = admin.describe_quotas().await?;
     admin.delete_user(name).await?;
     for member in members.into_iter().filter(|it| it.user == name) {
         admin.alter_role(&member.role, &[], &[member.user]).await?;

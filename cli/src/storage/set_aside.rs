@@ -88,7 +88,9 @@ fn print_records(
             .help(r"print the topic ID and key of each record with -f '%t %k\n'"));
     }
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
-    let (mut number, mut line, mut written) = (0, Vec::new(), Ok(()));
+    let mut number = 0;
+    let mut line = Vec::new();
+    let mut written = Ok(());
     for path in paths {
         if !path.ends_with(".log") {
             eprintln!("{path} is not a segment; try `varve storage dump`");

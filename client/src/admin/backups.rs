@@ -144,9 +144,11 @@ impl Admin {
         mut on_progress: impl FnMut(u64),
     ) -> Result<Vec<BackupDamage>, AdminError> {
         let known = usize::try_from(partition).ok().and_then(|it| topic.partitions.get(it));
-        let (mut log, mut damage) = (known.copied().unwrap_or_default(), Vec::new());
+        let mut log = known.copied().unwrap_or_default();
+        let mut damage = Vec::new();
         while log.has_records() {
-            let (url, topic_id) = (Some(backup.url.clone()), topic.topic_id);
+            let url = Some(backup.url.clone());
+            let topic_id = topic.topic_id;
             let request = ManageBackupsRequest {
                 action: action::VERIFY,
                 url,

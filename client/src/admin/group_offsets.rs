@@ -242,8 +242,8 @@ impl FetchedOffsets {
             ($topics:expr) => {
                 for topic in $topics {
                     for it in topic.partitions {
-                        let (offset, leader_epoch) =
-                            (it.committed_offset, it.committed_leader_epoch);
+                        let offset = it.committed_offset;
+                        let leader_epoch = it.committed_leader_epoch;
                         let metadata = it.metadata.unwrap_or_default();
                         let committed = CommittedOffset { offset, leader_epoch, metadata };
                         let at = TopicPartition::new(topic.name.as_str(), it.partition_index);

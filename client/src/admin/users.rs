@@ -147,8 +147,10 @@ impl Admin {
             |_| DescribeSecurityRequest {},
             |it, _| {
                 check(WHAT, it.error_code, it.error_message.as_deref(), ErrorContext::default())?;
-                let (acl_mode, super_users, members, denials) =
-                    (it.acl_mode, it.super_users, it.members, it.denials);
+                let acl_mode = it.acl_mode;
+                let super_users = it.super_users;
+                let members = it.members;
+                let denials = it.denials;
                 Ok(ResponseOutcome::Done(SecurityDescription {
                     acl_mode,
                     super_users,

@@ -43,7 +43,8 @@ fn split(entry: &str) -> (String, String) {
 }
 
 fn unescape(text: &str) -> String {
-    let (mut units, mut rest) = (Vec::with_capacity(text.len()), text);
+    let mut units = Vec::with_capacity(text.len());
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once('\\') {
         units.extend(before.encode_utf16());
         let digits = after.strip_prefix('u').and_then(|it| it.get(..4));

@@ -135,7 +135,8 @@ fn jaas_value(text: &str) -> (String, &str) {
         let (word, rest) = text.split_at(text.find([' ', '\t', ';']).unwrap_or(text.len()));
         return (word.to_owned(), rest);
     };
-    let (mut value, mut characters) = (String::new(), text[1..].chars());
+    let mut value = String::new();
+    let mut characters = text[1..].chars();
     while let Some(character) = characters.next().filter(|it| *it != quote) {
         value.extend(if character == '\\' { characters.next() } else { Some(character) });
     }

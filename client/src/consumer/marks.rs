@@ -54,7 +54,8 @@ impl Marks {
         if !is_delivered || offset < self.prefix {
             return;
         }
-        let (mut start, mut end) = (offset, offset + 1);
+        let mut start = offset;
+        let mut end = offset + 1;
         if let Some((before, before_end)) = self.marked.range(..=offset).next_back() {
             if *before_end > offset {
                 return;

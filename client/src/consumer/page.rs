@@ -90,7 +90,8 @@ impl Client {
             let mut partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
             let data = partitions.next().unwrap_or_default();
             let code = if response.error_code == 0 { data.error_code } else { response.error_code };
-            let (topic, partition) = (Some(at.topic.to_string()), Some(at.partition));
+            let topic = Some(at.topic.to_string());
+            let partition = Some(at.partition);
             match check(WHAT, code, None, ErrorContext { topic, partition, ..Default::default() }) {
                 Ok(()) => Ok(ResponseOutcome::Done(data)),
                 Err(error) => again_or(error, code),

@@ -165,7 +165,9 @@ impl Partition {
         self.phase = phase;
         self.marks = Marks::default();
         self.committed = None;
-        (self.high_watermark, self.last_stable, self.log_start) = (-1, -1, -1);
+        self.high_watermark = -1;
+        self.last_stable = -1;
+        self.log_start = -1;
         self.preferred_replica = None;
     }
 

@@ -91,7 +91,8 @@ impl Consumer {
                 received = self.recv() => match received {
                     Ok(Some(record)) => {
                         let reading = self.reading.as_ref().expect("it has returned the record");
-                        let (index, token) = (reading.index, reading.token);
+                        let index = reading.index;
+                        let token = reading.token;
                         let returned = ReturnedRecord { index, token, offset: record.offset };
                         if let Err(error) = workers.take(Job { record, returned }).await {
                             break Err(error);
@@ -162,7 +163,8 @@ where
         self.shared.mark(&record.topic, record.partition, -1);
         if let Some(permits) = &self.permits {
             let Ok(permit) = Arc::clone(permits).acquire_owned().await else { return Ok(()) };
-            let (shared, handler) = (Arc::clone(&self.shared), Arc::clone(&self.handler));
+            let shared = Arc::clone(&self.shared);
+            let handler = Arc::clone(&self.handler);
             spawn_in(&mut self.tasks, async move {
                 let done = process(&shared, &*handler, job).await;
                 drop(permit);
@@ -234,7 +236,9 @@ where
 {
     let Job { record, returned } = job;
     let Some(running) = RunningHandler::begin(shared, returned).await else { return Ok(()) };
-    let (topic, partition, offset) = (Arc::clone(&record.topic), record.partition, record.offset);
+    let topic = Arc::clone(&record.topic);
+    let partition = record.partition;
+    let offset = record.offset;
     let handled = handler(record).await;
     running.end(handled.is_ok());
     handled.map_err(|source| RunError::Handler { topic, partition, offset, source })

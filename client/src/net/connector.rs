@@ -52,8 +52,8 @@ impl Connector {
         config: &ClientConfig,
         environment: &Environment,
     ) -> Result<Self, ConfigError> {
-        let (dial, authenticator) =
-            (environment.dial.clone(), Authenticator::new(&config.sasl, environment)?);
+        let dial = environment.dial.clone();
+        let authenticator = Authenticator::new(&config.sasl, environment)?;
         if transport == Transport::Quic && dial.is_some() {
             return Err(ConfigError::invalid(
                 "quic:// cannot be used with a custom dialer; use tcp:// or tls://",

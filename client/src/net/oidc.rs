@@ -44,10 +44,8 @@ fn fetch(agent: &ureq::Agent, config: &SaslConfig) -> Result<Token, ConnectError
         reason: format!("{url}: {reason}"),
         is_retriable,
     };
-    let (id, secret) = (
-        config.client_id.clone().unwrap_or_default(),
-        config.client_secret.clone().unwrap_or_default(),
-    );
+    let id = config.client_id.clone().unwrap_or_default();
+    let secret = config.client_secret.clone().unwrap_or_default();
     let basic = base64::engine::general_purpose::STANDARD
         .encode([id.as_bytes(), secret.expose()].join(&b':'));
     let form = [("grant_type", "client_credentials")]
@@ -58,8 +56,8 @@ fn fetch(agent: &ureq::Agent, config: &SaslConfig) -> Result<Token, ConnectError
     let mut response = response.map_err(|error| failed(error.to_string(), true))?;
     let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec();
     let body = body.map_err(|error| failed(error.to_string(), true))?;
-    let (status, body) =
-        (response.status(), serde_json::from_slice::<serde_json::Value>(&body).unwrap_or_default());
+    let status = response.status();
+    let body = serde_json::from_slice::<serde_json::Value>(&body).unwrap_or_default();
     match body["access_token"].as_str().filter(|_| status.is_success()) {
         Some(token) => {
             Ok(Token::new(token, Duration::from_secs(body["expires_in"].as_u64().unwrap_or(0))))

@@ -88,7 +88,8 @@ mod tests {
         let start = clock::now();
         let started = &RefCell::new(Vec::new());
         let attempt = |(duration_ms, result): &(u64, Result<char, char>)| {
-            let (duration, result) = (Duration::from_millis(*duration_ms), *result);
+            let duration = Duration::from_millis(*duration_ms);
+            let result = *result;
             async move {
                 started.borrow_mut().push((clock::now() - start).as_millis());
                 tokio::time::sleep(duration).await;

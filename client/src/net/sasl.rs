@@ -53,8 +53,8 @@ impl Authenticator {
         connection: &Arc<Connection>,
     ) -> Result<(), ConnectError> {
         if let Some(renew_at) = self.log_in(connection).await? {
-            let (closed, renewing) =
-                (connection.closed(), Arc::clone(self).renew(Arc::downgrade(connection), renew_at));
+            let closed = connection.closed();
+            let renewing = Arc::clone(self).renew(Arc::downgrade(connection), renew_at);
             spawn(async move {
                 tokio::select! {
                     biased;

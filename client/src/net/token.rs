@@ -60,7 +60,8 @@ impl Tokens {
         }
         match ((self.supplier)().await, &mut *cached) {
             (Ok(Token { value, lifetime }), cached) => {
-                let (replace_at, expires_at) = (began + lifetime * 4 / 5, began + lifetime);
+                let replace_at = began + lifetime * 4 / 5;
+                let expires_at = began + lifetime;
                 Ok(cached.insert(Cached { value, replace_at, expires_at }).value.clone())
             }
             (Err(error), Some(cached)) if clock::now() < cached.expires_at => {

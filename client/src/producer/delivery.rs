@@ -253,7 +253,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_split_batch_leads_to_its_parts() {
-        let (batch, low, high) = (completion(), completion(), completion());
+        let batch = completion();
+        let low = completion();
+        let high = completion();
         batch.complete(Outcome::Split(vec![(0, Arc::clone(&low)), (2, Arc::clone(&high))]));
         low.complete(Outcome::Failed(ProduceError::Closed { possibly_written: false }));
         high.complete(Outcome::Acknowledged { base_offset: 7, append_time_ms: Some(9) });

@@ -410,7 +410,8 @@ impl Sender {
 
     fn end_if_refused(&self, error: RequestError) {
         if error.is_refused() {
-            let (source, context) = (Arc::new(error), Box::default());
+            let source = Arc::new(error);
+            let context = Box::default();
             let error = ProduceError::Transport { source, possibly_written: false, context };
             let released = self.shared.accumulator.lock().fail_all(error);
             self.shared.memory.give_back(released);

@@ -221,7 +221,8 @@ impl ProducerInner {
                     None => ("the broker returned no metadata for the topic".to_owned(), None),
                 },
                 Ok(Err(error)) if error.is_refused() => {
-                    let (source, context) = (Arc::new(error), Box::new(ErrorContext::topic(name)));
+                    let source = Arc::new(error);
+                    let context = Box::new(ErrorContext::topic(name));
                     return Err(ProduceError::Transport {
                         source,
                         possibly_written: false,

@@ -292,7 +292,9 @@ async fn run_processes_keys_in_order_and_ends_on_a_failure() {
     let seen = std::sync::Arc::new(std::sync::Mutex::new(BTreeMap::<(i32, String), i64>::new()));
     let count = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
     let running = consumer.run(Concurrency::PerKey(8), move |record| {
-        let (seen, count, handle) = (seen.clone(), count.clone(), handle.clone());
+        let seen = seen.clone();
+        let count = count.clone();
+        let handle = handle.clone();
         async move {
             tokio::task::yield_now().await;
             let key = (record.partition, record.key_str().unwrap().to_owned());

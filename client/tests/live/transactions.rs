@@ -54,7 +54,8 @@ async fn offsets_are_committed_with_the_transaction_only() {
     let Some(client) = client("offsets_are_committed_with_the_transaction_only").await else {
         return;
     };
-    let (name, copies) = (topic(&client, 1, &[]).await, topic(&client, 1, &[]).await);
+    let name = topic(&client, 1, &[]).await;
+    let copies = topic(&client, 1, &[]).await;
     let source = client.producer().build().await.unwrap();
     for value in ["a", "b"] {
         source.send(ProducerRecord::new(&name, value)).await.unwrap();

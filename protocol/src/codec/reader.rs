@@ -230,13 +230,15 @@ impl Reader {
                 let unread = end - self.position;
                 return Err(DecodeError::TaggedFieldSize { position, tag, unread });
             }
-            (self.position, self.end) = (end, frame_end);
+            self.position = end;
+            self.end = frame_end;
         }
         Ok(())
     }
 
     fn advance(&mut self, count: usize) -> Result<usize, DecodeError> {
-        let (position, remaining) = (self.position, self.remaining());
+        let position = self.position;
+        let remaining = self.remaining();
         if count > remaining {
             return Err(DecodeError::Truncated { position, needed: count, remaining });
         }

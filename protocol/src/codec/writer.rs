@@ -177,7 +177,8 @@ impl Writer {
     /// Finishes the frame that [`Writer::new_frame`] started.
     pub(crate) fn finish_frame(mut self) -> Result<EncodedFrame, EncodeError> {
         const MAX: usize = i32::MAX as usize;
-        let (len, length) = (self.len(), self.len() - SIZE_BYTES);
+        let len = self.len();
+        let length = self.len() - SIZE_BYTES;
         let size = i32::try_from(length).map_err(|_| EncodeError::TooLong {
             what: "a frame",
             length,

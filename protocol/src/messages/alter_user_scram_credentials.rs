@@ -48,7 +48,8 @@ impl ScramCredentialUpsertion {
         password: &Secret,
         random: u128,
     ) -> Self {
-        let (salt, iterations) = (random.to_be_bytes(), *crate::scram::ITERATIONS.start());
+        let salt = random.to_be_bytes();
+        let iterations = *crate::scram::ITERATIONS.start();
         Self {
             name: name.to_owned(),
             mechanism: mechanism as i8,

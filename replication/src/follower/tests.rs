@@ -38,7 +38,8 @@ fn check(
 }
 
 fn records(high_watermark: i64, log_start: i64) -> LeaderResponse {
-    let (high_watermark, log_start) = (Offset(high_watermark), Offset(log_start));
+    let high_watermark = Offset(high_watermark);
+    let log_start = Offset(log_start);
     LeaderResponse::Records { epoch_start: Offset(0), high_watermark, log_start }
 }
 

@@ -48,7 +48,8 @@ pub(super) fn shows_divergence<S: Storage>(raft: &Raft<S>, message: &Message) ->
         }
         MessageType::MsgHeartbeat => contradicts(message.commit_term, message.commit),
         MessageType::MsgSnapshot => {
-            let (snapshot, committed) = (message.get_snapshot(), raft.raft_log.committed);
+            let snapshot = message.get_snapshot();
+            let committed = raft.raft_log.committed;
             let (terms, _) = TermHistory::split(snapshot.data.clone()).unwrap_or_default();
             contradicts(snapshot.get_metadata().term, snapshot.get_metadata().index)
                 || terms.term_at(committed).is_some_and(|term| contradicts(term, committed))
@@ -78,7 +79,8 @@ pub(super) fn position<S: Storage>(raft: &Raft<S>, index: u64) -> Position {
 }
 
 fn check_entries(message: &Message) -> Result<(), &'static str> {
-    let (mut index, mut term) = (message.index, message.log_term);
+    let mut index = message.index;
+    let mut term = message.log_term;
     for entry in &message.entries {
         if Some(entry.index) != index.checked_add(1) {
             return Err("the entry indexes are not consecutive");
@@ -86,7 +88,8 @@ fn check_entries(message: &Message) -> Result<(), &'static str> {
         if entry.term < term || entry.term > message.term {
             return Err("the entry terms decrease, or exceed the message's term");
         }
-        (index, term) = (entry.index, entry.term);
+        index = entry.index;
+        term = entry.term;
     }
     Ok(())
 }

@@ -298,7 +298,8 @@ impl Quorum {
         let mut request = Message::default();
         request.set_msg_type(MessageType::MsgReadIndex);
         request.set_entries(vec![Entry { data: context.into(), ..Entry::default() }].into());
-        let (committed, own) = (raft.raft_log.committed, raft.id);
+        let committed = raft.raft_log.committed;
+        let own = raft.id;
         raft.read_only.add_request(committed, request, own);
     }
 
@@ -313,7 +314,8 @@ impl Quorum {
     /// entries up to that one. The caller makes it durable.
     pub fn snapshot(&mut self, data: Bytes) -> QuorumSnapshot {
         let membership = self.membership();
-        let (index, term) = (self.applied, self.applied_term);
+        let index = self.applied;
+        let term = self.applied_term;
         let terms = self.node.mut_store().compact(index, term, &membership, &data);
         QuorumSnapshot { index, term, membership, terms, data }
     }

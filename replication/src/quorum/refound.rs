@@ -25,7 +25,8 @@ impl RecoveredQuorum {
             }
         };
         for entry in self.entries {
-            (all.index, all.term) = (entry.index, entry.term);
+            all.index = entry.index;
+            all.term = entry.term;
             all.terms.push(entry.index, entry.term);
             if let Payload::Membership(change) = entry.payload {
                 all.membership.apply(change);
@@ -66,7 +67,8 @@ impl QuorumSnapshot {
         term: u64,
         fingerprint: u64,
     ) -> Persist {
-        let (index, term) = (self.index + 1, term + 1 + fingerprint % TERM_CHOICES);
+        let index = self.index + 1;
+        let term = term + 1 + fingerprint % TERM_CHOICES;
         let mut terms = self.terms.clone();
         terms.push(index, term);
         Persist {

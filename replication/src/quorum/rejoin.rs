@@ -104,7 +104,8 @@ impl Quorum {
             return;
         };
         report.has_diverged |= contradicts_committed(&self.node.raft, report.committed);
-        let (term, acknowledged) = (report.term, report.acknowledged);
+        let term = report.term;
+        let acknowledged = report.acknowledged;
         let is_ahead = report.has_diverged || lacks_committed;
         catch_up.on_report(from, report, is_ahead);
         if term > self.node.raft.term {
@@ -182,7 +183,8 @@ impl Quorum {
     /// Returns to plain Raft once the durable log reaches the bound.
     pub(super) fn finish_catch_up(&mut self) {
         let Some(bound) = self.bound() else { return };
-        let (raft, store) = (&self.node.raft, self.node.store());
+        let raft = &self.node.raft;
+        let store = self.node.store();
         let index = store.last();
         let durable = Position { term: store.term_at(index).unwrap_or(0), index };
         let is_current = raft.leader_id != INVALID_ID

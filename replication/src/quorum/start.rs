@@ -111,7 +111,8 @@ impl Quorum {
     fn restart_empty(&mut self, voters: Vec<BrokerId>, doubt: QuorumDoubt) -> HardState {
         let raft = &self.node.raft;
         // A broker with a term never creates a cluster.
-        let (term, vote) = (raft.term.max(1), broker_id(raft.vote));
+        let term = raft.term.max(1);
+        let vote = broker_id(raft.vote);
         let state = HardState { term, vote, commit: 0, doubt: Some(doubt) };
         let seed = self.nonce.wrapping_add(1);
         let options = QuorumOptions { voters, seed, ..self.options.clone() };

@@ -71,7 +71,8 @@ impl Quorum {
         if !ready.snapshot().is_empty() {
             self.node.mut_store().install(ready.snapshot());
             let snapshot = snapshot_of(ready.snapshot());
-            (self.applied, self.applied_term) = (snapshot.index, snapshot.term);
+            self.applied = snapshot.index;
+            self.applied_term = snapshot.term;
             done.snapshot = Some(snapshot);
         }
         self.node.mut_store().append(ready.entries());
@@ -89,7 +90,8 @@ impl Quorum {
         committed.extend(light.take_committed_entries());
         for entry in &committed {
             assert_eq!(entry.index, self.applied + 1, "entries are applied in order");
-            (self.applied, self.applied_term) = (entry.index, entry.term);
+            self.applied = entry.index;
+            self.applied_term = entry.term;
             let entry = entry_of(entry);
             if let Payload::Membership(change) = entry.payload
                 && entry.index > self.members_as_of

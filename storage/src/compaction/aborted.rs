@@ -22,7 +22,8 @@ impl AbortedBatches {
         reader: &LogReader<D>,
         segment: &Arc<Segment<D>>,
     ) -> Result<Self, ReadError> {
-        let (from, to) = (Offset(segment.base_offset), Offset(segment.next_offset()));
+        let from = Offset(segment.base_offset);
+        let to = Offset(segment.next_offset());
         let aborted = reader.aborted_transactions(from, to)?;
         let entries = aborted.into_iter().map(|aborted| {
             ((aborted.producer_id.0, aborted.last_offset.0), aborted.first_offset.0)
@@ -32,7 +33,8 @@ impl AbortedBatches {
 
     /// Whether a batch belongs to an aborted transaction.
     pub(super) fn contains(&self, header: &BatchHeader) -> bool {
-        let (producer, offset) = (header.producer_id.0, header.base_offset.0);
+        let producer = header.producer_id.0;
+        let offset = header.base_offset.0;
         let next_marker = self.by_marker.range((producer, offset)..).next();
         header.attributes.is_transactional()
             && next_marker.is_some_and(|((owner, _), first)| *owner == producer && *first <= offset)

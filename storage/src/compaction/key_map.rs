@@ -37,7 +37,8 @@ impl KeyMap {
     /// Stores a record, which must be newer than all earlier ones. Returns false if its key is new
     /// and the map is full.
     pub(super) fn note(&mut self, key: &[u8], offset: i64) -> bool {
-        let (hash, is_full) = (self.hash(key), self.newest.len() >= self.keys_max);
+        let hash = self.hash(key);
+        let is_full = self.newest.len() >= self.keys_max;
         match self.newest.entry(hash) {
             Entry::Occupied(mut newest) => {
                 newest.insert(offset);

@@ -110,7 +110,8 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         keys: &'a KeyMap,
         rules: &'a Rules,
     ) -> Result<Self, CompactionError> {
-        let (first, last) = (&sources[0], &sources[sources.len() - 1]);
+        let first = &sources[0];
+        let last = &sources[sources.len() - 1];
         let mut page = [0; 512];
         first.file()?.read_at(0, &mut page)?;
         let old = SegmentHeader::decode(&page).ok_or(CompactionError::Header)?;

@@ -70,7 +70,8 @@ impl RealDisk {
             let text = format!("{} is not a directory", root.display());
             return Err(io::Error::new(io::ErrorKind::NotADirectory, text));
         }
-        let (latch, space_guard) = (FailureLatch::default(), SpaceGuard::default());
+        let latch = FailureLatch::default();
+        let space_guard = SpaceGuard::default();
         let is_tmpfs = rustix::fs::statfs(&root)?.f_type == TMPFS_MAGIC;
         let descriptor_waits = DescriptorWaits::default();
         Ok(Self { root: Arc::new(root), latch, space_guard, descriptor_waits, is_tmpfs })

@@ -47,7 +47,8 @@ impl<D: Disk> EntryLog<D> {
             begin(&disk, dir).map_err(io_error(dir))?;
         }
         let scan = Scan::read(&disk, dir)?.check()?;
-        let (path, recovered) = (log_path(dir, scan.number), scan.recovered());
+        let path = log_path(dir, scan.number);
+        let recovered = scan.recovered();
         let log = scan.into_log(disk, dir).map_err(io_error(&path))?;
         log.remove_leftovers()?;
         Ok((log, recovered))
@@ -151,7 +152,8 @@ impl Scan {
         let path = log_path(dir, number);
         match scan.synced.last() {
             Some(end) if end.record > (number, scan.replay.sequence) => {
-                let (last, synced) = (scan.last().0, end.last.0);
+                let last = scan.last().0;
+                let synced = end.last.0;
                 let reason = format!(
                     "its end is lost, or it is a copy: it ends at entry {last}, and the log that \
                      was synced last ended at entry {synced}"
@@ -241,7 +243,9 @@ impl Scan {
 
     /// Removes a torn tail, and makes the log and its synced end durable.
     fn into_log<D: Disk>(self, disk: D, dir: &str) -> io::Result<EntryLog<D>> {
-        let (number, snapshot, position) = (self.number, self.snapshot_end(), self.replay.end);
+        let number = self.number;
+        let snapshot = self.snapshot_end();
+        let position = self.replay.end;
         let file = disk.open(&log_path(dir, number), OpenMode::Write)?;
         let allocated = self.content.len() as u64;
         if is_torn(&self.content, position) {
@@ -249,7 +253,8 @@ impl Scan {
         }
         // The data may have been read from the page cache and may not be on the disk yet.
         file.sync()?;
-        let (record, last) = ((number, self.replay.sequence), self.last());
+        let record = (number, self.replay.sequence);
+        let last = self.last();
         let end = SyncedEnd { record, last, hard_state: self.replay.hard_state };
         if self.synced.len() < 2 || self.synced.iter().any(|copy| *copy != end) {
             end.create(&disk, dir)?;
@@ -379,7 +384,8 @@ fn read_file_header(content: &[u8], number: u64) -> Option<(u32, (u64, u64))> {
 fn decode_snapshot(file: &Bytes) -> Option<EntrySnapshot> {
     let body = open_envelope(SNAPSHOT_MAGIC, SNAPSHOT_VERSION, file).ok()?;
     let mut reader = FieldReader::new(body);
-    let (index, term) = (reader.counter().ok()?, reader.counter().ok()?);
+    let index = reader.counter().ok()?;
+    let term = reader.counter().ok()?;
     Some(EntrySnapshot { index, term, data: file.slice_ref(&body[reader.position()..]) })
 }
 
@@ -413,9 +419,11 @@ impl Replay {
             if found.number != number || found.sequence != self.sequence + 1 {
                 break;
             }
-            let (sequence, end) = (found.sequence, found.end);
+            let sequence = found.sequence;
+            let end = found.end;
             self.apply(found)?;
-            (self.sequence, self.end) = (sequence, end);
+            self.sequence = sequence;
+            self.end = end;
         }
         self.check_end(content, number)
     }

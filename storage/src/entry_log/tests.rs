@@ -218,7 +218,8 @@ fn detects_a_lost_end_and_keeps_the_vote() {
 
 #[test]
 fn salvages_what_a_damaged_file_leaves() {
-    let (entries, snapshot) = (log_path("metadata", 2), snapshot_path("metadata", 2));
+    let entries = log_path("metadata", 2);
+    let snapshot = snapshot_path("metadata", 2);
     check_salvage(|disk, _| disk.remove(&entries).unwrap(), 1, false);
     check_salvage(|disk, _| drop(disk.open(&entries, OpenMode::Replace)), 1, false);
     check_salvage(|disk, _| disk.flip_bit(&entries, LOG_START + 300, 0), 1, false);
@@ -257,7 +258,8 @@ fn a_log_of_the_first_version_gets_a_synced_end() {
 fn an_old_copy_of_only_the_directory_is_detected() {
     let disk = SimDisk::new(1);
     let (mut log, _) = EntryLog::open(disk.clone(), "metadata").unwrap();
-    let (path, mut copies) = (log_path("metadata", 1), Vec::new());
+    let path = log_path("metadata", 1);
+    let mut copies = Vec::new();
     for vote in [&b"first"[..], b"second"] {
         log.set_hard_state(&Bytes::from_static(vote)).unwrap();
         log.sync().unwrap();

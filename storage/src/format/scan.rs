@@ -157,7 +157,8 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
         if chunk < HEADER_BYTES as u64 {
             chunk += PAGE;
         }
-        let (buffer, buffered) = (Vec::new(), position..position);
+        let buffer = Vec::new();
+        let buffered = position..position;
         Self { file, position, end, ahead_end: end, buffer, buffered, chunk, has_read_error: false }
     }
 

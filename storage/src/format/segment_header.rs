@@ -141,7 +141,8 @@ pub(crate) struct Seal {
 /// the append if its records have no timestamp. Source: Kafka's `LogSegment.largestTimestamp`,
 /// which uses the file's modification time for a segment without timestamps.
 pub(crate) fn written_ms(header: &BatchHeader, appended_ms: i64) -> i64 {
-    let (first, latest) = (header.base_timestamp.0, header.max_timestamp.0);
+    let first = header.base_timestamp.0;
+    let latest = header.max_timestamp.0;
     let is_missing = first < 0 || latest < 0;
     if is_missing && !sabotage::is_on(Sabotage::MissingTimestampIsZero) {
         latest.max(appended_ms)
@@ -240,7 +241,8 @@ impl Jumps {
 
     /// Adds a batch at `position`. `headers_crc` is the checksum of the headers before it.
     pub(crate) fn push(&mut self, header: &BatchHeader, position: u64, headers_crc: u32) {
-        let (base_offset, epoch) = (header.base_offset.0, header.partition_leader_epoch.0);
+        let base_offset = header.base_offset.0;
+        let epoch = header.partition_leader_epoch.0;
         if self.0.len() == JUMPS_MAX {
             self.0.remove(0);
         }
@@ -257,7 +259,8 @@ impl Jumps {
     /// Whether a batch has the offset and epoch that it was written with. The previous batch ends
     /// at `next_offset`. Returns `None` if only [`Self::confirms_headers`] can tell.
     pub(crate) fn confirms(&self, batch: &ScannedBatch, next_offset: i64) -> Option<bool> {
-        let (offset, epoch) = (batch.header.base_offset.0, batch.header.partition_leader_epoch.0);
+        let offset = batch.header.base_offset.0;
+        let epoch = batch.header.partition_leader_epoch.0;
         let first = self.0.first()?;
         let Some(jump) = self.0.iter().rfind(|jump| jump.position <= batch.position) else {
             return (offset >= first.base_offset || epoch > first.epoch).then_some(false);

@@ -188,7 +188,8 @@ impl Checkpoint {
     /// # Errors
     /// An error of the disk that does not show damage.
     pub(crate) fn load<D: Disk>(disk: &D, shard: ShardId) -> io::Result<CheckpointCopies> {
-        let (mut valid, mut faults) = (Vec::new(), Vec::new());
+        let mut valid = Vec::new();
+        let mut faults = Vec::new();
         for path in checkpoint_files(shard) {
             let copy = match read_file(disk, &path, FILE_BYTES_MAX) {
                 Ok(file) => Self::decode(&file).and_then(|copy| match copy.lineage.shard {

@@ -60,8 +60,8 @@ impl<D: Disk> ActiveSegment<D> {
     /// Continues with an empty segment.
     pub(super) fn replace(&mut self, segment: Arc<Segment<D>>, allocated: u64, now_ms: i64) {
         self.report_rest();
-        let (unreported, appended_bytes) =
-            (std::mem::take(&mut self.unreported), self.appended_bytes);
+        let unreported = std::mem::take(&mut self.unreported);
+        let appended_bytes = self.appended_bytes;
         *self = Self { unreported, appended_bytes, ..Self::new(segment, allocated, now_ms) };
     }
 
@@ -203,12 +203,14 @@ impl<D: Disk> ActiveSegment<D> {
     ) -> io::Result<()> {
         let Self { segment, jumps, headers_crc, .. } = self;
         let log_end = Offset(segment.next_offset());
-        let (mut position, mut crc) = (segment.end_position(), *headers_crc);
+        let mut position = segment.end_position();
+        let mut crc = *headers_crc;
         let is_current = !jumps.truncate(position) && !jumps.is_empty();
         let latest = latest.filter(|latest| is_current && latest.start_offset < log_end);
         let mut expected = latest.map(|latest| (log_end, latest.epoch));
         // Most appends have no jump, so the checksum is extended only when one is found.
-        let (mut earlier, mut covered) = (headers.clone(), None);
+        let mut earlier = headers.clone();
+        let mut covered = None;
         for (number, header) in headers.enumerate() {
             if expected != Some((header.base_offset, header.partition_leader_epoch)) {
                 for earlier in earlier.by_ref().take(number - covered.unwrap_or(0)) {

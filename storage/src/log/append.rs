@@ -198,7 +198,8 @@ impl NewBatch<'_> {
         marker: Option<EndTransactionMarker>,
         producers: &ProducerStates,
     ) -> Result<(), TransactionError> {
-        let (header, transaction) = (&self.batch.header, self.transaction);
+        let header = &self.batch.header;
+        let transaction = self.transaction;
         match (self.origin, marker) {
             (AppendOrigin::Leader, _) => producers.check_records(header, transaction),
             (AppendOrigin::Coordinator, Some(marker)) => {

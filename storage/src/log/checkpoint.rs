@@ -108,7 +108,8 @@ impl<D: Disk> CheckpointState<D> {
 
     /// The next checkpoint stores this confirmed epoch.
     pub(crate) fn begin_confirmation(&mut self, epoch: LeaderEpoch) {
-        (self.confirming_epoch, self.is_changed) = (Some(epoch), true);
+        self.confirming_epoch = Some(epoch);
+        self.is_changed = true;
     }
 
     /// The journal or a checkpoint has made a confirmed epoch durable.
@@ -122,7 +123,8 @@ impl<D: Disk> CheckpointState<D> {
     }
 
     pub(super) fn set_high_watermark(&mut self, high_watermark: Option<i64>) {
-        (self.high_watermark, self.is_changed) = (high_watermark, true);
+        self.high_watermark = high_watermark;
+        self.is_changed = true;
     }
 }
 

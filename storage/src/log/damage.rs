@@ -84,7 +84,8 @@ impl<D: Disk> Damage<D> {
             known.first = known.first.min(first);
             return false;
         }
-        let (wanted, copies) = (is_exact.then_some(first), Copies::default());
+        let wanted = is_exact.then_some(first);
+        let copies = Copies::default();
         let damaged =
             DamagedSegment { segment: Arc::clone(segment), first, wanted, copies, rewrite: None };
         self.segments.insert(segment.base_offset, damaged);
@@ -94,10 +95,12 @@ impl<D: Disk> Damage<D> {
     /// Call this when the segments or the log start have changed. Ends the ranges that have left
     /// the log, and adds those that missing segments and the producer states show.
     pub(super) fn update(&mut self, log: &LogShared<D>, producers: &ProducerStates) {
-        let (log_start, segments) = (log.log_start().0, log.segments());
+        let log_start = log.log_start().0;
+        let segments = log.segments();
         self.segments.retain(|_, it| {
             if it.wanted.is_some_and(|wanted| wanted < log_start) {
-                (it.wanted, it.rewrite) = (None, None);
+                it.wanted = None;
+                it.rewrite = None;
             }
             it.first.max(log_start) < it.segment.next_offset()
                 && segments.iter().any(|segment| Arc::ptr_eq(segment, &it.segment))
@@ -113,7 +116,9 @@ impl<D: Disk> Damage<D> {
     /// Call this after a truncation, which may have removed batches that repairs have copied.
     pub(super) fn restart_repairs(&mut self) {
         for damaged in self.segments.values_mut() {
-            (damaged.wanted, damaged.copies, damaged.rewrite) = (None, Copies::default(), None);
+            damaged.wanted = None;
+            damaged.copies = Copies::default();
+            damaged.rewrite = None;
         }
     }
 
@@ -186,7 +191,8 @@ impl<D: Disk> Damage<D> {
         if rewrite.is_complete() {
             return Some(rewrite);
         }
-        (damaged.wanted, damaged.rewrite) = (Some(rewrite.next_offset()), Some(rewrite));
+        damaged.wanted = Some(rewrite.next_offset());
+        damaged.rewrite = Some(rewrite);
         None
     }
 }

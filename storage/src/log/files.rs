@@ -54,7 +54,8 @@ impl<D: Disk> LogFiles<D> {
         is_reset: bool,
         saved_epoch: LeaderEpoch,
     ) -> Self {
-        let (tp, generation) = (active.tp, active.generation);
+        let tp = active.tp;
+        let generation = active.generation;
         Self {
             context: Arc::clone(context),
             id: LogId { tp, first_generation: generation },
@@ -172,7 +173,8 @@ impl<D: Disk> LogFiles<D> {
         }
         let file = self.create_first(header, segments)?;
         *guarded = Some(header.generation);
-        (self.generation, self.is_reset) = (header.generation, header.resets);
+        self.generation = header.generation;
+        self.is_reset = header.resets;
         Ok(file)
     }
 
@@ -187,7 +189,8 @@ impl<D: Disk> LogFiles<D> {
         // These snapshots need no sync: a later generation has already made them obsolete.
         self.remove_snapshots(|_| true).map_err(|error| self.failed("reset", &error))?;
         *guarded = Some(header.generation);
-        (self.generation, self.is_reset) = (header.generation, true);
+        self.generation = header.generation;
+        self.is_reset = true;
         Ok(file)
     }
 
@@ -197,7 +200,8 @@ impl<D: Disk> LogFiles<D> {
         header: &SegmentHeader,
         segments: &[Arc<Segment<D>>],
     ) -> Result<D::File, WriteError> {
-        let (disk, base_offset) = (self.disk(), header.base_offset);
+        let disk = self.disk();
+        let base_offset = header.base_offset;
         let path = self.segment_path(base_offset);
         let scratch = format!("{path}.new");
         let file = with_reserve(disk, || create_segment_file(disk, &scratch, header))

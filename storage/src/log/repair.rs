@@ -44,18 +44,21 @@ impl Copies {
         records: &Bytes,
     ) -> Self {
         let mut copies = Self { from: offsets.start, batches: VecDeque::new() };
-        let (mut rest, mut next) = (records.clone(), offsets.start);
+        let mut rest = records.clone();
+        let mut next = offsets.start;
         while next < offsets.end
             && let Ok(header) = check_batch(&rest)
         {
-            let (base, end) = (header.base_offset.0, header.next_offset().0);
+            let base = header.base_offset.0;
+            let end = header.next_offset().0;
             let is_next = end > next.max(base) && (base >= next || copies.is_empty());
             let is_whole = end <= offsets.end || base >= offsets.end;
             let epoch = log.epoch_at(Offset(base.max(next)));
             if !is_next || !is_whole || epoch != Some(header.partition_leader_epoch) {
                 break;
             }
-            (copies.from, next) = (copies.from.min(base), end);
+            copies.from = copies.from.min(base);
+            next = end;
             copies.batches.push_back((header, rest.split_to(header.size())));
         }
         copies
@@ -143,7 +146,8 @@ impl<D: Disk> RepairJob<D> {
     }
 
     fn begin(&self) -> io::Result<Rewrite<D>> {
-        let (segment, scratch) = (&self.segment, format!("{}.repaired.new", self.segment.path));
+        let segment = &self.segment;
+        let scratch = format!("{}.repaired.new", self.segment.path);
         let from = segment.base_offset.max(self.reader.log_start().0);
         let seal = Seal::empty(from);
         Ok(Rewrite {
@@ -204,7 +208,8 @@ impl<D: Disk> RepairJob<D> {
 
     /// Compaction reads the keys of the new file again, because the copies may be less compacted.
     fn header(&self, base_offset: i64) -> SegmentHeader {
-        let (segment, mut sector) = (&self.segment, [0; SECTOR]);
+        let segment = &self.segment;
+        let mut sector = [0; SECTOR];
         let read = segment.file().and_then(|file| file.read_at(0, &mut sector));
         let old = read.ok().and_then(|()| SegmentHeader::decode(&sector));
         let old = old.filter(|old| (old.tp, old.generation) == (segment.tp, segment.generation));
@@ -316,7 +321,8 @@ impl<D: Disk> Rewrite<D> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let (buffer, end) = (std::mem::take(&mut self.buffer), self.seal.end_position);
+        let buffer = std::mem::take(&mut self.buffer);
+        let end = self.seal.end_position;
         self.file.allocate(end)?;
         if !buffer.is_empty() {
             self.file.write_at(end - buffer.len() as u64, &[&buffer])?;

@@ -51,7 +51,8 @@ impl ProducerStates {
             producers.insert(producer, decode_entry(reader)?);
         }
         let unstable = unstable_transactions(&producers);
-        let (aborted_from, aborted) = (reader.i64()?, decode_aborted(reader)?);
+        let aborted_from = reader.i64()?;
+        let aborted = decode_aborted(reader)?;
         let complete_end = reader.i64()?;
         Ok(Self { producers, complete_end, unstable, aborted_from, aborted, unknown: None })
     }

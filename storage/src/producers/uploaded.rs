@@ -85,7 +85,8 @@ impl ProducerEntry {
         let mut batches: Vec<_> = current.flat_map(Self::batches).copied().collect();
         batches.sort_by_key(|it| it.base_offset);
         batches.dedup_by_key(|it| it.base_offset);
-        (self.epoch, self.count) = (epoch, 0);
+        self.epoch = epoch;
+        self.count = 0;
         batches.into_iter().for_each(|it| self.add_batch(it));
     }
 

@@ -48,7 +48,8 @@ impl<D: Disk> LogReader<D> {
     /// # Errors
     /// If the transactions of a segment cannot be loaded.
     pub fn lists_abort_marker(&self, offsets: Range<Offset>) -> Result<bool, ReadError> {
-        let (segments, Range { start, end }) = (self.shared.segments(), offsets);
+        let segments = self.shared.segments();
+        let Range { start, end } = offsets;
         for segment in
             segments.iter().filter(|it| it.base_offset < end.0 && start.0 < it.next_offset())
         {

@@ -181,7 +181,8 @@ impl<D: Disk> RangeCheck<'_, D> {
 
     /// Ends the range before a corrupt batch.
     fn set_corruption(&mut self, kind: CorruptionKind, next_offset: Option<Offset>) {
-        let (position, offset) = (self.range.end, self.range.next_offset);
+        let position = self.range.end;
+        let offset = self.range.next_offset;
         let kind = if self.scan.has_read_error() { CorruptionKind::Unreadable } else { kind };
         self.range.corruption = Some(self.corruption_at(position, offset, kind, next_offset));
     }
@@ -212,7 +213,8 @@ impl<D: Disk> RangeCheck<'_, D> {
     }
 
     fn wrong_epoch(&mut self, header: &BatchHeader) -> Option<CorruptionKind> {
-        let (base, found) = (header.base_offset, header.partition_leader_epoch);
+        let base = header.base_offset;
+        let found = header.partition_leader_epoch;
         if self.epoch.is_none_or(|(_, end)| base >= end) {
             // The log has no epochs below its start.
             self.epoch = self.shared.epochs().span_of(header);

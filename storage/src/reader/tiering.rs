@@ -34,7 +34,8 @@ impl<D: Disk> LogReader<D> {
         let segments = self.shared.segments();
         let later = segments.iter().rev().take_while(|it| it.next_offset() > from.0);
         let sizes = later.map(|segment| {
-            let (size, end) = (segment.size_bytes(), segment.next_offset());
+            let size = segment.size_bytes();
+            let end = segment.next_offset();
             if from.0 <= segment.base_offset {
                 return size;
             }

@@ -87,7 +87,8 @@ impl<D: Disk> LogReader<D> {
         offsets: Range<i64>,
         mut visit: impl FnMut(&RecordBatch) -> Result<Option<T>, BatchError>,
     ) -> Result<Option<T>, ReadError> {
-        let (mut from, end) = (Offset(offsets.start), offsets.end.min(segment.next_offset()));
+        let mut from = Offset(offsets.start);
+        let end = offsets.end.min(segment.next_offset());
         let upper = Offset(segment.next_offset());
         let request =
             ReadRequest { max_bytes: STEP_BYTES, upper, at_least_one: true, is_for_replica: false };

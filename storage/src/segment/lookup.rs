@@ -60,7 +60,8 @@ impl<D: Disk> Segment<D> {
         // Otherwise it was completed, closed or truncated in the meantime.
         if state.begins_at == begins_at {
             state.index.prepend(built);
-            (state.begins_at, state.has_gap) = (first, has_gap);
+            state.begins_at = first;
+            state.has_gap = has_gap;
         }
         Ok(())
     }
@@ -166,7 +167,8 @@ impl<D: Disk> Segment<D> {
         upper: i64,
     ) -> Result<Option<(u64, i64)>, ScanError> {
         let (segment_end, segment_next) = self.end();
-        let (limit, upper) = (limit.min(segment_end), upper.min(segment_next));
+        let limit = limit.min(segment_end);
+        let upper = upper.min(segment_next);
         let end_of = |batch: &ScannedBatch| {
             let end = (batch.end_position(), batch.header.next_offset().0);
             (end.0 <= limit && end.1 <= upper).then_some(end)
@@ -194,7 +196,8 @@ impl<D: Disk> Segment<D> {
                 return Ok(None);
             }
             let Some(batch_end) = end_of(&batch) else { break };
-            (end, next) = (batch_end, batch_end);
+            end = batch_end;
+            next = batch_end;
         }
         Ok(Some(end))
     }
@@ -219,7 +222,8 @@ impl<D: Disk> Segment<D> {
     /// offset do not match their checksum, it ends at the mark before them. Earlier corrupt batches
     /// stay in the segment.
     pub(crate) fn seal_below(self: &Arc<Self>, offset: i64) -> io::Result<(Seal, bool)> {
-        let (file, last) = (self.file()?, self.nearest(offset)?.0);
+        let file = self.file()?;
+        let last = self.nearest(offset)?.0;
         let marks = self.marks(0, last + 1)?;
         let end = marks.last().map_or(last, |mark| mark.position);
         let newest_ms = self.newest_ms();
@@ -247,11 +251,13 @@ impl<D: Disk> Segment<D> {
             if next_offset > offset {
                 return Ok((proven, false));
             }
-            let (end_position, headers_crc) = (mark.position, mark.headers_crc);
+            let end_position = mark.position;
+            let headers_crc = mark.headers_crc;
             let max_timestamp = self.max_timestamp();
             seal =
                 Seal { end_position, next_offset, max_timestamp, headers_crc, newest_ms, ..seal };
-            (below, scan) = (seal, HeaderScan::new(&*file, end_position, end));
+            below = seal;
+            scan = HeaderScan::new(&*file, end_position, end);
         }
         Ok((below, true))
     }

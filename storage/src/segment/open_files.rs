@@ -52,7 +52,8 @@ impl<D: Disk> std::fmt::Debug for OpenFiles<D> {
 
 impl<D: Disk> OpenFiles<D> {
     pub(crate) fn new(disk: D, open_max: usize, held_max: usize) -> Arc<Self> {
-        let (holders, clock) = (Arc::default(), Mutex::default());
+        let holders = Arc::default();
+        let clock = Mutex::default();
         Arc::new(Self { disk, open_max: open_max.max(8), held_max, holders, clock })
     }
 

@@ -59,7 +59,8 @@ impl Replay {
         seal: &Seal,
     ) -> io::Result<()> {
         self.skip_to(base_offset);
-        let (from, first_open) = (self.reached, self.producers.first_open());
+        let from = self.reached;
+        let first_open = self.producers.first_open();
         let end = seal.next_offset.min(self.offsets.end);
         match file.map_err(ScanError::Io).and_then(|file| self.apply(&*file, base_offset, seal)) {
             Ok(()) => {}
@@ -89,7 +90,8 @@ impl Replay {
         let Seal { end_position: first, mut headers_crc, .. } = Seal::empty(base);
         let mut scan = HeaderScan::new(file, first, seal.end_position);
         while let Some(batch) = scan.next_batch()? {
-            let (header, end) = (&batch.header, batch.header.next_offset().0);
+            let header = &batch.header;
+            let end = batch.header.next_offset().0;
             headers_crc = headers_crc_append(headers_crc, &header.encode());
             if self.reached < end && end <= self.offsets.end {
                 // Reading every batch in full would make each truncation slow.

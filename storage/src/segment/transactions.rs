@@ -79,7 +79,8 @@ impl<D: Disk> Segment<D> {
     /// missing, an earlier one and the batches replace it.
     fn load_transactions(&self, segments: &[Arc<Self>], log_start: i64) -> io::Result<()> {
         let end_offset = self.next_offset();
-        let (disk, dir) = (&self.files.disk, parent(&self.path));
+        let disk = &self.files.disk;
+        let dir = parent(&self.path);
         let producers = producers_at(disk, dir, segments, log_start..end_offset, 0)?;
         let mut transactions = producers.segment_transactions();
         let mut from = producers.aborted_from();

@@ -33,7 +33,8 @@ impl<D: Disk> LogShard<D> {
         if log.checkpoint().confirming_epoch() < Some(epoch) && log.durable_end() >= start {
             let log = self.logs.get_mut(tp).expect("it was just found");
             log.checkpoint_mut().begin_confirmation(epoch);
-            let (generation, checkpoint) = (log.generation(), self.checkpoints.taken() + 1);
+            let generation = log.generation();
+            let checkpoint = self.checkpoints.taken() + 1;
             let end_offset = log.durable_end().0;
             self.confirmations.push(Confirmation {
                 log: log.id(),

@@ -91,7 +91,8 @@ impl<D: Disk> LogShard<D> {
 
     /// Removes the markers that the durable checkpoint `number` contains.
     pub(super) fn remove_markers(&mut self, number: u64) {
-        let (disk, id) = (self.context.disk(), self.id);
+        let disk = self.context.disk();
+        let id = self.id;
         // If a removal fails, the next checkpoint tries again.
         let remove =
             |marker: &DoubtMarker| marker.paths(id).iter().try_for_each(|it| disk.remove(it));

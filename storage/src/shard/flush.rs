@@ -85,7 +85,8 @@ impl<D: Disk> FlushJob<D> {
             Some(LogFlush::Journal(entries)) => (entries, Vec::new()),
             Some(LogFlush::Segments(segments)) => (Vec::new(), segments),
         };
-        let (tp, generation) = (log.partition(), log.generation());
+        let tp = log.partition();
+        let generation = log.generation();
         let end = DurableMark { tp, generation, value: log.log_end().0 };
         self.logs.push(FlushedLog { end, is_direct: !segments.is_empty() });
         self.segments.extend(segments);

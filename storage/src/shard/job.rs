@@ -203,7 +203,8 @@ impl<D: Disk> Work<D> {
 fn write_checkpoint<D: Disk>(job: CheckpointJob<D>, disk: &D) -> io::Result<Outcome<D>> {
     match job.run(disk) {
         Ok(()) => {
-            let (sequence, number) = (job.sequence(), job.number());
+            let sequence = job.sequence();
+            let number = job.number();
             Ok(Outcome::Checkpoint { sequence, number, logs: job.into_logs() })
         }
         // A checkpoint only reduces what a restart reads, so it can wait.
@@ -218,7 +219,8 @@ fn allocate<D: Disk>(segment: &Arc<Segment<D>>, log: LogId, len: u64) -> Outcome
     if allocated.is_err() || segment.is_retired() {
         return Outcome::Nothing;
     }
-    let (base_offset, generation) = (segment.base_offset, segment.generation);
+    let base_offset = segment.base_offset;
+    let generation = segment.generation;
     Outcome::Allocated { log, base_offset, generation, len }
 }
 

@@ -56,8 +56,8 @@ impl<D: Disk> LogShard<D> {
         }
         let mut work = self.maintain_logs(now.0);
         work.extend(self.repairs.maintain(&mut self.logs, &mut self.checkpoints, now));
-        let (elapsed_ms, now_ms) =
-            (self.clock.elapsed_ms(), self.is_clock_trusted.then_some(now.0));
+        let elapsed_ms = self.clock.elapsed_ms();
+        let now_ms = self.is_clock_trusted.then_some(now.0);
         let compaction = self.compactions.begin(&self.logs, &self.context, elapsed_ms, now_ms);
         work.extend(compaction.map(|job| Work::Compact(Box::new(job))));
         work.extend(std::mem::take(&mut self.unretained).into_iter().map(Work::Retain));
@@ -166,7 +166,8 @@ impl<D: Disk> LogShard<D> {
         if self.is_sync_in_flight {
             return None;
         }
-        let (mut segments, mut logs) = (Vec::new(), Vec::new());
+        let mut segments = Vec::new();
+        let mut logs = Vec::new();
         // This includes logs whose setting was turned off in the meantime.
         self.cached.retain(|tp| {
             let log = self.logs.get(tp).filter(|log| log.unsynced().has_cached());

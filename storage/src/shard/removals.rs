@@ -103,7 +103,8 @@ impl<D: Disk> Removals<D> {
             // If there is no space yet, the next turn tries again. A failed sync closes the latch.
             let _ = deleted.rename(disk).and_then(|()| disk.sync_dir(PARTITIONS_DIR));
         }
-        let (mut paths, mut emptied) = (std::mem::take(&mut self.files), Vec::new());
+        let mut paths = std::mem::take(&mut self.files);
+        let mut emptied = Vec::new();
         self.segments.retain(|discarded| {
             let is_free = Arc::strong_count(&discarded.segment) == 1;
             if is_free {

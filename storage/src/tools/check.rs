@@ -168,7 +168,8 @@ impl CheckReport {
     }
 
     fn note(&mut self, path: &str, position: Option<u64>, remedy: Remedy, what: impl ToString) {
-        let (path, what) = (path.to_owned(), what.to_string());
+        let path = path.to_owned();
+        let what = what.to_string();
         self.problems.push(Problem { path, position, what, remedy });
     }
 }
@@ -238,7 +239,8 @@ pub fn check<D: Disk>(
         evidence.drop_deleted();
         let reported = report.problems.len();
         report.check_log(disk, tp, &files, &evidence, &mut |report| {
-            let (segments_done, bytes) = (report.segments, report.bytes);
+            let segments_done = report.segments;
+            let bytes = report.bytes;
             on_progress(CheckProgress { segments_done, segments, bytes });
         })?;
         report.logs += 1;
@@ -317,7 +319,8 @@ impl CheckReport {
                 let snapshot = inspected.recovered.snapshot.map_or(0, |_| 1);
                 self.entries += inspected.recovered.entries.len() as u64 + snapshot;
                 if inspected.is_torn {
-                    let (path, end) = (&inspected.path, Some(inspected.end));
+                    let path = &inspected.path;
+                    let end = Some(inspected.end);
                     self.note(
                         path,
                         end,

@@ -85,7 +85,8 @@ fn measured_process() {
         }
         let limits = ValidationLimits::default();
         let batch = validate_batch(builder.build().unwrap(), &limits).unwrap();
-        let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Coordinator);
+        let epoch = LeaderEpoch(0);
+        let origin = AppendOrigin::Coordinator;
         let _ = shard.append(&tp, &batch, epoch, origin, None, TimestampMs(now)).unwrap();
         flush(shard);
     };
@@ -111,7 +112,8 @@ fn measured_process() {
     }
     println!("\nbytes taken: {}", status("VmHWM:") - before);
     let reader = shard.log(&tp).unwrap().reader();
-    let (mut from, mut found) = (reader.log_start(), 0);
+    let mut from = reader.log_start();
+    let mut found = 0;
     while from < reader.log_end() {
         let read = reader.read(from, 1 << 20, reader.log_end(), true).unwrap();
         for slice in &read.slices {

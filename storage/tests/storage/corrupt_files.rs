@@ -68,7 +68,8 @@ fn corruption_after_the_checkpoint_is_set_aside() {
         let items = varve_storage::list_set_aside(&disk).unwrap();
         assert!(items.iter().any(|item| item.bytes > 4096 + 4_000), "{nth}: {items:?}");
         log.set_config(tiny_config());
-        let (epoch, origin) = (LeaderEpoch(9), AppendOrigin::Leader);
+        let epoch = LeaderEpoch(9);
+        let origin = AppendOrigin::Leader;
         shard.append(&partition(0), &batch(1, 1, 10, None), epoch, origin, None, now).unwrap();
         assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()).len(), 3);
         if is_complete {
@@ -360,7 +361,8 @@ fn a_corrupt_header_gives_no_wrong_result_for_a_timestamp() {
         fixture.append(0, 3, 80, None).unwrap();
     }
     fixture.flush().unwrap();
-    let (reader, path) = (fixture.reader(0), segments(&fixture.disk).remove(0));
+    let reader = fixture.reader(0);
+    let path = segments(&fixture.disk).remove(0);
     // The base offset, and the latest timestamp.
     for (position, bit) in [(0, 7), (7, 6), (41, 5), (38, 0)] {
         fixture.disk.flip_bit(&path, 4096 + position, bit);

@@ -45,7 +45,8 @@ pub(crate) fn batches_of(disk: &SimDisk) -> Vec<(String, Vec<u64>)> {
 /// Reads from every batch's offset. Returns the batches, and the corruption that failed reads have
 /// reported.
 fn read_around(reader: &LogReader<SimDisk>) -> (BTreeMap<i64, Bytes>, Vec<Corruption>) {
-    let (mut given, mut rejected) = (BTreeMap::new(), Vec::new());
+    let mut given = BTreeMap::new();
+    let mut rejected = Vec::new();
     let mut from = reader.log_start();
     while from < reader.log_end() {
         match reader.read(from, 3_000, reader.log_end(), true) {
@@ -354,7 +355,8 @@ fn misplaced_batches_do_not_count_as_a_gap() {
             let (Some(to_end), Some(from_end)) = (starts.get(to + 2), starts.get(from + 2)) else {
                 continue;
             };
-            let (at, len) = (starts[to], usize::try_from(to_end - starts[to]).unwrap());
+            let at = starts[to];
+            let len = usize::try_from(to_end - starts[to]).unwrap();
             if from_end - starts[from] != len as u64 {
                 continue;
             }

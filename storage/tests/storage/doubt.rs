@@ -75,7 +75,8 @@ fn damage_to_any_byte_of_the_journal_loses_no_record_without_doubt() {
         check(&disk, &format!("bit at {position}"));
     }
     for position in (0..usize::try_from(end).unwrap()).step_by(512) {
-        let (short, zeroed) = (intact.after_kill(), intact.after_kill());
+        let short = intact.after_kill();
+        let zeroed = intact.after_kill();
         replace(&short, path, &bytes[..position]);
         check(&short, &format!("shortened to {position}"));
         replace(&zeroed, path, &[&bytes[..position], &vec![0; bytes.len() - position]].concat());
@@ -99,7 +100,8 @@ fn a_corrupt_entry_does_not_cost_the_records_of_other_logs() {
 #[test]
 fn doubt_survives_a_power_failure_at_every_sync_of_the_start() {
     let (torn_journal, path, end) = journalled();
-    let (lost_journal, torn_segment) = (torn_journal.after_kill(), torn_journal.after_kill());
+    let lost_journal = torn_journal.after_kill();
+    let torn_segment = torn_journal.after_kill();
     torn_journal.flip_bit(path, end - 1, 0);
     lost_journal.lose_file(path);
     let segment = format!("{}/{:020}.log", first_dir(&torn_segment), 0);
@@ -268,7 +270,8 @@ fn an_old_or_restored_copy_is_in_doubt() {
     };
     let (disk, ..) = journalled();
     assert_eq!(start(&disk, 5, -1), (3, None));
-    let (old, restored) = (disk.after_power_cut(1), disk.after_power_cut(1));
+    let old = disk.after_power_cut(1);
+    let restored = disk.after_power_cut(1);
     assert_eq!(start(&disk, 8, 5), (3, None));
     assert_eq!(start(&disk.after_power_cut(1), 9, 8), (3, None));
     assert_eq!(start(&old, 9, 8), (3, DAMAGED));
@@ -290,7 +293,8 @@ fn a_new_log_that_has_lost_its_directory_is_in_doubt() {
     fixture.create(1).unwrap();
     fixture.write(1, 2, 150, None);
     fixture.write(1, 2, tiny_options().journal_append_bytes_max, None);
-    let (intact, damaged) = (fixture.disk.after_kill(), fixture.disk.after_kill());
+    let intact = fixture.disk.after_kill();
+    let damaged = fixture.disk.after_kill();
     damaged.lose_file(&format!("p/{:032x}-{}", partition(1).topic_id.0, partition(1).partition));
     assert_eq!(state(&open(&intact), 1), (2, None));
     assert_eq!(state(&open(&damaged), 1), (1, Some(Doubt::TornEnd)));
@@ -370,7 +374,8 @@ fn a_flipped_offset_or_epoch_after_the_checkpoint_never_makes_a_log_better() {
             CHECKPOINTS.iter().for_each(|path| disk.remove(path).unwrap());
         }
         let shard = open(&disk);
-        let (log, context) = (shard.log(&partition(0)).unwrap(), format!("{position}, bit {bit}"));
+        let log = shard.log(&partition(0)).unwrap();
+        let context = format!("{position}, bit {bit}");
         let (count, doubt) = state(&shard, 0);
         assert_eq!(log.log_end().0, 2 * i64::try_from(count).unwrap(), "{context}");
         assert!(log.latest_epoch().is_none_or(|it| it.epoch <= LeaderEpoch(3)), "{context}");
@@ -570,7 +575,8 @@ fn the_state_and_the_snapshots_of_another_log_count_as_corrupt() {
     fixture.maintain(10_000).unwrap();
     fixture.shard().close().unwrap();
     let disk = fixture.disk.after_kill();
-    let (own, other) = (first_dir(&disk), format!("p/{}", disk.list("p").unwrap()[1].name));
+    let own = first_dir(&disk);
+    let other = format!("p/{}", disk.list("p").unwrap()[1].name);
     let mut copied = Vec::new();
     for name in disk.list(&other).unwrap().into_iter().map(|entry| entry.name) {
         if name.ends_with(".snapshot") || name == "partition.state" {

@@ -84,7 +84,8 @@ fn invalid_fetched_batches_are_rejected_together() {
     let far = 5 + i64::from(i32::MAX);
     assert_eq!(append(&mut fixture, &[fetched(far, 1, 3, None)]), gap(5, far));
     let stale = append(&mut fixture, &[good.clone(), fetched(10, 1, 2, None)]);
-    let (latest, found) = (LeaderEpoch(3), LeaderEpoch(2));
+    let latest = LeaderEpoch(3);
+    let found = LeaderEpoch(2);
     assert_eq!(stale, Err(AppendBatchesError::StaleLeaderEpoch { latest, found }));
     let mut bent = good.to_vec();
     *bent.last_mut().unwrap() ^= 1;

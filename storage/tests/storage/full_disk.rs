@@ -173,7 +173,8 @@ fn space_can_be_freed_on_a_full_disk() {
         let full = fixture.disk.bytes_used();
         fixture.disk.set_capacity(Some(full));
         let _ = guard.measure(&fixture.disk).unwrap();
-        let (config, now) = (fixture.config.clone(), TimestampMs(fixture.now));
+        let config = fixture.config.clone();
+        let now = TimestampMs(fixture.now);
         let append =
             |fixture: &mut Fixture| append_batch(fixture.shard(), 1, &batch(1, 1, 60, None), now);
         assert_eq!(append(&mut fixture), Err(AppendError::SpaceLow));

@@ -167,7 +167,9 @@ fn the_page_cache_contains_the_newest_data_of_all_logs() {
         assert!((WINDOW / 2..WINDOW + extra).contains(&cached), "{cached} bytes");
         for number in 0..4 {
             let reader = shard.log(&partition(number)).unwrap().reader();
-            let (first, last, end) = (Offset(0), Offset(reader.log_end().0 - 1), reader.log_end());
+            let first = Offset(0);
+            let last = Offset(reader.log_end().0 - 1);
+            let end = reader.log_end();
             assert!(reader.is_hot(last) && reader.read(last, 1, end, true).is_ok());
             // Followers receive recent data unchecked, but not released data.
             assert!(!reader.is_hot(first));

@@ -209,7 +209,8 @@ fn transactions_are_unknown_until_their_marker_is_repaired() {
     fixture.write(0, 1, 10, None);
     fixture.shard().close().unwrap();
     let reader = log(fixture.shard()).reader();
-    let (whole, aborted) = (read_all(&reader), reader.aborted_transactions(Offset(0), Offset(23)));
+    let whole = read_all(&reader);
+    let aborted = reader.aborted_transactions(Offset(0), Offset(23));
     let (path, starts) = &batches_of(&fixture.disk)[0];
     // The flag of control batches, and the marker's record.
     for (byte, bit) in [(22, 5), (70, 0)] {

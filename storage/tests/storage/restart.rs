@@ -40,14 +40,16 @@ fn changed_settings_lose_nothing_when_the_start_is_interrupted() {
         run(&mut fixture, &mut Random(seed), 60 + 20 * seed).unwrap();
         fixture.flush().unwrap();
         let crashed = fixture.disk.after_power_cut(seed);
-        let (models, deleted) = (fixture.logs.clone(), fixture.deleted.clone());
+        let models = fixture.logs.clone();
+        let deleted = fixture.deleted.clone();
         for (what, options) in changed_options() {
             for nth in 0.. {
                 let context = format!("seed {seed}, {what}, sync {nth}");
                 let disk = crashed.after_kill();
                 disk.power_cut_at_sync(nth);
                 let is_over = open(&disk, &options) && !disk.is_off();
-                (fixture.logs, fixture.deleted) = (models.clone(), deleted.clone());
+                fixture.logs = models.clone();
+                fixture.deleted = deleted.clone();
                 fixture.disk = disk.after_power_cut(nth);
                 // Some restarts use the previous settings again.
                 let is_back = nth % 2 == 1;

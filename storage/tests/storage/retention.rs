@@ -62,7 +62,8 @@ fn a_log_without_settings_keeps_everything() {
         assert_eq!(log_start(&shard), 0);
     }
     let batch = batch_at(1, 2, 10, None, NOW_MS);
-    let (epoch, now) = (LeaderEpoch(0), TimestampMs(NOW_MS));
+    let epoch = LeaderEpoch(0);
+    let now = TimestampMs(NOW_MS);
     let appended = shard.append(&partition(0), &batch, epoch, AppendOrigin::Leader, None, now);
     assert_eq!(appended, Err(AppendError::NotConfigured));
     let appended = shard.append_batches(&partition(0), &batch.bytes, now);

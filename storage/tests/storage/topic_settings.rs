@@ -75,7 +75,8 @@ fn logs_that_close_many_segments_at_once_fit_into_the_journal() {
                 now.0 += 1;
                 let tp = partition(i32::try_from(random.below(logs as u64)).unwrap());
                 let batch = batch(random.next(), 1, 8, None);
-                let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Coordinator);
+                let epoch = LeaderEpoch(0);
+                let origin = AppendOrigin::Coordinator;
                 let _ = shard.append(&tp, &batch, epoch, origin, None, now).unwrap();
                 if random.below(10) == 0 {
                     maintain(&mut shard, now.0);
@@ -125,7 +126,8 @@ fn logs_stay_correct_with_any_settings() {
 #[test]
 fn a_retry_is_recognised_after_the_size_limit_was_lowered() {
     let mut fixture = Fixture::with_log(1);
-    let (shard, tp) = (fixture.shard(), partition(0));
+    let shard = fixture.shard();
+    let tp = partition(0);
     let append = |shard: &mut LogShard<SimDisk>, sequence| {
         let batch = batch(1, 10, 60, Some((7, 0, sequence)));
         append_batch(shard, 0, &batch, TimestampMs(1_000)).ok().map(|appended| appended.duplicate)

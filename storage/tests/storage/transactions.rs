@@ -117,7 +117,8 @@ fn a_follower_knows_the_same_transactions() {
     fixture.flush().unwrap();
     let known = |fixture: &mut Fixture, number: i32| -> (Vec<AbortedTransaction>, Option<Offset>) {
         let log = fixture.shard().log(&partition(number)).unwrap();
-        let (start, end) = (log.log_start(), log.log_end());
+        let start = log.log_start();
+        let end = log.log_end();
         assert!(log.reader().segment_count() > 2);
         let aborted = log.reader().aborted_transactions(start, end).unwrap();
         (aborted, log.first_unstable_offset(end))

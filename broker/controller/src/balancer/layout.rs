@@ -62,7 +62,8 @@ impl<'a> Layout<'a> {
     pub(super) fn of(situation: &Situation<'a>) -> Self {
         let mut racks = BTreeMap::new();
         let hosts = situation.image.brokers().map(|broker| {
-            let (space, rack_count) = (situation.loads.space(broker.id), racks.len());
+            let space = situation.loads.space(broker.id);
+            let rack_count = racks.len();
             Host {
                 id: broker.id,
                 rack: *racks.entry(broker.rack.as_deref()).or_insert(rack_count),
@@ -130,8 +131,8 @@ impl<'a> Layout<'a> {
     }
 
     fn why_leaving(&self, index: usize, host: usize) -> Option<MoveReason> {
-        let (Host { id, availability, .. }, image) =
-            (&self.hosts[host], self.partitions[index].image);
+        let Host { id, availability, .. } = &self.hosts[host];
+        let image = self.partitions[index].image;
         let is_required = || {
             self.hosts
                 .iter()
@@ -207,7 +208,8 @@ impl<'a> Layout<'a> {
 
     /// Whether the balancer may move a replica: the partition keeps as many racks, and it fits.
     pub(super) fn may_relocate(&self, index: usize, from: usize, to: usize) -> bool {
-        let (source, target) = (self.hosts[from].rack, self.hosts[to].rack);
+        let source = self.hosts[from].rack;
+        let target = self.hosts[to].rack;
         !self.partitions[index].replicas.contains(&to)
             && (!self.has_rack(index, target, Some(from))
                 || self.has_rack(index, source, Some(from)))
@@ -253,7 +255,8 @@ impl<'a> Layout<'a> {
             let reason = placed.reason?;
             let from: Vec<_> = placed.image.target_replicas().collect();
             let to: Vec<_> = placed.replicas.iter().map(|host| self.hosts[*host].id).collect();
-            let (partition, topic) = (placed.name, placed.topic.name.clone());
+            let partition = placed.name;
+            let topic = placed.topic.name.clone();
             let replica_bytes = placed.copied_bytes;
             (from != to).then_some(Move { partition, topic, from, to, replica_bytes, reason })
         };
@@ -326,13 +329,15 @@ impl<'a> Layout<'a> {
 
     /// How much a replica on this broker adds to the imbalance.
     fn cost(&self, index: usize, host: usize) -> f64 {
-        let (weight, load) = (&self.partitions[index].weight, &self.hosts[host].load);
+        let weight = &self.partitions[index].weight;
+        let load = &self.hosts[host].load;
         (0..3).map(|kind| self.factors[kind] * weight[kind] * load[kind]).sum()
     }
 
     /// A new replica must leave a tenth of the disk free.
     fn fits(&self, index: usize, host: usize, reason: MoveReason) -> bool {
-        let (bytes, host) = (self.partitions[index].weight[0], &self.hosts[host]);
+        let bytes = self.partitions[index].weight[0];
+        let host = &self.hosts[host];
         let reserve_max = if reason.is_optional() { f64::MAX } else { REQUIRED_RESERVE_BYTES_MAX };
         let reserve = (host.total_bytes / 10.0).min(reserve_max);
         let is_small = bytes <= SMALL_REPLICA_BYTES_MAX && host.free_bytes >= bytes;

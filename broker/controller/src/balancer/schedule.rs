@@ -147,7 +147,8 @@ fn startable(situation: &Situation<'_>, plan: Plan) -> Vec<Move> {
     let mut incoming: BTreeMap<BrokerId, (usize, u64)> = BTreeMap::new();
     let count_in = |incoming: &mut BTreeMap<_, (usize, u64)>, id, size: u64| {
         let (count, bytes) = incoming.entry(id).or_default();
-        (*count, *bytes) = (*count + 1, bytes.saturating_add(size));
+        *count = *count + 1;
+        *bytes = bytes.saturating_add(size);
     };
     for topic in image.topics() {
         for (name, it) in topic.topic_id_partitions().zip(&topic.partitions) {

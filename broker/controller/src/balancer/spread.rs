@@ -121,7 +121,8 @@ impl<'a, 'b> Spread<'a, 'b> {
     }
 
     fn is_uneven(&self, kind: usize, from: usize, to: usize) -> bool {
-        let (high, low) = (self.loads[from][kind], self.loads[to][kind]);
+        let high = self.loads[from][kind];
+        let low = self.loads[to][kind];
         high - low > GAP_MIN[kind].max(TOLERANCES[kind] * (high + low) / 2.0)
             || (high > low && sabotage::is_on(Sabotage::BalanceForEver))
     }
@@ -131,7 +132,8 @@ impl<'a, 'b> Spread<'a, 'b> {
         let partitions = &self.movable[from];
         let start = scatter(self.step_count).checked_rem(partitions.len())?;
         let positions = (start..partitions.len()).chain(0..start).take(UNSUITABLE_MAX);
-        let (mut best, mut found_count) = (None, 0);
+        let mut best = None;
+        let mut found_count = 0;
         for (scanned, position) in positions.enumerate() {
             if found_count == CANDIDATES_MAX || (found_count > 0 && scanned >= SCANNED_MAX) {
                 break;

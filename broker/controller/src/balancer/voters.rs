@@ -35,7 +35,8 @@ pub(super) fn choose_voter_step(situation: &Situation<'_>, is_settled: bool) -> 
             && broker.intent != BrokerIntent::Decommission
     });
     let candidates: Vec<_> = candidates.collect();
-    let (count, wanted) = (voters.len(), wanted_voter_count(situation));
+    let count = voters.len();
+    let wanted = wanted_voter_count(situation);
     let is_replaceable = count >= wanted && count + candidates.len() > wanted;
     let why_leaving = |broker: &BrokerImage| match situation.availability(broker) {
         _ if broker.intent == BrokerIntent::Decommission => Some("decommissioned"),

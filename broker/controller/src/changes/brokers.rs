@@ -128,11 +128,13 @@ impl Change for LivenessChange {
     type Outcome = ();
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
-        let (image, fixed) = (&*planning.image, planning.fixed());
+        let image = &*planning.image;
+        let fixed = planning.fixed();
         let is_unfence = matches!(self, Self::Unfence { .. });
         let (planned, reason) = match self {
             Self::Fence(fencings) => {
-                let (mut brokers, mut reasons) = (Vec::new(), Vec::new());
+                let mut brokers = Vec::new();
+                let mut reasons = Vec::new();
                 for Fencing { id, epoch, why, silent_ms } in fencings {
                     let broker = image.broker(id).filter(|it| !it.is_fenced && it.epoch == epoch);
                     let Some(broker) = broker else { continue };

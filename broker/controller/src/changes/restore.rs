@@ -144,7 +144,8 @@ impl Restore {
     }
 
     fn plan_topic(&self, image: &MetadataImage, topic: &TopicImage) -> Vec<MetadataRecord> {
-        let (id, name) = (topic.id, topic.name.to_string());
+        let id = topic.id;
+        let name = topic.name.to_string();
         let mut records = vec![TopicRecord { id, name, is_internal: topic.is_internal }.into()];
         let brokers = candidates(image, topic.replication_factor().max(1));
         let replication_factor = topic.replication_factor().clamp(1, brokers.len());

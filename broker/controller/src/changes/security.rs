@@ -269,7 +269,8 @@ impl Change for AlterQuotas {
             let fit = names.all(|name| name.len() <= NAME_BYTES_MAX);
             drop(names);
             require(fit, invalid("a name must have at most 1024 bytes"))?;
-            let (quotas, mut records) = (&planning.image.security().quotas, Vec::new());
+            let quotas = &planning.image.security().quotas;
+            let mut records = Vec::new();
             for (index, (key, value)) in values.iter().copied().enumerate() {
                 let is_first = values[..index].iter().all(|(earlier, _)| *earlier != key);
                 require(is_first, invalid("the request has a key twice"))?;

@@ -54,7 +54,8 @@ impl CommitRemoteLogs {
         let topic = image.topic_by_id(commit.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
         let partition =
             topic.partition(commit.partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-        let (old, new) = (partition.remote, commit.log);
+        let old = partition.remote;
+        let new = commit.log;
         let is_upload = new.manifest.version > 0;
         if is_upload && sabotage::is_on(Sabotage::CommitAnyManifest) {
             return Ok((old, new));

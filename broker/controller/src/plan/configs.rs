@@ -144,7 +144,8 @@ pub fn plan_config_change(
     fixed: &StaticConfig,
     change: &ConfigChange,
 ) -> Result<Vec<MetadataRecord>, ConfigError> {
-    let (empty, mut effects) = (ConfigMap::new(), Vec::new());
+    let empty = ConfigMap::new();
+    let mut effects = Vec::new();
     let (target, changes) = match &change.resource {
         ConfigResource::Topic(name) => {
             if name.is_empty() {
@@ -172,7 +173,8 @@ pub fn plan_config_change(
                 && edits.iter().all(|it| it.name != DELETE_ON_DISABLE)
             {
                 // An earlier confirmation does not cover the records that are uploaded from now on.
-                let (target, name) = (ConfigTarget::Topic(topic.id), DELETE_ON_DISABLE.to_owned());
+                let target = ConfigTarget::Topic(topic.id);
+                let name = DELETE_ON_DISABLE.to_owned();
                 effects.push(ConfigRecord { target, name, value: None }.into());
             }
             (ConfigTarget::Topic(topic.id), changes)
@@ -296,7 +298,8 @@ fn plan_other_bucket(
         if !topic.is_internal {
             return Err(ConfigError::BucketInUse(topic.name.to_string()));
         }
-        let (target, name) = (ConfigTarget::Topic(topic.id), REMOTE_ENABLE.to_owned());
+        let target = ConfigTarget::Topic(topic.id);
+        let name = REMOTE_ENABLE.to_owned();
         records.extend(
             plan_end_of_tiering(topic).chain([ConfigRecord { target, name, value: None }.into()]),
         );

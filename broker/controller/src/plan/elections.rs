@@ -191,7 +191,8 @@ fn lead(
         next.recovery = Some(Recovery { epoch, log_end: log.map(|log| log.end) });
     }
     if !is_candidate {
-        (next.isr, next.elr) = (Vec::new(), Vec::new());
+        next.isr = Vec::new();
+        next.elr = Vec::new();
     }
     next.leader = Some(leader);
     planner.set_isr(next, vec![leader], rule);

@@ -29,7 +29,8 @@ pub(super) fn add_labelled(image: &mut MetadataImage, index: u64, survivors: &[S
     apply(&|image| plan_cluster(image, &labels, survivors));
     labels.retain(|label| label.metadata_index > index);
     apply(&|image| plan_brokers(image, &labels, survivors));
-    let (holders, mut names) = (holders_of(survivors), BTreeSet::new());
+    let holders = holders_of(survivors);
+    let mut names = BTreeSet::new();
     // The newest label of a name decides, also between two topics that have had this name.
     for label in labels.iter().filter(|label| names.insert(&label.name)) {
         apply(&|image| {
@@ -74,7 +75,8 @@ fn plan_brokers(
         named.chain(survivors.iter().map(|it| (it.broker, it.directory))).collect();
     let unknown = all.into_iter().filter(|(id, _)| image.broker(*id).is_none());
     let record = |((id, directory), epoch)| {
-        let (epoch, newest_version) = (BrokerEpoch(epoch), image.cluster_version());
+        let epoch = BrokerEpoch(epoch);
+        let newest_version = image.cluster_version();
         BrokerImage { id, directory, epoch, newest_version, is_fenced: true, ..<_>::default() }
             .into()
     };
@@ -134,7 +136,8 @@ fn plan_topic(label: &Label, holders: &Holders, survivors: &[Survivor]) -> Vec<M
             1 => (replicas.clone(), Vec::new()),
             _ => (Vec::new(), replicas.clone()),
         };
-        let (partition, leader) = (PartitionIndex(index), isr.first().copied());
+        let partition = PartitionIndex(index);
+        let leader = isr.first().copied();
         let leader_epoch = LeaderEpoch(epoch.saturating_add(1));
         let record = PartitionRecord {
             topic_id,

@@ -131,7 +131,8 @@ impl<'a> PartitionChangePlanner<'a> {
         next.leader = leader.or_else(|| choose_leader(&next.replicas, &next.isr, is_alive));
         if next.leader.is_none() && sabotage::is_on(Sabotage::ElectAnybody) {
             next.leader = choose_leader(&next.replicas, &next.replicas, is_alive);
-            (next.isr, next.elr) = (Vec::from_iter(next.leader), Vec::new());
+            next.isr = Vec::from_iter(next.leader);
+            next.elr = Vec::new();
         }
     }
 }

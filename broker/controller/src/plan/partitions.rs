@@ -39,7 +39,8 @@ pub fn plan_create_partitions(
         return Err(TopicError::SamePartitionCount(current));
     }
     if wanted < current {
-        let (name, wanted) = (request.name.clone(), request.count);
+        let name = request.name.clone();
+        let wanted = request.count;
         return Err(TopicError::FewerPartitions { name, current, wanted });
     }
     let added = wanted - current;

@@ -147,7 +147,8 @@ pub fn plan_reassignment(
             if wanted < min.min(current) {
                 return Err(ReassignmentError::BelowMinimum { wanted, min });
             }
-            let (wanted, min) = (domain_count(image, &target), rule.min_in_sync.domains());
+            let wanted = domain_count(image, &target);
+            let min = rule.min_in_sync.domains();
             if wanted < min.min(domain_count(image, &old.replicas)) {
                 return Err(ReassignmentError::BelowMinDomains { wanted, min });
             }
@@ -169,7 +170,8 @@ pub fn plan_move<'a>(
     let planner = PartitionChangePlanner::new(image, fixed);
     let plan = |(name, target): (TopicIdPartition, &[BrokerId])| {
         let (topic, old) = image.topic_by_id(name.topic_id).zip(image.partition(&name))?;
-        let (rule, mut next) = (planner.rule(topic), old.clone());
+        let rule = planner.rule(topic);
+        let mut next = old.clone();
         begin(&mut next, target);
         let preferred = *target.first()?;
         let may_lead =

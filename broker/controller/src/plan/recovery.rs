@@ -72,7 +72,8 @@ pub fn plan_recovery(mut image: MetadataImage, index: u64, survivors: &[Survivor
     let planner = PartitionChangePlanner::new(image, &fixed);
     let (lost_brokers, mut records) = plan_lost_brokers(image, survivors);
     // An old setting could delete the records that the plan promises to keep.
-    let (name, value) = (CLEANUP_PAUSED.to_owned(), Some(true.to_string()));
+    let name = CLEANUP_PAUSED.to_owned();
+    let value = Some(true.to_string());
     records.push(ConfigRecord { target: ConfigTarget::Cluster, name, value }.into());
 
     // Otherwise a survivor may have seen elections that the metadata lacks.
@@ -85,7 +86,8 @@ pub fn plan_recovery(mut image: MetadataImage, index: u64, survivors: &[Survivor
         let least = if is_certain { Loss::Nothing } else { Loss::End };
         // The bucket belongs to the old cluster, and no other one can be set while a topic is tiered.
         if is_new_cluster && topic.is_tiered() {
-            let (target, name) = (ConfigTarget::Topic(topic.id), REMOTE_ENABLE.to_owned());
+            let target = ConfigTarget::Topic(topic.id);
+            let name = REMOTE_ENABLE.to_owned();
             records.push(ConfigRecord { target, name, value: None }.into());
         }
         for (name, old) in topic.topic_id_partitions().zip(&topic.partitions) {
@@ -100,7 +102,8 @@ pub fn plan_recovery(mut image: MetadataImage, index: u64, survivors: &[Survivor
             records.extend(change(name, old, &changed, false));
             let local_start = copies.iter().map(|(_, log)| log.start).max();
             let detached_end = local_start.filter(|it| topic.is_tiered() && *it > old.remote.end);
-            let (topic, loss) = (topic.name.to_string(), loss.max(least));
+            let topic = topic.name.to_string();
+            let loss = loss.max(least);
             partitions.push(RecoveredPartition {
                 topic,
                 partition: name.partition,

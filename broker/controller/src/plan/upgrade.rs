@@ -41,7 +41,9 @@ pub fn plan_upgrade(
     if let Some(old) = image.brokers().find(|broker| broker.newest_version < version)
         && !sabotage::is_on(Sabotage::FinalizeEarly)
     {
-        let (broker, release, newest) = (old.id, old.release.clone(), old.newest_version);
+        let broker = old.id;
+        let release = old.release.clone();
+        let newest = old.newest_version;
         return Err(UpgradeError::OldRelease { broker, release, newest });
     }
     match image.brokers().find(|broker| !broker.is_active()) {

@@ -66,7 +66,8 @@ impl Cluster {
     }
 
     fn create(&mut self, name: &str, factor: i16, sizes: &[u64]) {
-        let (topic_id, count) = (TopicId(self.image.topic_count() as u128 + 1), sizes.len() as i32);
+        let topic_id = TopicId(self.image.topic_count() as u128 + 1);
+        let count = sizes.len() as i32;
         let request = NewTopic {
             partition_count: Some(count),
             replication_factor: Some(factor),
@@ -132,7 +133,8 @@ impl Cluster {
     fn complete(&mut self, moves: &[Move]) {
         for Move { partition, to, .. } in moves {
             let unchanged = PartitionChangeRecord::new(partition.topic_id, partition.partition);
-            let (leader, all) = (Some(to.first().copied()), Some(to.clone()));
+            let leader = Some(to.first().copied());
+            let all = Some(to.clone());
             self.apply(&[PartitionChangeRecord {
                 leader,
                 replicas: all.clone(),
@@ -224,7 +226,8 @@ fn growing_and_shrinking_moves_few_bytes() {
                 Some(id) => cluster.intend(id, BrokerIntent::Decommission, false).unwrap(),
             }
             cluster.settle();
-            let (mut bytes, mut leaders) = (cluster.bytes(), cluster.leaders());
+            let mut bytes = cluster.bytes();
+            let mut leaders = cluster.leaders();
             let gained = bytes
                 .iter()
                 .zip(before.iter().chain(&[0, 0]))
@@ -401,12 +404,14 @@ fn a_move_waits_while_a_permit_needs_the_old_replicas() {
     let name = cluster.image.topics().next().unwrap().topic_id_partitions().next().unwrap();
     let unchanged = PartitionChangeRecord::new(name.topic_id, name.partition);
     let all = Some([1, 2, 4, 3].map(BrokerId).to_vec());
-    let (adding, removing) = (Some(vec![BrokerId(4)]), Some(vec![BrokerId(3)]));
+    let adding = Some(vec![BrokerId(4)]);
+    let removing = Some(vec![BrokerId(3)]);
     let copied =
         PartitionChangeRecord { replicas: all.clone(), isr: all, adding, removing, ..unchanged };
     cluster.apply(&[copied.into()]);
     for (id, is_wanted, may_finish) in [(1, true, true), (4, true, false), (1, false, true)] {
-        let (id, permit) = (BrokerId(id), is_wanted.then(StopPermit::default));
+        let id = BrokerId(id);
+        let permit = is_wanted.then(StopPermit::default);
         let epoch = cluster.image.broker(id).unwrap().epoch;
         cluster.apply(&[StopPermitRecord { id, epoch, permit }.into()]);
         assert_eq!(apply_topic_rules(&cluster.image, &cluster.fixed).len(), may_finish.into());
@@ -428,7 +433,9 @@ fn a_move_does_not_end_below_the_minimum_of_its_target() {
         cluster.create("t", 2, &[0]);
         let topic = cluster.image.topic("t").unwrap().id;
         let unchanged = PartitionChangeRecord::new(topic, PartitionIndex(0));
-        let (isr, adding, removing) = (ids(replicas), ids(&[4]), ids(removing));
+        let isr = ids(replicas);
+        let adding = ids(&[4]);
+        let removing = ids(removing);
         let replicas = isr.clone();
         cluster.apply(&[
             PartitionChangeRecord { replicas, isr, adding, removing, ..unchanged }.into()
@@ -438,7 +445,8 @@ fn a_move_does_not_end_below_the_minimum_of_its_target() {
             cluster.set(ConfigTarget::Topic(topic), "min.insync.replicas", min);
         }
         for id in ids(permits).unwrap() {
-            let (epoch, permit) = (cluster.image.broker(id).unwrap().epoch, Some(<_>::default()));
+            let epoch = cluster.image.broker(id).unwrap().epoch;
+            let permit = Some(<_>::default());
             cluster.apply(&[StopPermitRecord { id, epoch, permit }.into()]);
         }
         assert_eq!(apply_topic_rules(&cluster.image, &cluster.fixed), []);
@@ -453,7 +461,8 @@ fn a_move_needs_enough_racks() {
     cluster.create("t", 3, &[0]);
     let topic = ConfigTarget::Topic(cluster.image.topic("t").unwrap().id);
     cluster.set(topic, "min.insync.domains", "2");
-    let (topic, replicas) = ("t".to_owned(), Some(vec![1, 4]));
+    let topic = "t".to_owned();
+    let replicas = Some(vec![1, 4]);
     let request = Reassignment { topic, partition: 0, replicas, may_change_factor: true };
     check_rejected(plan_reassignment(&cluster.image, &cluster.fixed, &request), "in 1 rack(s)");
 }
@@ -465,7 +474,8 @@ fn a_copy_to_a_full_disk_is_started_again_elsewhere() {
     let name = cluster.image.topics().next().unwrap().topic_id_partitions().next().unwrap();
     let to = [1, 3].map(BrokerId);
     cluster.apply(&plan_move(&cluster.image, &cluster.fixed, [(name, &to[..])].into_iter()));
-    let (id, epoch) = (BrokerId(3), cluster.image.broker(BrokerId(3)).unwrap().epoch);
+    let id = BrokerId(3);
+    let epoch = cluster.image.broker(BrokerId(3)).unwrap().epoch;
     cluster.apply(&[EjectionRecord { id, epoch, fault: Some(BrokerFault::FullDisk) }.into()]);
     let moves = cluster.tick(0).moves;
     assert!(moves[0].reason == MoveReason::Full(id) && !moves[0].to.contains(&id), "{moves:?}");

@@ -409,7 +409,8 @@ fn internal_topics_are_only_compacted() {
 #[test]
 fn the_size_of_all_settings_is_limited() {
     const KEY: &str = "leader.replication.throttled.replicas";
-    let (mut image, long) = (image_with(1, &[]), vec!["1000000000:1000000000"; 1_480].join(","));
+    let mut image = image_with(1, &[]);
+    let long = vec!["1000000000:1000000000"; 1_480].join(",");
     apply(&mut image, &[ClusterVersionRecord { version: ClusterVersion::GROUPS }.into()]);
     let create = |image: &_, name: &str, value: &str, id| {
         let request = NewTopic { name: name.to_owned(), ..configured(KEY, Some(value)) };
@@ -425,7 +426,8 @@ fn the_size_of_all_settings_is_limited() {
     // As many short values would.
     while create(&image, "short", "0:1", 9_999).is_ok() {
         count += 1;
-        let (group, name) = (count.to_string(), KEY.to_owned());
+        let group = count.to_string();
+        let name = KEY.to_owned();
         apply(&mut image, &[GroupConfigRecord { group, name, value: Some(long.clone()) }.into()]);
         assert!(count < 2_200);
     }
@@ -438,7 +440,8 @@ fn the_size_of_all_settings_is_limited() {
         let change = incremental(resource, &[(name, AlterOperation::Set, value)]);
         plan_config_change(image, &StaticConfig::default(), &change).map_err(|it| it.code())
     };
-    let (topic, group) = (ConfigResource::Topic("t0".into()), ConfigResource::Group("g".into()));
+    let topic = ConfigResource::Topic("t0".into());
+    let group = ConfigResource::Group("g".into());
     let additions = [(&topic, "retention.ms"), (&group, "consumer.session.timeout.ms")];
     for (resource, name) in additions {
         assert_eq!(set(&image, resource.clone(), name, "50000"), Err(ErrorCode::PolicyViolation));
@@ -549,7 +552,9 @@ mod wild {
         fn edits_leave_values_that_make_sense(
             edits in prop::collection::vec((key(), 0..4i8, prop::option::of(value())), 0..12),
         ) {
-            let (broker, cluster, fixed) = (ConfigMap::new(), ConfigMap::new(), StaticConfig::default());
+            let broker = ConfigMap::new();
+            let cluster = ConfigMap::new();
+            let fixed = StaticConfig::default();
             let layers = ConfigLayers { broker: &broker, cluster: &cluster, stored: None, fixed: &fixed };
             let mut configs = ConfigMap::new();
             for (name, operation, value) in edits {
@@ -585,7 +590,8 @@ fn an_upgrade_needs_all_brokers_to_run_the_new_release() {
         RegistrationError, UpgradeError, check_registration, plan_fence, plan_upgrade,
     };
 
-    let (first, next) = (ClusterVersion::FIRST, ClusterVersion(ClusterVersion::NEWEST.0 + 1));
+    let first = ClusterVersion::FIRST;
+    let next = ClusterVersion(ClusterVersion::NEWEST.0 + 1);
     let mut image = image_with(2, &[]);
     for id in [1, 2] {
         let rejected = plan_upgrade(&image, next);
@@ -595,7 +601,8 @@ fn an_upgrade_needs_all_brokers_to_run_the_new_release() {
         let records = plan_register_broker(&image, &upgraded);
         apply(&mut image, &records);
     }
-    let (mut degraded, down) = (image.clone(), image.broker(BrokerId(2)).unwrap());
+    let mut degraded = image.clone();
+    let down = image.broker(BrokerId(2)).unwrap();
     apply(&mut degraded, &plan_fence(&image, &<_>::default(), &[(down.id, down.epoch)]));
     assert_eq!(plan_upgrade(&degraded, next), Err(UpgradeError::Down(down.id)));
 
@@ -619,8 +626,10 @@ fn a_topic_that_is_rebuilt_from_a_label_keeps_its_pointers() {
 
     use crate::plan::{Label, SurvivingLog, Survivor, plan_recovery};
 
-    let (mut image, topic_id) = (image_with(1, &[("t", 1)]), TopicId(1));
-    let (partition, log) = (PartitionIndex(0), RemoteLog { end: Offset(50), ..<_>::default() });
+    let mut image = image_with(1, &[("t", 1)]);
+    let topic_id = TopicId(1);
+    let partition = PartitionIndex(0);
+    let log = RemoteLog { end: Offset(50), ..<_>::default() };
     apply(&mut image, &[RemoteLogRecord { topic_id, partition, log }.into()]);
     let mut label =
         Label::of(&image, image.broker(BrokerId(1)).unwrap(), image.topic("t").unwrap());

@@ -70,7 +70,8 @@ impl Coordinator {
     fn activate(&mut self, now: Now, replay: Replay) {
         self.phase = Phase::Active;
         for (id, replayed) in replay.groups {
-            let (id, mut step) = (GroupId::from(id), step(&self.context, &mut self.out, now));
+            let id = GroupId::from(id);
+            let mut step = step(&self.context, &mut self.out, now);
             let kind = match ModernGroup::restored(&id, replayed.modern, &mut step) {
                 Some(group) => GroupKind::Modern(Box::new(group)),
                 None => GroupKind::Classic(Box::new(ClassicGroup::restored(
@@ -79,7 +80,8 @@ impl Coordinator {
                     &mut step,
                 ))),
             };
-            let (offsets, pending_offsets) = (replayed.offsets, replayed.pending_offsets);
+            let offsets = replayed.offsets;
+            let pending_offsets = replayed.pending_offsets;
             let group = Group { kind, offsets, pending_offsets, ..Group::new(id, now) };
             self.context.members_here += group.modern().map_or(0, |it| it.members().len());
             for producer_id in group.pending_offsets.producers() {
@@ -134,9 +136,10 @@ impl Coordinator {
         input: impl FnOnce(&mut ModernGroup, &mut Step<'_>) -> T,
     ) -> Option<T> {
         let group = self.groups.get_mut(id)?;
-        let (is_dead, group) = (group.is_dead, group.modern_mut()?);
-        let (count_before, mut step) =
-            (group.members().len(), step(&self.context, &mut self.out, now));
+        let is_dead = group.is_dead;
+        let group = group.modern_mut()?;
+        let count_before = group.members().len();
+        let mut step = step(&self.context, &mut self.out, now);
         let result = input(group, &mut step);
         if !is_dead {
             group.write(&mut step);

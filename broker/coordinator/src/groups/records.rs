@@ -115,7 +115,9 @@ impl LogRecord for CoordinatorRecord {
     fn encode_key(&self) -> Bytes {
         match self {
             Self::OffsetCommit { group, topic, partition, .. } => {
-                let (group, topic, partition) = (group.clone(), topic.clone(), *partition);
+                let group = group.clone();
+                let topic = topic.clone();
+                let partition = *partition;
                 versioned::encode(OFFSET_COMMIT_KEY, &OffsetCommitKey { group, topic, partition })
             }
             Self::GroupMetadata { group, .. } => {
@@ -185,7 +187,8 @@ fn decode_group(bytes: &[u8]) -> Result<GroupMetadata, RecordError> {
 }
 
 fn reject_repeated_members(members: &[MemberMetadata]) -> Result<(), RecordError> {
-    let (mut ids, mut instances) = (BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut instances = BTreeSet::new();
     for member in members {
         if !ids.insert(&member.member_id) {
             return Err(RecordError::RepeatedMember(member.member_id.clone()));

@@ -44,7 +44,9 @@ pub(crate) enum SessionTimer {
 impl MemberSession {
     /// Restarts the session. The caller arms a timer if one is returned.
     pub(crate) fn extend(&mut self, now: MonotonicMs, timeout_ms: i64) -> Option<MonotonicMs> {
-        (self.renewed_at, self.deadline, self.early_deadline) = (now, now.after(timeout_ms), None);
+        self.renewed_at = now;
+        self.deadline = now.after(timeout_ms);
+        self.early_deadline = None;
         self.arm(self.deadline)
     }
 
@@ -61,12 +63,14 @@ impl MemberSession {
         if let Some(gap_ms) = self.heartbeat_at.replace(now).map(|at| now - at) {
             self.gaps_ms = Some([self.gaps_ms.map_or(gap_ms, |[_, last]| last), gap_ms]);
         }
-        (self.connection, self.interval_ms) = (Some(connection), interval_ms);
+        self.connection = Some(connection);
+        self.interval_ms = interval_ms;
     }
 
     /// A classic member sends no heartbeats while it joins, so that time is no gap.
     pub(crate) fn on_synced(&mut self, connection: ConnectionId) {
-        (self.connection, self.heartbeat_at) = (Some(connection), None);
+        self.connection = Some(connection);
+        self.heartbeat_at = None;
     }
 
     /// Shortens the session if this was the member's connection. Returns a timer to arm.

@@ -164,7 +164,8 @@ mod tests {
     #[track_caller]
     fn check_round_trip(value: Option<Transaction>) {
         let record = TransactionRecord { transactional_id: "id".to_owned(), value };
-        let (key, value) = (record.encode_key(), record.encode_value());
+        let key = record.encode_key();
+        let value = record.encode_value();
         assert_eq!(TransactionRecord::decode(&key, value.as_deref()), Ok(Some(record)));
         if let Some(value) = value {
             for length in 0..value.len() {

@@ -190,7 +190,8 @@ proptest! {
     #[test]
     fn each_record_has_one_holder_and_ends_once(steps in prop::collection::vec((0..7, 0..2_usize, 1..15_i64), 0..150)) {
         let mut queue = Queue::new(0, 60);
-        let (mut holders, mut accepted) = (BTreeMap::new(), Vec::new());
+        let mut holders = BTreeMap::new();
+        let mut accepted = Vec::new();
         // The last steps finish all records.
         let ending = [(5, 0, 0)].into_iter().chain([(0, 0, 1), (2, 0, 0)].repeat(60));
         for (action, member, number) in steps.into_iter().chain(ending) {

@@ -91,8 +91,8 @@ impl RecordKind for QuotaRecord {
     const SINCE: &[ClusterVersion] = &[ClusterVersion::SECURITY];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
-        let (quotas, key) =
-            (Arc::make_mut(&mut image.security.quotas), (self.key, self.entity.clone()));
+        let quotas = Arc::make_mut(&mut image.security.quotas);
+        let key = (self.key, self.entity.clone());
         match self.value.get() > 0.0 {
             true => quotas.insert(key, self.value),
             false => quotas.remove(&key),

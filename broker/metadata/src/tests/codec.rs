@@ -41,16 +41,18 @@ fn the_bytes_of_each_record_stay_what_they_are() {
     fn check(record: impl Into<MetadataRecord>, expected: &str) {
         let batch = encode_batch(&[record.into()]).unwrap();
         let record = &batch[6..];
-        let (kind_and_version, body) = (&record[..4], &record[8..]);
+        let kind_and_version = &record[..4];
+        let body = &record[8..];
         let bytes: String =
             kind_and_version.iter().chain(body).map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(bytes, expected.replace(' ', ""));
     }
     let ids = |ids: &[i32]| ids.iter().copied().map(BrokerId).collect::<Vec<_>>();
-    let (topic_id, partition) = (TopicId(0x10), PartitionIndex(2));
+    let topic_id = TopicId(0x10);
+    let partition = PartitionIndex(2);
     let topic = "00000000000000000000000000000010";
-    let (incarnation, directory) =
-        ("00000000000000000000000000000005", "00000000000000000000000000000006");
+    let incarnation = "00000000000000000000000000000005";
+    let directory = "00000000000000000000000000000006";
     check(ClusterIdRecord { id: "c".to_owned() }, "0001 0000 0001 63");
     check(
         BrokerImage {
@@ -226,7 +228,8 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
             MetadataRecord::Topic(TopicRecord { id: TopicId(id), name, is_internal })
         }),
         (any::<i32>(), any::<i64>(), any::<i64>()).prop_map(|(broker, broker_epoch, next)| {
-            let (broker, broker_epoch) = (BrokerId(broker), BrokerEpoch::from_wire(broker_epoch));
+            let broker = BrokerId(broker);
+            let broker_epoch = BrokerEpoch::from_wire(broker_epoch);
             MetadataRecord::ProducerIdBlock(ProducerIdBlockRecord { broker, broker_epoch, next })
         }),
         (

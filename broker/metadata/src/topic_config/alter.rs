@@ -337,7 +337,8 @@ fn check_tiering(
     next: &ConfigMap,
     layers: &ConfigLayers<'_>,
 ) -> Result<(), AlterError> {
-    let (before, after) = (layers.topic_values(current), layers.topic_values(next));
+    let before = layers.topic_values(current);
+    let after = layers.topic_values(next);
     match (before.boolean(REMOTE_ENABLE), after.boolean(REMOTE_ENABLE)) {
         (false, true) if layers.broker_value(REMOTE_URL).is_none() => {
             Err(AlterError::NoTieredStorage)
@@ -351,7 +352,8 @@ fn check_tiering(
         (_, false) => Ok(()),
         // -1 means no limit. A local value of -2 means the same as the total.
         (_, true) => ["retention.ms", "retention.bytes"].into_iter().try_for_each(|name| {
-            let (total, local) = (after.integer(name), after.integer(&format!("local.{name}")));
+            let total = after.integer(name);
+            let local = after.integer(&format!("local.{name}"));
             let is_too_long = total >= 0 && (local == -1 || local > total);
             if is_too_long { Err(AlterError::LocalRetentionTooLong(name)) } else { Ok(()) }
         }),
@@ -367,7 +369,8 @@ fn reject_conflicts(next: &ConfigMap, layers: &ConfigLayers<'_>) -> Result<(), A
             _ => None,
         }
     };
-    let (least, most) = (integer("min.compaction.lag.ms"), integer("max.compaction.lag.ms"));
+    let least = integer("min.compaction.lag.ms");
+    let most = integer("max.compaction.lag.ms");
     match (least, most) {
         (Some(least), Some(most)) if least > most => Err(AlterError::Conflict(format!(
             "min.compaction.lag.ms ({least}) > max.compaction.lag.ms ({most})"

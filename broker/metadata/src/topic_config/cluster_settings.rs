@@ -41,7 +41,8 @@ impl ConfigLayers<'_> {
                 None if is_dynamic => return None,
                 set => set.or(broker_config(name)?.default),
             };
-            let (file, cluster) = (file.map(str::to_owned), cluster.map(str::to_owned));
+            let file = file.map(str::to_owned);
+            let cluster = cluster.map(str::to_owned);
             (file != cluster).then_some(IgnoredSetting { name, file, cluster })
         };
         names().filter_map(ignored).collect()

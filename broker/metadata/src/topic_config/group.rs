@@ -12,8 +12,11 @@ const fn key(
     validator: Validator,
     documentation: &'static str,
 ) -> ConfigDefinition {
-    let (scope, support) = (ConfigScope::Group, Support::Applied);
-    let (default, synonym, is_sensitive) = (Some(default), None, false);
+    let scope = ConfigScope::Group;
+    let support = Support::Applied;
+    let default = Some(default);
+    let synonym = None;
+    let is_sensitive = false;
     ConfigDefinition {
         name,
         kind,
@@ -152,7 +155,8 @@ impl<'a> GroupValues<'a> {
     #[must_use]
     pub fn describe(self) -> Vec<ConfigEntry> {
         let entry = |definition: &'static ConfigDefinition| {
-            let (name, is_set) = (definition.name, self.0.contains_key(definition.name));
+            let name = definition.name;
+            let is_set = self.0.contains_key(definition.name);
             let source = if is_set { ConfigSource::Group } else { ConfigSource::Default };
             let value = Some(self.text(name).to_owned());
             let synonyms = vec![ConfigSynonym { name, value: value.clone(), source }];

@@ -24,8 +24,8 @@ impl ConfigLayers<'_> {
         let is_log_append_time = values.text("message.timestamp.type") == "LogAppendTime";
         let is_paused = self.broker_boolean(CLEANUP_PAUSED);
         let unless_paused = |name, never| if is_paused { never } else { values.integer(name) };
-        let (is_uploaded, compact) =
-            (values.boolean(super::REMOTE_ENABLE), values.has_policy("compact"));
+        let is_uploaded = values.boolean(super::REMOTE_ENABLE);
+        let compact = values.has_policy("compact");
         let is_tiered = is_uploaded && !compact;
         let is_upload_disabled = values.boolean(super::REMOTE_COPY_DISABLE);
         // -2 stands for the limit of the whole log, and -1 for none.

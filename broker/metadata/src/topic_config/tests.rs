@@ -192,7 +192,8 @@ fn the_source_with_the_highest_priority_wins() {
 #[test]
 fn three_replicas_need_two_copies_unless_another_minimum_is_set() {
     let check = |world: &Configs, overrides: &[(&str, &str)], expected: [usize; 4]| {
-        let (layers, overrides) = (world.layers(), map(overrides));
+        let layers = world.layers();
+        let overrides = map(overrides);
         for (factor, expected) in (1..).zip(expected) {
             assert_eq!(layers.topic_values(&overrides).min_in_sync().replicas(factor), expected);
             let entries = layers.describe_topic(&overrides, factor);

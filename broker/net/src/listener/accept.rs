@@ -125,8 +125,8 @@ impl ServeOptions {
     #[must_use]
     pub fn between_brokers(memory: &Memory, metrics: &Metrics, logins_max: usize) -> Self {
         let metrics = Arc::clone(&metrics.peer_connections);
-        let (limits, memory) =
-            (ServerLimits::BETWEEN_BROKERS, ServerMemory::between_brokers(memory));
+        let limits = ServerLimits::BETWEEN_BROKERS;
+        let memory = ServerMemory::between_brokers(memory);
         let admission = Admission::new(logins_max, BROKER_CONNECTIONS_MAX, Turns::new(1));
         Self { limits, memory, metrics, admission, shutdown_max: Duration::ZERO }
     }
@@ -180,7 +180,9 @@ pub async fn serve<S: Service>(
                 Ok((socket, remote)) => {
                     let Ok(local) = prepare(&socket, uses_keepalive) else { continue };
                     let peer = Peer { remote, local: local.unwrap_or(bound), transport: TransportKind::Tcp };
-                    let (context, tls, stop) = (Arc::clone(&shared), tls.clone(), stopped.clone());
+                    let context = Arc::clone(&shared);
+                    let tls = tls.clone();
+                    let stop = stopped.clone();
                     let serve = move |ticket| serve_tcp(context, socket, peer, tls, ticket, stop);
                     connections.spawn("connection", connection::admit(&shared, peer, serve));
                 }
@@ -197,7 +199,8 @@ pub async fn serve<S: Service>(
                 }
                 let local = quic.local_addr().map_err(ListenerStopped)?;
                 let peer = Peer { remote: incoming.remote(), local, transport: TransportKind::Quic };
-                let (context, stop) = (Arc::clone(&shared), stopped.clone());
+                let context = Arc::clone(&shared);
+                let stop = stopped.clone();
                 let serve = move |ticket| incoming.serve(context, peer, ticket, stop);
                 connections.spawn("QUIC connection", connection::admit(&shared, peer, serve));
             }
@@ -228,7 +231,8 @@ async fn maintain(memory: MemoryBudget, tls: Option<Arc<TlsPort>>) {
     let mut ticks = tokio::time::interval(MAINTENANCE_INTERVAL);
     loop {
         ticks.tick().await;
-        let (memory, tls) = (memory.clone(), tls.clone());
+        let memory = memory.clone();
+        let tls = tls.clone();
         spawn::blocking(move || {
             memory.buffers().free_unused();
             if let Some(port) = tls {

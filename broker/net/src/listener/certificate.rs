@@ -155,7 +155,8 @@ impl Certificate {
                 return;
             }
         }
-        let (found, cert) = (changed_at(&self.files), &self.files.cert);
+        let found = changed_at(&self.files);
+        let cert = &self.files.cert;
         let (known, has_succeeded) = self.attempt.lock().clone();
         if known == found && has_succeeded {
             return;
@@ -374,7 +375,8 @@ fn load_verifiers(ca: &Path, crl: Option<&Path>) -> Result<Verifiers, TlsError> 
     let expires_at = authorities.iter().filter_map(expiry).max();
     let mut roots = RootCertStore::empty();
     for authority in authorities {
-        let (path, what) = (ca.to_owned(), "CA certificate");
+        let path = ca.to_owned();
+        let what = "CA certificate";
         roots.add(authority).map_err(|error| TlsError::Ca {
             path,
             what,
@@ -390,7 +392,8 @@ fn load_verifiers(ca: &Path, crl: Option<&Path>) -> Result<Verifiers, TlsError> 
         reason: error.to_string(),
     };
     // A CA without a list has revoked nothing.
-    let (roots, provider) = (Arc::new(roots), crate::crypto::provider());
+    let roots = Arc::new(roots);
+    let provider = crate::crypto::provider();
     let of_clients =
         WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
     let of_clients = of_clients.with_crls(lists.clone()).allow_unknown_revocation_status().build();

@@ -126,7 +126,8 @@ impl<S> ListenerContext<S> {
 
     /// Counts and logs the end of a connection.
     pub(super) fn on_ended(&self, peer: &Peer, ended: &Ended) {
-        let (remote_addr, transport) = (peer.remote, peer.transport.name());
+        let remote_addr = peer.remote;
+        let transport = peer.transport.name();
         let suppressed = ended.reason().and_then(|reason| {
             self.connections().rejected(reason);
             self.rejection_log_limit.check(&reason, clock::monotonic())
@@ -150,7 +151,8 @@ pub(super) fn admit<S: Service, F: Future<Output = ()>, C: FnOnce(Ticket) -> F>(
     peer: Peer,
     serve: C,
 ) -> impl Future<Output = ()> + use<S, F, C> {
-    let (shared, address) = (Arc::clone(shared), peer.remote.ip());
+    let shared = Arc::clone(shared);
+    let address = peer.remote.ip();
     let ticket = shared.admission.admit(address);
     async move {
         let Some(delay) = shared.service.connection_delay(address) else {
@@ -321,7 +323,8 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         client: &'a mut Client<S>,
     ) -> Self {
         // A connection moves at most once.
-        let (peer, can_move) = (client.peer, std::mem::take(&mut client.can_move));
+        let peer = client.peer;
+        let can_move = std::mem::take(&mut client.can_move);
         let limits = shared.limits.before_login();
         let received = &shared.connections().of(peer.transport).received_bytes;
         let reader = FrameReader::new(incoming, &shared.login_memory, &limits, received);
@@ -402,7 +405,8 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
     }
 
     fn lift_login_limits(&mut self) {
-        (self.limits, self.share) = (self.shared.limits, self.shared.service.share(self.session));
+        self.limits = self.shared.limits;
+        self.share = self.shared.service.share(self.session);
         self.calls = self.shared.service.call_queue(self.session);
         self.reader.set_limits(&self.shared.memory, self.share.clone(), &self.limits);
     }
@@ -480,7 +484,9 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         // A frame has at least eight bytes and starts with the API key.
         let api_key = bytes.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
         let span = tracing::debug_span!("request", api_key);
-        let (service, peer, session) = (&self.shared.service, &self.peer, &mut *self.session);
+        let service = &self.shared.service;
+        let peer = &self.peer;
+        let session = &mut *self.session;
         let handled =
             self.calls.run(place, || span.in_scope(|| service.call(peer, session, bytes))).await;
         self.muted_until =

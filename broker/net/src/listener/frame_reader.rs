@@ -148,8 +148,10 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
         limits: &ServerLimits,
     ) {
         assert!(self.arrival.is_none(), "no frame holds memory of the previous budget");
-        (self.budget, self.decoded) = (&memory.requests, Some(&memory.decoded));
-        (self.share, self.limits) = (share, *limits);
+        self.budget = &memory.requests;
+        self.decoded = Some(&memory.decoded);
+        self.share = share;
+        self.limits = *limits;
     }
 
     /// Returns when the peer has closed the connection. It reads only into the first buffer, so it
@@ -328,7 +330,8 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
                 () = check_timer.as_mut() => {}
             }
             check_timer.as_mut().reset(Instant::from(clock::now()) + CHECK_INTERVAL);
-            let (now, arrived) = (clock::monotonic(), self.buffer.len());
+            let now = clock::monotonic();
+            let arrived = self.buffer.len();
             let moved = Transferred { done: arrived as u64, whole: wanted as u64 };
             let transfer = self.limits.transfer;
             let is_short =
@@ -418,7 +421,8 @@ mod tests {
     #[tokio::test]
     async fn a_small_frame_after_a_large_one_wakes_the_reader() {
         let (mut sender, stream) = start_large_frame(20_000).await;
-        let (budget, received) = (MemoryBudget::new(64 << 20), Counter::default());
+        let budget = MemoryBudget::new(64 << 20);
+        let received = Counter::default();
         let limits = ServerLimits::BETWEEN_BROKERS;
         let mut reader = FrameReader::new(&stream, &budget, &limits, &received);
         read_until(&mut reader, 20_000).await;
@@ -439,7 +443,8 @@ mod tests {
     #[tokio::test]
     async fn every_byte_of_a_slow_frame_is_read() {
         let (mut sender, stream) = start_large_frame(20_000).await;
-        let (budget, received) = (MemoryBudget::new(64 << 20), Counter::default());
+        let budget = MemoryBudget::new(64 << 20);
+        let received = Counter::default();
         let limits = ServerLimits::BETWEEN_BROKERS;
         let mut reader = FrameReader::new(&stream, &budget, &limits, &received);
         read_until(&mut reader, 20_000).await;
@@ -456,7 +461,8 @@ mod tests {
             sent.extend_from_slice(&(size as u32).to_be_bytes());
             sent.resize(sent.len() + size, content);
         }
-        let (budget, received) = (MemoryBudget::new(64 << 20), Counter::default());
+        let budget = MemoryBudget::new(64 << 20);
+        let received = Counter::default();
         let limits = ServerLimits::BETWEEN_BROKERS;
         let mut reader = FrameReader::new(Arrived(sent.into()), &budget, &limits, &received);
         for (content, size) in frames {

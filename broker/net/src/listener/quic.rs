@@ -219,7 +219,9 @@ impl IncomingConnection {
             // The client's address may have changed since the handshake.
             let peer = Peer { remote: connection.remote_address(), ..peer };
             let session = shared.service.open(&peer, certificate.clone());
-            let (context, stop, logged_in) = (Arc::clone(&shared), stop.clone(), logged_in.clone());
+            let context = Arc::clone(&shared);
+            let stop = stop.clone();
+            let logged_in = logged_in.clone();
             let serve = move |ticket: Ticket| async move {
                 let _open = OpenConnection::new(&context.metrics, TransportKind::Quic);
                 let owner = ticket.watch().owner();

@@ -56,7 +56,8 @@ impl Admission {
     /// oldest one.
     #[must_use]
     pub fn admit(&self, address: IpAddr) -> Ticket {
-        let (stage, owner) = (watch::Sender::new(Stage::LoggingIn), Owner::of_address(address));
+        let stage = watch::Sender::new(Stage::LoggingIn);
+        let owner = Owner::of_address(address);
         let mut logins = self.logins.lock();
         if let Some((_, largest)) = logins.largest_if_full() {
             logins.evict(largest, Slots::pop_first);

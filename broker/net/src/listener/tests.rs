@@ -186,7 +186,8 @@ fn responses_come_in_the_order_of_the_requests() {
 fn throttled_connection_is_muted_after_its_response() {
     with_server(limits(), |address| {
         let mut stream = connect(address);
-        let (throttled, next) = (frame(4, 20), frame(0, 8));
+        let throttled = frame(4, 20);
+        let next = frame(0, 8);
         let began = clock::now();
         stream.write_all(&throttled).unwrap();
         expect(&mut stream, &throttled);
@@ -308,7 +309,8 @@ fn slow_responses_are_dropped_while_reads_of_the_bucket_wait() {
         ServerLimits { frame_bytes_max: 32 << 20, transfer: Duration::from_secs(60), ..limits() };
     let budget = MemoryBudget::new(1);
     let memory = ServerMemory { remote_records: budget.clone(), ..memory(64 << 20, 64 << 20) };
-    let (_held, mut waiting) = (budget.hold(1), Box::pin(budget.room()));
+    let _held = budget.hold(1);
+    let mut waiting = Box::pin(budget.room());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert!(waiting.as_mut().poll(&mut context).is_pending());
     with_service(Echo, limits, memory, |address| {
@@ -383,7 +385,8 @@ fn connections_are_accepted_while_the_disk_hangs() {
         });
         let memory = memory(1 << 20, 1 << 20);
         let listener = Listener::new(Box::new(tcp)).with_tls(tls, true);
-        let (metrics, shutdown_max) = (Arc::default(), Duration::from_secs(5));
+        let metrics = Arc::default();
+        let shutdown_max = Duration::from_secs(5);
         let options = ServeOptions {
             admission: admission(),
             limits: limits(),
@@ -444,7 +447,8 @@ async fn a_suspension_closes_connections_during_a_shutdown() {
         called.notified().await;
         suspend.send_replace(true);
     };
-    let (memory, metrics) = (memory(1 << 20, 1 << 20), Arc::default());
+    let memory = memory(1 << 20, 1 << 20);
+    let metrics = Arc::default();
     let options = ServeOptions {
         admission: admission(),
         limits: limits(),

@@ -71,7 +71,8 @@ impl TransferProgress {
         is_short: bool,
     ) -> Result<(), TransferError> {
         if done != self.done {
-            (self.done, self.moved_at) = (done, now);
+            self.done = done;
+            self.moved_at = now;
         }
         let transfer_ms = u64::try_from(transfer.as_millis()).unwrap_or(u64::MAX);
         let silent_ms = now - self.moved_at;

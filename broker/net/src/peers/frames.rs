@@ -44,7 +44,8 @@ impl PeerVersions {
         correlation_id: i32,
         request: &R,
     ) -> Result<EncodedFrame, EncodeError> {
-        let (api_key, api_version) = (R::API.code(), self.of(R::API));
+        let api_key = R::API.code();
+        let api_version = self.of(R::API);
         encode_request(
             &RequestHeader { api_key, api_version, correlation_id, client_id: None },
             request,

@@ -164,7 +164,8 @@ impl LocalIdentity {
             lane.ok_or(HelloError::Malformed { broker: hello.broker_id, lane: hello.lane })?;
         let ours = self.cluster_id(image);
         if !ours.is_empty() && !hello.cluster_id.is_empty() && hello.cluster_id != ours {
-            let (theirs, ours) = (hello.cluster_id.clone(), ours.to_owned());
+            let theirs = hello.cluster_id.clone();
+            let ours = ours.to_owned();
             return Err(HelloError::OtherCluster { broker, theirs, ours });
         }
         if image.is_lost(hello.directory_id) {
@@ -242,7 +243,8 @@ impl LocalIdentity {
         let found = BrokerId(response.broker_id);
         let ours = self.cluster_id(image);
         if !ours.is_empty() && !response.cluster_id.is_empty() && response.cluster_id != ours {
-            let (theirs, ours) = (response.cluster_id, ours.to_owned());
+            let theirs = response.cluster_id;
+            let ours = ours.to_owned();
             return Err(HelloError::OtherCluster { broker: found, theirs, ours });
         }
         if found != expected {
@@ -262,7 +264,8 @@ fn check_voters(broker: BrokerId, ours: &LogExtent, theirs: &LogExtent) -> Resul
         return Err(HelloError::InvalidVoter(*voter));
     }
     let is_new = ours.commit == 0 && theirs.commit == 0;
-    let (ours, theirs) = (&ours.first_voters, &theirs.first_voters);
+    let ours = &ours.first_voters;
+    let theirs = &theirs.first_voters;
     if !is_new || ours.is_empty() || theirs.is_empty() || ours == theirs {
         return Ok(());
     }

@@ -34,7 +34,8 @@ pub(super) async fn exchange_hello(
     let own_versions = PeerVersions::default();
     let frame = own_versions.encode(0, &hello)?;
     outgoing.send(&frame, &shared.sent).await.map_err(DialError::Write)?;
-    let (budget, limits) = (&shared.budget, &shared.limits);
+    let budget = &shared.budget;
+    let limits = &shared.limits;
     let response = FrameReader::new(&mut incoming, budget, limits, &shared.received).next().await;
     let response = response.map_err(|error| match &error {
         // A rejected certificate is reported only with the first read.
@@ -44,11 +45,13 @@ pub(super) async fn exchange_hello(
         _ => DialError::Frame(error),
     })?;
     let (_, mut response) = own_versions.decode::<PeerHelloRequest>(response.bytes)?;
-    let (cluster, incarnation) = (response.cluster_id.clone(), response.incarnation);
+    let cluster = response.cluster_id.clone();
+    let incarnation = response.incarnation;
     if incarnation == shared.identity.incarnation {
         return Err(DialError::ConnectedToSelf);
     }
-    let (image, log) = (shared.host.image(), shared.host.log());
+    let image = shared.host.image();
+    let log = shared.host.log();
     let versions = PeerVersions::negotiate(&response.apis);
     let known = std::mem::take(&mut response.known);
     let checked = shared.identity.check_response(&image, &log, peer, response);

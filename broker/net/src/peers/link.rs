@@ -174,7 +174,8 @@ impl Failure {
             DialError::Hello(rejection) => Some(rejection.clone()),
             _ => None,
         };
-        let (address, is_config_error) = (address.to_owned(), error.is_config_error());
+        let address = address.to_owned();
+        let is_config_error = error.is_config_error();
         Failure { address, error: error.to_string(), is_config_error, rejection }
     }
 }

@@ -256,7 +256,8 @@ impl Peers {
     #[must_use]
     pub fn private_link(&self, peer: BrokerId) -> Option<PrivateLink> {
         self.is_connected(peer).then(|| {
-            let (dialer, addresses) = (Arc::clone(&self.dialer), self.addresses(peer));
+            let dialer = Arc::clone(&self.dialer);
+            let addresses = self.addresses(peer);
             let (link, handle) = Link::new(dialer, peer, Lane::Forward, addresses, <_>::default());
             spawn::critical_on(&*self.links.workers, "private link", link.run());
             PrivateLink(handle)

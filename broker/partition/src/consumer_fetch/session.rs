@@ -278,7 +278,8 @@ impl SessionCache {
         mut draw: impl FnMut() -> i32,
     ) -> Option<i32> {
         let locked = session.lock();
-        let (size, owner) = (locked.order.len(), Arc::clone(&locked.owner));
+        let size = locked.order.len();
+        let owner = Arc::clone(&locked.owner);
         drop(locked);
         let mut sessions = self.sessions.lock();
         while sessions.len() >= self.sessions_max || !self.has_memory(size) {
@@ -390,7 +391,8 @@ impl FetchSession {
         self.slots.insert(key.clone(), slot);
         self.marked.insert(slot);
         // −1 differs from every real offset, so a new partition is returned at least once.
-        let (high_watermark, log_start) = (-1, -1);
+        let high_watermark = -1;
+        let log_start = -1;
         let cached = CachedPartition { key, requested, high_watermark, log_start, watch: None };
         self.order.insert(slot, cached);
     }

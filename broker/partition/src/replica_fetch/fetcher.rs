@@ -138,7 +138,8 @@ impl Fetcher {
         let on_failed = |address: &str, error: &DialError| {
             tracing::debug!(broker = %self.leader, address, %error, "failed to connect to broker");
         };
-        let (leader, lane) = (self.leader, Lane::Fetch);
+        let leader = self.leader;
+        let lane = Lane::Fetch;
         let dialed = peers::dial_any(&self.dialer, leader, &addresses, lane, on_failed).await;
         dialed.map(|(_, dialed)| dialed)
     }
@@ -174,7 +175,8 @@ impl Fetcher {
         let Dialed { incoming, mut outgoing, versions, .. } = dialed;
         let dialer = Arc::clone(&self.dialer);
         let shared = &dialer.shared;
-        let (budget, limits) = (shared.budget(), shared.limits());
+        let budget = shared.budget();
+        let limits = shared.limits();
         let mut reader = FrameReader::new(incoming, budget, limits, shared.received());
         let mut in_flight: VecDeque<u64> = VecDeque::new();
         self.progress = self.plan.on_connected();
@@ -299,7 +301,8 @@ impl Fetcher {
             return Ok(None);
         }
         let tps: Vec<TopicIdPartition> = appends.iter().map(|append| append.partition).collect();
-        let (partitions, shard) = (self.partitions.clone(), self.shard);
+        let partitions = self.partitions.clone();
+        let shard = self.shard;
         Ok(Some(Box::pin(async move {
             let results = partitions.replica_append(shard, appends).await;
             (tps, results)

@@ -77,7 +77,8 @@ impl ReplicaEvents for ReplicaFetcherManager {
     fn on_follow(&self, shard: usize, positions: Vec<FetchPosition>) {
         let mut state = self.state.lock();
         for position in positions {
-            let (tp, leader) = (position.partition, position.leader);
+            let tp = position.partition;
+            let leader = position.leader;
             let before = state.leaders.insert(tp, leader);
             if let Some(before) = before.filter(|before| *before != leader) {
                 let inbox = self.inbox(&mut state, before, shard);

@@ -317,8 +317,10 @@ pub(crate) fn read_response(response: ReplicaFetchedPartition) -> Option<Fetched
         _ => return None,
     }
     if response.diverging.epoch >= 0 {
-        let (epoch, end_offset) = (response.diverging.epoch, response.diverging.end_offset);
-        let (epoch, end_offset) = (LeaderEpoch(epoch), Offset(end_offset));
+        let epoch = response.diverging.epoch;
+        let end_offset = response.diverging.end_offset;
+        let epoch = LeaderEpoch(epoch);
+        let end_offset = Offset(end_offset);
         return Some(Fetched::Diverging { epoch, end_offset });
     }
     // The records come from one frame, so they are in one piece, and this does not copy them.
@@ -377,7 +379,8 @@ mod tests {
         let fetched =
             partitions.iter().map(|one| format!("{}@{}", one.partition, one.fetch_offset));
         let gone = forgotten.iter().map(|gone| gone.partition.to_string());
-        let (fetched, gone): (Vec<_>, Vec<_>) = (fetched.collect(), gone.collect());
+        let fetched: Vec<_> = fetched.collect();
+        let gone: Vec<_> = gone.collect();
         format!("{}|{}", fetched.join(","), gone.join(","))
     }
 

@@ -303,7 +303,8 @@ fn positions(handle: &PartitionHandle) -> LeaderPositions {
 
 /// Whether reading the target does not block. If there is nothing to read, it never does.
 fn is_hot(target: &Target) -> bool {
-    let (from, reader) = (target.position.fetch_offset, target.handle.reader());
+    let from = target.position.fetch_offset;
+    let reader = target.handle.reader();
     (from >= reader.log_end() || reader.is_hot(from))
         && (target.position.last_fetched_epoch.0 >= 0
             || !needs_producers(target.position, &target.handle.role(), target.has_positions))
@@ -506,7 +507,8 @@ fn read(
     is_first: bool,
 ) -> Result<ReadSlices<AnyDisk>, ReadError> {
     let Target { handle, position, has_positions, .. } = target;
-    let (reader, from) = (handle.reader(), position.fetch_offset);
+    let reader = handle.reader();
+    let from = position.fetch_offset;
     // No CRC covers the leader epoch of a batch. A follower can check it only if one value is possible.
     let has_one_epoch = position.last_fetched_epoch == position.leader_epoch;
     match *has_positions && has_one_epoch {

@@ -308,7 +308,8 @@ pub(crate) fn check_position(
             // This log has no epoch up to the follower's last one, so the logs have nothing in
             // common after the start of this log.
             None if position.fetch_offset > view.log_start => {
-                let (epoch, end_offset) = (position.last_fetched_epoch, view.log_start);
+                let epoch = position.last_fetched_epoch;
+                let end_offset = view.log_start;
                 return PositionCheck::Diverging { epoch, end_offset };
             }
             None => {}
@@ -335,7 +336,8 @@ mod tests {
     }
 
     fn position(fetch_offset: i64) -> FollowerPosition {
-        let (leader_epoch, last_fetched_epoch) = (LeaderEpoch(3), LeaderEpoch(2));
+        let leader_epoch = LeaderEpoch(3);
+        let last_fetched_epoch = LeaderEpoch(2);
         FollowerPosition { leader_epoch, fetch_offset: Offset(fetch_offset), last_fetched_epoch }
     }
 
@@ -522,7 +524,8 @@ mod tests {
     #[test]
     fn every_role_serves_repairs_and_only_the_leader_other_fetches() {
         let check = |role, leader_epoch, offset| {
-            let (log_start, log_end) = (Offset(2), Offset(9));
+            let log_start = Offset(2);
+            let log_end = Offset(9);
             let view = LeaderView { role, leader_epoch: LeaderEpoch(3), log_start, log_end };
             check_position(view, FollowerPosition { leader_epoch, ..position(offset) }, |_| None)
         };

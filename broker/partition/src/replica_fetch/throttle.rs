@@ -149,7 +149,8 @@ impl FetchLimits {
         now: impl FnOnce() -> MonotonicMs,
     ) -> Option<usize> {
         let rates = Some(self.rates(tp)).filter(|rates| *rates != Rates::default())?;
-        let (mut buckets, now) = (self.throttle.buckets.lock(), now());
+        let mut buckets = self.throttle.buckets.lock();
+        let now = now();
         let of_leader = rates.leader.map(|rate| buckets.leader.fill(rate, 1_000, now));
         let of_follower = rates
             .follower
@@ -208,7 +209,8 @@ mod tests {
         TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(0) };
 
     fn config(target: ConfigTarget, name: &str, value: &str) -> MetadataRecord {
-        let (name, value) = (name.to_owned(), Some(value.to_owned()));
+        let name = name.to_owned();
+        let value = Some(value.to_owned());
         MetadataRecord::Config(ConfigRecord { target, name, value })
     }
 

@@ -100,7 +100,8 @@ pub fn start_append(
                 for (item, index) in items.into_iter().zip(indexes) {
                     started.results[index] = Some(Err(ProduceError::QueueFull));
                     if item.batch.header.has_producer() {
-                        let (partition, header) = (item.partition, item.batch.header);
+                        let partition = item.partition;
+                        let header = item.batch.header;
                         let error = ProduceError::QueueFull;
                         let command = Command::NoteRejection { partition, header, error };
                         started.send(&handle, Message::Command(command));

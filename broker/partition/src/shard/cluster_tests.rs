@@ -65,7 +65,9 @@ fn build(mut builder: BatchBuilder, values: &[&str]) -> ValidatedBatch {
 
 /// The response of a leader that has deleted nothing, and whose epoch starts at offset 0.
 fn fetched_records(records: Bytes, high_watermark: Offset) -> Fetched {
-    let (log_start, epoch_start, cleaned_end) = (Offset(0), Offset(0), Offset(0));
+    let log_start = Offset(0);
+    let epoch_start = Offset(0);
+    let cleaned_end = Offset(0);
     Fetched::Records {
         producers: Bytes::new(),
         records,
@@ -97,7 +99,8 @@ impl Node {
         let (logs, _) = LogShard::open(disk.clone(), ShardId(0), options, wall).unwrap();
         let settings = CoreSettings { broker: BrokerId(id), lag_ms_max: 1_000 };
         let core = ShardCore::new(settings, logs);
-        let (progress, proposals) = (Vec::new(), Vec::new());
+        let progress = Vec::new();
+        let proposals = Vec::new();
         let mut node = Self { disk, core, position: None, progress, proposals, output: Vec::new() };
         let log = NewLog { partition: TIP, config: Arc::new(LogConfig::default()) };
         node.command(Command::Create { logs: vec![log], response: NOBODY }, 0);
@@ -204,7 +207,8 @@ impl Node {
     /// Responds to a fetch as a session does. `None` for an error that the fetcher retries.
     fn serve(&mut self, position: FetchPosition, bytes_max: usize, now_ms: i64) -> Option<Fetched> {
         let FetchPosition { leader_epoch, fetch_offset, last_fetched_epoch, .. } = position;
-        let (role, reader) = (&self.core.role(&TIP).unwrap(), &self.core.reader(&TIP).unwrap());
+        let role = &self.core.role(&TIP).unwrap();
+        let reader = &self.core.reader(&TIP).unwrap();
         let high_watermark = self.core.high_watermark(&TIP).unwrap();
         let leader_positions = LeaderPositions {
             high_watermark,
@@ -276,14 +280,16 @@ impl ShardCluster {
 
     /// Elects a new leader, and sends the role to all nodes.
     fn elect(&mut self, leader: i32, isr: &[i32]) {
-        (self.leader, self.leader_epoch) = (leader, self.leader_epoch + 1);
+        self.leader = leader;
+        self.leader_epoch = self.leader_epoch + 1;
         self.assign(isr);
     }
 
     /// Changes the ISR, and sends the role to all nodes.
     fn assign(&mut self, isr: &[i32]) {
         self.partition_epoch += 1;
-        let (role, now_ms) = (self.role(isr), self.now_ms);
+        let role = self.role(isr);
+        let now_ms = self.now_ms;
         for node in self.nodes.values_mut() {
             let roles = vec![role.clone()];
             node.command(Command::SetRoles { roles, response: NOBODY }, now_ms);
@@ -305,13 +311,15 @@ impl ShardCluster {
 
     fn produce_batch(&mut self, at: i32, response: u32, acks: Acks, batch: ValidatedBatch) {
         let items = vec![AppendItem { partition: TIP, batch, epoch: None, transaction: None }];
-        let (origin, deadline) = (AppendOrigin::Leader, MonotonicMs(self.now_ms + 10_000));
+        let origin = AppendOrigin::Leader;
+        let deadline = MonotonicMs(self.now_ms + 10_000);
         self.command(at, Command::Append { items, origin, acks, deadline, response });
     }
 
     /// Asks the leader to delete the records before an offset, or up to the high watermark.
     fn delete_records(&mut self, response: u32, before: Option<i64>, deadline_ms: i64) {
-        let (before, deadline) = (before.map(Offset), MonotonicMs(deadline_ms));
+        let before = before.map(Offset);
+        let deadline = MonotonicMs(deadline_ms);
         let command = Command::DeleteRecords { partition: TIP, before, deadline, response };
         self.command(self.leader, command);
     }
@@ -319,7 +327,9 @@ impl ShardCluster {
     /// Runs one fetch, as the leader's session would respond to it. The records are not durable yet.
     fn fetch(&mut self, at: i32) {
         let position = self.node(at).position.expect("it follows");
-        let (from, bytes_max, now_ms) = (position.fetch_offset, self.fetch_bytes_max, self.now_ms);
+        let from = position.fetch_offset;
+        let bytes_max = self.fetch_bytes_max;
+        let now_ms = self.now_ms;
         let Some(fetched) = self.node(position.leader.0).serve(position, bytes_max, now_ms) else {
             return;
         };

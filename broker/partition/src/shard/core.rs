@@ -379,7 +379,8 @@ impl<D: Disk, A> ShardCore<D, A> {
     /// partitions that have changed, or that were in the last result, can be among them.
     pub(super) fn unsettled(&mut self) -> Vec<TopicIdPartition> {
         self.note_changes();
-        let (partitions, broker) = (&self.partitions, self.settings.broker);
+        let partitions = &self.partitions;
+        let broker = self.settings.broker;
         let is_unsettled = |tp: &TopicIdPartition| {
             partitions.get(tp).is_some_and(|partition| !partition.is_settled(broker))
         };
@@ -413,7 +414,8 @@ impl<D: Disk, A> ShardCore<D, A> {
     ) {
         let request = self.requests.open(items.len(), deadline, response);
         for (index, item) in items.into_iter().enumerate() {
-            let (tp, header) = (item.partition, item.batch.header);
+            let tp = item.partition;
+            let header = item.batch.header;
             let result = self.append(item, origin, acks, now);
             if origin == AppendOrigin::Leader
                 && let Err(error) = &result
@@ -470,7 +472,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         if acks == Acks::All && leader.is_under_min_in_sync() {
             return Err(ProduceError::NotEnoughReplicas);
         }
-        let (leader_epoch, remote) = (leader.epoch(), partition.remote());
+        let leader_epoch = leader.epoch();
+        let remote = partition.remote();
         if remote.has_records()
             && batch.header.has_producer()
             && self.logs.log(&tp).is_some_and(|log| lacks_producers(log, remote))

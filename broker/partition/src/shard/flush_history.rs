@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn the_shard_thread_flushes_while_the_load_is_low_and_the_disk_is_fast() {
-        let (mut history, mut now) = (FlushHistory::default(), clock::now());
+        let mut history = FlushHistory::default();
+        let mut now = clock::now();
         assert!(!history.allows_blocking(now), "the speed of the disk is unknown");
         assert!(!add(&mut history, &mut now, 7, 1_000, 150));
         assert!(add(&mut history, &mut now, 1, 1_000, 150));
@@ -80,7 +81,8 @@ mod tests {
 
     #[test]
     fn after_a_slow_flush_the_disk_must_be_fast_again_several_times() {
-        let (mut history, mut now) = (FlushHistory::default(), clock::now());
+        let mut history = FlushHistory::default();
+        let mut now = clock::now();
         assert!(add(&mut history, &mut now, 8, 1_000, 150));
         assert!(!add(&mut history, &mut now, 1, 60_000_000, 2_001));
         assert!(!add(&mut history, &mut now, 7, 1_000, 150));

@@ -218,7 +218,8 @@ impl PartitionHandle {
 
     /// Takes the producers from the manifest of `remote`. It never waits: if the queue is full, nothing happens.
     pub fn complete_producers(&self, remote: RemoteLog, producers: UploadedProducers) {
-        let (remote, producers) = (Box::new(remote), Box::new(producers));
+        let remote = Box::new(remote);
+        let producers = Box::new(producers);
         let command = Command::CompleteProducers { partition: self.partition(), remote, producers };
         let _ = self.shared.queue.try_send(Message::Command(command));
     }
@@ -404,7 +405,8 @@ impl Partitions {
         queues: Vec<mpsc::Sender<Message>>,
         shard_executors: Vec<Arc<dyn Executor>>,
     ) -> Self {
-        let (handles, events) = (RwLock::default(), OnceLock::new());
+        let handles = RwLock::default();
+        let events = OnceLock::new();
         Self { inner: Arc::new(Inner { handles, queues, shard_executors, events }) }
     }
 

@@ -73,7 +73,8 @@ impl Shards {
         let threads = (0..logs.len()).map(start).collect::<Result<Vec<_>, _>>()?;
         let partitions =
             Partitions::new(queues.clone(), threads.iter().map(Thread::executor).collect());
-        let (metrics, workers) = (&settings.metrics, spawn::executor());
+        let metrics = &settings.metrics;
+        let workers = spawn::executor();
         // The shards limit how many jobs they start.
         let (compaction, jobs) = mpsc::unbounded_channel();
         let compacting = run_compaction(jobs, Arc::clone(metrics));
@@ -132,8 +133,10 @@ impl Shards {
 
 /// Returns the number of shards that the directory has afterwards.
 async fn change_shard_count(settings: &ShardSettings) -> Result<u32, OpenError> {
-    let (disk, options) = (settings.disk.clone(), settings.options.clone());
-    let (from, wanted) = (settings.stored_shard_count, options.shard_count);
+    let disk = settings.disk.clone();
+    let options = settings.options.clone();
+    let from = settings.stored_shard_count;
+    let wanted = options.shard_count;
     let to = spawn::blocking(move || reshard(&disk, from, &options, clock::wall(), log_recovery))
         .await?;
     if to != wanted {
@@ -181,7 +184,8 @@ fn log_recovery(shard: ShardId, report: &RecoveryReport) {
 
 async fn open_all(settings: &ShardSettings) -> Result<Vec<LogShard<AnyDisk>>, ShardError> {
     let open = |number| {
-        let (disk, options) = (settings.disk.clone(), settings.options.clone());
+        let disk = settings.disk.clone();
+        let options = settings.options.clone();
         spawn::blocking(move || LogShard::open(disk, ShardId(number), options, clock::wall()))
     };
     let opening: Vec<_> = (0..settings.options.shard_count).map(open).collect();

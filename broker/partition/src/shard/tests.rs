@@ -339,7 +339,8 @@ fn a_lost_log_continues_after_its_offsets() {
     let read = |offset| reader.read(Offset(offset), 1, Offset(6), true).map(|it| it.next_offset);
     assert!(matches!(read(4), Err(varve_storage::ReadError::Corrupt(_))));
     assert_eq!(read(5).unwrap(), Offset(6));
-    let (partition, before) = (tp(0), Some(Offset(5)));
+    let partition = tp(0);
+    let before = Some(Offset(5));
     let delete =
         Command::DeleteRecords { partition, before, deadline: MonotonicMs(10_000), response: 8 };
     world.command(delete);

@@ -258,8 +258,8 @@ impl ShardThread {
         for job in self.core.poll_maintenance(now) {
             self.start(job);
         }
-        let (gauge, count) =
-            (&self.metrics.storage.unreadable_logs, self.core.unreadable_log_count() as u64);
+        let gauge = &self.metrics.storage.unreadable_logs;
+        let count = self.core.unreadable_log_count() as u64;
         gauge.add(count.saturating_sub(self.unreadable_logs));
         gauge.subtract(self.unreadable_logs.saturating_sub(count));
         self.unreadable_logs = count;

@@ -102,7 +102,8 @@ mod tests {
 
     #[test]
     fn a_watch_reports_one_change() {
-        let (watch, waiter) = (Watch::default(), Arc::default());
+        let watch = Watch::default();
+        let waiter = Arc::default();
         let _first = watch.add(&waiter, 7);
         let _second = watch.add(&waiter, 8);
         watch.wake();
@@ -115,7 +116,8 @@ mod tests {
 
     #[test]
     fn a_dropped_watch_reports_nothing() {
-        let (watch, waiter) = (Watch::default(), Arc::default());
+        let watch = Watch::default();
+        let waiter = Arc::default();
         let first = watch.add(&waiter, 1);
         watch.wake();
         let second = watch.add(&waiter, 2);

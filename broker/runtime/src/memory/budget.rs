@@ -49,7 +49,8 @@ impl MemoryBudget {
 
     fn with_buffers(bytes_max: u64, waiting_bytes_max: u64) -> MemoryBudget {
         let ledger = Mutex::new(MemoryReservations::new(bytes_max));
-        let (has_room, room_waiters) = (Notify::new(), AtomicUsize::new(0));
+        let has_room = Notify::new();
+        let room_waiters = AtomicUsize::new(0);
         let buffers = ReceiveBuffers::new(usize::try_from(waiting_bytes_max).unwrap_or(usize::MAX));
         MemoryBudget { pool: Arc::new(Pool { ledger, has_room, room_waiters, buffers }) }
     }

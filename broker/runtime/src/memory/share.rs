@@ -49,7 +49,8 @@ impl Shares {
     }
 
     fn lend(&self, account: &Arc<Account>) -> bool {
-        let (mut borrowers, account) = (self.borrowers.lock(), Arc::downgrade(account));
+        let mut borrowers = self.borrowers.lock();
+        let account = Arc::downgrade(account);
         if borrowers.iter().any(|borrower| borrower.ptr_eq(&account)) {
             return true;
         }
@@ -116,8 +117,11 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_user_within_its_share_passes_a_full_budget() {
-        let (shares, budget) = (Shares::new(1_600), MemoryBudget::new(1));
-        let (modest, greedy, _full) = (shares.add(), shares.add(), budget.hold(1));
+        let shares = Shares::new(1_600);
+        let budget = MemoryBudget::new(1);
+        let modest = shares.add();
+        let greedy = shares.add();
+        let _full = budget.hold(1);
         let _held = (modest.take(200).await, greedy.hold(201));
         assert!(is_ready(modest.room_or(&budget)).await);
         assert!(!is_ready(modest.take(1)).await);

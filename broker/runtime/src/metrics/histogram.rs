@@ -62,12 +62,14 @@ impl Durations {
     /// A percentile in microseconds, interpolated within its bucket as Prometheus does.
     #[must_use]
     pub fn percentile_us(&self, percent: u64) -> u64 {
-        let (mut rank, mut lower) = (self.count() * percent, 0);
+        let mut rank = self.count() * percent;
+        let mut lower = 0;
         for (count, upper) in self.buckets.into_iter().zip(BOUNDS_US) {
             if rank <= count * 100 {
                 return lower + ((upper - lower) * rank).checked_div(count * 100).unwrap_or(0);
             }
-            (rank, lower) = (rank - count * 100, upper);
+            rank = rank - count * 100;
+            lower = upper;
         }
         lower
     }

@@ -324,7 +324,8 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
 
     async fn load(&self, epoch: LeaderEpoch) {
         let Some(handle) = self.readable_log(epoch).await else { return };
-        let (reader, end) = (handle.reader().clone(), handle.high_watermark());
+        let reader = handle.reader().clone();
+        let end = handle.high_watermark();
         let began = clock::monotonic();
         let read = move || reader.read_consistently(|| load(&reader, end));
         let loaded = varve_runtime::spawn::blocking(read).await;

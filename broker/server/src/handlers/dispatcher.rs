@@ -235,7 +235,8 @@ impl Dispatcher {
         caller: Arc<Caller>,
         frame: Bytes,
     ) -> Result<(Route, IncomingRequest), String> {
-        let (size, began) = (frame.len(), clock::now());
+        let size = frame.len();
+        let began = clock::now();
         let mut body =
             Reader::new(frame).with_memory_max(DECODED_BYTES_MAX).with_tags_max(TAGS_MAX);
         let header = RequestHeader::decode(&mut body)
@@ -299,7 +300,9 @@ impl Dispatcher {
                         .context
                         .note_remote(clock::since(incoming.began).saturating_sub(queued));
                     let IncomingRequest { api, correlation_id, context, began, .. } = &incoming;
-                    let (api, correlation_id, began) = (*api, *correlation_id, *began);
+                    let api = *api;
+                    let correlation_id = *correlation_id;
+                    let began = *began;
                     let request = CompletedRequest { api, correlation_id, context, began };
                     request.observe(&dispatcher.broker);
                     request
@@ -400,7 +403,8 @@ fn is_cheap(api: ApiKey) -> bool {
 
 impl IncomingRequest {
     fn decode<R: Message>(&mut self) -> Result<R, String> {
-        let (api, version) = (self.api.name(), self.context.api_version);
+        let api = self.api.name();
+        let version = self.context.api_version;
         let request = Message::decode(&mut self.body, version)
             .map_err(|error| format!("{api} v{version}: {error}"))?;
         match self.body.item_bytes() <= ITEM_BYTES_MAX {
@@ -466,7 +470,8 @@ impl Dispatcher {
 
     /// Counts the memory for the decoded request and for handling it.
     fn hold_decoded(&self, incoming: &IncomingRequest) -> Option<[Option<MemoryPermit>; 3]> {
-        let (body, memory) = (&incoming.body, &self.broker.memory);
+        let body = &incoming.body;
+        let memory = &self.broker.memory;
         let bytes = (body.memory_bytes() as u64 * HANDLED_FACTOR)
             .max(body.item_bytes() as u64 * ITEM_FACTOR);
         (bytes > DECODED_BYTES_FREE).then(|| {
@@ -497,8 +502,8 @@ impl Dispatcher {
             incoming.context.note_codes([response.error_code]);
             return self.respond_now(incoming, version, &response);
         }
-        let (response, broker) =
-            (session.on_authenticate(incoming.decode()?), Arc::clone(&self.broker));
+        let response = session.on_authenticate(incoming.decode()?);
+        let broker = Arc::clone(&self.broker);
         let IncomingRequest { api, correlation_id, context, began, .. } = incoming;
         Ok(Handled::Blocking(Box::pin(async move {
             let mut response = broker.admission.handshakes.run(response).await;
@@ -604,7 +609,8 @@ impl CompletedRequest<'_> {
     }
 
     fn observe(&self, broker: &Broker) {
-        let (api, took) = (self.api.code(), clock::since(self.began));
+        let api = self.api.code();
+        let took = clock::since(self.began);
         let (queued, remote) = self.context.waited();
         let requests = &broker.metrics.requests;
         if !self.context.throttle_time().is_zero() {

@@ -38,7 +38,8 @@ pub(crate) struct Session {
 
 impl Session {
     pub(super) fn new(login: Login) -> Self {
-        let (login, metadata_requests) = (Arc::new(Mutex::new(login)), Repetitions::default());
+        let login = Arc::new(Mutex::new(login));
+        let metadata_requests = Repetitions::default();
         Self {
             login,
             software: None,
@@ -97,7 +98,8 @@ impl Session {
 
     /// After a handshake of version 0. A failure has no response.
     pub(super) fn on_bare_message(&self, frame: &[u8]) -> Handled {
-        let (login, message) = (Arc::clone(&self.login), Secret::new(frame));
+        let login = Arc::clone(&self.login);
+        let message = Secret::new(frame);
         Handled::Blocking(Box::pin(async move {
             let reply = Login::on_message(&login, message).await.ok()?;
             Some(Response::from(framed(Bytes::copy_from_slice(reply.message.expose()))))

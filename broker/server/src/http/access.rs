@@ -138,7 +138,8 @@ fn labels(line: &str) -> impl Iterator<Item = (&str, String)> {
         line.split_once('{').filter(|_| !line.starts_with('#')).map(|(_, labels)| labels);
     std::iter::from_fn(move || {
         let (name, after) = rest?.split_once("=\"")?;
-        let (mut value, mut characters) = (String::new(), after.chars());
+        let mut value = String::new();
+        let mut characters = after.chars();
         loop {
             match characters.next()? {
                 '"' => break,

@@ -50,7 +50,8 @@ pub(super) async fn overview_with_reports(
     observed: &Arc<dyn MonitoredBroker>,
     viewer: Viewer,
 ) -> Option<ClusterOverview> {
-    let (source, sees_everything) = (Arc::clone(observed), viewer.sees_everything());
+    let source = Arc::clone(observed);
+    let sees_everything = viewer.sees_everything();
     let mut overview = spawn::blocking(move || overview(&*source, &viewer)).await?;
     let asked: Vec<_> =
         overview.brokers.iter().map(|broker| observed.self_report(broker)).collect();

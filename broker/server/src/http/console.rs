@@ -130,7 +130,8 @@ impl ConsoleAccess {
 
     fn user_of(&self, caller: Caller, proof: Proof) -> ConsoleUser {
         let expires_at = self.broker.security.lifetime(&proof).map(|time| clock::now() + time);
-        let (observed, broker) = (Arc::clone(&self.observed), Arc::clone(&self.broker));
+        let observed = Arc::clone(&self.observed);
+        let broker = Arc::clone(&self.broker);
         let credentials = broker.security.credentials_of(&proof).into();
         ConsoleUser { observed, broker, caller: Arc::new(caller), proof, credentials, expires_at }
     }
@@ -196,7 +197,8 @@ impl ConsoleUser {
         port: u16,
         is_throttled: Arc<AtomicBool>,
     ) -> io::Result<DuplexStream> {
-        let (image, own) = (self.broker.metadata.load(), self.broker.metadata.broker_id());
+        let image = self.broker.metadata.load();
+        let own = self.broker.metadata.broker_id();
         let mut brokers = image.brokers().filter(|broker| {
             let endpoint = broker.endpoint(KAFKA_LISTENER);
             !broker.is_fenced && endpoint.is_some_and(|it| it.host == host && it.port == port)

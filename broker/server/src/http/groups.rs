@@ -56,7 +56,8 @@ const PARTITION_FAMILIES: [Family<PartitionLag>; 4] = [
 
 /// Writes the metrics of one endpoint.
 pub fn write_groups(groups: &[GroupLag], detail: Detail, out: &mut Exposition) {
-    let (total, groups) = (groups.len(), smallest(groups, detail, SERIES_BYTES_MAX));
+    let total = groups.len();
+    let groups = smallest(groups, detail, SERIES_BYTES_MAX);
     let name = if detail == Detail::Topics {
         "varve_groups_omitted"
     } else {

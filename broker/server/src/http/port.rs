@@ -72,8 +72,8 @@ pub fn serve(
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.max_blocking_threads(READERS).enable_all().build()?;
     let admission = Admission::new(options.connections_max, 0, Turns::new(1));
-    let (router, unread) =
-        (router(Arc::clone(&observed)), [UNREAD_BYTES_MAX; 2].map(UnreadBudget::new));
+    let router = router(Arc::clone(&observed));
+    let unread = [UNREAD_BYTES_MAX; 2].map(UnreadBudget::new);
     let port = Arc::new(Port { options, admission, observed, router, unread });
     let served = runtime.block_on(async move {
         listener.set_nonblocking(true)?;
@@ -98,7 +98,8 @@ impl Port {
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
-            let (port, ticket) = (Arc::clone(&self), self.admission.admit(remote.ip()));
+            let port = Arc::clone(&self);
+            let ticket = self.admission.admit(remote.ip());
             connections.spawn("HTTP connection", async move {
                 tokio::select! {
                     _ = ticket.watch().evicted() => {}

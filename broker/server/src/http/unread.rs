@@ -33,7 +33,8 @@ impl UnreadBudget {
     }
 
     pub(super) fn reserve(&self, reader: ResponseReader, bytes: usize) -> Option<Reservation<'_>> {
-        let (bytes, mut held) = (bytes.min(self.bytes_max), self.held.lock());
+        let bytes = bytes.min(self.bytes_max);
+        let mut held = self.held.lock();
         let is_fair =
             held.get(&reader).is_none_or(|own| own + bytes <= self.bytes_max / READER_SHARE);
         if !is_fair || held.values().sum::<usize>() + bytes > self.bytes_max {

@@ -55,7 +55,8 @@ impl UnreadCounter {
         let positions = Arc::new(positions);
         let scanning = async {
             let mut scans = Arc::clone(&self.scans).lock_owned().await;
-            let (logs, positions) = (logs.clone(), Arc::clone(&positions));
+            let logs = logs.clone();
+            let positions = Arc::clone(&positions);
             spawn::blocking(move || scans.count(&logs, &positions, clock::both())).await
         };
         tokio::time::timeout(SCAN_TIMEOUT, scanning).await.unwrap_or_else(|_| {
@@ -107,7 +108,8 @@ impl Scans {
         now: MonotonicMs,
         batches_left: &mut usize,
     ) -> Option<Backlog> {
-        let (log_start, end) = (Offset(unread.log_start), Offset(unread.high_watermark));
+        let log_start = Offset(unread.log_start);
+        let end = Offset(unread.high_watermark);
         let reader = log.reader();
         if let Some(scan) = self.known.get_mut(position)
             && now - scan.read_at < REFRESH_MS
@@ -143,7 +145,8 @@ fn log_of(logs: &Partitions, position: &ReadPosition) -> Option<PartitionHandle>
 
 /// What the offsets show without the disk. Records that retention has deleted do not count.
 fn by_offsets(log: &PartitionHandle, position: &ReadPosition) -> Unread {
-    let (log_start, last_stable) = (log.first_offset().0, log.last_stable_offset().0);
+    let log_start = log.first_offset().0;
+    let last_stable = log.last_stable_offset().0;
     let high_watermark = log.high_watermark().0;
     let records = (high_watermark - position.offset.max(log_start)).max(0);
     Unread {

@@ -104,10 +104,12 @@ impl LagMeter {
     }
 
     pub(crate) async fn measure_all(&self) {
-        let (coordinator, image) = (self.groups.clone(), self.metadata.image());
+        let coordinator = self.groups.clone();
+        let image = self.metadata.image();
         let listed = Arc::clone(&image);
         let mut groups = spawn::blocking(move || {
-            let (mut groups, mut room) = (Vec::new(), PARTITIONS_MAX);
+            let mut groups = Vec::new();
+            let mut room = PARTITIONS_MAX;
             coordinator
                 .each(|it| groups.extend(it.groups().map(|it| list(it, &listed, &mut room))));
             groups.sort_unstable_by(|left, right| left.group.cmp(&right.group));
@@ -115,7 +117,8 @@ impl LagMeter {
         })
         .await;
         self.complete(&mut groups, &image).await;
-        let (previous, now_ms) = (self.latest(), clock::wall().0);
+        let previous = self.latest();
+        let now_ms = clock::wall().0;
         let since_ms = |it: &GroupLag| previous.group(&it.group).map_or(now_ms, |(_, since)| since);
         let since_ms = groups.iter().map(since_ms).collect();
         let first_unread = groups.iter().filter_map(|group| {
@@ -308,7 +311,8 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
 }
 
 fn of_window(partition: i32, window: &StoredWindow) -> PartitionLag {
-    let (committed, ranges) = (window.start_offset(), window.unfinished.iter());
+    let committed = window.start_offset();
+    let ranges = window.unfinished.iter();
     PartitionLag {
         partition,
         committed,

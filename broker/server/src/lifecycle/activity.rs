@@ -65,7 +65,8 @@ struct Totals {
 
 impl Totals {
     fn sample(&mut self, broker: &Broker, lag_before: &Measurement) {
-        let (metrics, now) = (&broker.metrics, clock::both());
+        let metrics = &broker.metrics;
+        let now = clock::both();
         let produce = [None, Some(Phase::Remote)];
         let produce = produce.map(|phase| metrics.requests.durations(ApiKey::Produce, phase));
         let [whole, remote] = [0, 1].map(|index| produce[index].since(&self.produce[index]));
@@ -82,7 +83,9 @@ impl Totals {
             sync_us: sync_us.checked_div(syncs.count - self.syncs.count).unwrap_or(0),
             ..ActivitySample::default()
         };
-        (self.at, self.produce, self.syncs) = (now.monotonic, produce, syncs);
+        self.at = now.monotonic;
+        self.produce = produce;
+        self.syncs = syncs;
         let topics = self.sample_topics(broker, &mut sample);
         for (reason, total) in metrics.connections.rejections() {
             let count = total - self.rejected_connections.insert(reason, total).unwrap_or(0);
@@ -103,7 +106,8 @@ impl Totals {
         broker: &Broker,
         sample: &mut ActivitySample,
     ) -> Vec<(NameHash, Traffic)> {
-        let (earlier, mut rows) = (std::mem::take(&mut self.topics), Vec::new());
+        let earlier = std::mem::take(&mut self.topics);
+        let mut rows = Vec::new();
         for (name, it) in broker.metrics.topics.all() {
             let totals =
                 [&it.bytes_in, &it.bytes_out, &it.records_in, &it.batches_in, &it.rejections]

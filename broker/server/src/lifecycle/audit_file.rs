@@ -30,7 +30,8 @@ impl AuditFile {
             .clone()
             .unwrap_or_else(|| config.data_dir.join("audit/audit.log"));
         let bytes_max = config.security.audit_bytes_max.0;
-        let ((stop, stopped), (ending, ended)) = (channel(), channel());
+        let (stop, stopped) = channel();
+        let (ending, ended) = channel();
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || {
             let _ending = ending;
             loop {

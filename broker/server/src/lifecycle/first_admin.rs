@@ -51,7 +51,8 @@ async fn create(broker: &Arc<Broker>, password: &Secret) -> Option<()> {
                 .await?;
         response.results.first().filter(|result| result.error_code == 0)?;
     }
-    let (role, added) = (ADMINISTRATORS.to_owned(), vec![ADMIN.to_owned()]);
+    let role = ADMINISTRATORS.to_owned();
+    let added = vec![ADMIN.to_owned()];
     let response = ask(broker, &AlterRoleRequest { role, added, removed: Vec::new() }).await?;
     (response.error_code == 0).then_some(())
 }

@@ -23,7 +23,8 @@ type Written = BTreeMap<TopicId, (Label, BTreeMap<i32, LeaderEpoch>)>;
 pub(super) async fn keep_labels(broker: Arc<Broker>) {
     let mut written = Written::new();
     loop {
-        let (index, shared) = (broker.metadata.applied_index(), Arc::clone(&broker));
+        let index = broker.metadata.applied_index();
+        let shared = Arc::clone(&broker);
         let is_complete;
         (written, is_complete) = spawn::blocking(move || update(&shared, written)).await;
         tokio::time::sleep(PAUSE).await;
@@ -36,7 +37,9 @@ pub(super) async fn keep_labels(broker: Arc<Broker>) {
 /// Also returns whether all logs have their labels.
 fn update(broker: &Broker, mut before: Written) -> (Written, bool) {
     let metadata_index = broker.metadata.applied_index();
-    let (image, mut written, mut is_complete) = (broker.metadata.image(), Written::new(), true);
+    let image = broker.metadata.image();
+    let mut written = Written::new();
+    let mut is_complete = true;
     let Some(own) = image.broker(broker.metadata.broker_id()) else { return (before, true) };
     for topic in image.topics() {
         let partitions = topic.topic_id_partitions().zip(&topic.partitions);

@@ -37,7 +37,8 @@ impl MonitoredBroker for BrokerMonitor {
     }
 
     fn admit(&self, visitor: Visitor) -> BoxFuture<Result<Viewer, Rejection>> {
-        let (authenticates, broker) = (self.authenticates, self.broker.get().cloned());
+        let authenticates = self.authenticates;
+        let broker = self.broker.get().cloned();
         Box::pin(async move {
             match broker {
                 None if !authenticates => Ok(Viewer::default()),
@@ -92,8 +93,9 @@ impl MonitoredBroker for BrokerMonitor {
     }
 
     fn self_report(&self, asked: &BrokerOverview) -> BoxFuture<SelfReport> {
-        let (broker, id, is_fenced) =
-            (self.broker.get().cloned(), BrokerId(asked.id), asked.is_fenced);
+        let broker = self.broker.get().cloned();
+        let id = BrokerId(asked.id);
+        let is_fenced = asked.is_fenced;
         let report = spawn::started(async move {
             let broker = broker?;
             if id == broker.metadata.broker_id() {
@@ -156,7 +158,8 @@ impl MonitoredBroker for BrokerMonitor {
 
 impl Broker {
     fn write_identity(&self, out: &mut Exposition) {
-        let (id, image) = (self.metadata.broker_id().to_string(), self.metadata.load());
+        let id = self.metadata.broker_id().to_string();
+        let image = self.metadata.load();
         let rack = self.config.rack.as_deref().unwrap_or_default();
         let name = "varve_broker_info";
         out.family(name, Kind::Gauge, "The ID, the rack and the cluster of this broker.");

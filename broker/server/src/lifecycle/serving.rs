@@ -69,7 +69,8 @@ impl Serving {
         self.health.set_listening(true);
         let config = &self.broker.config;
         let shutdown_max = Duration::from_millis(config.limits.shutdown_ms.0);
-        let (groups, transactions) = (self.broker.groups.clone(), self.broker.transactions.clone());
+        let groups = self.broker.groups.clone();
+        let transactions = self.broker.transactions.clone();
         let broker = Arc::clone(&self.broker);
         let membership = self.membership.as_ref();
         let health = Arc::clone(&self.health);

@@ -30,8 +30,8 @@ impl ShutdownSignals {
     /// Must be called on the runtime.
     pub(super) fn catch() -> std::io::Result<ExitDuringStart> {
         use tokio::signal::unix::{SignalKind, signal};
-        let (terminate, interrupt) =
-            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let terminate = signal(SignalKind::terminate())?;
+        let interrupt = signal(SignalKind::interrupt())?;
         // SIGHUP reloads the configuration later. During the start it would end the process, so it
         // is handled from here on. The handler stays installed after the drop.
         drop(signal(SignalKind::hangup())?);

@@ -42,7 +42,8 @@ pub(super) async fn monitor_disk_space(
         was_waiting = is_waiting;
         let measured;
         (set_aside, measured) = {
-            let (disk, metrics) = (disk.clone(), Arc::clone(&broker.metrics));
+            let disk = disk.clone();
+            let metrics = Arc::clone(&broker.metrics);
             let image = broker.metadata.image();
             spawn::blocking(move || {
                 set_aside.check(&disk, &image, &metrics.storage, clock::wall());

@@ -185,7 +185,8 @@ impl Bound {
             with_environment(|it| it.lock_data_dir(&config.data_dir, shard_count, newest))?;
         // This comes before any write, because a start on a full disk may need the reserved space.
         // The task that watches the free space finds and logs an error again.
-        let (disk, free_bytes_min) = (data_dir.disk(), config.storage.free_bytes_min.0);
+        let disk = data_dir.disk();
+        let free_bytes_min = config.storage.free_bytes_min.0;
         let limits = SpaceLimits { free_bytes_min, reserve_bytes: setup.reserve_bytes };
         let _ = disk.space_guard().open(&disk, limits);
         data_dir.renew_shared_dirs(clock::wall())?;
@@ -201,7 +202,8 @@ impl Bound {
         let ports =
             ports.map(|((name, listener), tls)| ClientPort::bind(name, listener, tls.clone()));
         let ports = ports.collect::<Result<_, _>>()?;
-        let (metrics, health) = (Arc::new(Metrics::new()), Arc::default());
+        let metrics = Arc::new(Metrics::new());
+        let health = Arc::default();
         let monitor = Arc::new(BrokerMonitor {
             metrics,
             health,
@@ -228,7 +230,8 @@ impl Bound {
     }
 
     pub(super) fn http_options(&self, console: Router) -> PortOptions {
-        let (tls, hosts) = (self.secrets.http.clone(), Hosts::of(&self.config));
+        let tls = self.secrets.http.clone();
+        let hosts = Hosts::of(&self.config);
         let console = (self.config.http.console != "off").then_some(console);
         PortOptions { tls, hosts, console, connections_max: self.descriptors.side_port_max }
     }
@@ -245,7 +248,8 @@ impl Bound {
     }
 
     async fn join(self) -> Result<Joined, StartError> {
-        let (config, metrics) = (&self.config, &self.monitor.metrics);
+        let config = &self.config;
+        let metrics = &self.monitor.metrics;
         let internal = InternalPort::bind(
             config,
             self.secrets.brokers.clone(),
@@ -255,7 +259,8 @@ impl Bound {
         let is_cleanup_paused =
             config.cluster.voters.len() <= 1 && is_marked_restored(&self.data_dir.disk());
         let opened = self.open_metadata(internal.as_ref())?;
-        let (registration, addresses) = (opened.registration().clone(), opened.addresses().clone());
+        let registration = opened.registration().clone();
+        let addresses = opened.addresses().clone();
         let identity = LocalIdentity {
             broker: registration.id,
             incarnation: registration.incarnation,
@@ -335,7 +340,8 @@ impl Joined {
         let _ = host_ready.send(HostReady { host: Arc::new(partitions.clone()), reconciled });
         let reconciled = outcome.await.expect("the publisher runs")?;
 
-        let (config, metrics) = (&bound.config, Arc::clone(&bound.monitor.metrics));
+        let config = &bound.config;
+        let metrics = Arc::clone(&bound.monitor.metrics);
         let forwarder = cluster.membership.as_ref().map(|it| Arc::clone(&it.forwarder));
         let groups =
             GroupCoordinator::start(config, metadata.clone(), partitions.clone(), metrics.clone());
@@ -373,7 +379,8 @@ impl Joined {
         metrics.recovery.took_ms.set(u64::try_from(took_ms).unwrap_or(0));
         metrics.recovery.finish();
         let sessions_max = config.limits.fetch_sessions_max as usize;
-        let (processors, descriptors) = (bound.resources.processors, bound.descriptors);
+        let processors = bound.resources.processors;
+        let descriptors = bound.descriptors;
         let security = Security::new(
             Arc::clone(config),
             metadata.clone(),
@@ -507,7 +514,8 @@ impl Recovered {
         Thread::start("disk-probe", ThreadKind::Disk)?.run("disk probe", probing);
         let mut listeners = Vec::new();
         for port in bound.ports {
-            let (name, protocol) = (&port.endpoint.listener, port.config.security_protocol());
+            let name = &port.endpoint.listener;
+            let protocol = port.config.security_protocol();
             if !listeners.is_empty() {
                 tracing::info!(listener = name, address = %port.bound, protocol, "listener started");
             }

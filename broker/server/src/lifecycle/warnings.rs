@@ -18,10 +18,11 @@ impl Broker {
     fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         let storage = &self.metrics.storage;
-        let (items, bytes) = (storage.set_aside_items.value(), storage.set_aside_bytes.value());
+        let items = storage.set_aside_items.value();
+        let bytes = storage.set_aside_bytes.value();
         if items > 0 {
-            let (noun, dir) =
-                (if items == 1 { "item" } else { "items" }, self.config.data_dir.display());
+            let noun = if items == 1 { "item" } else { "items" };
+            let dir = self.config.data_dir.display();
             warnings.push(format!(
                 "has set aside {items} {noun} of {bytes} bytes; see `varve storage set-aside {dir}`"
             ));
@@ -66,7 +67,8 @@ impl Broker {
         if self.metadata.quorum_status().membership.voters.len() < 3 {
             return None;
         }
-        let (own, image) = (self.metadata.broker_id(), self.metadata.image());
+        let own = self.metadata.broker_id();
+        let image = self.metadata.image();
         let mut topics = image
             .topics()
             .filter(|topic| topic.partitions.iter().any(|partition| *partition.replicas == [own]));
@@ -84,8 +86,8 @@ impl Broker {
     /// A cluster that has grown from one broker can still depend on the disk of that broker.
     fn voter_warning(&self) -> Option<&'static str> {
         let own = self.metadata.broker_id();
-        let (voters, listed) =
-            (self.metadata.quorum_status().membership.voters.clone(), &self.config.cluster.voters);
+        let voters = self.metadata.quorum_status().membership.voters.clone();
+        let listed = &self.config.cluster.voters;
         if !listed.is_empty() && !voters.iter().any(|id| listed.iter().any(|it| it.id == id.0)) {
             return Some(
                 "lists no current voter in cluster.voters, so brokers with empty disks could create a \

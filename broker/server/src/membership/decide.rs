@@ -110,7 +110,8 @@ fn cluster_time_ms(
     // majority.
     let alive = metadata.load().brokers().filter(|broker| !broker.is_fenced).count();
     let broker_count = alive.max(metadata.quorum_status().membership.voters.len());
-    let (broker, wall) = (BrokerId(request.broker_id), time_in_message(request.wall_ms));
+    let broker = BrokerId(request.broker_id);
+    let wall = time_in_message(request.wall_ms);
     metadata.clock().on_heartbeat(broker, wall, broker_count, now).map_or(-1, |time| time.0)
 }
 
@@ -121,14 +122,16 @@ pub(crate) async fn alter_partition(
     request: AlterPartitionRequest,
 ) -> AlterPartitionResponse {
     let leader = BrokerId(request.broker_id);
-    let (mut changes, mut reports) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut reports = Vec::new();
     for topic in request.topics {
         for proposal in topic.partitions {
             let partition = PartitionIndex(proposal.partition_index);
             let partition = TopicIdPartition { topic_id: topic.topic_id, partition };
             let leader_epoch = LeaderEpoch(proposal.leader_epoch);
             if let Some(log) = decode_report(&proposal.log) {
-                let (broker, broker_epoch) = (leader, request.broker_epoch);
+                let broker = leader;
+                let broker_epoch = request.broker_epoch;
                 reports.push(ReportedLog { partition, broker, broker_epoch, leader_epoch, log });
                 continue;
             }

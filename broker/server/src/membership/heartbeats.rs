@@ -101,7 +101,8 @@ fn update_suspension(broker: &Broker, response: Option<&BrokerHeartbeatResponse>
 /// Returns whether the wall clock is wrong, and logs it if that has changed.
 fn log_clock_change(cluster: &ClusterClock, was_wrong: bool) -> bool {
     let now = clock::both();
-    let (is_wrong, skew_ms) = (cluster.is_wrong(now), cluster.skew_ms(now));
+    let is_wrong = cluster.is_wrong(now);
+    let skew_ms = cluster.skew_ms(now);
     match (was_wrong, is_wrong) {
         (false, true) => tracing::error!(
             skew_ms,

@@ -37,7 +37,8 @@ impl Membership {
     ) -> Result<(), JoinError> {
         let began_at = clock::monotonic();
         let mut logged_ms = 0;
-        let (mut duplicates, mut rejections) = (0, 0);
+        let mut duplicates = 0;
+        let mut rejections = 0;
         loop {
             let waited_ms = clock::monotonic() - began_at;
             if waited_ms > logged_ms + WAITING_LOG_INTERVAL_MS {
@@ -105,7 +106,8 @@ impl Membership {
         let missing_of = |voters: &[BrokerId]| -> Vec<BrokerId> {
             voters.iter().filter(is_missing).copied().collect()
         };
-        let (term, last) = (status.role.term, status.last);
+        let term = status.role.term;
+        let last = status.last;
         if status.membership.voters == [own] && status.is_catching_up {
             tracing::warn!(
                 connected = list(&connected),
@@ -130,7 +132,8 @@ impl Membership {
             return;
         }
         let absent = missing_of(&status.membership.voters);
-        let (voters, missing) = (list(&status.membership.voters), list(&absent));
+        let voters = list(&status.membership.voters);
+        let missing = list(&absent);
         let leader = list(status.role.leader.as_slice());
         if status.doubt.is_some() {
             tracing::warn!(

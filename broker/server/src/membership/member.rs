@@ -117,7 +117,8 @@ impl Membership {
     pub(crate) fn replicate(&self, partitions: &Partitions) {
         let proposals = Arc::new(PendingProposals::default());
 
-        let (peers, pending_proposals) = (self.peers.clone(), Arc::clone(&proposals));
+        let peers = self.peers.clone();
+        let pending_proposals = Arc::clone(&proposals);
         let fetcher_manager =
             ReplicaFetcherManager::new(peers, partitions.clone(), pending_proposals);
         let fetcher_manager = self.fetcher_manager.get_or_init(|| Arc::new(fetcher_manager));

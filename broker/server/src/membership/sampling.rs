@@ -22,7 +22,8 @@ pub(super) async fn take_samples(
 ) {
     let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (storage, own) = (&broker.metrics.storage, broker.metadata.broker_id());
+    let storage = &broker.metrics.storage;
+    let own = broker.metadata.broker_id();
     let mut pings = Tasks::new();
     // Brokers start their turns at different peers.
     for turn in own.0.unsigned_abs() as usize.. {
@@ -45,7 +46,8 @@ pub(super) async fn take_samples(
         samples.retain_peers(&others);
         for (index, peer) in others.iter().copied().enumerate() {
             if index == turn % others.len() || samples.suspects(peer) {
-                let (broker, peers) = (Arc::clone(&broker), peers.clone());
+                let broker = Arc::clone(&broker);
+                let peers = peers.clone();
                 pings.spawn("ping", async move {
                     let is_late = !peers.ping(peer, limit).await;
                     broker.health_samples.lock().on_ping(peer, is_late);

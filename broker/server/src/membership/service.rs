@@ -214,7 +214,8 @@ impl InternalService {
             Ok(peer) => {
                 session.peer = Some(peer);
                 if peer.lane == Lane::Control {
-                    let (last, commit) = (hello.log_last, hello.log_commit);
+                    let last = hello.log_last;
+                    let commit = hello.log_commit;
                     let log = LogExtent::read(last, commit, &hello.first_voters);
                     self.host.on_peer_log(peer.broker, log);
                     if !hello.address.is_empty() {
@@ -284,7 +285,8 @@ impl InternalService {
         fetches.on_next_request();
         let code = self.check_epoch(peer.broker, request.broker_epoch);
         let partitions = self.parts.partitions.clone();
-        let (own, image) = (self.identity.broker, self.host.image());
+        let own = self.identity.broker;
+        let image = self.host.image();
         let limits = FetchLimits::of(&self.throttle, image, own, peer.broker);
         Ok(Handled::Later(Box::pin(async move {
             let response = match code {
@@ -313,7 +315,8 @@ impl InternalService {
             && self.check_epoch(peer.broker, request.broker_epoch) == ErrorCode::None
         {
             let progress = request.partitions.into_iter().map(|reported| {
-                let (topic_id, partition) = (reported.topic_id, PartitionIndex(reported.partition));
+                let topic_id = reported.topic_id;
+                let partition = PartitionIndex(reported.partition);
                 FollowerProgress {
                     partition: TopicIdPartition { topic_id, partition },
                     leader_epoch: LeaderEpoch(reported.leader_epoch),

@@ -157,7 +157,8 @@ impl MetadataHandle {
         &self,
         attempt: VoterAttempt,
     ) -> Result<Result<Option<u64>, VoterError>, ChangeError> {
-        let (image, mut status) = (self.committed(), self.shared.status.clone());
+        let image = self.committed();
+        let mut status = self.shared.status.clone();
         let synced = status.wait_for(|status| {
             let counts = |id| id == attempt.change.broker || status.membership.voters.contains(&id);
             let runs = |id| image.broker(id).is_some_and(|broker| !broker.is_fenced);

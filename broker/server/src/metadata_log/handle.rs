@@ -190,7 +190,8 @@ impl MetadataHandle {
     ) -> (Self, mpsc::Receiver<Command>, Arc<MetadataState>) {
         let (commands, receiver) = mpsc::channel(CHANGES_MAX);
         let (updates, _) = broadcast::channel(UPDATES_MAX);
-        let (committed, image) = (ArcSwap::new(Arc::clone(&image)), ArcSwap::new(image));
+        let committed = ArcSwap::new(Arc::clone(&image));
+        let image = ArcSwap::new(image);
         let gateway = OnceLock::new();
         let applied = watch::Sender::new(0);
         let shared = MetadataState {

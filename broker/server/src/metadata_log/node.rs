@@ -336,7 +336,8 @@ impl Node {
             LogState::Full(_) => ChangeError::DiskFull,
             LogState::Writable if !self.quorum.role().is_leader => ChangeError::NotController,
             LogState::Writable => {
-                let (quorum, log) = (&mut self.quorum, &mut *self.log);
+                let quorum = &mut self.quorum;
+                let log = &mut *self.log;
                 let complete = &mut committed.complete;
                 let planned = self.planner.plan_waiting(quorum, log, &self.image, complete);
                 // A controller that can write nothing must let the others elect another one.

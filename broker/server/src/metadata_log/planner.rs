@@ -52,7 +52,8 @@ impl Planner {
         cluster_id: Option<String>,
         ids: IdSource,
     ) -> Self {
-        let (waiting, pending) = (Vec::new(), VecDeque::new());
+        let waiting = Vec::new();
+        let pending = VecDeque::new();
         let (reports, restarted) = Default::default();
         Self {
             broker,

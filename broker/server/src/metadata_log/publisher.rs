@@ -65,7 +65,8 @@ impl MetadataPublisher {
                 }
                 batch = self.batches.recv() => {
                     let Some(batch) = batch else { return };
-                    let (previous, broker) = (self.shared.image.load_full(), self.shared.broker_id);
+                    let previous = self.shared.image.load_full();
+                    let broker = self.shared.broker_id;
                     removed.extend(removed_logs(&previous, &batch.image, &batch.delta, broker));
                     publish(batch, &self.shared, &FailedLogs::new());
                 }
@@ -83,7 +84,8 @@ impl MetadataPublisher {
         host: Arc<dyn PartitionHost>,
         mut unmade: BTreeSet<TopicIdPartition>,
     ) {
-        let (mut is_complete, mut undeleted) = (false, BTreeSet::new());
+        let mut is_complete = false;
+        let mut undeleted = BTreeSet::new();
         loop {
             if !is_complete && unmade.is_empty() {
                 is_complete = true;
@@ -115,7 +117,8 @@ async fn finish(
     undeleted: &mut BTreeSet<TopicIdPartition>,
 ) {
     let previous = shared.image.load_full();
-    let (image, mut delta) = (Arc::clone(&batch.image), batch.delta.clone());
+    let image = Arc::clone(&batch.image);
+    let mut delta = batch.delta.clone();
     // Their roles were not taken either.
     delta.partitions_changed.extend(unmade.iter().copied());
     let failed = create_logs(&previous, &image, &delta, shared, host, unmade).await;
@@ -273,7 +276,8 @@ async fn remove_logs(
     shared: &MetadataState,
     host: &dyn PartitionHost,
 ) -> Vec<TopicIdPartition> {
-    let (broker, mut undeleted) = (shared.broker_id, Vec::new());
+    let broker = shared.broker_id;
+    let mut undeleted = Vec::new();
     let was_copy = |name: &_| {
         previous
             .partition(name)

@@ -66,7 +66,8 @@ pub async fn reconcile(
     let (orphans, unknown): (Vec<_>, Vec<_>) =
         found.difference(&wanted).copied().partition(|name| removed.contains(name));
     let missing: BTreeSet<_> = wanted.difference(&found).copied().collect();
-    let (removed, set_aside) = (orphans.len(), unknown.len());
+    let removed = orphans.len();
+    let set_aside = unknown.len();
     if let Some(example) = orphans.first() {
         tracing::info!(logs = removed, %example, "deleting logs of removed replicas");
         let errors = delete_logs(orphans, &image, |_| false, host).await;

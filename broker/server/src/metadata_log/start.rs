@@ -228,7 +228,8 @@ impl OpenedMetadata {
             observer,
             ..
         } = options;
-        let (broker_id, incarnation) = (registration.id, registration.incarnation);
+        let broker_id = registration.id;
+        let incarnation = registration.incarnation;
         settings.newest_version = registration.release.newest_version;
         let fixed = settings.fixed.clone();
         let metrics = Arc::new(QuorumMetrics { fsync_duration, ..QuorumMetrics::default() });
@@ -284,7 +285,8 @@ fn check_cluster(
     if let (Some(found), Some(expected)) = (&recovered.cluster_id, &options.cluster_id)
         && found != expected
     {
-        let (found, expected) = (found.clone(), expected.clone());
+        let found = found.clone();
+        let expected = expected.clone();
         return Err(OpenError::OtherCluster { found, expected });
     }
     Ok(())

@@ -368,7 +368,8 @@ impl<D: Disk> QuorumLog for MetadataStore<D> {
     }
 
     fn discard(&mut self, state: &HardState) -> Result<(), AppendError> {
-        let (disk, now) = (&self.disk, (self.options.clock)());
+        let disk = &self.disk;
+        let now = (self.options.clock)();
         // The partition logs go first. After a crash, the old metadata shows the divergence again.
         let item = set_aside_shards(disk, SetAsideReason::Diverged, now).and_then(|()| {
             SetAside::create(disk, SetAsideReason::Diverged, METADATA_DIRECTORY, now)

@@ -88,10 +88,12 @@ struct State {
 
 impl Audit {
     pub(super) fn record(&self, event: Event) {
-        let (time, index) = (clock::wall(), event.outcome as usize);
+        let time = clock::wall();
+        let index = event.outcome as usize;
         let mut state = self.state.lock();
         state.totals[index] += 1;
-        let (number, pending) = (state.totals.iter().sum(), &mut state.pending[index]);
+        let number = state.totals.iter().sum();
+        let pending = &mut state.pending[index];
         if pending.len() >= PENDING_MAX && !pending.contains_key(&event) {
             state.dropped += 1;
             return;
@@ -234,7 +236,9 @@ mod tests {
     fn a_flood_of_denials_is_counted_and_displaces_no_change() {
         let audit = Audit::default();
         let record = |outcome, action: String| {
-            let (principal, reason, host) = (String::new(), String::new(), [10, 0, 0, 1].into());
+            let principal = String::new();
+            let reason = String::new();
+            let host = [10, 0, 0, 1].into();
             audit.record(Event {
                 outcome,
                 principal,

@@ -138,7 +138,8 @@ impl Security {
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (file, at) in self.expiries() {
-            let (left_ms, file) = (at.0 - clock::wall().0, file.display());
+            let left_ms = at.0 - clock::wall().0;
+            let file = file.display();
             match left_ms {
                 ..0 => {
                     warnings.push(format!("has the expired certificate {file}; replace the file"))
@@ -163,7 +164,8 @@ impl Security {
         warnings.extend(failure.map(|error| format!("cannot fetch the keys for tokens: {error}")));
         warnings
             .extend(self.audit.error().map(|error| format!("cannot write its audit log: {error}")));
-        let (security, image) = (&self.config.security, self.metadata.load());
+        let security = &self.config.security;
+        let image = self.metadata.load();
         let problem = match () {
             () if self.configured_mode.is_none() => (self.acl_mode() != AclMode::Off)
                 .then_some("has no listener with a login, although the cluster has users or ACLs"),
@@ -188,7 +190,8 @@ impl Security {
 
     /// How long a new connection waits for the quota of its address. `None` rejects it (KIP-612).
     pub(crate) fn connection_delay(&self, address: IpAddr) -> Option<Duration> {
-        let (image, key) = (self.metadata.load(), QuotaKey::ConnectionCreationRate);
+        let image = self.metadata.load();
+        let key = QuotaKey::ConnectionCreationRate;
         if !image.security().has_quota(key) {
             return Some(Duration::ZERO);
         }
@@ -265,7 +268,8 @@ impl Security {
         let provider = self.files.provider.as_ref();
         let provider = provider.ok_or_else(|| Refusal::new("", "the broker accepts no tokens"))?;
         let verified = provider.verify(token).await.map_err(|error| Refusal::new("", error))?;
-        let (user, image) = (verified.user, self.metadata.load());
+        let user = verified.user;
+        let image = self.metadata.load();
         if let Err(error) = varve_controller::check_security_version(&image) {
             return Err(Refusal::new(&user, error));
         }

@@ -59,9 +59,10 @@ pub(crate) struct Caller {
 
 impl Caller {
     pub(crate) fn anonymous(security: &Arc<Security>, listener: Arc<str>, host: IpAddr) -> Self {
-        let (security, host) = (Arc::clone(security), host.to_canonical());
-        let (principal, tenant) =
-            (Principal::Anonymous, Some(Arc::clone(&security.tenants.anonymous)));
+        let security = Arc::clone(security);
+        let host = host.to_canonical();
+        let principal = Principal::Anonymous;
+        let tenant = Some(Arc::clone(&security.tenants.anonymous));
         Self {
             security,
             principal,
@@ -138,8 +139,8 @@ impl Caller {
         if self.mode() == AclMode::Off || self.principal == Principal::Broker || is_old {
             return None;
         }
-        let (principal, super_users) =
-            (self.principal.as_str(), &self.security.config.security.super_users);
+        let principal = self.principal.as_str();
+        let super_users = &self.security.config.security.super_users;
         Some(Requester { principal, token_roles: &self.roles, host: self.host, super_users })
     }
 
@@ -181,7 +182,8 @@ impl Caller {
             clock::monotonic(),
         );
         if !over.is_zero() {
-            let (detail, principal) = (key.name(), self.principal.as_str());
+            let detail = key.name();
+            let principal = self.principal.as_str();
             let occurrence =
                 Occurrence { detail, principal, ..Occurrence::of(THROTTLED, client_id) };
             self.security.incidents.record(occurrence, clock::wall());

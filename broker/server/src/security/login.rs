@@ -75,11 +75,15 @@ impl Login {
         anonymous: Caller,
         certificate: PeerCertificate,
     ) -> Self {
-        let (mut caller, mut is_admitted, mut stage) =
-            (anonymous, !listener.authenticates(), Stage::Start);
+        let mut caller = anonymous;
+        let mut is_admitted = !listener.authenticates();
+        let mut stage = Stage::Start;
         if let Some(chain) = certificate.as_ref().filter(|_| listener.accepts_certificates()) {
             match caller.security.check_certificate(chain) {
-                Ok(proof) => (caller, is_admitted) = (caller.log_in("certificate", &proof), true),
+                Ok(proof) => {
+                    caller = caller.log_in("certificate", &proof);
+                    is_admitted = true;
+                }
                 Err(refusal) => {
                     caller.on_refused("certificate", &refusal);
                     stage = Stage::Failed(refusal.reason);
@@ -99,7 +103,8 @@ impl Login {
 
     /// The login of a console user, which another broker may have checked.
     pub(crate) fn of_console(caller: Arc<Caller>) -> Self {
-        let (mechanisms, stage) = (Vec::new(), Stage::Ready);
+        let mechanisms = Vec::new();
+        let stage = Stage::Ready;
         Self { mechanisms, certificate: None, caller, is_admitted: true, session: None, stage }
     }
 
@@ -247,7 +252,8 @@ impl Login {
         let renewed_at = self.session.take().and_then(|old| old.renewed_at);
         let expires_at = lifetime.map(|lifetime| clock::now() + lifetime);
         self.session = Some(SaslSession { mechanism, proof, expires_at, renewed_at });
-        (self.is_admitted, self.stage) = (true, Stage::Ready);
+        self.is_admitted = true;
+        self.stage = Stage::Ready;
         Ok(SaslReply { message, lifetime })
     }
 

@@ -99,7 +99,8 @@ mod tests {
 
     /// Each client ID may send 1,000 bytes a second. Returns the throttle time in seconds.
     fn limited() -> impl Fn(&str, f64, i64) -> u64 {
-        let (mut image, quotas) = (SecurityImage::default(), Quotas::default());
+        let mut image = SecurityImage::default();
+        let quotas = Quotas::default();
         let any = QuotaEntity { client_id: EntityName::Default, ..QuotaEntity::default() };
         Arc::make_mut(&mut image.quotas).insert((KEY, any), 1_000.0.into());
         move |id, amount, now_ms| {

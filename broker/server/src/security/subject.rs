@@ -97,7 +97,8 @@ pub(super) fn is_subject(name: &str) -> bool {
 }
 
 fn attribute(attribute: &AttributeTypeAndValue) -> String {
-    let (number, value) = (attribute.oid.to_string(), &attribute.value);
+    let number = attribute.oid.to_string();
+    let value = &attribute.value;
     let keyword = KEYWORDS.iter().find(|(known, _)| *known == number).map(|(_, keyword)| *keyword);
     let is_text = matches!(
         value.tag(),

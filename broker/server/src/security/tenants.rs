@@ -49,7 +49,8 @@ impl Tenants {
         let mut by_user = self.by_user.lock();
         by_user.get(user).and_then(Weak::upgrade).unwrap_or_else(|| {
             by_user.retain(|_, tenant| tenant.strong_count() > 0);
-            let (share, queue) = (self.shares.add(), Some(TurnQueue::new(self.processors / 2)));
+            let share = self.shares.add();
+            let queue = Some(TurnQueue::new(self.processors / 2));
             let calls = CallQueue::new(CALLS_PER_PROCESSOR * self.processors);
             let tenant = Arc::new(Tenant { share, queue, calls, metrics: self.users.user(user) });
             by_user.insert(user.to_owned(), Arc::downgrade(&tenant));

@@ -152,11 +152,13 @@ fn signed_claims(token: &str, keys: &[Key]) -> Result<Value, TokenError> {
         |part| serde_json::from_slice::<Value>(&decode(part)?).map_err(|_| TokenError::Malformed);
     let (signed, signature) = token.rsplit_once('.').ok_or(TokenError::Malformed)?;
     let (header, claims) = signed.split_once('.').ok_or(TokenError::Malformed)?;
-    let (header, signature) = (json(header)?, decode(signature)?);
+    let header = json(header)?;
+    let signature = decode(signature)?;
     // `crit` names extensions that a verifier must understand.
     let algorithm =
         header["alg"].as_str().filter(|_| header["crit"].is_null() && !signature.is_empty());
-    let (algorithm, id) = (algorithm.ok_or(TokenError::Malformed)?, header["kid"].as_str());
+    let algorithm = algorithm.ok_or(TokenError::Malformed)?;
+    let id = header["kid"].as_str();
     let mut named = keys.iter().filter(|key| id.is_none() || key.id.as_deref() == id).peekable();
     named.peek().ok_or(TokenError::UnknownKey)?;
     match named.any(|key| key.has_signed(algorithm, signed.as_bytes(), &signature)) {

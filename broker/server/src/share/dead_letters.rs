@@ -44,8 +44,9 @@ pub(super) fn build(
         true => read_originals(source, failed)?,
         false => (BTreeMap::new(), i64::MAX),
     };
-    let (mut builder, mut bytes, mut covered) =
-        (BatchBuilder::new(Compression::None), 0, Vec::new());
+    let mut builder = BatchBuilder::new(Compression::None);
+    let mut bytes = 0;
+    let mut covered = Vec::new();
     let bytes_max = BATCH_BYTES.min(source.batch_bytes_max / 2);
     let all = failed
         .iter()
@@ -72,7 +73,8 @@ pub(super) fn build(
         headers.extend(
             added.map(|(name, value)| Header::new(format!("{HEADER_PREFIX}{name}"), value)),
         );
-        let (key, value) = (key.as_deref(), value.as_deref());
+        let key = key.as_deref();
+        let value = value.as_deref();
         bytes += varve_protocol::records::record_size_max(key, value, &headers);
         if bytes > bytes_max && !covered.is_empty() {
             break;
@@ -93,7 +95,8 @@ fn read_originals(
     source: &Source,
     failed: &[FailedRecords],
 ) -> Result<(BTreeMap<i64, Record>, i64), ReadError> {
-    let (reader, from) = (&source.reader, source.first);
+    let reader = &source.reader;
+    let from = source.first;
     let (pieces, read_end) = match &source.remote {
         Some(read) => (vec![read.batches.clone()], read.next_offset),
         None => {
@@ -105,8 +108,8 @@ fn read_originals(
             )
         }
     };
-    let (mut originals, undecodable) =
-        (BTreeMap::new(), |source| ReadError::Batch { offset: from, source });
+    let mut originals = BTreeMap::new();
+    let undecodable = |source| ReadError::Batch { offset: from, source };
     for bytes in pieces {
         for batch in Batches::new(bytes) {
             let batch = batch.map_err(undecodable)?;

@@ -109,8 +109,8 @@ impl StoredVersion {
 impl SharePartition {
     /// It has one session.
     pub(super) fn new(context: Arc<ShareContext>, group: Arc<str>, log: PartitionHandle) -> Self {
-        let (leader_epoch, state) =
-            (log.leader_epoch(), Mutex::new(State { sessions: 1, ..State::default() }));
+        let leader_epoch = log.leader_epoch();
+        let state = Mutex::new(State { sessions: 1, ..State::default() });
         let (changed, available, reading) = Default::default();
         Self { context, group, log, leader_epoch, state, changed, available, reading }
     }
@@ -227,10 +227,8 @@ impl SharePartition {
             let batches = match batches.inspect_err(|error| self.log.report(error)) {
                 Ok(batches) => batches,
                 Err(error) if is_for_bucket(&self.log, offset, &error) => {
-                    let (reader, offsets) = (
-                        self.context.remote.reader(),
-                        offset..Offset(wanted.offsets.end).min(readable_end),
-                    );
+                    let reader = self.context.remote.reader();
+                    let offsets = offset..Offset(wanted.offsets.end).min(readable_end);
                     match poll_remote(&self.log, reader.as_ref(), offsets, wanted.bytes_max, true) {
                         Poll::Pending => break,
                         Poll::Ready(read) => {
@@ -265,8 +263,8 @@ impl SharePartition {
             }
             let count = self.count(&acquired);
             demand.records = if candidates.is_suspect { 0 } else { demand.records - count };
-            (demand.bytes, demand.is_first) =
-                (demand.bytes.saturating_sub(batches.records.len()), false);
+            demand.bytes = demand.bytes.saturating_sub(batches.records.len());
+            demand.is_first = false;
             return Ok(Some((batches.records, acquired)));
         }
         Ok(None)
@@ -275,8 +273,8 @@ impl SharePartition {
     /// Adds delivered records to the metrics, and returns their number.
     fn count(&self, acquired: &[AcquiredRecords]) -> i64 {
         let counts = acquired.iter().map(|it| {
-            let (metrics, count) =
-                (&self.context.metrics.groups, it.last_offset + 1 - it.first_offset);
+            let metrics = &self.context.metrics.groups;
+            let count = it.last_offset + 1 - it.first_offset;
             metrics.records_delivered.add(count.unsigned_abs());
             metrics.records_redelivered.add(if it.delivery_count > 1 {
                 count.unsigned_abs()
@@ -366,7 +364,8 @@ impl SharePartition {
             let mut state = self.state.lock();
             state.window =
                 Some(Window::restored(&stored, self.log.log_end().0, clock::monotonic()));
-            (state.version, state.required) = (is_new.into(), is_new.into());
+            state.version = is_new.into();
+            state.required = is_new.into();
         }
         loop {
             self.changed.notify_waiters();
@@ -463,17 +462,21 @@ impl SharePartition {
     }
 
     async fn write_dead_letters(&self) -> ErrorCode {
-        let (mut backoff, mut from, mut warned_at) = (DEAD_LETTER_BACKOFF, 0, None);
+        let mut backoff = DEAD_LETTER_BACKOFF;
+        let mut from = 0;
+        let mut warned_at = None;
         let mut may_warn = || {
             warned_at
                 .is_none_or(|at| clock::since(at) >= WARNING_INTERVAL)
                 .then(|| warned_at = Some(clock::now()))
                 .is_some()
         };
-        let (group, partition) = (&self.group, self.log.partition());
+        let group = &self.group;
+        let partition = self.log.partition();
         loop {
             self.until(|state| state.window.as_ref()?.failed().next()).await;
-            let (failed, image) = (self.next_failed(from), self.context.metadata.image());
+            let failed = self.next_failed(from);
+            let image = self.context.metadata.image();
             let topic = image.group_values(group).text("errors.deadletterqueue.topic.name");
             if topic.is_empty() || sabotage::is_on(Sabotage::SkipDeadLetters) {
                 if let Some(it) = failed
@@ -542,8 +545,8 @@ impl SharePartition {
         failed: Vec<FailedRecords>,
         from: &mut i64,
     ) -> Result<(), String> {
-        let (name, target) =
-            (self.log.partition(), image.topic(topic).ok_or("the topic does not exist")?);
+        let name = self.log.partition();
+        let target = image.topic(topic).ok_or("the topic does not exist")?;
         let (is_enabled, batch_bytes_max) = {
             let layers = self.context.metadata.layers(image);
             let values = layers.topic_values(&target.configs);
@@ -560,7 +563,8 @@ impl SharePartition {
         let first = Offset(failed[0].offsets.start).max(self.log.first_offset());
         let remote = match copies_records && is_only_remote(&self.log, first) {
             true => {
-                let (reader, at) = (self.context.remote.reader(), self.log.remote());
+                let reader = self.context.remote.reader();
+                let at = self.log.remote();
                 let reader = reader
                     .filter(|_| at.log.contains(first))
                     .ok_or("the bucket is not available")?;

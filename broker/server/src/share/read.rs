@@ -60,8 +60,8 @@ pub(super) fn read(reader: &LogReader<AnyDisk>, wanted: &Wanted) -> Result<Batch
 
 /// Like [`read`], for batches from the bucket.
 pub(super) fn of_remote(read: RemoteRecords, wanted: &Wanted) -> Result<Batches, BatchError> {
-    let (aborted, mut deliverable) =
-        (if wanted.skips_aborted { &read.aborted[..] } else { &[] }, Vec::new());
+    let aborted = if wanted.skips_aborted { &read.aborted[..] } else { &[] };
+    let mut deliverable = Vec::new();
     add_deliverable(&read.batches, aborted, &mut deliverable)?;
     Ok(Batches { deliverable, end: read.next_offset.0, records: read.batches.into() })
 }

@@ -124,7 +124,8 @@ impl ShareLeader {
         // Partitions that do not exist cannot take the room of those that do.
         let has_unknown = added.clone().any(|name| image.partition(name).is_none());
         let all_max = if has_unknown { PARTITIONS_MAX / 2 } else { PARTITIONS_MAX };
-        let (added, own_max) = (added.count(), image.partition_count() + UNKNOWN_PARTITIONS_MAX);
+        let added = added.count();
+        let own_max = image.partition_count() + UNKNOWN_PARTITIONS_MAX;
         if added > 0
             && (table.partition_count + added > all_max
                 || known.map_or(0, BTreeMap::len) + added > own_max)
@@ -178,7 +179,8 @@ impl ShareLeader {
         let slot = sessions.get_mut(id).and_then(|it| it.partitions.get_mut(&name));
         let (slot, tasks) = slot.zip(tasks.as_mut()).ok_or(ErrorCode::NotLeaderOrFollower)?;
         slot.take_if(|it| log.is_err() || it.check().is_err()).inspect(|it| it.remove_session());
-        let (log, key) = (log?, (Arc::clone(&id.group), name));
+        let log = log?;
+        let key = (Arc::clone(&id.group), name);
         let running = slot.clone().or_else(|| {
             partitions.get(&key).filter(|it| it.check().is_ok() && it.add_session()).cloned()
         });
@@ -206,7 +208,8 @@ impl ShareLeader {
 
     /// Makes the leaders write the dead letters of these groups, also if they have no members.
     pub(crate) async fn resume_dead_letters(&self, groups: &[GroupLag]) {
-        let (image, mut windows) = (self.context.metadata.image(), Vec::new());
+        let image = self.context.metadata.image();
+        let mut windows = Vec::new();
         for group in groups.iter().filter(|it| it.is_share()) {
             for (topic, it) in
                 group.partitions().filter(|(_, it)| it.failed > 0).take(RESUMED_MAX - windows.len())

@@ -34,11 +34,14 @@ const LOGGED_MAX: usize = 20;
 /// after `wants_audit` is set.
 pub(super) async fn run(broker: &Broker, tier: &Tier) {
     // `done` is the backup after which all due audits have succeeded.
-    let (mut audited, mut done) = (BTreeMap::<TopicIdPartition, ObjectId>::new(), None);
+    let mut audited = BTreeMap::<TopicIdPartition, ObjectId>::new();
+    let mut done = None;
     loop {
         tokio::time::sleep(TICK).await;
-        let (image, is_controller) = (broker.metadata.committed(), broker.metadata.is_controller());
-        let (sequence, kept) = (image.bucket().sequence, broker.remote.limits.backups_kept as u64);
+        let image = broker.metadata.committed();
+        let is_controller = broker.metadata.is_controller();
+        let sequence = image.bucket().sequence;
+        let kept = broker.remote.limits.backups_kept as u64;
         let has_begun =
             |period: u64| done.is_some_and(|done: u64| done / period < sequence / period);
         let lists_changed = has_begun(kept);
@@ -66,7 +69,8 @@ pub(super) async fn run(broker: &Broker, tier: &Tier) {
         let due: Vec<_> = tiered.filter(|name| !audited.contains_key(name)).collect();
         let audits =
             stream::iter(due).map(|name| async move { (name, audit(broker, tier, name).await) });
-        let (mut audits, mut result) = (audits.buffer_unordered(LISTINGS_MAX), Ok(()));
+        let mut audits = audits.buffer_unordered(LISTINGS_MAX);
+        let mut result = Ok(());
         while let Some((name, manifest)) = audits.next().await {
             match manifest {
                 Ok(manifest) => audited.extend(manifest.map(|it| (name, it))),
@@ -157,13 +161,12 @@ pub(crate) async fn verify(
     tier: &Tier,
     at: RemotePartition,
 ) -> Result<ManageBackupsResponse, BackupError> {
-    let (mut response, began) = (
-        ManageBackupsResponse { next_offset: at.log.log_start, ..Default::default() },
-        clock::monotonic(),
-    );
+    let mut response =
+        ManageBackupsResponse { next_offset: at.log.log_start, ..Default::default() };
+    let began = clock::monotonic();
     while response.next_offset < at.log.end && clock::monotonic() - began < VERIFY_MS_MAX {
-        let (start, verified) =
-            (response.next_offset, tier.store.verify_segment(&at, response.next_offset).await?);
+        let start = response.next_offset;
+        let verified = tier.store.verify_segment(&at, response.next_offset).await?;
         response.next_offset = verified.end;
         response.verified_bytes += verified.size_bytes;
         response.damage.extend(verified.damage.map(|it| BackupDamage {

@@ -38,8 +38,8 @@ type Round = (u64, BTreeSet<TopicIdPartition>);
 
 /// Checks a bucket before it is configured. Nothing is written to that of another cluster.
 pub(crate) async fn check_bucket(broker: &Broker, url: &str) -> Result<(), String> {
-    let (tier, cluster_id) =
-        (broker.remote.open(url)?, broker.metadata.image().cluster_id().to_owned());
+    let tier = broker.remote.open(url)?;
+    let cluster_id = broker.metadata.image().cluster_id().to_owned();
     let store = Arc::clone(&tier.store);
     let checking = tier.run(async move {
         if store.newest_own_backup(&cluster_id).await?.is_none() {
@@ -74,7 +74,8 @@ pub(crate) async fn check_usable(broker: &Broker) -> Result<(), BackupError> {
 
 /// Returns when the bucket has a backup with everything that is committed now.
 pub(crate) async fn back_up_now(broker: &Broker) -> Result<(), BackupError> {
-    let (remote, wanted) = (&broker.remote, broker.metadata.committed().bucket().sequence + 1);
+    let remote = &broker.remote;
+    let wanted = broker.metadata.committed().bucket().sequence + 1;
     remote.wanted_sequence.fetch_max(wanted, Ordering::Relaxed);
     let problem = || broker.metadata.committed().bucket().problem.clone();
     let is_written = async {
@@ -95,7 +96,8 @@ pub(crate) async fn back_up_now(broker: &Broker) -> Result<(), BackupError> {
 
 /// Writes a backup if the bucket has lost all. Uploads then resume, and the audit finds what is lost.
 pub(crate) async fn accept_empty_bucket(broker: &Arc<Broker>) -> Result<(), BackupError> {
-    let (broker, tier) = (Arc::clone(broker), broker.remote.tier().ok_or(BackupError::NoBucket)?);
+    let broker = Arc::clone(broker);
+    let tier = broker.remote.tier().ok_or(BackupError::NoBucket)?;
     let writing = Arc::clone(&tier).run(async move {
         let image = broker.metadata.committed();
         if has_used(&image, &tier)
@@ -148,12 +150,15 @@ async fn watch_bucket(broker: &Broker, tier: &Tier) {
 
 async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Option<Round>>) {
     // `None` until this broker has looked at the bucket as the controller.
-    let (mut written_at, mut tried_since) = (None::<TimestampMs>, clock::wall());
+    let mut written_at = None::<TimestampMs>;
+    let mut tried_since = clock::wall();
     loop {
         tokio::time::sleep(TICK).await;
-        let (image, now) = (broker.metadata.committed(), clock::wall());
+        let image = broker.metadata.committed();
+        let now = clock::wall();
         if !broker.metadata.is_controller() {
-            (written_at, tried_since) = (None, now);
+            written_at = None;
+            tried_since = now;
             [BACKUP, COLLECTION].into_iter().for_each(|it| broker.remote.end(it));
             broker.remote.backup_age_ms.set(0);
             continue;
@@ -179,7 +184,8 @@ async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Optio
         {
             broker.remote.wants_audit.fetch_or(image.bucket().problem.is_empty(), Ordering::SeqCst);
             // After an error, the next attempt finds the problem again.
-            let (url, owned) = (tier.url.clone(), Err(error.to_string()));
+            let url = tier.url.clone();
+            let owned = Err(error.to_string());
             let _ = broker.metadata.submit(SetBucketOwner { url, owned }).await;
         }
         let explain = |error: &BackupError| match error.code() {
@@ -207,7 +213,8 @@ async fn write_backup(
     rounds: &watch::Sender<Option<Round>>,
     is_recent: impl Fn(TimestampMs) -> bool,
 ) -> Result<TimestampMs, BackupError> {
-    let (store, known) = (&tier.store, broker.metadata.committed());
+    let store = &tier.store;
+    let known = broker.metadata.committed();
     let newest = store.newest_own_backup(known.cluster_id()).await?;
     let (number, newest_sequence) = match newest {
         Some(it) if it.number < known.bucket().newest_backup => {

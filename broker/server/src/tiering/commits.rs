@@ -42,7 +42,8 @@ pub(super) async fn commit(
     broker: &Broker,
     pointers: &[RemotePartition],
 ) -> Vec<Result<(), ErrorCode>> {
-    let (metadata, own) = (&broker.metadata, broker.metadata.broker_id());
+    let metadata = &broker.metadata;
+    let own = broker.metadata.broker_id();
     let commit = |it: &RemotePartition| RemoteCommit {
         topic_id: it.name.topic_id,
         partition: it.name.partition,

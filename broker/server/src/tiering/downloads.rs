@@ -42,7 +42,8 @@ pub(super) fn waits_for_load(
     handle: &PartitionHandle,
     broker: BrokerId,
 ) -> bool {
-    let (role, known) = (handle.role(), image.partition(&handle.partition()));
+    let role = handle.role();
+    let known = image.partition(&handle.partition());
     role.leader.is_none()
         && known.is_some_and(|it| it.leader == Some(broker) && it.leader_epoch == role.leader_epoch)
 }
@@ -130,7 +131,8 @@ async fn abandon_copy(broker: &Broker, at: &RemotePartition) -> Result<(), LoadE
 }
 
 fn with_epoch(batches: &[u8], epoch: LeaderEpoch) -> Bytes {
-    let (mut batches, mut position) = (batches.to_vec(), 0);
+    let mut batches = batches.to_vec();
+    let mut position = 0;
     while let Ok(header) = BatchHeader::parse(&batches[position..]) {
         patch_base_offset_and_epoch(&mut batches[position..], header.base_offset, epoch)
             .expect("it has a header");

@@ -73,7 +73,8 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
 async fn apply_retention(deleter: &Deleter<'_>) {
     let Deleter { broker, tier, .. } = *deleter;
     let mut checks = BTreeMap::<_, Check>::new();
-    let (mut running, mut ticks) = (FuturesUnordered::new(), tokio::time::interval(TICK));
+    let mut running = FuturesUnordered::new();
+    let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -84,12 +85,15 @@ async fn apply_retention(deleter: &Deleter<'_>) {
             }
             _ = ticks.tick() => {}
         }
-        let (image, now, mut failure) = (broker.metadata.image(), clock::monotonic(), None);
+        let image = broker.metadata.image();
+        let now = clock::monotonic();
+        let mut failure = None;
         let is_owner = image.bucket().usable_url() == Some(&tier.url);
         let mut before = std::mem::take(&mut checks);
         for topic in image.topics().filter(|it| it.is_tiered()) {
             for handle in topic.topic_id_partitions().filter_map(|it| broker.partitions.get(&it)) {
-                let (name, log_start) = (handle.partition(), handle.remote().log.log_start);
+                let name = handle.partition();
+                let log_start = handle.remote().log.log_start;
                 // These records are deleted in both tiers.
                 if log_start > handle.log_start() {
                     handle.delete_locally(log_start);
@@ -133,7 +137,8 @@ async fn remove_set_aside(deleter: &Deleter<'_>) {
 
 /// The topic of an item, and the pointer that should have its records. `None` if that has known damage.
 fn intact_pointer(broker: &Broker, item: &SetAsideItem) -> Option<(String, RemotePartition)> {
-    let (name, image) = (item.partition()?, broker.metadata.image());
+    let name = item.partition()?;
+    let image = broker.metadata.image();
     let topic = image.topic_by_id(name.topic_id).filter(|it| it.is_tiered())?;
     let known = topic.partition(name.partition).filter(|it| it.remote.lost().is_empty())?;
     let at = RemotePartition { name, leader_epoch: known.leader_epoch, log: known.remote };
@@ -142,7 +147,8 @@ fn intact_pointer(broker: &Broker, item: &SetAsideItem) -> Option<(String, Remot
 
 /// The end of the uploaded records that a replica should delete, if there are any.
 fn choose_end(handle: &PartitionHandle, is_space_low: bool) -> Option<Offset> {
-    let (log, start) = (handle.remote().log, handle.log_start());
+    let log = handle.remote().log;
+    let start = handle.log_start();
     let mut end = if is_space_low { log.end } else { handle.reader().expired_end() };
     if !sabotage::is_on(Sabotage::DeleteBeforeUpload) {
         end = end.min(log.deletable_end(start)).min(handle.high_watermark());

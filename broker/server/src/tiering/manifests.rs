@@ -17,7 +17,8 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// Visits each partition when its damage is reported, and again after each backup.
 pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
-    let (mut visited, mut sequence) = (BTreeSet::new(), 0);
+    let mut visited = BTreeSet::new();
+    let mut sequence = 0;
     loop {
         tokio::time::sleep(TICK).await;
         let image = broker.metadata.image();

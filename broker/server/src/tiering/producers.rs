@@ -21,7 +21,8 @@ const LOADS_MAX: usize = 32;
 
 pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
     loop {
-        let (image, mut loads) = (broker.metadata.image(), Vec::new());
+        let image = broker.metadata.image();
+        let mut loads = Vec::new();
         for (topic, handle) in waiting(&broker, &image) {
             loads.push(load(&broker, &tier, &image, topic, handle));
         }

@@ -56,7 +56,8 @@ pub(crate) async fn restore(
     };
     while !is_restored() {
         let start = || {
-            let (metadata, own) = (broker.metadata.clone(), Arc::clone(&tier));
+            let metadata = broker.metadata.clone();
+            let own = Arc::clone(&tier);
             let limits = broker.remote.limits;
             let running = tier.run(async move { run(&metadata, &own, &limits, order).await });
             running.map(|it| it.map_err(|error| (error.code(), error.to_string()))).boxed().shared()
@@ -75,7 +76,8 @@ async fn run(
     limits: &TierLimits,
     order: RestoreOptions,
 ) -> Result<(), BackupError> {
-    let (store, image) = (&*tier.store, metadata.committed());
+    let store = &*tier.store;
+    let image = metadata.committed();
     let source = store.choose_backup(order.number, &store.kept_backups().await?).await?.image()?;
     check_restore(&image, &source)?;
     store.probe().await?;
@@ -116,7 +118,8 @@ async fn read_offsets(
     at: &RemotePartition,
     order: RestoreOptions,
 ) -> Result<Replay, BackupError> {
-    let (mut log, mut from) = (LoadedLog::<Replay>::default(), at.log.log_start);
+    let mut log = LoadedLog::<Replay>::default();
+    let mut from = at.log.log_start;
     while from < at.log.end {
         let damage = match store.download(at, from).await {
             Ok((batches, next)) => {
@@ -150,8 +153,8 @@ async fn write_offsets(
     records: Vec<CoordinatorRecord>,
     limits: &TierLimits,
 ) -> Result<RemoteLog, BackupError> {
-    let (at, now) =
-        (RemotePartition { log: old.log.starting_at(old.log.end), ..*old }, clock::wall());
+    let at = RemotePartition { log: old.log.starting_at(old.log.end), ..*old };
+    let now = clock::wall();
     let mut records = records.into_iter().peekable();
     if records.peek().is_none() {
         return Ok(at.log);
@@ -159,7 +162,8 @@ async fn write_offsets(
     let mut upload = store.replace_log(&at, now);
     upload.mark_as_copy(Offset(0));
     while records.peek().is_some() {
-        let (mut batches, mut end) = (Vec::new(), upload.end());
+        let mut batches = Vec::new();
+        let mut end = upload.end();
         while batches.len() + BATCH_BYTES_MAX.min(limits.block_bytes_max)
             <= limits.segment_bytes_max
             && records.peek().is_some()
@@ -190,14 +194,17 @@ fn fill(
     bytes_max: usize,
     timestamp: TimestampMs,
 ) -> i64 {
-    let (mut count, mut size) = (0, 0);
+    let mut count = 0;
+    let mut size = 0;
     while size < bytes_max
         && let Some(record) = records.next()
     {
-        let (key, value) = (record.encode_key(), record.encode_value());
+        let key = record.encode_key();
+        let value = record.encode_value();
         let new = NewRecord { timestamp, key: Some(&key), value: value.as_deref(), headers: &[] };
         builder.push(new).expect("it was in a batch before");
-        (count, size) = (count + 1, size + key.len() + value.map_or(0, |it| it.len()));
+        count = count + 1;
+        size = size + key.len() + value.map_or(0, |it| it.len());
     }
     count
 }

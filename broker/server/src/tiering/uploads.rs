@@ -149,8 +149,8 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
         memory,
         is_verified: Mutex::new(false),
     };
-    let (mut partitions, mut commits) =
-        (BTreeMap::<TopicIdPartition, Progress>::new(), Vec::<RemotePartition>::new());
+    let mut partitions = BTreeMap::<TopicIdPartition, Progress>::new();
+    let mut commits = Vec::<RemotePartition>::new();
     let mut running = FuturesUnordered::<BoxFuture<'_, Event>>::new();
     let mut committing = Vec::new();
     let mut ticks = tokio::time::interval(TICK);
@@ -194,8 +194,9 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
             } else {
                 Duration::ZERO
             };
-            (it.is_busy, it.error, it.retry_at) =
-                (false, error, clock::monotonic().after(backoff.as_millis() as i64));
+            it.is_busy = false;
+            it.error = error;
+            it.retry_at = clock::monotonic().after(backoff.as_millis() as i64);
         }
     }
 }
@@ -214,10 +215,15 @@ impl Uploader {
         &self,
         partitions: &mut BTreeMap<TopicIdPartition, Progress>,
     ) -> Vec<BoxFuture<'_, Event>> {
-        let (broker, image, now) = (&self.broker, self.broker.metadata.image(), clock::monotonic());
+        let broker = &self.broker;
+        let image = self.broker.metadata.image();
+        let now = clock::monotonic();
         let is_space_low = broker.metrics.storage.disk_space_alert.value() > 0;
-        let (mut jobs, mut lag_bytes, mut before) = (Vec::new(), 0, std::mem::take(partitions));
-        let (mut load_error, mut upload_error) = (None, None);
+        let mut jobs = Vec::new();
+        let mut lag_bytes = 0;
+        let mut before = std::mem::take(partitions);
+        let mut load_error = None;
+        let mut upload_error = None;
         self.set_rates(&image);
         for topic in image.topics().filter(|it| it.is_tiered()) {
             let rules = self.rules(&image, topic, is_space_low);
@@ -240,7 +246,8 @@ impl Uploader {
                     continue;
                 }
                 if !handle.is_leader() {
-                    (it.due_since, it.error) = (None, None);
+                    it.due_since = None;
+                    it.error = None;
                     continue;
                 }
                 if it.requested.0 != image.bucket().upload_requests {
@@ -273,13 +280,15 @@ impl Uploader {
     }
 
     fn set_rates(&self, image: &MetadataImage) {
-        let (layers, store) = (self.broker.metadata.layers(image), &self.tier.store);
+        let layers = self.broker.metadata.layers(image);
+        let store = &self.tier.store;
         store.upload_rate.set(layers.broker_integer(REMOTE_UPLOAD_RATE).unsigned_abs());
         store.download_rate.set(layers.broker_integer(REMOTE_DOWNLOAD_RATE).unsigned_abs());
     }
 
     fn rules(&self, image: &MetadataImage, topic: &TopicImage, is_space_low: bool) -> Rules {
-        let (layers, now) = (self.broker.metadata.layers(image), clock::both());
+        let layers = self.broker.metadata.layers(image);
+        let now = clock::both();
         let values = layers.topic_values(&topic.configs);
         let is_copied = values.has_policy("compact");
         let limit = |name: &str| {
@@ -420,8 +429,9 @@ impl Uploader {
         offsets: Range<Offset>,
         rules: Rules,
     ) -> Option<NewSegment> {
-        let (partition, start, reader) =
-            (handle.partition(), offsets.start, handle.reader().clone());
+        let partition = handle.partition();
+        let start = offsets.start;
+        let reader = handle.reader().clone();
         if !rules.may_skip_corrupt
             || self.broker.metadata.image().partition(&partition)?.replicas.len() > 1
         {
@@ -443,7 +453,9 @@ impl Uploader {
         mut upload: Upload<'_>,
         intact_end: Option<Offset>,
     ) -> Result<Option<RemoteLog>, JobError> {
-        let (start, reader, epoch) = (upload.end(), handle.reader(), handle.leader_epoch());
+        let start = upload.end();
+        let reader = handle.reader();
+        let epoch = handle.leader_epoch();
         let overtaken = JobError::Overtaken(handle.partition());
         loop {
             let pass = upload.end()..stable_end(handle);
@@ -484,7 +496,8 @@ impl Uploader {
         handle: &PartitionHandle,
         mut upload: Upload<'_>,
     ) -> Result<RemoteLog, OwnerError> {
-        let (now, config) = (clock::both(), handle.config().unwrap_or_default());
+        let now = clock::both();
+        let config = handle.config().unwrap_or_default();
         let expiration_ms = match self.broker.metadata.clock().is_trusted(now) {
             _ if sabotage::is_on(Sabotage::UploadWithoutProducers) => 0,
             true => config.producer_expiration_ms,
@@ -523,7 +536,8 @@ impl Uploader {
         Range { start: mut from, end }: Range<Offset>,
     ) -> Result<(Vec<NewSegment>, Vec<SemaphorePermit<'_>>), ReadError> {
         let limits = self.broker.remote.limits;
-        let (mut segments, mut permits) = (Vec::new(), Vec::new());
+        let mut segments = Vec::new();
+        let mut permits = Vec::new();
         while segments.len() < SEGMENTS_MAX && from < end {
             // The size is an estimate, so the read gets some more room.
             let waiting = bytes_between(handle, from, end);
@@ -539,10 +553,8 @@ impl Uploader {
                     .filter(|_| waiting >= limits.segment_bytes_max),
             };
             let Some(permit) = permit else { break };
-            let (reader, limits) = (
-                handle.reader().clone(),
-                varve_tier::TierLimits { segment_bytes_max: size, ..limits },
-            );
+            let reader = handle.reader().clone();
+            let limits = varve_tier::TierLimits { segment_bytes_max: size, ..limits };
             let read = spawn::blocking(move || {
                 NewSegment::read(&reader, from..end, &limits, clock::wall())
             })
@@ -587,7 +599,8 @@ impl Progress {
         log: &RemoteLog,
         now: MonotonicMs,
     ) -> usize {
-        let (from, end) = (log.end.max(handle.log_start()), stable_end(handle));
+        let from = log.end.max(handle.log_start());
+        let end = stable_end(handle);
         self.waiting_since = self
             .waiting_since
             .filter(|it| it.0 == log.end)

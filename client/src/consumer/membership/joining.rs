@@ -99,7 +99,8 @@ impl GroupMember<'_> {
                 self.member_id.clone_from(&response.member_id);
                 self.generation = response.generation_id;
                 // The coordinator rejects commits of the previous generation from here on.
-                let (member_id, generation) = (self.member_id.clone(), self.generation);
+                let member_id = self.member_id.clone();
+                let generation = self.generation;
                 let mut state = self.shared.state.lock();
                 state.membership = Membership { member_id, generation };
                 state.counts.rebalances += 1;

@@ -25,11 +25,13 @@ impl GroupMember<'_> {
         if let Err(step) = self.ensure_topic_metadata().await {
             return step;
         }
-        (self.member_id, self.generation) = (id, 0);
+        self.member_id = id;
+        self.generation = 0;
         // `None` until the first assignment.
         let mut owned: Option<Owned> = None;
-        let (mut search, mut is_confirmed, mut heard_at) =
-            (COORDINATOR_BACKOFF, false, clock::now());
+        let mut search = COORDINATOR_BACKOFF;
+        let mut is_confirmed = false;
+        let mut heard_at = clock::now();
         loop {
             let request = if is_confirmed {
                 self.short_heartbeat()
@@ -38,7 +40,8 @@ impl GroupMember<'_> {
             };
             let wait = match self.send(&request).await {
                 Ok(response) => {
-                    (heard_at, is_confirmed) = (clock::now(), true);
+                    heard_at = clock::now();
+                    is_confirmed = true;
                     search.reset();
                     self.on_response(&response);
                     match response.assignment {
@@ -69,7 +72,8 @@ impl GroupMember<'_> {
                     search.next(self.shared.cluster.jitter())
                 }
                 Err(Step::Rejoin) => {
-                    (self.own_id, self.generation) = (None, -1);
+                    self.own_id = None;
+                    self.generation = -1;
                     self.member_id.clear();
                     return Step::Rejoin;
                 }
@@ -119,8 +123,10 @@ impl GroupMember<'_> {
             // A topic that is still unknown afterwards is added with a later heartbeat.
             let _ = self.ensure_topic_metadata().await;
         }
-        let (metadata, is_complete) = (self.shared.cluster.metadata(), knows_all());
-        let (is_first, owned) = (owned.is_none(), owned.get_or_insert_default());
+        let metadata = self.shared.cluster.metadata();
+        let is_complete = knows_all();
+        let is_first = owned.is_none();
+        let owned = owned.get_or_insert_default();
         let known: BTreeMap<_, _> = owned.iter().map(|(at, id)| (*id, at.topic.clone())).collect();
         let mut wanted = Owned::new();
         for ConsumerTopicPartitions { topic_id, partitions } in assignment {
@@ -139,7 +145,8 @@ impl GroupMember<'_> {
                 .map(|(at, _)| at.clone())
                 .collect()
         };
-        let (leaving, coming) = (without(owned, &wanted), without(&wanted, owned));
+        let leaving = without(owned, &wanted);
+        let coming = without(&wanted, owned);
         let has_changed = !leaving.is_empty() || !coming.is_empty();
         self.release_partitions(leaving).await;
         *owned = wanted;
@@ -196,8 +203,8 @@ impl GroupMember<'_> {
                 ..Default::default()
             },
         };
-        let (code, message) =
-            (ErrorCode::from_code(response.error_code), response.error_message.clone());
+        let code = ErrorCode::from_code(response.error_code);
+        let message = response.error_message.clone();
         let may_fall_back = self.shared.config.group_protocol == GroupProtocol::Auto;
         match code {
             ErrorCode::None => {

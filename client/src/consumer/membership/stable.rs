@@ -80,7 +80,8 @@ impl GroupMember<'_> {
 
     /// When `recv` can next be overdue. The error says that it is overdue now.
     pub(super) fn next_poll_check(&self, now: Instant) -> Result<Instant, Step> {
-        let (state, limit) = (self.shared.state.lock(), self.shared.config.max_poll_interval);
+        let state = self.shared.state.lock();
+        let limit = self.shared.config.max_poll_interval;
         match state.poll_due_at(limit) {
             Some(at) if at <= now => {
                 Err(Step::PollTimeout { since: now - (at - limit), polls: state.polls })

@@ -70,7 +70,9 @@ impl ShareConsumer {
         let handle = async |record: ShareRecord| match handler(&record).await {
             Ok(()) => drop(record.accept()),
             Err(error) => {
-                let (topic, partition, offset) = (&*record.topic, record.partition, record.offset);
+                let topic = &*record.topic;
+                let partition = record.partition;
+                let offset = record.offset;
                 tracing::warn!(topic, partition, offset, %error, "failed to process record, releasing it");
             }
         };

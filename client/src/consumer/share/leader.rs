@@ -191,7 +191,8 @@ impl<'a> Session<'a> {
             let failed = Err(AcknowledgeError::Transport(Arc::clone(error)));
             std::mem::take(&mut outgoing).into_values().for_each(|it| it.confirm(&failed));
         })?;
-        let (mut is_current, mut failure) = (true, None);
+        let mut is_current = true;
+        let mut failure = None;
         for (name, result) in results {
             let code = ErrorCode::from_code(result.acknowledge_error_code);
             if let Some(outgoing) = outgoing.remove(&name) {
@@ -333,7 +334,8 @@ impl<'a> Session<'a> {
             aborted: <_>::default(),
             is_read_committed: false,
         };
-        let (mut reading, mut acquired) = (Reading::new(chunk, true), Vec::new());
+        let mut reading = Reading::new(chunk, true);
+        let mut acquired = Vec::new();
         // The rest of an undecodable response is released, so the delivery limit applies to it.
         let mut missing = AcknowledgeType::Gap;
         for range in &result.acquired_records {

@@ -89,8 +89,8 @@ impl Ledger {
         record: Result<ConsumerRecord, AcknowledgeType>,
     ) {
         self.deliveries += 1;
-        let (ticket, Lease { renew_at, expires_at }) =
-            (Ticket { number: self.deliveries, ..ticket }, lease);
+        let ticket = Ticket { number: self.deliveries, ..ticket };
+        let Lease { renew_at, expires_at } = lease;
         let decision = record
             .map(|record| self.ready.push_back((record, ticket)))
             .err()
@@ -181,7 +181,8 @@ impl Ledger {
                     }
                     (None, Some(lease)) => {
                         all.entry(*partition).or_default().push(*offset, AcknowledgeType::Renew);
-                        (lock.renew_at, lock.expires_at) = (lease.renew_at, lease.expires_at);
+                        lock.renew_at = lease.renew_at;
+                        lock.expires_at = lease.expires_at;
                         true
                     }
                     (None, None) => true,

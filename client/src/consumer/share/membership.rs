@@ -40,7 +40,9 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
 /// Returns after an error that no retry can solve.
 async fn send_heartbeats(shared: &Shared) {
-    let (mut epoch, mut is_full, mut backoff) = (0, true, shared.cluster.config().backoff());
+    let mut epoch = 0;
+    let mut is_full = true;
+    let mut backoff = shared.cluster.config().backoff();
     let context = || Box::new(ErrorContext::group(&shared.group));
     loop {
         let response = send(shared, epoch, std::mem::replace(&mut is_full, true)).await;
@@ -57,7 +59,8 @@ async fn send_heartbeats(shared: &Shared) {
         };
         match (code, response) {
             (ErrorCode::None, Ok(response)) => {
-                (epoch, is_full) = (response.member_epoch, false);
+                epoch = response.member_epoch;
+                is_full = false;
                 backoff.reset();
                 if let Some(assignment) = response.assignment {
                     let partitions = assignment.topic_partitions.iter().flat_map(|topic| {
@@ -104,7 +107,8 @@ async fn send(
         rack_id: None,
         subscribed_topic_names: is_full.then(|| shared.topics.iter().cloned().collect()),
     };
-    let (cluster, target) = (&shared.cluster, Target::GroupCoordinator(&shared.group));
+    let cluster = &shared.cluster;
+    let target = Target::GroupCoordinator(&shared.group);
     let broker = cluster.coordinator(&shared.group).await?;
     let sending = async {
         let connection = cluster.connection(broker, Lane::Group(shared.lane)).await?;
@@ -121,7 +125,8 @@ async fn send(
 
 /// Starts a task for each broker that leads an assigned partition, and looks for missing leaders.
 async fn follow_leaders(shared: &Arc<Shared>, tasks: &mut JoinSet<()>) {
-    let (mut started, mut metadata) = (BTreeSet::new(), shared.cluster.watch());
+    let mut started = BTreeSet::new();
+    let mut metadata = shared.cluster.watch();
     let mut searched_at = None;
     loop {
         metadata.mark_seen();

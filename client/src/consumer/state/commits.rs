@@ -63,7 +63,8 @@ impl State {
     ) -> bool {
         partitions.iter().all(|at| {
             let Some(partition) = self.partitions.get(at) else { return true };
-            let (marks, is_last_returned) = (&partition.marks, partition.is_last_returned);
+            let marks = &partition.marks;
+            let is_last_returned = partition.is_last_returned;
             let begun_end = partition.handlers.begun_end;
             match policy {
                 CommitPolicy::Manual if self.has_handlers => {

@@ -84,7 +84,8 @@ impl State {
     pub(in crate::consumer) fn bind(&mut self, at: &TopicPartition, id: TopicId) -> bool {
         self.first_topic_ids.entry(Arc::clone(&at.topic)).or_insert(id);
         if let Some(partition) = self.partitions.get_mut(at) {
-            (partition.topic_id, partition.is_assigned_by_id) = (id, true);
+            partition.topic_id = id;
+            partition.is_assigned_by_id = true;
         }
         self.is_recreated(at)
     }
@@ -127,8 +128,8 @@ impl State {
             let Some(partition) = self.partitions.get_mut(&at) else { continue };
             let former_id = std::mem::replace(&mut partition.topic_id, id);
             if former_id != TopicId::ZERO {
-                let (token, offset) =
-                    (partition.token, partition.committed.unwrap_or(partition.polled));
+                let token = partition.token;
+                let offset = partition.committed.unwrap_or(partition.polled);
                 let known = partition.former_topic.replace((former_id, offset));
                 let known = known.filter(|(known_id, offset)| *known_id == id && *offset >= 0);
                 self.on_recreated(&at, token, known.map(|(_, offset)| offset), now);
@@ -151,7 +152,8 @@ impl State {
         former_offset: Option<i64>,
         now: Instant,
     ) {
-        let (resets, has_group) = (self.limits.reset != OffsetReset::Error, self.has_group);
+        let resets = self.limits.reset != OffsetReset::Error;
+        let has_group = self.has_group;
         let Some(partition) = self.invalidate_fetched(at, token) else { return };
         let has_fetched = partition.high_watermark >= 0;
         if let Some(offset) = former_offset {
@@ -197,7 +199,8 @@ impl State {
     ) -> Option<i64> {
         let resets = self.limits.reset != OffsetReset::Error;
         let partition = self.current(at, token)?;
-        let (consumed, offset) = (partition.consumed, partition.fetch_offset);
+        let consumed = partition.consumed;
+        let offset = partition.fetch_offset;
         if (0..=end).contains(&consumed) {
             // No returned record was truncated. The others are fetched again.
             let partition = self.invalidate_fetched(at, token)?;

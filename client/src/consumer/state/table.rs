@@ -92,7 +92,8 @@ impl PartitionTable {
             self.changes.insert((changed_in, index));
         } else {
             let slot = &mut self.slots[index.0];
-            (slot.at, slot.partition) = (at, Some(partition));
+            slot.at = at;
+            slot.partition = Some(partition);
             self.mark_changed(index);
         }
     }
@@ -219,7 +220,8 @@ mod tests {
     fn every_reader_sees_each_change_once() {
         let mut table = table(&[("a", 0), ("a", 1), ("a", 2)]);
         let at = |partition| TopicPartition::new("a", partition);
-        let (mut first, mut second) = (0, 0);
+        let mut first = 0;
+        let mut second = 0;
         assert_eq!(table.changed_since(&mut first).len(), 3);
         assert!(table.changed_since(&mut first).is_empty());
         let index = table.index_of("a", 1).unwrap();

@@ -64,7 +64,8 @@ impl TestConsumer {
 
     /// The partition in the next fetch request; `None` without a request.
     fn request(&self) -> Option<RequestedPartition> {
-        let (mut state, mut plan) = (self.state.lock(), self.plan.lock());
+        let mut state = self.state.lock();
+        let mut plan = self.plan.lock();
         let can_fetch = state.plan_fetch(&mut plan, &self.metadata, self.now);
         state.requested(&plan, &self.at.topic, self.at.partition).filter(|_| can_fetch)
     }

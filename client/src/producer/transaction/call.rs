@@ -158,7 +158,8 @@ impl CallError {
 
     /// The error of a producer that cannot repeat the transaction.
     pub(super) fn into_fatal_error(self, transactional_id: &str) -> TransactionError {
-        let (what, transactional_id) = (self.what, transactional_id.to_owned());
+        let what = self.what;
+        let transactional_id = transactional_id.to_owned();
         match (self.failure(), self.cause) {
             (Failure::Fenced, cause) => {
                 let code = cause.code().unwrap_or(ErrorCode::ProducerFenced);
@@ -219,7 +220,8 @@ mod tests {
         assert!(!rejected(ErrorCode::ConcurrentTransactions).is_surely_undone());
         assert!(!error(Cause::Rejected(ErrorCode::ProducerFenced), true).is_surely_undone());
         let timeout = Duration::from_secs(30);
-        let (address, api) = ("localhost:9092".to_owned(), "EndTxn".to_owned());
+        let address = "localhost:9092".to_owned();
+        let api = "EndTxn".to_owned();
         let late = RequestError::TimedOut { address, api, timeout };
         assert!(!error(Cause::Failed(Arc::new(late)), false).is_surely_undone());
     }

@@ -189,7 +189,8 @@ mod tests {
 
     #[test]
     fn the_cause_of_a_rejection_is_found() {
-        let (none, other) = (ErrorCode::None, ErrorCode::OperationNotAttempted);
+        let none = ErrorCode::None;
+        let other = ErrorCode::OperationNotAttempted;
         let denied = ErrorCode::TopicAuthorizationFailed;
         check_error(&[none, none], none);
         check_error(&[other, denied, other], denied);

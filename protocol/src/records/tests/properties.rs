@@ -97,7 +97,8 @@ proptest! {
         let mut builder = BatchBuilder::new(Compression::None);
         for timestamp in [timestamp, timestamp >> 40, 7] {
             let timestamp = TimestampMs(timestamp);
-            let (key, value) = (key.as_deref(), value.as_deref());
+            let key = key.as_deref();
+            let value = value.as_deref();
             builder.push(NewRecord { timestamp, key, value, headers: &headers }).unwrap();
         }
         let mut records = builder.build().unwrap()[HEADER_BYTES..].to_vec();

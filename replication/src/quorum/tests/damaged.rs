@@ -14,7 +14,8 @@ impl Cluster {
         let mut cluster = Self::new(&[1, 2, 3], seed);
         let first = cluster.elect_and_propose("a", 3);
         let mut others = cluster.voters.clone().into_iter().filter(|id| *id != first);
-        let (old, behind) = (others.next().unwrap(), others.next().unwrap());
+        let old = others.next().unwrap();
+        let behind = others.next().unwrap();
         cluster.crash(behind);
         let copy = cluster.disks[&old].clone();
         // The next term is one that only these two know.
@@ -207,7 +208,8 @@ fn uncommitted_entries_of_another_history_block_no_election() {
         cluster.disks.get_mut(&intact).unwrap().hard_state.as_mut().unwrap().commit = committed;
         let disk = cluster.disks.get_mut(&behind).unwrap();
         let mut entry = disk.entries.last().unwrap().clone();
-        (entry.index, entry.term) = (entry.index + 1, 1 << 20);
+        entry.index = entry.index + 1;
+        entry.term = 1 << 20;
         disk.entries.push(entry);
         disk.hard_state.as_mut().unwrap().term = 1 << 20;
         cluster.start_all(&[intact, old, behind]);
@@ -290,7 +292,8 @@ fn a_new_broker_can_replace_a_dead_voter() {
 /// Its log begins with itself as the only voter.
 #[test]
 fn the_first_broker_of_a_grown_cluster_does_not_lead_alone() {
-    let (first, others) = (BrokerId(1), [2, 3].map(BrokerId));
+    let first = BrokerId(1);
+    let others = [2, 3].map(BrokerId);
     // The others are down at first only if the configuration names them.
     for (is_empty, is_marked, are_others_down) in
         [(false, true, false), (false, true, true), (false, false, false), (true, false, false)]
@@ -325,7 +328,8 @@ fn the_first_broker_of_a_grown_cluster_does_not_lead_alone() {
 /// Regression: voters that started after the first broker had elected itself discarded their logs.
 #[test]
 fn voters_do_not_follow_a_broker_that_has_led_alone() {
-    let (first, others) = (BrokerId(1), [2, 3].map(BrokerId));
+    let first = BrokerId(1);
+    let others = [2, 3].map(BrokerId);
     for seed in 0..40 {
         let mut cluster = Cluster::new(&[1], seed);
         cluster.propose(first, "a").unwrap();
@@ -369,7 +373,8 @@ fn voters_do_not_follow_a_broker_that_has_led_alone() {
 /// It led with its old log, and the learners set all their data aside.
 #[test]
 fn a_restored_sole_voter_does_not_lead_with_less_than_a_learner_has() {
-    let (first, mut cluster) = (BrokerId(1), Cluster::new(&[1], 9));
+    let first = BrokerId(1);
+    let mut cluster = Cluster::new(&[1], 9);
     cluster.configured_voters = vec![first];
     cluster.join(BrokerId(2));
     let copy = cluster.disks[&first].clone();
@@ -438,7 +443,8 @@ fn run_with_damage(cluster: &mut Cluster, steps: u32) -> usize {
 
 #[test]
 fn random_damage_to_one_disk_at_a_time_loses_no_committed_entry() {
-    let (mut damaged, mut committed) = (0, 0);
+    let mut damaged = 0;
+    let mut committed = 0;
     for seed in 0..150 {
         let voters = if seed % 4 == 0 { &[1, 2, 3, 4, 5][..] } else { &[1, 2, 3] };
         let mut cluster = Cluster::new(voters, seed);

@@ -43,7 +43,8 @@ impl Cluster {
         let mut cluster = Self::new(&[1, 2, 3], seed);
         let leader = cluster.elect_and_propose("a", 3);
         let mut others = cluster.voters.clone().into_iter().filter(|id| *id != leader);
-        let (whole, behind) = (others.next().unwrap(), others.next().unwrap());
+        let whole = others.next().unwrap();
+        let behind = others.next().unwrap();
         cluster.crash(behind);
         cluster.propose(leader, "b").unwrap();
         cluster.turn(3);
@@ -105,7 +106,8 @@ fn brokers_that_never_had_anything_elect_each_other() {
 #[test]
 fn the_first_election_waits_until_no_voter_is_in_doubt() {
     let mut cluster = Cluster::new(&[1, 2, 3], 14);
-    let (late, lost) = (BrokerId(1), BrokerId(2));
+    let late = BrokerId(1);
+    let lost = BrokerId(2);
     for _ in 0..60 {
         cluster.tick();
         while let Some((_, to, bytes)) = cluster.wire.first() {

@@ -19,7 +19,8 @@ pub(super) fn assemble<D: Disk>(
     start: &ScanStart,
     scanned: ScannedLog,
 ) -> LogParts<D> {
-    let (end, last) = (scanned.end(), files.segments().len() - 1);
+    let end = scanned.end();
+    let last = files.segments().len() - 1;
     let segments: Vec<_> = (0..=last)
         .map(|number| segment_of_file(files, number, (number == last).then_some(end)))
         .collect();
@@ -61,7 +62,8 @@ fn segment_of_gap<D: Disk>(
     expected: &Expected,
     number: usize,
 ) -> Option<Arc<Segment<D>>> {
-    let (dir, segments) = (files.dir(), files.segments());
+    let dir = files.dir();
+    let segments = files.segments();
     let offsets = expected.gap_before(segments, number)?;
     // The file that repairs the gap must neither be void nor make anything void.
     let earlier = segments.iter().enumerate().filter(|(at, it)| *at < number || it.header().resets);
@@ -99,7 +101,8 @@ fn segment_of_file<D: Disk>(
         headers_crc: seal.headers_crc,
         newest_ms: seal.newest_or(files.appended_ms(number)),
     };
-    let (open_files, path) = (files.dir().context().open_files(), file.path().to_owned());
+    let open_files = files.dir().context().open_files();
+    let path = file.path().to_owned();
     let segment = match active_end {
         Some(_) => Segment::active(open_files, path, start),
         None => Segment::sealed(open_files, path, start),

@@ -45,7 +45,9 @@ impl DamagedEnd {
 
     /// The segment has no valid batch after `end`.
     pub(super) fn after(segment: &SegmentFile, end: &Seal) -> Self {
-        let (path, position, offset) = (segment.path(), end.end_position, end.next_offset);
+        let path = segment.path();
+        let position = end.end_position;
+        let offset = end.next_offset;
         let reason = format!("{path}: no valid batch at position {position} for offset {offset}");
         Self { position: Some(position), ..Self::at(offset, reason) }
     }
@@ -107,7 +109,8 @@ impl DamagedEnd {
     }
 
     fn try_set_aside_rest<D: Disk>(&self, files: &SegmentFiles<'_, D>) -> io::Result<()> {
-        let (dir, segments) = (files.dir(), files.segments());
+        let dir = files.dir();
+        let segments = files.segments();
         let holder = segments.iter().rfind(|segment| segment.base_offset() < self.offset);
         let rest = holder.zip(self.position.filter(|position| *position > FIRST_POSITION));
         let bases = files.found_bases().chain(segments.iter().map(SegmentFile::base_offset));

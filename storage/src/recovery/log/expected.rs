@@ -72,7 +72,8 @@ impl Expected {
             }
         }
         if let Some(record) = evidence.record().filter(|it| void(it.generation) != VoidRange::All) {
-            let (void, mut record) = (void(record.generation), record.clone());
+            let void = void(record.generation);
+            let mut record = record.clone();
             record.epochs.retain(|start| !void.contains(start.start_offset.0));
             self.is_record_truncated = void.contains(record.end_offset);
             self.record = Some(record);

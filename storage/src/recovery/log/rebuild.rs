@@ -137,7 +137,8 @@ fn scan_to<D: Disk>(
     mut seal: Seal,
     limit: i64,
 ) -> io::Result<Seal> {
-    let (file, appended_ms) = (files.open(number)?, files.appended_ms(number));
+    let file = files.open(number)?;
+    let appended_ms = files.appended_ms(number);
     let mut scan = HeaderScan::new(&*file, seal.end_position, files.segments()[number].len());
     loop {
         let follows = |end: i64| seal.next_offset < end && end <= limit;

@@ -70,7 +70,8 @@ fn find_or_create<D: Disk>(
     let is_rolled = resets && base_offset > expected.lowest_start();
     let dir = files.dir();
     let header = SegmentHeader { resets, is_rolled, ..dir.header(base_offset, generation) };
-    let (disk, path) = (dir.disk(), dir.segment_path(base_offset));
+    let disk = dir.disk();
+    let path = dir.segment_path(base_offset);
     files.close()?;
     files.forget_headerless(base_offset);
     if is_foreign {

@@ -77,7 +77,8 @@ impl ScannedLog {
         files: &mut SegmentFiles<'_, D>,
         expected: &Expected,
     ) -> Result<bool, RecoverError> {
-        let (start, end) = (expected.log_start(files.segments()), self.seal.next_offset);
+        let start = expected.log_start(files.segments());
+        let end = self.seal.next_offset;
         if expected.gap_before(files.segments(), 0).is_some()
             && self.epochs.epoch_at(Offset(start)).is_none()
         {
@@ -133,16 +134,19 @@ impl ScannedLog {
         limit: i64,
     ) -> io::Result<Option<Seal>> {
         let Self { number, seal, producers, epochs, before_jump, .. } = self;
-        let (number, log_start) = (*number, expected.log_start(files.segments()));
+        let number = *number;
+        let log_start = expected.log_start(files.segments());
         let file = files.open_uncached(number, seal.end_position)?;
-        let (now_ms, appended_ms) = (files.dir().now_ms(), files.appended_ms(number));
+        let now_ms = files.dir().now_ms();
+        let appended_ms = files.appended_ms(number);
         let segment = &files.segments()[number];
         let jumps = segment.jumps();
         // Compaction and repairs write whole files, without jumps.
         let is_unchecked = (expected.is_checkpoint_lost() && jumps.is_empty())
             || segment.header().rewrite > 0
             || sabotage::is_on(Sabotage::TrustJumps);
-        let (mut scanned_bytes, mut unnoted) = (0, None);
+        let mut scanned_bytes = 0;
+        let mut unnoted = None;
         // The end before the batches that wait for the checksum in the first jump.
         let mut before_unconfirmed = None;
         let mut scan = CheckedScan::new(&*file, seal.end_position, segment.len());
@@ -219,7 +223,8 @@ impl ScannedLog {
 
     /// Continues with the next segment, which begins where this one ends.
     fn close_segment<D: Disk>(&mut self, files: &mut SegmentFiles<'_, D>) {
-        let (number, end_offset) = (self.number, self.seal.next_offset);
+        let number = self.number;
+        let end_offset = self.seal.next_offset;
         let seal = std::mem::replace(&mut self.seal, Seal::empty(end_offset));
         if files.segments()[number].seal().is_none() {
             files.require_sync(number);

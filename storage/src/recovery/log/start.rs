@@ -58,7 +58,8 @@ impl ScanStart {
         expected: &Expected,
         record: &LogRecord,
     ) -> Option<Self> {
-        let (segments, active) = (files.segments(), files.find(record.active_base));
+        let segments = files.segments();
+        let active = files.find(record.active_base);
         if let Some(number) = active.filter(|number| segments[*number].len() >= record.position) {
             let seal = Seal {
                 end_position: record.position,
@@ -109,7 +110,8 @@ impl ScanStart {
         files: &mut SegmentFiles<'_, D>,
         expected: &Expected,
     ) -> io::Result<ProducerStates> {
-        let (dir, end) = (files.dir(), self.seal.next_offset);
+        let dir = files.dir();
+        let end = self.seal.next_offset;
         let record = expected.intact_record().filter(|record| record.end_offset == end);
         if let Some(LogRecord { producers: RecordedProducers::Inline(producers), .. }) = record {
             return Ok(producers.clone());
@@ -134,7 +136,8 @@ impl ScanStart {
         files: &mut SegmentFiles<'_, D>,
         expected: &Expected,
     ) -> Result<EpochCache, RecoverError> {
-        let (dir, log_start) = (files.dir().path(), expected.log_start(files.segments()));
+        let dir = files.dir().path();
+        let log_start = expected.log_start(files.segments());
         let lost_from = |offset| {
             let reason =
                 format!("{dir}: records from offset {offset} on and their epochs are lost");
@@ -142,7 +145,8 @@ impl ScanStart {
         };
         let mut found = EpochCache::default();
         // The end of the last batch, and the offset to cut at if unreadable offsets follow it.
-        let (mut end, mut cut) = (log_start, None);
+        let mut end = log_start;
+        let mut cut = None;
         for (number, base_offset, seal) in self.earlier_parts(files.segments()) {
             cut = cut.or((end < base_offset).then_some(end));
             let file = files.open(number)?;

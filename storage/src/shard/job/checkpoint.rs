@@ -80,8 +80,11 @@ impl<D: Disk> CheckpointJob<D> {
             logs: Vec::new(),
         };
         for log in logs {
-            let (id, generation, dir) = (log.id(), log.generation(), log.files().dir().clone());
-            let (base_offset, offset) = (log.active().segment().base_offset, log.log_end().0);
+            let id = log.id();
+            let generation = log.generation();
+            let dir = log.files().dir().clone();
+            let base_offset = log.active().segment().base_offset;
+            let offset = log.log_end().0;
             job.states.extend(log.state_for_checkpoint());
             if let Some(content) = log.snapshot_for_checkpoint() {
                 let dir = dir.clone();
@@ -206,7 +209,8 @@ impl<D: Disk> SealWork<D> {
         let RolledSegment { segment, seal, is_truncated, .. } = &self.rolled;
         let file = segment.file()?;
         file.write_at(SEAL_POSITION, &[&seal.encode(&segment.tp, segment.base_offset)])?;
-        let (len, page_end) = (file.len()?, seal.end_position.next_multiple_of(4096));
+        let len = file.len()?;
+        let page_end = seal.end_position.next_multiple_of(4096);
         if page_end < len && !is_truncated && seal.end_position == segment.end_position() {
             file.erase(page_end, len, true)?;
         }

@@ -100,7 +100,8 @@ impl<D: Disk> ReplaceSegmentsJob<D> {
 fn merge_snapshots<D: Disk>(disk: &D, dir: &GuardedDir, segment: &Segment<D>) -> io::Result<()> {
     let guarded = dir.lock();
     let (Some(generation), Some(aborted)) = (*guarded, segment.aborted()) else { return Ok(()) };
-    let (base_offset, end_offset) = (segment.base_offset, segment.next_offset());
+    let base_offset = segment.base_offset;
+    let end_offset = segment.next_offset();
     let entries = disk.list(dir.path()).unwrap_or_default();
     let mut within: Vec<i64> =
         entries.iter().filter_map(|entry| parse_offset_name(&entry.name, "snapshot")).collect();

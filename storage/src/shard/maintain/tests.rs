@@ -28,12 +28,14 @@ fn batch() -> ValidatedBatch {
 
 /// A shard with three logs, after a checkpoint.
 fn shard(config: &LogConfig) -> LogShard<SimDisk> {
-    let (options, start) = (ShardOptions::default(), TimestampMs(START_MS));
+    let options = ShardOptions::default();
+    let start = TimestampMs(START_MS);
     let (mut shard, _) = LogShard::open(SimDisk::new(1), ShardId(0), options, start).unwrap();
     for partition in 0..3 {
         let _ = shard.create_log(tp(partition), config.clone()).unwrap();
     }
-    let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Leader);
+    let epoch = LeaderEpoch(0);
+    let origin = AppendOrigin::Leader;
     let _ = shard.append(&tp(1), &batch(), epoch, origin, None, start).unwrap();
     for second in [60, 61, 62] {
         maintain(&mut shard, second);
@@ -98,7 +100,9 @@ fn producers_and_records_of_idle_logs_expire_in_time() {
 #[test]
 fn cached_records_are_synced_without_another_append() {
     let mut shard = shard(&LogConfig { write_caching: true, ..LogConfig::default() });
-    let (epoch, origin, now) = (LeaderEpoch(0), AppendOrigin::Leader, TimestampMs(START_MS));
+    let epoch = LeaderEpoch(0);
+    let origin = AppendOrigin::Leader;
+    let now = TimestampMs(START_MS);
     let _ = shard.append(&tp(0), &batch(), epoch, origin, None, now).unwrap();
     assert!(shard.log(&tp(0)).unwrap().unsynced().has_cached());
     maintain(&mut shard, 63);

@@ -49,7 +49,8 @@ impl SegmentFile {
         known: &DurableBounds,
     ) -> bool {
         let header = &batch.header;
-        let (offset, epoch) = (header.base_offset, header.partition_leader_epoch);
+        let offset = header.base_offset;
+        let epoch = header.partition_leader_epoch;
         if known.jumps_from.is_none_or(|from| offset.0 < from) || self.identity.rewrite > 0 {
             return true;
         }
@@ -161,7 +162,8 @@ impl CheckReport {
         if let Some(end) = walked.as_ref().map(|it| it.next_offset).max(known.jumps_from) {
             let known_epoch = known.epochs.epoch_at(Offset(end - 1));
             let epoch = walked.map(|it| it.epoch).max(known_epoch).unwrap_or(LeaderEpoch(-1));
-            let (end, confirmed_epoch) = (Offset(end), evidence.confirmed_epoch());
+            let end = Offset(end);
+            let confirmed_epoch = evidence.confirmed_epoch();
             let start = Offset(known.log_start.unwrap_or(0));
             self.ends.insert(tp, CheckedLog { start, end, epoch, confirmed_epoch, is_intact });
         }
@@ -340,7 +342,8 @@ impl CheckReport {
         let SegmentFile { path, identity, file, seal, .. } = segment;
         // A seal from before a truncation is void. The next checkpoint writes a new one.
         let seal = seal.filter(|seal| limit.is_none_or(|limit| seal.next_offset <= limit));
-        let (len, file) = (file.len(), file.open(disk)?);
+        let len = file.len();
+        let file = file.open(disk)?;
         let end = seal.map_or(len, |seal| seal.end_position.min(len));
         let mut index = IndexCheck::load(self, disk, path, seal)?;
         let mut position = FIRST_POSITION;
@@ -394,7 +397,8 @@ impl CheckReport {
                     seal.end_position
                 );
                 self.note(path, Some(position), remedy, what);
-                (epoch, next_offset) = (progress.epoch, next_offset.max(seal.next_offset));
+                epoch = progress.epoch;
+                next_offset = next_offset.max(seal.next_offset);
             }
             None if limit.is_some_and(|limit| next_offset < limit) => {
                 let what = format!("no valid batch for offset {next_offset}");

@@ -89,7 +89,8 @@ impl<F: DiskFile> ScanSource for OpenReplayed<'_, F> {
         }
         behind.fill(0);
         for (at, bytes) in self.patches {
-            let (from, to) = (position.max(*at), end.min(at + bytes.len() as u64));
+            let from = position.max(*at);
+            let to = end.min(at + bytes.len() as u64);
             if from < to {
                 let found = &bytes[size(from - at)..size(to - at)];
                 buffer[size(from - position)..size(to - position)].copy_from_slice(found);

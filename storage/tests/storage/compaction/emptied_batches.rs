@@ -33,9 +33,11 @@ fn emptied_batches_name_no_codec_and_keep_their_time() {
 #[test]
 fn the_first_batch_of_each_leader_epoch_stays() {
     let mut run = Run::new(SimDisk::new(1)).unwrap();
-    let (record, now) = ([("key".to_owned(), Some("value".repeat(20)))], TimestampMs(run.now));
+    let record = [("key".to_owned(), Some("value".repeat(20)))];
+    let now = TimestampMs(run.now);
     for number in 0..300 {
-        let (batch, epoch) = (keyed(&record, None, now.0), LeaderEpoch((number / 5).min(3)));
+        let batch = keyed(&record, None, now.0);
+        let epoch = LeaderEpoch((number / 5).min(3));
         run.shard().append(&tp(), &batch, epoch, AppendOrigin::Leader, None, now).unwrap();
     }
     run.flush().unwrap();

@@ -48,7 +48,8 @@ fn survives_a_power_cut_during_the_start_after_a_kill() {
         for job in run.shard().maintain(now) {
             run.shard().finish_maintenance(job.run()).unwrap();
         }
-        let (shard, disk) = (run.shard.take(), run.disk.clone());
+        let shard = run.shard.take();
+        let disk = run.disk.clone();
         for (nth, image) in (0..8).flat_map(|nth| (0..4).map(move |image| (nth, image))) {
             run.disk = disk.after_kill();
             run.disk.power_cut_at_sync(nth);
@@ -56,7 +57,8 @@ fn survives_a_power_cut_during_the_start_after_a_kill() {
             run.restart(run.disk.after_power_cut(image));
             run.check(&format!("step {step}, sync {nth}, image {image}"));
         }
-        (run.shard, run.disk) = (shard, disk);
+        run.shard = shard;
+        run.disk = disk;
     }
 }
 

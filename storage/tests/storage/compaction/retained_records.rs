@@ -87,10 +87,12 @@ fn misplaced_batches_are_not_compacted() {
     assert!(bases.len() > 2, "{bases:?}");
     let open =
         |base: u64| run.disk.open(&format!("{dir}/{base:020}.log"), OpenMode::Write).unwrap();
-    let (first, second) = (open(bases[0]), open(bases[1]));
+    let first = open(bases[0]);
+    let second = open(bases[1]);
     // The last two batches of the first segment, with one record each.
     let one = keyed(&[record(0)], None, 0).bytes.len() as u64;
-    let (at, len) = (4_096 + (bases[1] - 2) * one, usize::try_from(2 * one).unwrap());
+    let at = 4_096 + (bases[1] - 2) * one;
+    let len = usize::try_from(2 * one).unwrap();
     let before = first.map(at, len).unwrap();
     first.write_at(at, &[&second.map(4_096 + one, len).unwrap()]).unwrap();
     run.compact();

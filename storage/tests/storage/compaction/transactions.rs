@@ -16,7 +16,8 @@ const PRODUCER: i64 = 20;
 
 /// Appends a transaction with one record, and returns the record's offset.
 fn append(run: &mut Run, sequence: i32, is_commit: bool) -> i64 {
-    let (epoch, now) = (LeaderEpoch(0), TimestampMs(run.now));
+    let epoch = LeaderEpoch(0);
+    let now = TimestampMs(run.now);
     let check = verified_from(run.reader().log_end());
     let batch = transactional_batch(PRODUCER, 0, sequence, now);
     let origin = AppendOrigin::Leader;
@@ -126,7 +127,8 @@ fn markers_go_when_no_replica_and_no_producer_needs_them() {
 fn an_old_snapshot_opens_no_compacted_transaction() {
     let small = LogConfig { producer_expiration_ms: 1_000, ..config() };
     let mut run = Run::with(SimDisk::new(3), tiny_options(), small).unwrap();
-    let (epoch, now) = (LeaderEpoch(0), TimestampMs(run.now));
+    let epoch = LeaderEpoch(0);
+    let now = TimestampMs(run.now);
     let check = verified_from(Offset(0));
     let batch = transactional_batch(PRODUCER, 0, 0, now);
     let _ =
@@ -137,7 +139,8 @@ fn an_old_snapshot_opens_no_compacted_transaction() {
         run.put(&format!("key-{number}"), ".".repeat(1_500));
     }
     let commit = EndTransactionMarker { is_commit: true, coordinator_epoch: 0 };
-    let (end, inside) = (marker(PRODUCER, 0, commit, now), run.reader().log_end());
+    let end = marker(PRODUCER, 0, commit, now);
+    let inside = run.reader().log_end();
     let _ = run.shard().append(&tp(), &end, epoch, AppendOrigin::Coordinator, None, now).unwrap();
     for key in ["a", "b", "c", "d", "e"] {
         run.put(key, ".".repeat(1_500));
@@ -154,7 +157,8 @@ fn an_old_snapshot_opens_no_compacted_transaction() {
     }
     assert!(snapshots(&run) > 0);
     // A truncation rebuilds the producers from the newest snapshot.
-    let (end, now) = (Offset(run.reader().log_end().0 - 1), TimestampMs(run.now));
+    let end = Offset(run.reader().log_end().0 - 1);
+    let now = TimestampMs(run.now);
     let log = run.shard().log_mut(&tp()).unwrap();
     assert_eq!(log.truncate_to(end, now), Ok(end));
     assert_eq!(log.first_unstable_offset(end), None);

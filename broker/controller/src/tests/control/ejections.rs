@@ -11,7 +11,8 @@ use crate::plan::{plan_ejection, plan_preferred_leaders};
 use crate::{Ejections, HeartbeatOutcome, LEASE_WITHHELD_MS};
 
 fn eject(image: &mut MetadataImage, id: i32) {
-    let (epoch, fault) = (epoch(image, id), Some(BrokerFault::SlowDisk));
+    let epoch = epoch(image, id);
+    let fault = Some(BrokerFault::SlowDisk);
     let records = plan_ejection(image, &fixed(), EjectionRecord { id: BrokerId(id), epoch, fault });
     apply(image, &records);
 }
@@ -55,7 +56,8 @@ struct Controller {
 
 impl Controller {
     fn new() -> Self {
-        let (image, ejections) = (world(&[&[3, 1, 2]], &[]), Ejections::default());
+        let image = world(&[&[3, 1, 2]], &[]);
+        let ejections = Ejections::default();
         Self { image, ejections, now_ms: 0, last: 0, keeps_up: true, applied: 0, leased_ms: 0 }
     }
 
@@ -146,7 +148,8 @@ fn an_ejected_broker_leaves_once_the_minimum_no_longer_needs_it() {
 fn turning_ejections_off_ends_them() {
     let mut controller = Controller::new();
     controller.run(500, 10_000);
-    let (name, value) = (EJECTION_ENABLE.to_owned(), Some("false".to_owned()));
+    let name = EJECTION_ENABLE.to_owned();
+    let value = Some("false".to_owned());
     apply(
         &mut controller.image,
         &[ConfigRecord { target: ConfigTarget::Cluster, name, value }.into()],

@@ -43,7 +43,8 @@ fn silent_brokers_are_fenced_after_a_timeout_and_dead_ones_at_once() {
     }
     assert_eq!(fences(&liveness.on_tick(MonotonicMs(1_000), &image)), []);
     assert_eq!(fences(&liveness.on_tick(MonotonicMs(1_050), &image)), [(3, "missed heartbeats")]);
-    let (id, epoch) = (BrokerId(2), epoch(&image, 2));
+    let id = BrokerId(2);
+    let epoch = epoch(&image, 2);
     // An earlier process of this broker has ended. The current one is alive.
     assert_eq!(
         liveness.on_peers_lost(

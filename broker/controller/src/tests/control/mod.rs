@@ -93,7 +93,8 @@ fn epoch(image: &MetadataImage, id: i32) -> BrokerEpoch {
 
 /// The heartbeat of a healthy broker.
 fn heartbeat(image: &MetadataImage, id: i32, applied: u64) -> Heartbeat {
-    let (broker, epoch) = (BrokerId(id), Some(epoch(image, id)));
+    let broker = BrokerId(id);
+    let epoch = Some(epoch(image, id));
     Heartbeat { broker, epoch, applied, wants_shutdown: false, health: Default::default() }
 }
 

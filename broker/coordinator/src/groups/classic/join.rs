@@ -313,7 +313,8 @@ impl ClassicGroup {
         self.protocol_name = None;
         self.subscribed = self.compute_subscribed();
         self.transition(State::Empty, step.now);
-        let (group, generation) = (self.id.clone(), self.generation);
+        let group = self.id.clone();
+        let generation = self.generation;
         step.event(GroupEvent::GroupEmptied { group: group.clone(), generation });
         let record = self.empty_record();
         step.append(Pending::Emptied { group, generation }, vec![record]);
@@ -532,7 +533,8 @@ impl ClassicGroup {
                 step.join(token, response);
                 let old_id = old.id.clone();
                 self.rename_static(step, &new_id, &old_id);
-                let (rebalance_ms, session_ms) = (old.rebalance_timeout_ms, old.session_timeout_ms);
+                let rebalance_ms = old.rebalance_timeout_ms;
+                let session_ms = old.session_timeout_ms;
                 self.update_member(&old_id, old.protocols, rebalance_ms, session_ms);
                 self.renew_session(step, &old_id);
             }

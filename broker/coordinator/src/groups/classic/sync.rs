@@ -88,7 +88,8 @@ impl ClassicGroup {
             }
         }
         let record = self.metadata_record(&assignments);
-        let (group, generation) = (self.id.clone(), self.generation);
+        let group = self.id.clone();
+        let generation = self.generation;
         let pending = Pending::Assignment { group, generation, assignments };
         let id = step.append(pending, vec![record]);
         if let State::CompletingRebalance { storing, .. } = &mut self.state {

@@ -48,10 +48,8 @@ impl Coordinator {
         if texts.iter().any(|text| text.len() > TEXT_BYTES_MAX) {
             return Err(ErrorCode::InvalidRequest);
         }
-        let (min, max) = (
-            self.context.settings.session_timeout_ms_min,
-            self.context.settings.session_timeout_ms_max,
-        );
+        let min = self.context.settings.session_timeout_ms_min;
+        let max = self.context.settings.session_timeout_ms_max;
         if !(min..=max).contains(&join.session_timeout_ms) {
             return Err(ErrorCode::InvalidSessionTimeout);
         }

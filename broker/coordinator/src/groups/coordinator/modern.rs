@@ -33,7 +33,8 @@ impl Coordinator {
         beat.validate(self.context.settings.member_metadata_bytes_max, &self.context.image)?;
         self.require_usable(&beat.group_id)?;
         self.require_version()?;
-        let (id, kind) = (beat.group_id.as_str(), beat.group_type.as_str());
+        let id = beat.group_id.as_str();
+        let kind = beat.group_type.as_str();
         let not_found = |why: &str| {
             HeartbeatResponse::rejected(ErrorCode::GroupIdNotFound, format!("Group {id} {why}."))
         };
@@ -102,7 +103,8 @@ impl Coordinator {
         }
         let group = self.groups.get_mut(id).expect("its removal would come later in the log");
         let modern = group.modern_mut().expect("it takes no requests while it is converted");
-        let (joins, rebalances) = (modern.take_waiting_joins(), modern.rebalances().clone());
+        let joins = modern.take_waiting_joins();
+        let rebalances = modern.rebalances().clone();
         self.context.members_here -= modern.members().len();
         let mut step = step(&self.context, &mut self.out, now);
         let mut classic = ClassicGroup::restored(id.clone(), Some(metadata), &mut step);
@@ -114,7 +116,8 @@ impl Coordinator {
                 "only classic members are left",
             );
         }
-        (group.kind, group.was_modern) = (GroupKind::Classic(Box::new(classic)), true);
+        group.kind = GroupKind::Classic(Box::new(classic));
+        group.was_modern = true;
         joins.into_iter().for_each(|(join, token)| self.on_join(now, join, token));
     }
 

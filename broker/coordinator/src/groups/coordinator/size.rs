@@ -124,9 +124,11 @@ impl Coordinator {
         commit: &Commit,
         is_transactional: bool,
     ) -> Result<(), ErrorCode> {
-        let (id, group) = (&commit.group_id, self.groups.get(commit.group_id.as_str()));
+        let id = &commit.group_id;
+        let group = self.groups.get(commit.group_id.as_str());
         let growth = commit.offsets.iter().map(|new| {
-            let (topic, partition) = (new.topic.as_str(), new.partition);
+            let topic = new.topic.as_str();
+            let partition = new.partition;
             let is_replaced =
                 |it: &&Group| !is_transactional || !it.pending_offsets.contains(topic, partition);
             match group.filter(is_replaced).and_then(|group| group.offsets.get(topic, partition)) {

@@ -62,7 +62,8 @@ impl ModernGroup {
             member.target = by_id(&assignment.ok_or(UNREADABLE)?.partitions, image);
             member.target.retain(|it| !group.held.contains(it));
             member.assigned = member.target.iter().map(|it| (*it, classic.generation)).collect();
-            (member.epoch, member.previous_epoch) = (classic.generation, classic.generation);
+            member.epoch = classic.generation;
+            member.previous_epoch = classic.generation;
             claims.push((old.id.clone(), owned));
             group.insert_member(member);
         }
@@ -170,7 +171,8 @@ impl ModernGroup {
     }
 
     fn join(&mut self, step: &mut Step<'_>, join: &Join) -> Result<MemberId, ErrorCode> {
-        let (is_unknown, instance_id) = (join.member_id.is_empty(), join.instance_id.as_deref());
+        let is_unknown = join.member_id.is_empty();
+        let instance_id = join.instance_id.as_deref();
         let id = MemberId::from(if is_unknown { &*join.new_member_id } else { &join.member_id });
         let known = self.find(&id, instance_id);
         let has_common = join
@@ -207,8 +209,8 @@ impl ModernGroup {
         let member = self.members.get_mut(&id).expect("it was admitted");
         member.due_at = None;
         // A new process reads nothing, whatever it says.
-        let (epoch, owned) =
-            (member.epoch, if member.epoch == 0 { Partitions::new() } else { owned });
+        let epoch = member.epoch;
+        let owned = if member.epoch == 0 { Partitions::new() } else { owned };
         self.reconcile(step, &id, epoch, Some(&owned));
         self.renew_session(step, &id);
         Ok(id)
@@ -344,7 +346,8 @@ fn with_session_timeout(mut metadata: MemberValue, session_timeout_ms: i32) -> M
 
 fn by_id(partitions: &[TopicPartition], image: &MetadataImage) -> Partitions {
     let found = partitions.iter().filter_map(|it| {
-        let (topic, partition) = (image.topic(&it.topic)?, PartitionIndex(it.partition));
+        let topic = image.topic(&it.topic)?;
+        let partition = PartitionIndex(it.partition);
         topic.partition(partition).map(|_| TopicIdPartition { topic_id: topic.id, partition })
     });
     found.collect()

@@ -342,8 +342,9 @@ impl ModernGroup {
         self.raise_epoch(step, cause, format!("member {id} {what}"));
         if self.members.is_empty() {
             self.awaited_topics.clear();
-            (self.target_epoch, self.assigned_at, self.computed_at) =
-                (self.epoch, step.now.wall, None);
+            self.target_epoch = self.epoch;
+            self.assigned_at = step.now.wall;
+            self.computed_at = None;
             self.unwritten.add(ModernKey::TargetEpoch);
             step.event(GroupEvent::GroupEmptied { group: self.id.clone(), generation: self.epoch });
         }
@@ -410,7 +411,8 @@ impl ModernGroup {
         known_epoch: i32,
         owned: Option<&Partitions>,
     ) -> bool {
-        let (member, image) = (&self.members[id], &step.context.image);
+        let member = &self.members[id];
+        let image = &step.context.image;
         let is_current = self.epoch == self.target_epoch;
         if is_current && member.is_settled(self.epoch) {
             return false;

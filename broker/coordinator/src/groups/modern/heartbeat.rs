@@ -53,7 +53,8 @@ impl ModernGroup {
         step: &Step<'_>,
         beat: &MemberHeartbeat,
     ) -> Result<(), HeartbeatResponse> {
-        let (id, instance_id) = (beat.member_id.as_str(), beat.instance_id.as_deref());
+        let id = beat.member_id.as_str();
+        let instance_id = beat.instance_id.as_deref();
         if self.is_converting {
             return Err(ErrorCode::CoordinatorLoadInProgress.into());
         }
@@ -99,7 +100,9 @@ impl ModernGroup {
             let member = self.members.get_mut(id).expect("it was checked");
             member.release_revoked(&mut self.held);
             member.assigned.values_mut().for_each(|since| *since = 0);
-            (member.epoch, member.state, member.due_at) = (RESTART, MemberState::Stable, None);
+            member.epoch = RESTART;
+            member.state = MemberState::Stable;
+            member.due_at = None;
             self.unwritten.add(ModernKey::Assignment(id.clone()));
         }
         HeartbeatResponse { member_epoch: epoch, ..ErrorCode::None.into() }
@@ -111,7 +114,9 @@ impl ModernGroup {
         id: &MemberId,
         mut beat: MemberHeartbeat,
     ) -> HeartbeatResponse {
-        let (is_full, known_epoch, connection) = (beat.is_full(), beat.epoch, beat.connection);
+        let is_full = beat.is_full();
+        let known_epoch = beat.epoch;
+        let connection = beat.connection;
         let is_new = known_epoch == 0 && self.admit_member(id, beat.instance_id.as_deref());
         let is_behind = known_epoch != self.members[id].epoch;
         let owned: Option<Partitions> = beat.owned.take();

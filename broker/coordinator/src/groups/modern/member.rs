@@ -57,7 +57,8 @@ pub(super) struct Goal<'a> {
 impl ModernMember {
     pub(super) fn new(id: MemberId) -> Self {
         let (metadata, assigned, revoking, target, session) = Default::default();
-        let (state, due_at) = (MemberState::Stable, None);
+        let state = MemberState::Stable;
+        let due_at = None;
         Self {
             id,
             metadata,

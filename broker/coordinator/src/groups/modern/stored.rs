@@ -127,7 +127,9 @@ impl ModernGroup {
                     self.member(id)?;
                 let [assigned, revoking] = [assigned, revoking]
                     .map(|held| by_topic(held.iter().map(|(it, since)| (it, Some(*since)))));
-                let (epoch, previous_epoch, state) = (*epoch, *previous_epoch, *state as i8);
+                let epoch = *epoch;
+                let previous_epoch = *previous_epoch;
+                let state = *state as i8;
                 ModernValue::Assignment(AssignmentValue {
                     epoch,
                     previous_epoch,
@@ -159,10 +161,12 @@ impl ModernGroup {
         for ((_, key), value) in values.into_iter().filter(|((it, _), _)| *it == group_type) {
             match (key, value) {
                 (_, ModernValue::Group(it)) => {
-                    (group.epoch, group.metadata_hash) = (it.epoch, it.metadata_hash)
+                    group.epoch = it.epoch;
+                    group.metadata_hash = it.metadata_hash;
                 }
                 (_, ModernValue::TargetEpoch(it)) => {
-                    (group.target_epoch, group.assigned_at) = (it.epoch, it.assigned_at)
+                    group.target_epoch = it.epoch;
+                    group.assigned_at = it.assigned_at;
                 }
                 (ModernKey::Member(id), ModernValue::Member(metadata)) => {
                     members.insert(
@@ -201,8 +205,10 @@ impl ModernGroup {
 }
 
 fn restore_assignment(member: &mut ModernMember, value: &AssignmentValue) {
-    (member.epoch, member.previous_epoch) = (value.epoch, value.previous_epoch);
-    (member.assigned, member.revoking) = (held(&value.assigned), held(&value.revoking));
+    member.epoch = value.epoch;
+    member.previous_epoch = value.previous_epoch;
+    member.assigned = held(&value.assigned);
+    member.revoking = held(&value.revoking);
     member.state = match value.state {
         _ if !member.revoking.is_empty() => MemberState::Unrevoked,
         0 => MemberState::Stable,

@@ -57,11 +57,14 @@ impl ModernGroup {
             topics.iter().for_each(|topic| self.add_windows(topic));
             self.note_subscriptions();
         }
-        (self.target_epoch, self.metadata_hash) = (self.epoch, hash);
-        (self.assigned_at, self.computed_at) = (step.now.wall, Some(step.now.monotonic));
+        self.target_epoch = self.epoch;
+        self.metadata_hash = hash;
+        self.assigned_at = step.now.wall;
+        self.computed_at = Some(step.now.monotonic);
         self.unwritten.add(ModernKey::Group);
         self.unwritten.add(ModernKey::TargetEpoch);
-        let (group, members) = (self.id.clone(), self.members.len());
+        let group = self.id.clone();
+        let members = self.members.len();
         step.event(GroupEvent::RebalanceCompleted { group, generation: self.epoch, members });
     }
 

@@ -300,7 +300,8 @@ impl GroupModel {
 
     fn commit(&mut self, client: usize, back: i32) {
         let state = &self.clients[client];
-        let (member_id, generation) = (state.member_id.clone(), (state.generation + back).max(0));
+        let member_id = state.member_id.clone();
+        let generation = (state.generation + back).max(0);
         self.submit(Self::group_of(client), member_id, generation, Self::instance_of(client));
     }
 

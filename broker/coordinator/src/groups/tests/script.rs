@@ -272,7 +272,8 @@ impl Script {
     }
 
     fn beat(&mut self, mut words: Words<'_>) {
-        let (group_id, member_id) = (words.next(), words.next());
+        let group_id = words.next();
+        let member_id = words.next();
         let generation = words.next().parse().expect("a generation");
         let instance = words.option("instance");
         let instance_id = instance.as_deref();
@@ -348,10 +349,11 @@ impl Script {
                 return;
             }
         };
-        let (state, group) =
-            (group.state(), group.classic().expect("scripts use the classic protocol"));
-        let (kind, name, generation) =
-            (group.protocol_type(), group.protocol_name(), group.generation());
+        let state = group.state();
+        let group = group.classic().expect("scripts use the classic protocol");
+        let kind = group.protocol_type();
+        let name = group.protocol_name();
+        let generation = group.generation();
         writeln!(self.out, "{state:?} gen={generation} type={kind:?} protocol={name:?}").unwrap();
         for member in group.members() {
             let assignment = show(&member.assignment);
@@ -416,7 +418,8 @@ impl Script {
             }
             Effect::AppendInTransaction { transaction, records, .. } => {
                 let records: Vec<String> = records.iter().map(show_record).collect();
-                let (id, epoch) = (transaction.producer_id, transaction.producer_epoch);
+                let id = transaction.producer_id;
+                let epoch = transaction.producer_epoch;
                 format!("append by {id}/{epoch}: {}", records.join("; "))
             }
             Effect::AppendMarker { marker, .. } => {

@@ -246,7 +246,8 @@ impl Script {
             Effect::Event(TransactionEvent::WriteMarkers(work)) => {
                 let outcome = if work.is_commit { "commit" } else { "abort" };
                 let producer = show((work.producer_id, work.producer_epoch));
-                let (version, epoch) = (work.transaction_version, work.coordinator_epoch);
+                let version = work.transaction_version;
+                let epoch = work.coordinator_epoch;
                 let count = work.partitions.len();
                 self.works.insert(work.id.to_string(), work);
                 format!("{count} markers {outcome} {producer} v{version} by {epoch}")

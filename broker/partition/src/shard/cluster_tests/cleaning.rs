@@ -53,7 +53,8 @@ fn replicate(cluster: &mut ShardCluster, followers: &[i32]) {
 /// Writes a record and replicates it to these followers.
 fn put(cluster: &mut ShardCluster, key: &str, value: Option<&str>, followers: &[i32]) {
     let mut builder = BatchBuilder::new(Compression::None);
-    let (key, value) = (Some(key.as_bytes()), value.map(str::as_bytes));
+    let key = Some(key.as_bytes());
+    let value = value.map(str::as_bytes);
     let timestamp = TimestampMs(1_000 + cluster.now_ms);
     builder.push(NewRecord { timestamp, key, value, headers: &[] }).unwrap();
     let batch = validate_batch(builder.build().unwrap(), &ValidationLimits::default()).unwrap();
@@ -144,7 +145,8 @@ fn an_old_segment_is_replaced_whatever_else_is_damaged() {
         (0..2).for_each(|_| run(&mut cluster, &[2, 3], &[1, 2, 3]));
         let disk = cluster.node(3).disk.after_kill();
         let dir = format!("p/{}", disk.list("p").unwrap()[0].name);
-        let (segment, state) = (format!("{dir}/{:020}.log", 0), format!("{dir}/partition.state"));
+        let segment = format!("{dir}/{:020}.log", 0);
+        let state = format!("{dir}/partition.state");
         let restore = |path: &str| {
             let old = backup.open(path, OpenMode::Read).unwrap();
             let bytes = old.map(0, old.len().unwrap().try_into().unwrap()).unwrap();
@@ -180,7 +182,8 @@ fn a_repair_does_not_drop_a_tombstone_of_an_old_copy() {
     assert_eq!(person(&mut cluster, 1), [""; 0]);
     cluster.nodes.insert(3, Node::new(3, backup));
     configure(&mut cluster, &compacted());
-    let (now_ms, node) = (cluster.now_ms, cluster.node(3));
+    let now_ms = cluster.now_ms;
+    let node = cluster.node(3);
     let value_bytes = node.read(Offset(0), 1).unwrap().len() as u64;
     let path = format!("p/{}/{:020}.log", node.disk.list("p").unwrap()[0].name, 0);
     node.disk.flip_bit(&path, 4_096 + value_bytes + 65, 1);

@@ -27,7 +27,8 @@ impl ShardCluster {
 
     /// Flips a bit at byte `at` of a batch in the first segment, and lets the replica find it.
     pub(super) fn corrupt(&mut self, id: i32, offset: u8, at: u64) {
-        let (now_ms, node) = (self.now_ms, self.node(id));
+        let now_ms = self.now_ms;
+        let node = self.node(id);
         let batch_bytes = batch(&value("a")).bytes.len() as u64;
         let path = format!("p/{}/{:020}.log", node.disk.list("p").unwrap()[0].name, 0);
         node.disk.flip_bit(&path, RECORDS_AT + u64::from(offset) * batch_bytes + at, 1);

@@ -28,9 +28,10 @@ impl ShardCluster {
 
     /// The partition loses its leader.
     pub(super) fn lose_leader(&mut self) {
-        (self.leader_epoch, self.partition_epoch) =
-            (self.leader_epoch + 1, self.partition_epoch + 1);
-        let (role, now_ms) = (PartitionRole { leader: None, ..self.role(&[]) }, self.now_ms);
+        self.leader_epoch = self.leader_epoch + 1;
+        self.partition_epoch = self.partition_epoch + 1;
+        let role = PartitionRole { leader: None, ..self.role(&[]) };
+        let now_ms = self.now_ms;
         for node in self.nodes.values_mut() {
             node.command(Command::SetRoles { roles: vec![role.clone()], response: NOBODY }, now_ms);
         }
@@ -169,7 +170,8 @@ fn an_eligible_replica_that_lacks_committed_records_is_in_doubt() {
         cluster.lose_leader();
         cluster.report(id).unwrap().0
     };
-    (cluster.elr, cluster.fetch_bytes_max) = (vec![BrokerId(2)], 1);
+    cluster.elr = vec![BrokerId(2)];
+    cluster.fetch_bytes_max = 1;
     cluster.restart(2);
     assert_eq!(state_after_fetch(&mut cluster, 2), LogState::Intact);
     for (id, disk) in (2..).zip(old_copies) {

@@ -90,7 +90,8 @@ impl Cluster {
             let keepers: Vec<_> = (0..4).map(|_| 1 + self.below(3)).collect();
             for (id, disk) in &disks {
                 let is_kept = |number: usize| keepers[number] == usize::try_from(*id).unwrap();
-                let (fault, number) = (faults[self.below(faults.len())], self.below(4));
+                let fault = faults[self.below(faults.len())];
+                let number = self.below(4);
                 let lost = match fault {
                     Fault::RecordBit | Fault::ZeroedBatch => number..number + 1,
                     Fault::SegmentHeaderBit | Fault::ZeroedHeaderPage => 0..0,
@@ -162,7 +163,8 @@ impl Cluster {
 
     /// Accepts the current ISR proposal of a replica.
     fn decide(&mut self, id: i32) {
-        let (leader, partition_epoch) = (self.cluster.leader, self.cluster.partition_epoch);
+        let leader = self.cluster.leader;
+        let partition_epoch = self.cluster.partition_epoch;
         let proposals = std::mem::take(&mut self.cluster.node(id).proposals);
         let can_lead = |it: &&ProposedIsr| !it.isr.is_empty();
         let Some(proposal) =

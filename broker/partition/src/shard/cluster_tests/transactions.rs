@@ -42,7 +42,8 @@ impl ShardCluster {
             ValidationLimits { origin: BatchOrigin::Coordinator, ..ValidationLimits::default() };
         let batch = validate_batch(bytes, &limits).unwrap();
         let items = vec![AppendItem { partition: TIP, batch, epoch: None, transaction }];
-        let (leader, now_ms) = (self.leader, self.now_ms);
+        let leader = self.leader;
+        let now_ms = self.now_ms;
         let deadline = MonotonicMs(now_ms + 10_000);
         let command =
             Command::Append { items, origin, acks: Acks::Leader, deadline, response: NOBODY };

@@ -93,7 +93,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         let (Some(follower), Some(log)) = (follower, self.logs.log_mut(tp)) else {
             return Err(ReplicaAppendError::NotFollower);
         };
-        let (log_start, log_end) = (log.log_start(), log.log_end());
+        let log_start = log.log_start();
+        let log_end = log.log_end();
         if log_start < log_end {
             log.set_aside_from(log_start, SetAsideReason::Doubt, now.wall)?;
             tracing::warn!(

@@ -104,9 +104,10 @@ impl<D: Disk, A> ShardCore<D, A> {
         else {
             return Err(ReplicaAppendError::NotFollower);
         };
-        let (log_end, high_watermark) = (log.log_end(), partition.high_watermark());
-        let (state, recovery) =
-            (partition.candidacy.state(log.doubt()), partition.candidacy.recovery());
+        let log_end = log.log_end();
+        let high_watermark = partition.high_watermark();
+        let state = partition.candidacy.state(log.doubt());
+        let recovery = partition.candidacy.recovery();
         let epoch = log.reader().epoch_at(end);
         match choose_divergence(epoch, end < high_watermark, state, recovery) {
             Divergence::Keep => return Err(ReplicaAppendError::LeaderLacksRecords(end)),
@@ -138,7 +139,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         now: Now,
     ) -> Result<(), LogSetError> {
         let Some(log) = self.logs.log(tp) else { return Ok(()) };
-        let (start, end) = (log.log_start(), log.log_end());
+        let start = log.log_start();
+        let end = log.log_end();
         let followed = log.confirmed_epoch().max(log.latest_epoch().map(|it| it.epoch));
         if has_uploaded_records(log, remote) {
             self.logs.set_aside_records(tp, SetAsideReason::Uploaded, now.wall)?;

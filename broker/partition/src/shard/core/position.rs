@@ -17,6 +17,7 @@ pub(super) fn fetch_position<D: Disk>(
     };
     // The epoch of the last record. The leader could not compare an epoch without records.
     let last_epoch = log.reader().epoch_at(Offset(fetch_offset.0 - 1));
-    let (partition, last_fetched_epoch) = (log.partition(), last_epoch.unwrap_or(LeaderEpoch(-1)));
+    let partition = log.partition();
+    let last_fetched_epoch = last_epoch.unwrap_or(LeaderEpoch(-1));
     Some(FetchPosition { partition, leader, leader_epoch, fetch_offset, last_fetched_epoch })
 }

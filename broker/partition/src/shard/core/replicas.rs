@@ -32,7 +32,8 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     pub(super) fn set_role(&mut self, role: PartitionRole, now: Now) -> Result<(), LogSetError> {
-        let (tp, lacks_uploaded) = (role.partition, self.lacks_uploaded(&role));
+        let tp = role.partition;
+        let lacks_uploaded = self.lacks_uploaded(&role);
         if let Some(waited) = self.postponed_roles.remove(&tp).filter(|_| !lacks_uploaded) {
             // If tiering was turned off meanwhile, the offsets of the uploaded records must still not be used again.
             let is_short = self.logs.log(&tp).is_some_and(|log| log.log_end() < waited.remote.end);
@@ -159,7 +160,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
         let partition = self.partitions.get_mut(&tp).ok_or(gone.clone())?;
         let log = self.logs.log_mut(&tp).ok_or(gone.clone())?;
-        let (reader, remote) = (log.reader(), partition.remote().served());
+        let reader = log.reader();
+        let remote = partition.remote().served();
         let follower = partition.follower_mut().ok_or(gone.clone())?;
         let was_reconciled = follower.is_reconciled();
         let producers = match &fetched {
@@ -437,7 +439,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         if !follower.is_reconciled() && !sabotage::is_on(Sabotage::CountUnreconciled) {
             return;
         }
-        let (positions, epoch_start) = (follower.positions(), follower.epoch_start());
+        let positions = follower.positions();
+        let epoch_start = follower.epoch_start();
         if positions.durable_end >= epoch_start
             && let Some(epoch) = partition.candidacy.epoch_to_confirm(follower.epoch())
             && !self.logs.confirm_epoch(tp, epoch, epoch_start)
@@ -481,7 +484,8 @@ impl<D: Disk, A> ShardCore<D, A> {
 /// rejects only those that go back.
 fn check_epochs(mut records: &[u8], leader_epoch: LeaderEpoch) -> Result<(), ReplicaAppendError> {
     while let Ok(header) = BatchHeader::parse(records) {
-        let (found, offset) = (header.partition_leader_epoch, header.base_offset);
+        let found = header.partition_leader_epoch;
+        let offset = header.base_offset;
         if found > leader_epoch {
             return Err(ReplicaAppendError::CorruptRecords(format!(
                 "the batch at offset {offset} has epoch {found}, but the leader has {leader_epoch}"

@@ -66,7 +66,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         else {
             return false;
         };
-        let (end, epoch) = (role.remote.end, role.remote.end_epoch);
+        let end = role.remote.end;
+        let epoch = role.remote.end_epoch;
         let is_new = partition.view().leader_epoch <= role.leader_epoch
             && partition.leader().is_none_or(|it| it.epoch() < role.leader_epoch);
         let has_diverged = || match log.reader().epoch_at(Offset(end.0 - 1)) {
@@ -96,7 +97,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         now: Now,
     ) -> Result<(), TruncateError> {
         let Some(log) = self.logs.log_mut(tp) else { return Ok(()) };
-        let (log_start, log_end) = (log.log_start(), log.log_end());
+        let log_start = log.log_start();
+        let log_end = log.log_end();
         if log_start < log_end {
             log.set_aside_from(log_start, SetAsideReason::UncleanElection, now.wall)?;
             tracing::warn!(partition = %tp, %log_end, "local log is behind the remote log, moved it aside");
@@ -110,8 +112,8 @@ impl<D: Disk, A> ShardCore<D, A> {
     /// Gives a partition without a leader the positions of its log, and no role.
     pub(super) fn renew_partition(&mut self, tp: &TopicIdPartition) {
         let Some(partition) = self.logs.log(tp).map(|log| self.take_over(log)) else { return };
-        let (high_watermark, last_stable) =
-            (partition.high_watermark(), partition.positions().last_stable);
+        let high_watermark = partition.high_watermark();
+        let last_stable = partition.positions().last_stable;
         self.partitions.insert(*tp, partition);
         self.effects.push(Effect::HighWatermark { partition: *tp, high_watermark, last_stable });
     }

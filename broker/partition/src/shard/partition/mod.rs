@@ -99,13 +99,18 @@ impl Partition {
 
     /// Applies the role that the metadata assigns.
     pub(crate) fn on_role(&mut self, role: PartitionRole, now: MonotonicMs) -> RoleChange {
-        let (leader, isr, remote) = (role.leader, role.isr.clone(), role.remote);
+        let leader = role.leader;
+        let isr = role.isr.clone();
+        let remote = role.remote;
         let replicas = role.replicas.iter().map(|replica| replica.id).collect();
         let candidacy = self.candidacy.with_role(&role, now);
         let change = self.replica.on_assignment(assignment(role), now);
         if change != RoleChange::Stale {
-            (self.leader, self.isr, self.replicas) = (leader, isr, replicas);
-            (self.candidacy, self.remote) = (candidacy, remote);
+            self.leader = leader;
+            self.isr = isr;
+            self.replicas = replicas;
+            self.candidacy = candidacy;
+            self.remote = remote;
             if let Some(leader) = self.leader_mut() {
                 leader.on_remote_start(remote.served().has_records().then_some(remote.log_start));
             }

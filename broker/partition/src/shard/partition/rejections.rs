@@ -68,7 +68,8 @@ impl Rejections {
         if !has_sequence(header) {
             return;
         }
-        let (producer, epoch) = (header.producer_id.0, header.producer_epoch.0);
+        let producer = header.producer_id.0;
+        let epoch = header.producer_epoch.0;
         let first = header.base_sequence;
         let mut last = first;
         if let Some(known) = self.producers.get_mut(&producer) {
@@ -97,7 +98,8 @@ impl Rejections {
         if self.producers.is_empty() || !has_sequence(header) {
             return;
         }
-        let (producer, epoch) = (header.producer_id.0, header.producer_epoch.0);
+        let producer = header.producer_id.0;
+        let epoch = header.producer_epoch.0;
         let Some(rejection) = self.producers.get_mut(&producer) else { return };
         let handled = header.last_sequence();
         if rejection.epoch > epoch

@@ -73,7 +73,8 @@ impl Repair {
         self.deadline = Some(now.after(RETRY_MS));
         if is_usable {
             self.round.clear();
-            (self.source, self.deadline) = (Some(request.source), None);
+            self.source = Some(request.source);
+            self.deadline = None;
         }
     }
 }

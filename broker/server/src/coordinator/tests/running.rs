@@ -104,7 +104,8 @@ async fn lead(partitions: &Partitions, partition: TopicIdPartition, epoch: Leade
 #[track_caller]
 fn check_steps_by_partition(runtime: &CoordinatorRuntime<Counters>) {
     let ids: Vec<String> = (0..1_000).map(|number| format!("id-{number}")).collect();
-    let (mut calls, mut received): (i32, Vec<&String>) = (0, Vec::new());
+    let mut calls: i32 = 0;
+    let mut received: Vec<&String> = Vec::new();
     runtime.step_by_partition(
         &ids,
         |id| id,
@@ -124,7 +125,8 @@ fn check_steps_by_partition(runtime: &CoordinatorRuntime<Counters>) {
 #[test]
 fn the_runtime_hosts_any_state_machine() {
     let folder = tempfile::tempdir().unwrap();
-    let (log, memory_host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
+    let log = MemoryLog::default();
+    let memory_host = Arc::new(MemoryHost::default());
     with_metadata(&log, &memory_host, async |metadata| {
         let data_dir = DataDir::lock(folder.path(), 1, ClusterVersion::NEWEST).unwrap();
         let settings = ShardSettings {

@@ -47,7 +47,8 @@ impl Handler for AlterPlacementRequest {
                 Rejection::Change(error) => error.code(),
                 Rejection::Unsupported(_) => ErrorCode::InvalidRequest,
             };
-            let (error_code, error_message) = (code.code(), message(&rejection));
+            let error_code = code.code();
+            let error_message = message(&rejection);
             AlterPlacementResponse { error_code, error_message, ..Default::default() }
         });
         context.note_codes([response.error_code]);
@@ -117,7 +118,8 @@ async fn set_replication_factor(
     metadata: &MetadataHandle,
     request: AlterPlacementRequest,
 ) -> Result<Plan, Rejection> {
-    let (topic, factor) = (request.topic, usize::try_from(request.replication_factor).unwrap_or(0));
+    let topic = request.topic;
+    let factor = usize::try_from(request.replication_factor).unwrap_or(0);
     let plan =
         with_situation(metadata, move |it| plan_replication_factor(it, &topic, factor)).await?;
     if !request.validate_only {

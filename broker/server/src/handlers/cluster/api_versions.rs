@@ -83,7 +83,8 @@ pub(crate) fn software<'a>(
     context: &RequestContext,
     request: &'a ApiVersionsRequest,
 ) -> Option<(&'a str, &'a str)> {
-    let (name, version) = (&request.client_software_name, &request.client_software_version);
+    let name = &request.client_software_name;
+    let version = &request.client_software_version;
     let is_valid = is_software_word(name) && is_software_word(version);
     (context.api_version >= SOFTWARE_VERSION_MIN && is_valid).then_some((name, version))
 }

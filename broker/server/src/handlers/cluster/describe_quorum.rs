@@ -74,7 +74,8 @@ fn describe_log(
     status: &QuorumStatus,
     now_ms: i64,
 ) -> DescribedPartition {
-    let (own, now) = (metadata.broker_id(), clock::monotonic());
+    let own = metadata.broker_id();
+    let now = clock::monotonic();
     let replica = |id: &BrokerId| {
         let matched = status.matched.iter().find(|(member, _)| member == id);
         let last = if *id == own { Some(status.last) } else { matched.map(|(_, last)| *last) };

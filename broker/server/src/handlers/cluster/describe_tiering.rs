@@ -13,7 +13,8 @@ impl Handler for DescribeTieringRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let (url, image) = (broker.remote.url(), broker.metadata.image());
+        let url = broker.remote.url();
+        let image = broker.metadata.image();
         let test_failure = match url.as_ref().filter(|_| self.tests_bucket) {
             Some(url) => context.remotely(check_bucket(broker, url)).await.err(),
             None => None,

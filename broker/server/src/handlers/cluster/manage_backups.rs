@@ -114,7 +114,8 @@ async fn perform(
             };
             let at = RemotePartition { name, leader_epoch: LeaderEpoch(-1), log: request.log };
             let _turn = broker.remote.inspections.acquire().await;
-            let (broker, tier) = (Arc::clone(broker), open()?);
+            let broker = Arc::clone(broker);
+            let tier = open()?;
             return Arc::clone(&tier).run(async move { verify(&broker, &tier, at).await }).await;
         }
         other => {
@@ -163,7 +164,8 @@ async fn describe(
 }
 
 fn describe_image(broker: &Broker, image: &MetadataImage) -> BackupDescription {
-    let (layers, own) = (broker.metadata.layers(image), broker.metadata.committed());
+    let layers = broker.metadata.layers(image);
+    let own = broker.metadata.committed();
     let topic = |it: &Arc<TopicImage>| BackupTopic {
         name: it.name.to_string(),
         topic_id: it.id,

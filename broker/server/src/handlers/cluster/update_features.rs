@@ -43,7 +43,8 @@ async fn update(
 ) -> Result<(), (ErrorCode, String)> {
     let mut version = None;
     for update in &request.feature_updates {
-        let (feature, level) = (update.feature.as_str(), update.max_version_level);
+        let feature = update.feature.as_str();
+        let level = update.max_version_level;
         if feature == ClusterVersion::FEATURE {
             if version.replace(ClusterVersion(level)).is_some() {
                 let message = format!("the request has the feature {feature} twice");

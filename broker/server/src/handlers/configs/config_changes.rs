@@ -110,6 +110,7 @@ async fn test_bucket(broker: &Broker, change: &ConfigChange) -> Result<(), Resou
 }
 
 fn failed(kind: i8, name: String, error: &ResourceError) -> ResourceOutcome {
-    let (error_code, error_message) = (error.code().code(), message(error));
+    let error_code = error.code().code();
+    let error_message = message(error);
     ResourceOutcome { kind, name, error_code, error_message }
 }

@@ -72,7 +72,8 @@ async fn describe_all(
     mut request: ConsumerGroupDescribeRequest,
 ) -> Vec<DescribedConsumerGroup> {
     retain_first(&mut request.group_ids, Clone::clone);
-    let (image, mut groups) = (broker.metadata.committed(), Vec::new());
+    let image = broker.metadata.committed();
+    let mut groups = Vec::new();
     for group_id in request.group_ids {
         let read = |core: &Coordinator| {
             let group = core

@@ -117,7 +117,8 @@ async fn send(
         return error.into();
     }
     beat.connection = context.watch_member(&beat.group_id, &beat.member_id);
-    (beat.client_id, beat.client_host) = (context.client_id.clone(), context.client_host());
+    beat.client_id = context.client_id.clone();
+    beat.client_host = context.client_host();
     let group_id = beat.group_id.clone();
     let mut response = context.remotely(broker.groups.heartbeat(beat)).await;
     // A replaced coordinator would fence the member, or return partitions that have moved.

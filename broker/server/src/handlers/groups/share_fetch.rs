@@ -236,12 +236,13 @@ impl Exchange<'_> {
             match self.broker.shares.attach(&self.id, name, self.find(name)) {
                 Ok(partition) => partitions.push(partition),
                 Err(error) => {
-                    (self.results.entry(name).or_default().error_code, wait) =
-                        (error.code(), wait.min(ERROR_WAIT))
+                    self.results.entry(name).or_default().error_code = error.code();
+                    wait = wait.min(ERROR_WAIT);
                 }
             }
         }
-        let (waiter, mut watches) = (Arc::new(Waiter::default()), BTreeMap::new());
+        let waiter = Arc::new(Waiter::default());
+        let mut watches = BTreeMap::new();
         let mut changed: Vec<u64> = (0..partitions.len() as u64).collect();
         loop {
             for slot in changed {
@@ -259,7 +260,8 @@ impl Exchange<'_> {
                     Ok(Some((records, acquired_records))) => {
                         self.count_bytes_out(partition.log(), records.len());
                         let result = self.results.entry(partition.log().partition()).or_default();
-                        (result.records, result.acquired_records) = (records, acquired_records);
+                        result.records = records;
+                        result.acquired_records = acquired_records;
                     }
                     Err(error) => {
                         watches.remove(&slot);
@@ -296,7 +298,8 @@ impl Exchange<'_> {
     }
 
     fn into_response(self) -> ShareFetchResponse {
-        let (image, mut hints) = (self.broker.metadata.load(), LeaderHints::default());
+        let image = self.broker.metadata.load();
+        let mut hints = LeaderHints::default();
         let partitions = self.results.into_iter().map(|(name, mut result)| {
             let codes = [result.error_code, result.acknowledge_error_code];
             self.context.note_codes(codes);
@@ -341,7 +344,8 @@ fn parse(
     batches: &[AcknowledgementBatch],
     may_renew: bool,
 ) -> Result<Vec<(Range<i64>, AcknowledgeType)>, ErrorCode> {
-    let (mut parsed, mut end) = (Vec::new(), 0);
+    let mut parsed = Vec::new();
+    let mut end = 0;
     for AcknowledgementBatch { first_offset, last_offset, acknowledge_types: codes } in batches {
         let is_ordered =
             end <= *first_offset && first_offset <= last_offset && *last_offset < i64::MAX;

@@ -118,8 +118,9 @@ impl Handler for AlterShareGroupOffsetsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let (image, mut starts, mut responses) =
-            (broker.metadata.committed(), Vec::new(), Vec::new());
+        let image = broker.metadata.committed();
+        let mut starts = Vec::new();
+        let mut responses = Vec::new();
         for requested in self.topics {
             let topic = context
                 .gate
@@ -149,8 +150,8 @@ impl Handler for AlterShareGroupOffsetsRequest {
                     }
                 },
             );
-            let (partitions, topic_id) =
-                (partitions.collect(), topic.map_or(TopicId::ZERO, |it| it.id));
+            let partitions = partitions.collect();
+            let topic_id = topic.map_or(TopicId::ZERO, |it| it.id);
             responses.push(AlteredShareTopic {
                 topic_name: requested.topic_name,
                 topic_id,

@@ -86,7 +86,8 @@ macro_rules! config_requests {
                         Ok(())
                     },
                     |it, error_code, error_message| {
-                        let (resource_type, resource_name) = (it.resource_type, it.resource_name.clone());
+                        let resource_type = it.resource_type;
+                        let resource_name = it.resource_name.clone();
                         $module::$result { error_code, error_message, resource_type, resource_name, ..Default::default() }
                     },
                 );

@@ -138,7 +138,8 @@ impl Permissions for FindCoordinatorRequest {
         }
         let denied =
             take_denied(&mut self.coordinator_keys, check, |key, error_code, error_message| {
-                let (key, host) = (key.clone(), String::new());
+                let key = key.clone();
+                let host = String::new();
                 find_coordinator::Coordinator {
                     key,
                     node_id: -1,
@@ -312,8 +313,8 @@ fn authorize_one_group(
     };
     if let Err(denial) = gate.check(Describe, Resource::group(&request.group_id)) {
         // Version 1 has an error code for each partition only.
-        let (error_code, topics) =
-            (denial.code.code(), request.topics.iter().flatten().filter(|_| version < 2));
+        let error_code = denial.code.code();
+        let topics = request.topics.iter().flatten().filter(|_| version < 2);
         let topics = topics.map(|topic| deny(topic, error_code, None)).collect();
         return Verdict::Denied(OffsetFetchResponse { error_code, topics, ..Default::default() });
     }

@@ -141,7 +141,8 @@ impl Permissions for CreateTopicsRequest {
         "Create Cluster or Create Topic. To see the configuration: DescribeConfigs Topic";
 
     fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
-        let (metadata, is_free) = (&context.gate.caller.security.metadata, self.validate_only);
+        let metadata = &context.gate.caller.security.metadata;
+        let is_free = self.validate_only;
         let image = metadata.load();
         let check = |topic: &CreatableTopic| {
             context.gate.check_or_cluster(Create, Resource::topic(&topic.name), Create)?;
@@ -169,8 +170,9 @@ impl Permissions for CreateTopicsRequest {
 fn hide_configs(response: &mut CreateTopicsResponse, gate: &Gate) {
     for topic in response.topics.iter_mut().filter(|topic| topic.error_code == 0) {
         if !gate.shows(DescribeConfigs, Resource::topic(&topic.name)) {
-            (topic.num_partitions, topic.replication_factor, topic.configs) =
-                (-1, -1, Some(Vec::new()));
+            topic.num_partitions = -1;
+            topic.replication_factor = -1;
+            topic.configs = Some(Vec::new());
             topic.topic_config_error_code = ErrorCode::TopicAuthorizationFailed.code();
         }
     }
@@ -181,7 +183,8 @@ impl Permissions for CreatePartitionsRequest {
 
     fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
         use create_partitions::{CreatePartitionsTopic, CreatePartitionsTopicResult};
-        let (image, is_free) = (context.gate.caller.security.metadata.load(), self.validate_only);
+        let image = context.gate.caller.security.metadata.load();
+        let is_free = self.validate_only;
         let check = |wanted: &CreatePartitionsTopic| {
             on_topic(context, Alter)(&wanted.name)?;
             let Some(topic) = image.topic(&wanted.name).filter(|_| !is_free) else { return Ok(()) };
@@ -244,7 +247,8 @@ fn check_deletion(
     image: &MetadataImage,
     name: &str,
 ) -> Result<(), Denial> {
-    let (gate, resource) = (&context.gate, Resource::topic(name));
+    let gate = &context.gate;
+    let resource = Resource::topic(name);
     match (gate.check_or_cluster(Delete, resource, Delete), image.topic(name)) {
         (Ok(()), Some(topic)) => {
             context.admit_mutations(topic.partition_count().into(), context.api_version >= 5)

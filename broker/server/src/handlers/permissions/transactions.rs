@@ -41,7 +41,8 @@ impl Permissions for AddPartitionsToTxnRequest {
         use add_partitions_to_txn::{
             AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult,
         };
-        let (gate, topics) = (&context.gate, &self.v3_and_below_topics);
+        let gate = &context.gate;
+        let topics = &self.v3_and_below_topics;
         let id = gate.check(Write, Resource::transactional_id(&self.v3_and_below_transactional_id));
         let id = id.map_err(|denial| denial.code);
         let check =

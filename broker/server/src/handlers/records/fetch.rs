@@ -149,7 +149,8 @@ fn find_targets(
 ) -> Vec<Target> {
     let image = broker.metadata.load();
     let target = |marked: MarkedPartition| {
-        let (key, slot) = (&marked.key, marked.slot);
+        let key = &marked.key;
+        let slot = marked.slot;
         let partition = if is_replica {
             // Followers use a separate listener, so a replica ID on this listener is not trusted.
             Err(ErrorCode::ClusterAuthorizationFailed)
@@ -292,7 +293,8 @@ async fn read_until(
     loop {
         let pass = read::read(find(partitions), bounds).await;
         for (target, data) in pass.partitions {
-            let (slot, bytes) = (target.marked.slot, data.records.len());
+            let slot = target.marked.slot;
+            let bytes = data.records.len();
             results.insert(slot, ReadResult { target, data, bytes });
         }
         let bytes = results.values().map(|result| result.bytes).sum::<usize>();

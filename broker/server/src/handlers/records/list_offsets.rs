@@ -148,7 +148,8 @@ async fn find(
         offset: Offset(-1),
         leader_epoch: LeaderEpoch(-1),
     };
-    let (remote, first_offset) = (handle.pointer().log, handle.first_offset());
+    let remote = handle.pointer().log;
+    let first_offset = handle.first_offset();
     // The epochs of the bucket are left out, so that these offsets are available without it.
     let at = |offset| {
         let otherwise = if offset < handle.log_start() { nothing.leader_epoch } else { epoch };

@@ -217,7 +217,8 @@ fn start(validator: &ProduceValidator<'_>, request: &ProduceRequest) -> Option<S
     let mut topics = Vec::with_capacity(topic_data.len());
     let mut targets = Vec::new();
     let mut batches = ProducedBatches::new(context.api_version);
-    let (image, id_checked) = (broker.metadata.load(), check_transactional_id(context, request));
+    let image = broker.metadata.load();
+    let id_checked = check_transactional_id(context, request);
     let has_one_batch = matches!(&topic_data[..], [only] if only.partition_data.len() == 1);
     let mut seen = BTreeSet::new();
     for TopicProduceData { name, topic_id, partition_data } in topic_data {
@@ -534,7 +535,8 @@ impl ProduceValidator<'_> {
             _ => batch,
         };
         // As in Kafka, the limit applies to the stored size, not to the received size.
-        let (size, size_max) = (batch.bytes.len(), config.max_message_bytes as usize);
+        let size = batch.bytes.len();
+        let size_max = config.max_message_bytes as usize;
         if size > size_max {
             let message =
                 format!("the batch has {size} bytes, more than max.message.bytes of {size_max}");

@@ -39,8 +39,8 @@ impl Handler for DescribeAclsRequest {
         let mut resources = Vec::new();
         let found =
             require_acls(context, "No Authorizer is configured on the broker").and_then(|()| {
-                let (filter, image) =
-                    (filter.ok_or_else(|| invalid(UNKNOWN_CODE))?, broker.metadata.load());
+                let filter = filter.ok_or_else(|| invalid(UNKNOWN_CODE))?;
+                let image = broker.metadata.load();
                 let mut acls: Vec<&Acl> =
                     image.security().acls.iter().filter(|acl| filter.matches(acl)).collect();
                 acls.sort_unstable();

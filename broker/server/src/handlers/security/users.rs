@@ -83,7 +83,8 @@ impl Handler for AlterUserScramCredentialsRequest {
                 |mechanism| Credential::new(mechanism, it.salt, it.iterations, &it.salted_password);
             (it.name, mechanism(it.mechanism).map(credential).map(CredentialChange::Set))
         });
-        let (mut described, mut changes) = (Vec::new(), Vec::new());
+        let mut described = Vec::new();
+        let mut changes = Vec::new();
         for (user, change) in once_each(deletions.chain(upsertions)) {
             let text = change.as_ref().ok().map(|change| match change {
                 CredentialChange::Set(it) => {

@@ -90,7 +90,9 @@ pub(super) async fn respond_cached(
     context: &RequestContext,
     request: MetadataRequest,
 ) -> EncodedResponse {
-    let (gate, listener, version) = (&context.gate, context.listener(), context.api_version);
+    let gate = &context.gate;
+    let listener = context.listener();
+    let version = context.api_version;
     let may_create = request.allow_auto_topic_creation
         && metadata.layers(&metadata.load()).broker_boolean("auto.create.topics.enable");
     let mut creation_errors = HashMap::new();

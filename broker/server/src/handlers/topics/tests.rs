@@ -274,7 +274,8 @@ fn large_metadata_is_cached_until_it_changes() {
             metadata::respond_cached(&handle, &cache, &context(&handle, 12), request).await.body
         };
         let check = async |topic_count: usize, is_cached: bool| {
-            let (first, second) = (respond().await, respond().await);
+            let first = respond().await;
+            let second = respond().await;
             assert_eq!(first, second);
             assert_eq!(first.as_ptr() == second.as_ptr(), is_cached);
             let response: MetadataResponse = decode_body(first, 12).unwrap();

@@ -45,7 +45,8 @@ fn list(
     let pattern = request.transactional_id_pattern.as_deref().filter(|text| !text.is_empty());
     let pattern = pattern.map(|text| Pattern::new(text).ok_or(ErrorCode::InvalidRegularExpression));
     let pattern = pattern.transpose()?;
-    let (mut listed, now) = (coordinator.list()?, clock::wall());
+    let mut listed = coordinator.list()?;
+    let now = clock::wall();
     listed.retain(|listing| {
         let id = Resource { kind: ResourceType::TransactionalId, name: &listing.transactional_id };
         is_wanted(listing, &request, now)
@@ -71,7 +72,8 @@ fn is_wanted(
     request: &ListTransactionsRequest,
     now: TimestampMs,
 ) -> bool {
-    let (states, producers) = (&request.state_filters, &request.producer_id_filters);
+    let states = &request.state_filters;
+    let producers = &request.producer_id_filters;
     let duration_ms =
         listing.started_at.map_or(i64::MAX, |started_at| now.0.saturating_sub(started_at.0));
     (states.is_empty()

@@ -172,7 +172,8 @@ impl StartedBatches {
                 return (0..count).map(|_| Err(NotAppended::SeveralProducers)).collect();
             }
         };
-        let (stamps, count) = (appends.stamps(), appends.batch_count());
+        let stamps = appends.stamps();
+        let count = appends.batch_count();
         let mut suspended = broker.is_suspended.subscribe();
         let results = tokio::select! {
             biased;
@@ -206,7 +207,9 @@ impl UnverifiedBatches {
     /// transaction. For each of the others, an error is returned at its index.
     async fn verify(mut self, broker: &Broker) -> (StartedAppend, Vec<Option<ErrorCode>>) {
         let mut rejections = vec![None; self.batches.len()];
-        let (mut indexes, mut names, mut topic_ids) = (Vec::new(), Vec::new(), Vec::new());
+        let mut indexes = Vec::new();
+        let mut names = Vec::new();
+        let mut topic_ids = Vec::new();
         let image = broker.metadata.image();
         for (index, (handle, batch, _)) in self.batches.iter().enumerate() {
             if !batch.header.attributes.is_transactional() {
@@ -251,7 +254,8 @@ impl UnverifiedBatches {
                 continue;
             }
             let (handle, _, check) = &mut self.batches[index];
-            let (partition, leader_epoch) = (handle.partition(), handle.leader_epoch());
+            let partition = handle.partition();
+            let leader_epoch = handle.leader_epoch();
             let known = &broker.verified_partitions;
             match known.confirm(partition, producer_id, verified, leader_epoch) {
                 Ok(verified) => *check = Some(verified.check(self.check == PartitionCheck::Add)),

@@ -154,7 +154,8 @@ async fn until(is_reached: impl Fn() -> bool) {
 
 #[tokio::test]
 async fn quorum_messages_arrive_in_order() {
-    let (ours, theirs) = (Host::new(""), Host::new("cluster"));
+    let ours = Host::new("");
+    let theirs = Host::new("cluster");
     let (address, _listening) = listen(2, &theirs).await;
     let peers = links(&ours, address);
     until(|| peers.is_connected(BrokerId(2))).await;
@@ -170,13 +171,15 @@ async fn quorum_messages_arrive_in_order() {
 
 #[tokio::test]
 async fn a_stopped_peer_is_reported_lost_once_and_reconnects() {
-    let (ours, theirs) = (Host::new("cluster"), Host::new("cluster"));
+    let ours = Host::new("cluster");
+    let theirs = Host::new("cluster");
     let (address, listening) = listen(2, &theirs).await;
     let peers = links(&ours, address);
     until(|| peers.is_connected(BrokerId(2))).await;
     drop(listening);
     ours.until(|seen| seen.lost == [2]).await;
-    let (request, timeout) = (ForwardRequest::default(), Duration::from_millis(50));
+    let request = ForwardRequest::default();
+    let timeout = Duration::from_millis(50);
     let failed = peers.request(BrokerId(2), &request, timeout).await;
     assert_eq!(failed.unwrap_err(), PeerError::TimedOut(BrokerId(2), timeout));
     let unknown = peers.request(BrokerId(9), &request, TEST_TIMEOUT).await;
@@ -191,7 +194,8 @@ async fn a_stopped_peer_is_reported_lost_once_and_reconnects() {
 /// contains the ID.
 #[tokio::test]
 async fn a_non_voter_discovers_a_cluster_created_later() {
-    let (ours, theirs) = (Host::new(""), Host::new(""));
+    let ours = Host::new("");
+    let theirs = Host::new("");
     let (address, _listening) = listen(2, &theirs).await;
     let peers = links_to(&ours, vec![Voter { id: 2, address: address.to_string() }]);
     until(|| peers.is_connected(BrokerId(2))).await;
@@ -204,7 +208,8 @@ async fn a_non_voter_discovers_a_cluster_created_later() {
 
 #[tokio::test]
 async fn another_cluster_is_rejected_by_both() {
-    let (ours, theirs) = (Host::new("one"), Host::new("two"));
+    let ours = Host::new("one");
+    let theirs = Host::new("two");
     let (address, _listening) = listen(2, &theirs).await;
     let peers = links_to(&ours, Vec::new());
     let address = address.to_string();
@@ -256,7 +261,13 @@ fn a_hello_is_accepted_only_from_other_brokers_of_the_cluster() {
 /// An empty broker adopted the voters of a hello, and panicked on a negative ID.
 #[test]
 fn a_hello_with_a_negative_voter_is_rejected() {
-    check_hello(|hello| (hello.log_commit, hello.first_voters) = (9, vec![-1]), "invalid voter -1");
+    check_hello(
+        |hello| {
+            hello.log_commit = 9;
+            hello.first_voters = vec![-1];
+        },
+        "invalid voter -1",
+    );
 }
 
 /// A broker that joins an existing cluster adopts its voters, whatever its own file contains.
@@ -299,7 +310,8 @@ async fn has_response<R: Request>(hello: Option<PeerHelloRequest>, request: &R) 
     let host = Host::new("one");
     let (address, _listening) = listen(2, &host).await;
     let stream = TcpStream::connect(address).await.unwrap();
-    let (budget, counter) = (MemoryBudget::new(1 << 20), Counter::default());
+    let budget = MemoryBudget::new(1 << 20);
+    let counter = Counter::default();
     let mut reader = FrameReader::new(&stream, &budget, &limits(), &counter);
     if let Some(hello) = hello {
         (&stream)
@@ -311,7 +323,8 @@ async fn has_response<R: Request>(hello: Option<PeerHelloRequest>, request: &R) 
             .unwrap();
         assert_eq!((id, response.error_code), (7, 0));
     }
-    let (api_key, api_version) = (R::API.code(), *R::API.broker_versions().end());
+    let api_key = R::API.code();
+    let api_version = *R::API.broker_versions().end();
     let header = RequestHeader { api_key, api_version, correlation_id: 8, client_id: None };
     (&stream).send(&encode_request(&header, request).unwrap(), &counter).await.unwrap();
     reader.next().await.is_ok()

@@ -345,7 +345,8 @@ impl Node {
     fn bytes(&self, partition: i32) -> Vec<u8> {
         let handle = self.handle(partition);
         let reader = handle.reader();
-        let (mut bytes, mut from) = (Vec::new(), reader.log_start());
+        let mut bytes = Vec::new();
+        let mut from = reader.log_start();
         while from < reader.log_end() {
             let read = reader.read(from, 1 << 20, reader.log_end(), true).unwrap();
             for slice in &read.slices {
@@ -400,7 +401,8 @@ fn check_same(nodes: &[&Node]) {
         for node in &nodes[1..] {
             let bytes = node.bytes(partition);
             let same = bytes.iter().zip(&first).take_while(|(one, other)| one == other).count();
-            let (id, lengths) = (node.id, [first.len(), bytes.len()]);
+            let id = node.id;
+            let lengths = [first.len(), bytes.len()];
             assert!(bytes == first, "broker {id} partition {partition}: {same} of {lengths:?}");
         }
     }
@@ -530,7 +532,8 @@ async fn busy_partitions_do_not_delay_an_idle_one() {
     // Two of the three partitions share a connection.
     for idle in 0..PARTITIONS {
         one.append(idle, 1, Acks::All).await;
-        let (leader, follower) = (one.handle(idle), two.handle(idle));
+        let leader = one.handle(idle);
+        let follower = two.handle(idle);
         let busy = async {
             loop {
                 for other in (0..PARTITIONS).filter(|other| *other != idle) {

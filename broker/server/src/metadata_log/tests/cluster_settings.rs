@@ -17,7 +17,8 @@ use crate::metadata_log::MetadataHandle;
 /// A broker whose file lacked the unlimited retention of the others deleted their records.
 #[test]
 fn only_the_first_file_supplies_the_settings_of_the_cluster() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
+    let log = MemoryLog::default();
+    let host = Arc::new(MemoryHost::default());
     let values = |handle: &MetadataHandle| {
         let image = handle.image();
         let names = ["log.retention.ms", "num.partitions", "max.connections"];

@@ -20,13 +20,15 @@ fn topic(name: &str, partitions: i32) -> NewTopic {
 
 /// Runs `script` against metadata on an empty log and an empty host.
 fn with_new_metadata(script: impl AsyncFnOnce(MetadataHandle, &MemoryLog, &MemoryHost)) {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
+    let log = MemoryLog::default();
+    let host = Arc::new(MemoryHost::default());
     with_metadata(&log, &host, |handle| script(handle, &log, &host));
 }
 
 #[test]
 fn created_topics_are_durable_published_and_hosted() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
+    let log = MemoryLog::default();
+    let host = Arc::new(MemoryHost::default());
     with_metadata(&log, &host, async |handle| {
         let mut updates = handle.subscribe();
         let results =
@@ -132,7 +134,8 @@ fn configs_reach_the_logs() {
 
 #[test]
 fn concurrent_changes_share_syncs_and_each_get_a_response() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
+    let log = MemoryLog::default();
+    let host = Arc::new(MemoryHost::default());
     with_metadata(&log, &host, async |handle| {
         let create = |number: usize| {
             let handle = handle.clone();
@@ -155,7 +158,8 @@ fn ensuring_a_topic_twice_makes_it_once() {
     with_new_metadata(async |handle, _, _| {
         let ensure = || handle.ensure_internal_topic(InternalTopic::ConsumerOffsets);
         let (first, second) = tokio::join!(ensure(), ensure());
-        let (first, second) = (first.unwrap(), second.unwrap());
+        let first = first.unwrap();
+        let second = second.unwrap();
         assert_eq!(first.id, second.id);
         assert!(first.is_internal);
         assert_eq!(first.partitions.len(), 50);
@@ -169,7 +173,8 @@ fn ensuring_a_topic_twice_makes_it_once() {
 
 #[test]
 fn producer_ids_survive_a_restart() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
+    let log = MemoryLog::default();
+    let host = Arc::new(MemoryHost::default());
     let mut seen = Vec::new();
     for _ in 0..3 {
         let mut block = None;
@@ -212,7 +217,8 @@ fn a_controller_whose_directory_has_failed_resigns() {
 
 #[test]
 fn a_log_that_cannot_be_created_is_created_at_the_next_start() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
+    let log = MemoryLog::default();
+    let host = Arc::new(MemoryHost::default());
     with_metadata(&log, &host, async |handle| {
         *host.rejects.lock() = true;
         let results = handle.create_topics(vec![topic("a", 1)], false).await.unwrap();
@@ -321,7 +327,8 @@ fn a_log_that_cannot_be_deleted_is_deleted_once_there_is_space() {
 /// Regression: a start with older metadata deleted the logs of newer topics.
 #[test]
 fn a_start_deletes_only_logs_whose_removal_it_has_seen() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
+    let log = MemoryLog::default();
+    let host = Arc::new(MemoryHost::default());
     with_metadata(&log, &host, async |handle| {
         handle.create_topics(vec![topic("a", 2), topic("b", 1)], false).await.unwrap();
     });

@@ -80,7 +80,8 @@ fn open(
     owner: LogOwner,
     snapshot_bytes_min: u64,
 ) -> Result<(MetadataStore<SimDisk>, RecoveredMetadata), OpenError> {
-    let (is_alone, clock) = (owner.voters.len() == 1, Box::new(|| TimestampMs(1)));
+    let is_alone = owner.voters.len() == 1;
+    let clock = Box::new(|| TimestampMs(1));
     MetadataStore::open(
         disk.clone(),
         owner,
@@ -406,8 +407,8 @@ fn a_torn_write_leaves_no_doubt() {
 /// The mark let a broker take over the whole data directory of another one.
 #[test]
 fn the_mark_admits_the_log_of_another_broker_but_not_its_directory() {
-    let (disk, other) =
-        (disk_of_a_voter(), LogOwner { broker: BrokerId(2), ..voter(DirectoryId(8)) });
+    let disk = disk_of_a_voter();
+    let other = LogOwner { broker: BrokerId(2), ..voter(DirectoryId(8)) };
     mark_restored(&disk, 1, METADATA_DIRECTORY).unwrap();
     assert!(matches!(open(&disk, other.clone(), u64::MAX), Err(OpenError::OtherBroker { .. })));
     disk.remove("metadata.synced").unwrap();

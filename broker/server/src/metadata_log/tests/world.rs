@@ -242,7 +242,8 @@ pub(crate) fn with_metadata_of<F: Future<Output = ()>>(
     };
     let recovered = {
         let state = log.shared.lock();
-        let (hard_state, entries) = (state.hard_state, state.entries.clone());
+        let hard_state = state.hard_state;
+        let entries = state.entries.clone();
         let quorum = RecoveredQuorum { hard_state, snapshot: None, entries };
         RecoveredMetadata {
             quorum,

@@ -22,7 +22,8 @@ impl Log {
         let batch = RecordBatch::parse(bytes).unwrap();
         batch.check_crc().unwrap();
         let header = batch.header();
-        let (epoch, first) = (header.producer_epoch.0, header.base_sequence);
+        let epoch = header.producer_epoch.0;
+        let first = header.base_sequence;
         if let Some((_, _, base)) = self.recent.iter().find(|(e, f, _)| (*e, *f) == (epoch, first))
         {
             return Ok(*base);
