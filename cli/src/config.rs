@@ -216,8 +216,8 @@ pub(crate) fn parse_settings(
             CliError::usage(format!("{setting:?}: invalid format, expected KEY=VALUE"))
         })?;
         // The broker also rejects unknown keys, but it does not suggest a similar key.
-        if known.iter().all(|it| it.name != key) {
-            return Err(unknown(key, known.iter().map(|it| it.name)));
+        if known.iter().all(|definition| definition.name != key) {
+            return Err(unknown(key, known.iter().map(|definition| definition.name)));
         }
         Ok(ConfigChange::set(key, value))
     };

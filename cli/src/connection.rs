@@ -87,8 +87,11 @@ impl ConnectionArgs {
             )
             .help("use --user with VARVE_PASSWORD or --password-file"));
         }
-        let brokers =
-            list.iter().flat_map(|list| list.split(',')).map(str::trim).filter(|it| !it.is_empty());
+        let brokers = list
+            .iter()
+            .flat_map(|list| list.split(','))
+            .map(str::trim)
+            .filter(|address| !address.is_empty());
         let password = match file(&self.password_file, "VARVE_PASSWORD_FILE")? {
             Some(path) => Some(read(&path)?.trim_end_matches(['\r', '\n']).to_owned()),
             None => variable("VARVE_PASSWORD"),
@@ -122,17 +125,16 @@ impl ConnectionArgs {
     pub(crate) fn target(&self) -> Result<Target, CliError> {
         let given = self.given()?;
         let stored = match &self.profile {
-            Some(name) => Profiles::load()
-                .and_then(|mut it| it.position(name).map(|index| Some(it.all.remove(index))))?,
+            Some(name) => Profiles::load().and_then(|mut profiles| {
+                profiles.position(name).map(|index| Some(profiles.all.remove(index)))
+            })?,
             None if given.command_config.is_some() => None,
             None if given.brokers.is_empty() => Profiles::load()?.all.into_iter().next(),
-            None => Profiles::load()
-                .unwrap_or_default()
-                .all
-                .into_iter()
-                .find(|it| given.brokers.iter().all(|broker| it.brokers.contains(broker))),
+            None => Profiles::load().unwrap_or_default().all.into_iter().find(|profile| {
+                given.brokers.iter().all(|broker| profile.brokers.contains(broker))
+            }),
         };
-        let profile = stored.as_ref().map(|it| it.name.clone());
+        let profile = stored.as_ref().map(|profile| profile.name.clone());
         let origin = match (&profile, given.brokers.is_empty()) {
             (Some(name), true) => format!("the profile {name}"),
             (None, true) if given.command_config.is_some() => "--command-config".to_owned(),

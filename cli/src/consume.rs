@@ -164,7 +164,9 @@ async fn note_start(admin: &Admin, group: &str, topics: &[String]) {
     else {
         return;
     };
-    let skips = settings.iter().any(|it| it.name == "share.auto.offset.reset" && it.is_default());
+    let skips = settings
+        .iter()
+        .any(|setting| setting.name == "share.auto.offset.reset" && setting.is_default());
     if let Some(topic) =
         topics.iter().find(|topic| skips && offsets.iter().all(|(at, _)| *at.topic != ***topic))
     {

@@ -13,7 +13,8 @@ pub(crate) fn create_private_directory(path: &Path) -> Result<(), CliError> {
 
 /// Replaces a file atomically. It is durable on return, except for its name.
 pub(crate) fn write_private(path: &Path, content: impl AsRef<[u8]>) -> Result<(), CliError> {
-    let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory =
+        path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let written = tempfile::NamedTempFile::new_in(directory).and_then(|mut file| {
         file.write_all(content.as_ref())?;
         file.as_file().sync_all()?;

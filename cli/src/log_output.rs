@@ -91,8 +91,9 @@ fn with_names(line: &str, image: &MetadataImage) -> String {
     let mut named = String::with_capacity(line.len());
     let mut copied = 0;
     for (dash, _) in line.match_indices('-') {
-        let has_number = line[dash + 1..].starts_with(|it: char| it.is_ascii_digit());
-        let Some(start) = dash.checked_sub(ID_LENGTH).filter(|it| has_number && *it >= copied)
+        let has_number = line[dash + 1..].starts_with(|character: char| character.is_ascii_digit());
+        let Some(start) =
+            dash.checked_sub(ID_LENGTH).filter(|start| has_number && *start >= copied)
         else {
             continue;
         };

@@ -84,8 +84,9 @@ impl Status {
         // In this order, a move that starts in between is not missed.
         let mut plan = admin.describe_placement().await?;
         let running = admin.list_reassignments().await?;
-        plan.moves
-            .retain(|it| running.binary_search_by(|one| one.partition.cmp(&it.partition)).is_err());
+        plan.moves.retain(|planned| {
+            running.binary_search_by(|one| one.partition.cmp(&planned.partition)).is_err()
+        });
         let sizes = if running.is_empty() { BTreeMap::new() } else { log_sizes(admin).await? };
         let measure = |one: Reassignment| {
             let size = |id: &i32| sizes.get(&(one.partition.clone(), *id)).copied().unwrap_or(0);
@@ -115,7 +116,8 @@ pub(crate) async fn log_sizes(
     let mut sizes = BTreeMap::new();
     for id in admin.describe_cluster().await?.brokers.iter().map(|broker| broker.id) {
         let described = tokio::time::timeout(SIZES_TIMEOUT, admin.describe_log_dirs(&[id])).await;
-        let directories = described.into_iter().flatten().flatten().filter_map(|(_, it)| it.ok());
+        let directories =
+            described.into_iter().flatten().flatten().filter_map(|(_, result)| result.ok());
         for log in directories.flatten().flat_map(|directory| directory.partitions) {
             sizes.insert(
                 (TopicPartition::new(log.topic.as_str(), log.partition), id),
@@ -202,7 +204,8 @@ pub(crate) async fn follow(
             return Ok(());
         }
         progress.set_left(status.bytes_left().unsigned_abs());
-        for obstacle in status.plan.obstacles.iter().filter(|it| !printed.contains(*it)) {
+        for obstacle in status.plan.obstacles.iter().filter(|obstacle| !printed.contains(*obstacle))
+        {
             progress.note(obstacle);
         }
         printed = status.plan.obstacles;

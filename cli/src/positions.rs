@@ -44,8 +44,10 @@ pub(crate) async fn bounds(admin: &Admin, topic: &TopicDescription) -> [Listed; 
 /// partitions are missing if they have no leader, or if it does not respond soon.
 pub(crate) async fn available(admin: &Admin, topic: &TopicDescription, spec: OffsetSpec) -> Listed {
     let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
-    for (leader, number) in
-        topic.partitions.iter().filter_map(|it| Some((it.leader?, it.partition)))
+    for (leader, number) in topic
+        .partitions
+        .iter()
+        .filter_map(|partition| Some((partition.leader?, partition.partition)))
     {
         by_leader.entry(leader).or_default().push(number);
     }

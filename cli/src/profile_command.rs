@@ -57,7 +57,7 @@ pub(crate) fn run(connection: &ConnectionArgs, command: &ProfileCommand) -> Resu
 
 fn change(change: impl FnOnce(&mut Profiles) -> Result<(), CliError>) -> Result<(), CliError> {
     let current = Profiles::update(|profiles| {
-        change(profiles).map(|()| profiles.all.first().map(|it| it.name.clone()))
+        change(profiles).map(|()| profiles.all.first().map(|profile| profile.name.clone()))
     })?;
     print_text(&current.map_or("There is no profile.".to_owned(), |name| {
         format!("Commands now use the profile {name}.")

@@ -135,8 +135,10 @@ fn describe_loss(partition: &RecoveredPartition) -> String {
 fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
     let Recovery { plan, voter, is_intact, .. } = recovery;
     let mut table = Table::new(["TOPIC", "PARTITION", "KEPT-BY", "END-OFFSET", "MAY-LOSE"]);
-    let is_shown = |it: &&RecoveredPartition| {
-        is_json || !is_internal_topic(&it.topic) || it.best.is_none_or(|(_, end)| end.0 > 0)
+    let is_shown = |partition: &&RecoveredPartition| {
+        is_json
+            || !is_internal_topic(&partition.topic)
+            || partition.best.is_none_or(|(_, end)| end.0 > 0)
     };
     for partition in plan.partitions.iter().filter(is_shown) {
         table.row([
@@ -260,7 +262,7 @@ fn apply(sources: &Sources, plan_id: Option<&str>, is_confirmed: bool) -> Result
     // The new cluster would end brokers that still work.
     for (id, address) in &recovery.addresses {
         let mut resolved = address.to_socket_addrs().into_iter().flatten();
-        if resolved.any(|it| TcpStream::connect_timeout(&it, PROBE_TIMEOUT).is_ok()) {
+        if resolved.any(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok()) {
             let error = CliError::failed(format!(
                 "broker {id} is running at {address}; nothing was changed"
             ));

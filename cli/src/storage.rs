@@ -92,7 +92,9 @@ fn check(arguments: &CheckArgs) -> Result<(), CliError> {
         with_check_progress(|on_progress| data_dir::check(&disk, shard_count, on_progress));
     let report =
         report.map_err(|error| CliError::failed(format!("{}: {error}", directory.display())))?;
-    if let Some(newer) = report.problems.iter().find(|it| it.severity() == Severity::Unsupported) {
+    if let Some(newer) =
+        report.problems.iter().find(|problem| problem.severity() == Severity::Unsupported)
+    {
         let Problem { path, what, remedy, .. } = newer;
         return Err(CliError::failed(format!("{path}: {what}")).help(remedy.to_string()));
     }

@@ -49,8 +49,8 @@ pub(crate) fn printable(text: &str) -> String {
     let is_colour = |rest: &str| {
         ["0", "1", "2", "32", "1;31"].iter().any(|code| {
             rest.strip_prefix("\x1b[")
-                .and_then(|it| it.strip_prefix(code))
-                .is_some_and(|it| it.starts_with('m'))
+                .and_then(|rest| rest.strip_prefix(code))
+                .is_some_and(|rest| rest.starts_with('m'))
         })
     };
     escape(text, |rest| rest.starts_with(['\n', '\t']) || is_colour(rest))

@@ -54,7 +54,8 @@ pub(crate) enum WhyCommand {
 }
 
 fn parse_partition(text: &str) -> Result<TopicPartition, &'static str> {
-    let parsed = text.rsplit_once('/').and_then(|(topic, it)| Some((topic, it.parse().ok()?)));
+    let parsed =
+        text.rsplit_once('/').and_then(|(topic, partition)| Some((topic, partition.parse().ok()?)));
     parsed.map(TopicPartition::from).ok_or("expected a topic and a number, such as orders/3")
 }
 
@@ -66,7 +67,8 @@ pub(crate) async fn run(connection: &ConnectionArgs, command: &WhyCommand) -> Re
     let (findings, otherwise) = match command {
         WhyCommand::Partition { partition: at, .. } => {
             let topic = client.admin().describe_topic(&at.topic).await?;
-            let numbers: Vec<i32> = topic.partitions.iter().map(|it| it.partition).collect();
+            let numbers: Vec<i32> =
+                topic.partitions.iter().map(|partition| partition.partition).collect();
             positions::check_partitions(&at.topic, &numbers, &[at.partition])?;
             let findings = varve_inspect::why_partition(&client, &facts, at, numbers.len() as i32);
             (
@@ -133,20 +135,23 @@ fn print(
     output: &OutputArgs,
 ) -> Result<(), CliError> {
     if output.is_json() {
-        let findings = findings.iter().map(|it| {
+        let findings = findings.iter().map(|finding| {
             json!({
-                "kind": it.kind,
-                "cause": it.cause,
-                "since_ms": it.since_ms,
-                "evidence": it.evidence,
-                "advice": it.advice,
-                "command": it.command,
+                "kind": finding.kind,
+                "cause": finding.cause,
+                "since_ms": finding.since_ms,
+                "evidence": finding.evidence,
+                "advice": finding.advice,
+                "command": finding.command,
             })
         });
         print_json(&json!({"findings": findings.collect::<Vec<_>>(), "not_checked": facts.gaps}))?;
     } else {
-        let mut parts: Vec<_> =
-            findings.iter().take(PRINTED_MAX).map(|it| text(label, it, facts.now_ms)).collect();
+        let mut parts: Vec<_> = findings
+            .iter()
+            .take(PRINTED_MAX)
+            .map(|finding| text(label, finding, facts.now_ms))
+            .collect();
         match findings.len() {
             0 if facts.gaps.is_empty() => parts.push(Style::of_stdout().success(otherwise)),
             0 => parts.push("Nothing found, but the check is incomplete.".to_owned()),

@@ -292,7 +292,9 @@ impl AclFilter {
     #[must_use]
     pub fn into_wire(self) -> DeleteAclsFilter {
         DeleteAclsFilter {
-            resource_type_filter: self.resource_type.map_or(ANY, |it| it as i8),
+            resource_type_filter: self
+                .resource_type
+                .map_or(ANY, |resource_type| resource_type as i8),
             resource_name_filter: self.name,
             pattern_type_filter: match self.pattern {
                 PatternFilter::Any => ANY,
@@ -301,8 +303,8 @@ impl AclFilter {
             },
             principal_filter: self.principal,
             host_filter: self.host,
-            operation: self.operation.map_or(ANY, |it| it as i8),
-            permission_type: self.permission.map_or(ANY, |it| it as i8),
+            operation: self.operation.map_or(ANY, |operation| operation as i8),
+            permission_type: self.permission.map_or(ANY, |permission| permission as i8),
         }
     }
 
@@ -315,11 +317,11 @@ impl AclFilter {
         });
         is_named
             && !matches!(self.pattern, PatternFilter::Only(only) if only != acl.pattern_type)
-            && self.resource_type.is_none_or(|it| it == acl.resource_type)
-            && self.principal.as_ref().is_none_or(|it| *it == acl.principal)
-            && self.host.as_ref().is_none_or(|it| *it == acl.host)
-            && self.operation.is_none_or(|it| it == acl.operation)
-            && self.permission.is_none_or(|it| it == acl.permission)
+            && self.resource_type.is_none_or(|resource_type| resource_type == acl.resource_type)
+            && self.principal.as_ref().is_none_or(|principal| *principal == acl.principal)
+            && self.host.as_ref().is_none_or(|host| *host == acl.host)
+            && self.operation.is_none_or(|operation| operation == acl.operation)
+            && self.permission.is_none_or(|permission| permission == acl.permission)
     }
 }
 

@@ -72,10 +72,12 @@ impl Group {
     /// Balances the members: no partition could move to a subscriber that has at least two fewer.
     /// Moves only the partitions that the balance needs. Those prefer a member in one of their racks.
     pub fn uniform(&self) -> Shares {
-        let mut is_taken: Vec<_> = self.topics.iter().map(|it| vec![false; it.len()]).collect();
+        let mut is_taken: Vec<_> =
+            self.topics.iter().map(|partitions| vec![false; partitions.len()]).collect();
         let keep = |member: &Member| {
-            let is_free =
-                |it: &Partition| !std::mem::replace(&mut is_taken[it.topic][it.index], true);
+            let is_free = |partition: &Partition| {
+                !std::mem::replace(&mut is_taken[partition.topic][partition.index], true)
+            };
             self.valid_owned(member).filter(is_free).collect()
         };
         let shares = self.members.iter().map(keep).collect();
@@ -90,12 +92,14 @@ impl Group {
     /// Like [`Self::uniform`], but members that would be idle share the partitions of others.
     pub fn simple(&self) -> Shares {
         let mut shares = self.uniform();
-        let mut sharers: Vec<_> = self.topics.iter().map(|it| vec![1; it.len()]).collect();
+        let mut sharers: Vec<_> =
+            self.topics.iter().map(|partitions| vec![1; partitions.len()]).collect();
         let sharers_max = self.members.len().div_ceil(self.subscribed_count().max(1));
-        for (member, share) in self.members.iter().zip(&mut shares).filter(|(_, it)| it.is_empty())
+        for (member, share) in
+            self.members.iter().zip(&mut shares).filter(|(_, share)| share.is_empty())
         {
-            let count = |it: &Partition| sharers[it.topic][it.index];
-            let kept = self.valid_owned(member).find(|it| count(it) < sharers_max);
+            let count = |partition: &Partition| sharers[partition.topic][partition.index];
+            let kept = self.valid_owned(member).find(|partition| count(partition) < sharers_max);
             let all = member.topics.iter().flat_map(|topic| self.partitions_of(*topic));
             if let Some(chosen) = kept.or_else(|| all.min_by_key(count)) {
                 sharers[chosen.topic][chosen.index] += 1;
@@ -111,7 +115,10 @@ impl Group {
 
     fn valid_owned(&self, member: &Member) -> impl Iterator<Item = Partition> {
         let owned = member.owned.iter().copied();
-        owned.filter(|it| member.subscribes_to(it.topic) && it.index < self.topics[it.topic].len())
+        owned.filter(|partition| {
+            member.subscribes_to(partition.topic)
+                && partition.index < self.topics[partition.topic].len()
+        })
     }
 
     fn subscribers(&self) -> Vec<Vec<usize>> {
@@ -125,7 +132,10 @@ impl Group {
     /// The number of partitions that have a subscriber.
     fn subscribed_count(&self) -> usize {
         let topics = self.topics.iter().zip(self.subscribers());
-        topics.filter(|(_, subscribers)| !subscribers.is_empty()).map(|(it, _)| it.len()).sum()
+        topics
+            .filter(|(_, subscribers)| !subscribers.is_empty())
+            .map(|(partitions, _)| partitions.len())
+            .sum()
     }
 
     fn is_near(&self, partition: Partition, member: usize) -> bool {
@@ -150,10 +160,11 @@ impl Plan<'_> {
         topics.sort_by_key(|topic| self.subscribers[*topic].len());
         for topic in topics {
             let all = self.group.partitions_of(topic);
-            let open = all.filter(|it| !is_taken[topic][it.index]).collect();
+            let open = all.filter(|partition| !is_taken[topic][partition.index]).collect();
             let racks = &self.group.topics[topic];
-            let far = self
-                .deal(open, |it, rack, count| racks[it.index] & rack != 0 && count < fair_count);
+            let far = self.deal(open, |partition, rack, count| {
+                racks[partition.index] & rack != 0 && count < fair_count
+            });
             self.deal(far, |_, _, _| true);
         }
     }
@@ -166,15 +177,19 @@ impl Plan<'_> {
         accepts: impl Fn(Partition, Racks, usize) -> bool,
     ) -> Vec<Partition> {
         let mut by_rack: BTreeMap<Racks, BinaryHeap<Reverse<(usize, usize)>>> = BTreeMap::new();
-        for member in open.first().into_iter().flat_map(|it| &self.subscribers[it.topic]) {
+        for member in
+            open.first().into_iter().flat_map(|partition| &self.subscribers[partition.topic])
+        {
             let heap = by_rack.entry(self.group.members[*member].rack).or_default();
             heap.push(Reverse((self.shares[*member].len(), *member)));
         }
         open.retain(|partition| {
             let smallest =
-                by_rack.iter_mut().filter_map(|(rack, it)| Some((*rack, it.peek_mut()?)));
-            let allowed = smallest.filter(|(rack, it)| accepts(*partition, *rack, it.0.0));
-            let Some((_, mut chosen)) = allowed.min_by_key(|(_, it)| it.0) else { return true };
+                by_rack.iter_mut().filter_map(|(rack, members)| Some((*rack, members.peek_mut()?)));
+            let allowed = smallest.filter(|(rack, member)| accepts(*partition, *rack, member.0.0));
+            let Some((_, mut chosen)) = allowed.min_by_key(|(_, member)| member.0) else {
+                return true;
+            };
             let Reverse((count, member)) = &mut *chosen;
             *count += 1;
             self.shares[*member].push(*partition);
@@ -213,17 +228,20 @@ impl Plan<'_> {
         let group = self.group;
         let newest_first = self.shares[giver].iter().copied().enumerate().rev();
         let counted = newest_first.inspect(|_| self.steps_left = self.steps_left.saturating_sub(1));
-        let candidates = counted.filter(|(_, it)| group.members[taker].subscribes_to(it.topic));
+        let candidates =
+            counted.filter(|(_, partition)| group.members[taker].subscribes_to(partition.topic));
         let has_racks = group.members[taker].rack | group.members[giver].rack != 0;
         let candidates = candidates.take(if has_racks { CANDIDATES_MAX } else { 1 });
-        let best = candidates
-            .min_by_key(|(_, it)| (!group.is_near(*it, taker), group.is_near(*it, giver)));
+        let best = candidates.min_by_key(|(_, partition)| {
+            (!group.is_near(*partition, taker), group.is_near(*partition, giver))
+        });
         best.map(|(at, _)| at)
     }
 
     /// The smallest subscriber of the giver's partitions, if it has at least two fewer.
     fn choose_other_taker(&mut self, giver: usize) -> Option<(usize, usize)> {
-        let topics: BTreeSet<usize> = self.shares[giver].iter().map(|it| it.topic).collect();
+        let topics: BTreeSet<usize> =
+            self.shares[giver].iter().map(|partition| partition.topic).collect();
         let subscribers = topics.iter().flat_map(|topic| &self.subscribers[*topic]).copied();
         self.steps_left = self.steps_left.saturating_sub(subscribers.clone().count());
         let taker = subscribers.min_by_key(|member| self.shares[*member].len())?;
@@ -246,12 +264,17 @@ mod tests {
     }
 
     fn adopt(group: &mut Group, shares: &Shares) {
-        group.members.iter_mut().zip(shares).for_each(|(it, share)| it.owned.clone_from(share));
+        group
+            .members
+            .iter_mut()
+            .zip(shares)
+            .for_each(|(member, share)| member.owned.clone_from(share));
     }
 
     fn moved(group: &Group, shares: &Shares) -> usize {
         let kept = group.members.iter().zip(shares);
-        kept.map(|(it, share)| it.owned.iter().filter(|at| !share.contains(at)).count()).sum()
+        kept.map(|(member, share)| member.owned.iter().filter(|at| !share.contains(at)).count())
+            .sum()
     }
 
     fn any_group() -> impl Strategy<Value = Group> {
@@ -279,7 +302,7 @@ mod tests {
                 prop_assert_eq!(all.len(), group.subscribed_count());
                 prop_assert_eq!(shares.iter().map(Vec::len).sum::<usize>(), all.len());
                 for (member, share) in group.members.iter().zip(&shares) {
-                    prop_assert!(share.iter().all(|it| member.subscribes_to(it.topic)));
+                    prop_assert!(share.iter().all(|partition| member.subscribes_to(partition.topic)));
                 }
             }
         }
@@ -289,7 +312,7 @@ mod tests {
             let shares = group.uniform();
             let subscribers = group.subscribers();
             for share in &shares {
-                let mut others = share.iter().flat_map(|it| &subscribers[it.topic]);
+                let mut others = share.iter().flat_map(|partition| &subscribers[partition.topic]);
                 prop_assert!(others.all(|other| shares[*other].len() + 1 >= share.len()));
             }
             adopt(&mut group, &shares);
@@ -310,7 +333,7 @@ mod tests {
         #[test]
         fn simple_leaves_no_subscriber_idle(group in any_group()) {
             for (member, share) in group.members.iter().zip(group.simple()) {
-                prop_assert_eq!(share.is_empty(), member.topics.iter().all(|it| group.topics[*it].is_empty()));
+                prop_assert_eq!(share.is_empty(), member.topics.iter().all(|topic| group.topics[*topic].is_empty()));
             }
         }
     }
@@ -319,7 +342,7 @@ mod tests {
     fn simple_spreads_members_evenly_and_keeps_them() {
         let mut group = group(&[3], 8);
         let shares = group.simple();
-        let sharers = |index| shares.iter().filter(|it| it[0].index == index).count();
+        let sharers = |index| shares.iter().filter(|share| share[0].index == index).count();
         assert_eq!([0, 1, 2].map(sharers), [3, 3, 2]);
         adopt(&mut group, &shares);
         assert_eq!(group.simple(), shares);
@@ -333,7 +356,7 @@ mod tests {
         group.members[1].rack = 1;
         let shares = group.uniform();
         let racks = |group: &Group, share: &[Partition]| -> Vec<_> {
-            share.iter().map(|it| group.topics[0][it.index]).collect()
+            share.iter().map(|partition| group.topics[0][partition.index]).collect()
         };
         assert_eq!([racks(&group, &shares[0]), racks(&group, &shares[1])], [[2, 4, 2], [1, 1, 4]]);
         adopt(&mut group, &shares);

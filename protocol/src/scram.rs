@@ -318,7 +318,8 @@ fn attributes<'a, const N: usize>(
     names: [&str; N],
 ) -> Result<[&'a str; N], ScramError> {
     let mut parts = text.split(',');
-    let values = names.map(|name| parts.next().and_then(|it| it.strip_prefix(name)).unwrap_or(""));
+    let values = names
+        .map(|name| parts.next().and_then(|attribute| attribute.strip_prefix(name)).unwrap_or(""));
     if values.contains(&"") {
         Err(ScramError::Malformed("an attribute is missing"))
     } else {

@@ -124,7 +124,8 @@ pub fn choose_reported_leader(
     if let Some((_, report)) = best(with_state(LogState::TornEnd)) {
         // The records that only the last elected log has may be committed.
         let elected = recovery.and_then(|recovery| recovery.log_end);
-        let is_behind = elected.is_some_and(|end| reported().all(|(_, it)| end.is_after(it.end)));
+        let is_behind =
+            elected.is_some_and(|end| reported().all(|(_, report)| end.is_after(report.end)));
         let may_lead_alone = report.state == LogState::Intact && has_waited(report) && !is_behind;
         let is_enough =
             candidates().count() >= 2 || have_all_reported || may_lead_alone || rule.is_unclean;

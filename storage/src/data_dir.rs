@@ -149,7 +149,7 @@ impl DataDir {
 fn has_only(disk: &impl Disk, names: &[&str]) -> bool {
     let known = [&[LOCK_FILE, "lost+found"], names].concat();
     let is_unfinished = |name: &str| {
-        name.strip_suffix(".new").is_some_and(|it| it == FORMAT_FILE || known.contains(&it))
+        name.strip_suffix(".new").is_some_and(|stem| stem == FORMAT_FILE || known.contains(&stem))
     };
     let entries = disk.list("").unwrap_or_default();
     entries.iter().all(|entry| known.contains(&entry.name.as_str()) || is_unfinished(&entry.name))
@@ -244,14 +244,17 @@ fn read_format(
     let of_checkpoint = |shard: &ShardId| Checkpoint::load(disk, *shard).ok()?.newest;
     let stored = format.filter(|format| format.has_checksum).map(|format| format.shard_count);
     if stored.is_some()
-        && of_checkpoint(&ShardId(0)).is_none_or(|it| Some(it.shard_count) == stored)
+        && of_checkpoint(&ShardId(0))
+            .is_none_or(|checkpoint| Some(checkpoint.shard_count) == stored)
     {
         return Ok(stored.map(|shard_count| (shard_count, true)));
     }
     // If files disagree, some are from before a change of the shards. Their numbers are lower.
     let names = disk.list("").map_err(explain)?;
-    let shards: Vec<ShardId> = names.iter().filter_map(|it| parse_shard_dir(&it.name)).collect();
-    let newest = shards.iter().filter_map(of_checkpoint).max_by_key(|it| it.lineage.number);
+    let shards: Vec<ShardId> =
+        names.iter().filter_map(|entry| parse_shard_dir(&entry.name)).collect();
+    let newest =
+        shards.iter().filter_map(of_checkpoint).max_by_key(|checkpoint| checkpoint.lineage.number);
     let shard_count = newest
         .map(|checkpoint| checkpoint.shard_count)
         .or(shards.iter().max().map(|last| last.0.saturating_add(1)));
@@ -259,7 +262,7 @@ fn read_format(
     let has = |name| names.iter().any(|entry| entry.name == name);
     let metadata = disk.list("metadata").unwrap_or_default();
     let has_metadata =
-        has("metadata.synced") || metadata.iter().any(|it| it.name.starts_with("entries-"));
+        has("metadata.synced") || metadata.iter().any(|entry| entry.name.starts_with("entries-"));
     let is_ours = has(FORMAT_FILE) || has_metadata || has_only(disk, &OWN_NAMES);
     match shard_count {
         None if !is_ours => Err(DataDirError::Foreign { path: path.to_owned() }),

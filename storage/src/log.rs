@@ -1086,7 +1086,7 @@ impl<D: Disk> Log<D> {
             self.files.sync_dir()?;
             self.producers.note_gap(base_offset..self.log_end().0, None, self.log_start().0);
             self.active.segment().set_transactions(self.producers.segment_transactions());
-            self.segments()[number..].iter().for_each(|it| it.forget_transactions(true));
+            self.segments()[number..].iter().for_each(|segment| segment.forget_transactions(true));
         }
         if self.log_start().0 > damaged.base_offset {
             // The new file lacks the batches below the log start, which may have ended transactions.
@@ -1106,7 +1106,10 @@ impl<D: Disk> Log<D> {
         segments.iter().for_each(|segment| segment.forget_transactions(false));
         let Some(unknown) = self.producers.unknown() else { return Ok(()) };
         // Each of these snapshots is the start for the next one.
-        let closed = segments.iter().filter(|it| it.is_sealed()).map(|it| it.next_offset());
+        let closed = segments
+            .iter()
+            .filter(|segment| segment.is_sealed())
+            .map(|segment| segment.next_offset());
         for end in closed.filter(|end| *end > unknown.gap_start) {
             if !self.files.save_producers(&self.shared, end, now)? {
                 break;

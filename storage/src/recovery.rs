@@ -129,7 +129,9 @@ fn check_copies(
             return Err(OpenError::NewerFormat { path: path.clone(), version });
         }
     }
-    if let Some(old) = copies.newest.take_if(|it| it.shard_count != options.shard_count) {
+    if let Some(old) =
+        copies.newest.take_if(|checkpoint| checkpoint.shard_count != options.shard_count)
+    {
         copies.faults.push((shard_dir(id), CheckpointError::OtherShardCount(old.shard_count)));
         copies.are_equal = false;
     }

@@ -112,7 +112,8 @@ fn split<D: Disk>(
     options: &ShardOptions,
     now: TimestampMs,
 ) -> io::Result<()> {
-    let old: Vec<_> = disk.list("")?.iter().filter_map(|it| parse_shard_dir(&it.name)).collect();
+    let old: Vec<_> =
+        disk.list("")?.iter().filter_map(|entry| parse_shard_dir(&entry.name)).collect();
     for id in &old {
         renew_dir(disk, &shard_dir(*id), now)?;
         // An operator has marked the directory as restored in the meantime.

@@ -232,7 +232,11 @@ impl SetAsideItem {
     /// Where its first segment starts.
     #[must_use]
     pub fn base_offset(&self) -> Option<Offset> {
-        self.files.iter().filter_map(|it| parse_offset_name(file_name(it), "log")).min().map(Offset)
+        self.files
+            .iter()
+            .filter_map(|file| parse_offset_name(file_name(file), "log"))
+            .min()
+            .map(Offset)
     }
 
     /// Removes the item. A crash can bring it back.
@@ -293,7 +297,7 @@ pub fn find_set_aside<D: Disk>(
     is_wanted: impl Fn(SetAsideReason) -> bool,
 ) -> io::Result<Vec<SetAsideItem>> {
     let mut items = list_names(disk)?;
-    items.retain(|it| is_wanted(it.reason));
+    items.retain(|item| is_wanted(item.reason));
     for item in &mut items {
         item.add_files(disk, &item.path());
     }
@@ -314,7 +318,7 @@ pub fn expire_set_aside<D: Disk>(
 ) -> io::Result<(Vec<SetAsideItem>, usize)> {
     let mut items = list_names(disk)?;
     let count = items.len();
-    items.retain(|it| !is_needed(it));
+    items.retain(|item| !is_needed(item));
     let mut removed = 0;
     for item in &items {
         let is_expired = now.0.saturating_sub(item.time.0) >= retention_ms;
@@ -380,7 +384,9 @@ pub fn renew_dir<D: Disk>(disk: &D, dir: &str, now: TimestampMs) -> io::Result<(
 
 fn list_names<D: Disk>(disk: &D) -> io::Result<Vec<SetAsideItem>> {
     match disk.list(SET_ASIDE_DIR) {
-        Ok(entries) => Ok(entries.iter().filter_map(|it| SetAsideItem::parse(&it.name)).collect()),
+        Ok(entries) => {
+            Ok(entries.iter().filter_map(|entry| SetAsideItem::parse(&entry.name)).collect())
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(error),
     }

@@ -488,7 +488,9 @@ impl<D: Disk> LogShard<D> {
                 self.marks.push(end);
             }
         }
-        durable.extend(confirmations.into_iter().filter_map(|it| self.on_confirmed(it)));
+        durable.extend(
+            confirmations.into_iter().filter_map(|confirmation| self.on_confirmed(confirmation)),
+        );
         Ok(durable)
     }
 }

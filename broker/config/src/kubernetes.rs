@@ -36,7 +36,7 @@ impl BrokerConfig {
 /// `VARVE_SERVICE_HOST` or `VARVE_HEADLESS_PORT_9092_TCP_ADDR`. No key has such a name.
 pub(crate) fn is_service_variable(name: &str) -> bool {
     let has_port_number =
-        |(_, rest): (&str, &str)| rest.starts_with(|it: char| it.is_ascii_digit());
+        |(_, rest): (&str, &str)| rest.starts_with(|character: char| character.is_ascii_digit());
     !name.contains("__")
         && (name.ends_with("_SERVICE_HOST")
             || name.ends_with("_PORT")
@@ -51,14 +51,16 @@ mod tests {
     fn load(variables: &[(&str, &str)]) -> Result<String, String> {
         let variables = variables.iter().map(|(name, value)| ((*name).into(), (*value).into()));
         let loaded = Sources::builder().env(variables).build().load();
-        loaded.map(|it| it.config.to_text()).map_err(|error| error.to_string())
+        loaded.map(|loaded| loaded.config.to_text()).map_err(|error| error.to_string())
     }
 
     #[test]
     fn the_variables_of_services_are_ignored() {
         let suffixes =
             ["SERVICE_HOST", "SERVICE_PORT", "SERVICE_PORT_KAFKA", "PORT", "PORT_9092_TCP_ADDR"];
-        for name in suffixes.iter().flat_map(|it| [format!("VARVE_{it}"), format!("VARVE_UI_{it}")])
+        for name in suffixes
+            .iter()
+            .flat_map(|suffix| [format!("VARVE_{suffix}"), format!("VARVE_UI_{suffix}")])
         {
             assert_eq!(load(&[(&name, "10.0.0.1")]), Ok(String::new()), "{name}");
         }

@@ -34,7 +34,7 @@ impl Section for ListenersConfig {
     fn set(&mut self, path: &[&str], raw: &Raw) -> Result<(), SetError> {
         let is_name = |name: &str| {
             !name.is_empty()
-                && name.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'_'))
+                && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
         };
         match path {
             [] => Err(SetError::IsSection),

@@ -89,9 +89,9 @@ impl BrokerConfig {
             !["enforce", "report"].contains(&security.mode.as_str()),
             "must be \"enforce\" or \"report\"",
         );
-        let is_principal = |it: &String| {
-            let name = it.strip_prefix(USER_PREFIX).or(it.strip_prefix(ROLE_PREFIX));
-            name.is_some_and(|name| !name.is_empty() && name != WILDCARD) && it != ANONYMOUS
+        let is_principal = |principal: &String| {
+            let name = principal.strip_prefix(USER_PREFIX).or(principal.strip_prefix(ROLE_PREFIX));
+            name.is_some_and(|name| !name.is_empty() && name != WILDCARD) && principal != ANONYMOUS
         };
         found.add_if(
             "security.super_users",
@@ -193,7 +193,7 @@ impl BrokerConfig {
             ),
         );
         let mut earlier =
-            self.listeners.for_clients().take_while(|(_, it)| !std::ptr::eq(*it, listener));
+            self.listeners.for_clients().take_while(|(_, other)| !std::ptr::eq(*other, listener));
         found.add_if(
             format!("{section}.bind"),
             listener.bind.port() != 0 && earlier.any(|(_, other)| other.bind == listener.bind),

@@ -301,7 +301,7 @@ impl ConfigValue for Vec<String> {
                 list.parse::<toml::Value>().ok()?.try_into().ok()
             }
             Raw::Word(items) => {
-                Some(items.split(';').filter(|it| !it.is_empty()).map(str::to_owned).collect())
+                Some(items.split(';').filter(|item| !item.is_empty()).map(str::to_owned).collect())
             }
             _ => None,
         }

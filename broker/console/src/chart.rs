@@ -53,7 +53,7 @@ impl Chart<'_> {
                     h2 { (self.title) }
                     @for (index, (name, points)) in series.iter().enumerate() {
                         span class={ "legend series" (index) } {
-                            (name) " " strong { (points.values().next_back().map_or("–".to_owned(), |it| (self.format)(*it))) }
+                            (name) " " strong { (points.values().next_back().map_or("–".to_owned(), |value| (self.format)(*value))) }
                         }
                     }
                 }

@@ -49,7 +49,7 @@ pub(crate) async fn list(
     let totals = visit.totals(false).await?;
     let notices = totals.notices();
     let mut groups = totals.groups;
-    groups.retain(|it| listing.accepts(&it.group));
+    groups.retain(|group| listing.accepts(&group.group));
     let rows = html! {
         @for group in listing.rows(&groups) {
             tr {
@@ -61,7 +61,7 @@ pub(crate) async fn list(
                 td.number { (span(group.age_ms())) }
                 td.number { (loss(group.time_to_loss_ms())) }
                 td {
-                    @for (index, it) in group.topics.iter().take(TOPICS_SHOWN).enumerate() { @if index > 0 { ", " } (topic_link(&it.topic)) }
+                    @for (index, topic) in group.topics.iter().take(TOPICS_SHOWN).enumerate() { @if index > 0 { ", " } (topic_link(&topic.topic)) }
                     @if group.topics.len() > TOPICS_SHOWN { span.muted { " and " (group.topics.len() - TOPICS_SHOWN) " more" } }
                 }
             }
@@ -121,14 +121,14 @@ pub(crate) async fn show(
             (stat("Members", lag.members))
             (stat("Type", lag.group_type.clone()))
             @if lag.is_share() {
-                (stat("Retried", count(lag.partitions().map(|(_, it)| i64::from(it.retried)).sum::<i64>())))
-                (stat("Waiting dead letters", count(lag.partitions().map(|(_, it)| i64::from(it.failed)).sum::<i64>())))
+                (stat("Retried", count(lag.partitions().map(|(_, partition)| i64::from(partition.retried)).sum::<i64>())))
+                (stat("Waiting dead letters", count(lag.partitions().map(|(_, partition)| i64::from(partition.failed)).sum::<i64>())))
             }
             (stat("Coordinator", format!("broker {}", group.coordinator)))
         }
         div.pair {
-            (chart("Lag in records", count as fn(u64) -> String, 1_000).draw(&[("now", points(|it| it.records, lag.records()))]))
-            (chart("Lag in time", |seconds| span(seconds.cast_signed().saturating_mul(1_000)), 60).draw(&[("now", points(|it| it.age_ms / 1_000, lag.age_ms() / 1_000))]))
+            (chart("Lag in records", count as fn(u64) -> String, 1_000).draw(&[("now", points(|sample| sample.records, lag.records()))]))
+            (chart("Lag in time", |seconds| span(seconds.cast_signed().saturating_mul(1_000)), 60).draw(&[("now", points(|sample| sample.age_ms / 1_000, lag.age_ms() / 1_000))]))
         }
         (partitions(&lag, &group, &listing))
         (members(&group))
@@ -137,22 +137,21 @@ pub(crate) async fn show(
 }
 
 fn partitions(lag: &GroupLag, group: &GroupDescription, listing: &Listing) -> Markup {
-    let assigned = group
-        .members
-        .iter()
-        .flat_map(|it| it.assignment.iter().map(move |at| ((&*at.topic, at.partition), it)));
+    let assigned = group.members.iter().flat_map(|member| {
+        member.assignment.iter().map(move |at| ((&*at.topic, at.partition), member))
+    });
     let owners: BTreeMap<_, _> = assigned.collect();
     let all: Vec<_> = lag.partitions().collect();
     let rows = html! {
-        @for (topic, it) in listing.rows(&all) {
+        @for (topic, partition) in listing.rows(&all) {
             tr {
-                td { a href={ "/ui/topics/" (topic) "?from=offset&partition=" (it.partition) "&at=" (it.committed.max(0)) } { (topic) "/" (it.partition) } }
-                td.number { (known(it.committed, count)) }
-                td.number { (known(it.unread.high_watermark, count)) }
-                td.number { (known(it.unread.records, count)) }
-                td.number { (known(it.unread.age_ms, span)) }
-                td.number { (loss(Some(it.unread.time_to_loss_ms))) }
-                td { (or_dash(owners.get(&(*topic, it.partition)).map(|it| visible(&it.client_id, 80)))) }
+                td { a href={ "/ui/topics/" (topic) "?from=offset&partition=" (partition.partition) "&at=" (partition.committed.max(0)) } { (topic) "/" (partition.partition) } }
+                td.number { (known(partition.committed, count)) }
+                td.number { (known(partition.unread.high_watermark, count)) }
+                td.number { (known(partition.unread.records, count)) }
+                td.number { (known(partition.unread.age_ms, span)) }
+                td.number { (loss(Some(partition.unread.time_to_loss_ms))) }
+                td { (or_dash(owners.get(&(*topic, partition.partition)).map(|member| visible(&member.client_id, 80)))) }
             }
         }
     };
@@ -170,12 +169,12 @@ fn partitions(lag: &GroupLag, group: &GroupDescription, listing: &Listing) -> Ma
 
 fn members(group: &GroupDescription) -> Markup {
     let rows = html! {
-        @for it in group.members.iter().take(MEMBERS_SHOWN) {
+        @for member in group.members.iter().take(MEMBERS_SHOWN) {
             tr {
-                td { (visible(&it.client_id, 80)) }
-                td { (it.client_host.trim_start_matches('/')) }
-                td.number { (it.assignment.len()) }
-                td.data.muted { (visible(it.group_instance_id.as_ref().unwrap_or(&it.member_id), 120)) }
+                td { (visible(&member.client_id, 80)) }
+                td { (member.client_host.trim_start_matches('/')) }
+                td.number { (member.assignment.len()) }
+                td.data.muted { (visible(member.group_instance_id.as_ref().unwrap_or(&member.member_id), 120)) }
             }
         }
     };

@@ -59,7 +59,9 @@ pub(crate) async fn submit(
 ) -> Response {
     let body = to_bytes(request.into_body(), FORM_BYTES_MAX).await.unwrap_or_default();
     let field = |name| {
-        form_urlencoded::parse(&body).find(|(key, _)| key == name).map(|(_, it)| it.into_owned())
+        form_urlencoded::parse(&body)
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.into_owned())
     };
     let credentials = match field("token") {
         Some(token) => Credentials::Token(Secret::new(token.trim())),
@@ -69,7 +71,7 @@ pub(crate) async fn submit(
         },
     };
     let is_own =
-        |path: &String| path.starts_with("/ui") && path.bytes().all(|it| it.is_ascii_graphic());
+        |path: &String| path.starts_with("/ui") && path.bytes().all(|byte| byte.is_ascii_graphic());
     let next = field("next").filter(is_own).unwrap_or_else(|| "/ui".to_owned());
     match access.log_in(credentials).await {
         Ok(user) => ([(header::SET_COOKIE, sessions.open(access, user))], Redirect::to(&next))

@@ -34,25 +34,29 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>) -> Page {
     let sum = |value: String| or_dash(facts.gaps.is_empty().then_some(value));
     let chart = |title, format, base| Chart { title, now_ms: visit.now_ms, format, base };
     let bytes = |read: fn(&ActivitySample) -> u64| {
-        points(&facts, |it| Some(read(it) * 1_000 / it.duration_ms.max(1)), u64::saturating_add)
+        points(
+            &facts,
+            |sample| Some(read(sample) * 1_000 / sample.duration_ms.max(1)),
+            u64::saturating_add,
+        )
     };
     let time = |read: fn(&ActivitySample) -> u64| {
-        points(&facts, |it| (it.produce_count > 0).then(|| read(it)), u64::max)
+        points(&facts, |sample| (sample.produce_count > 0).then(|| read(sample)), u64::max)
     };
     let body = html! {
         h1 { "Overview" }
         (health(&facts))
         dl.card.stats {
-            (stat("Brokers", format!("{} of {}", brokers.iter().filter(|it| !it.is_fenced).count(), brokers.len())))
+            (stat("Brokers", format!("{} of {}", brokers.iter().filter(|broker| !broker.is_fenced).count(), brokers.len())))
             (stat("All partitions", count(partitions.len() as u64)))
-            (stat("Stored, with replicas", sum(size(topics().map(|it| it.stored_bytes).sum()))))
-            (stat("In, last 30 s", sum(rate(topics().map(|it| it.bytes_in_per_second).sum()))))
-            (stat("Out, last 30 s", sum(rate(topics().map(|it| it.bytes_out_per_second).sum()))))
-            (stat("Connections", sum(count(facts.activity.values().map(|it| it.connections).sum::<u64>()))))
+            (stat("Stored, with replicas", sum(size(topics().map(|topic| topic.stored_bytes).sum()))))
+            (stat("In, last 30 s", sum(rate(topics().map(|topic| topic.bytes_in_per_second).sum()))))
+            (stat("Out, last 30 s", sum(rate(topics().map(|topic| topic.bytes_out_per_second).sum()))))
+            (stat("Connections", sum(count(facts.activity.values().map(|activity| activity.connections).sum::<u64>()))))
         }
         div.pair {
-            (chart("Throughput", rate as fn(u64) -> String, 1_024).draw(&[("in", bytes(|it| it.bytes_in)), ("out", bytes(|it| it.bytes_out))]))
-            (chart("Produce latency", latency, 1_000).draw(&[("p99", time(|it| it.produce_p99_us)), ("p50", time(|it| it.produce_p50_us))]))
+            (chart("Throughput", rate as fn(u64) -> String, 1_024).draw(&[("in", bytes(|sample| sample.bytes_in)), ("out", bytes(|sample| sample.bytes_out))]))
+            (chart("Produce latency", latency, 1_000).draw(&[("p99", time(|sample| sample.produce_p99_us)), ("p50", time(|sample| sample.produce_p50_us))]))
         }
         (racks(&facts))
         (events(&facts))
@@ -87,8 +91,11 @@ fn points(
     combine: fn(u64, u64) -> u64,
 ) -> Points {
     let age_ms = |now_ms: i64, sample: &ActivitySample| (now_ms - sample.time_ms).max(0);
-    let oldest_ms =
-        facts.activity.values().filter_map(|it| Some(age_ms(it.now_ms, it.samples.first()?))).max();
+    let oldest_ms = facts
+        .activity
+        .values()
+        .filter_map(|activity| Some(age_ms(activity.now_ms, activity.samples.first()?)))
+        .max();
     let step_ms = (oldest_ms.unwrap_or(0) / POINTS_MAX).max(STEP_MS_MIN);
     let mut points = Points::new();
     for activity in facts.activity.values() {
@@ -114,13 +121,13 @@ fn racks(facts: &Facts) -> Markup {
         .overview
         .brokers
         .iter()
-        .for_each(|it| racks.entry(it.rack.as_deref()).or_default().push(it));
+        .for_each(|broker| racks.entry(broker.rack.as_deref()).or_default().push(broker));
     html! {
         div.racks {
             @for (rack, brokers) in racks {
                 section.card {
                     header { h2 { (rack.unwrap_or("No rack")) } span.muted { (plural(brokers.len(), "broker")) } }
-                    @for it in brokers { (broker(facts, it)) }
+                    @for overview in brokers { (broker(facts, overview)) }
                 }
             }
         }
@@ -131,15 +138,16 @@ fn broker(facts: &Facts, broker: &BrokerOverview) -> Markup {
     let id = broker.id;
     let overview = &facts.overview;
     let activity = facts.activity.get(&id);
-    let leads = overview.partitions.iter().filter(|it| it.leader == Some(id)).count();
-    let holds = overview.partitions.iter().filter(|it| it.replicas.contains(&id)).count();
+    let leads = overview.partitions.iter().filter(|partition| partition.leader == Some(id)).count();
+    let holds =
+        overview.partitions.iter().filter(|partition| partition.replicas.contains(&id)).count();
     html! {
         article.broker {
             h3 { "Broker " (id) " " (badge(broker.state())) @if overview.controller == Some(id) { " " span.badge.plain { "controller" } } }
             p.muted { "leads " (count(leads as u64)) " of " (plural(holds, "replica")) }
-            @if let Some(it) = activity {
-                p.muted { "disk: " (size(it.disk_free_bytes)) " of " (size(it.disk_total_bytes)) " free" }
-                progress value=(it.disk_total_bytes.saturating_sub(it.disk_free_bytes)) max=(it.disk_total_bytes) aria-label="Used disk space" {}
+            @if let Some(usage) = activity {
+                p.muted { "disk: " (size(usage.disk_free_bytes)) " of " (size(usage.disk_total_bytes)) " free" }
+                progress value=(usage.disk_total_bytes.saturating_sub(usage.disk_free_bytes)) max=(usage.disk_total_bytes) aria-label="Used disk space" {}
             }
         }
     }

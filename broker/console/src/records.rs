@@ -68,7 +68,7 @@ impl Selection {
     fn cursor(&self) -> BTreeMap<i32, i64> {
         let parse =
             |(number, offset): (&str, &str)| Some((number.parse().ok()?, offset.parse().ok()?));
-        self.cursor.split(',').filter_map(|it| parse(it.split_once(':')?)).collect()
+        self.cursor.split(',').filter_map(|entry| parse(entry.split_once(':')?)).collect()
     }
 
     /// The offsets to read in each partition, and how many partitions that leaves out: because of
@@ -81,9 +81,9 @@ impl Selection {
         let only = number::<i32>(&self.partition, "The partition")?;
         let cursor = self.cursor();
         let mut partitions = topic.partitions.clone();
-        partitions.retain(|it| {
-            only.is_none_or(|only| only == it.partition)
-                && (cursor.is_empty() || cursor.contains_key(&it.partition))
+        partitions.retain(|partition| {
+            only.is_none_or(|only| only == partition.partition)
+                && (cursor.is_empty() || cursor.contains_key(&partition.partition))
         });
         if partitions.is_empty() {
             return Err(Page::invalid(format!(
@@ -98,10 +98,10 @@ impl Selection {
         let omitted = all
             .split_off(all.len().min(PARTITIONS_MAX))
             .iter()
-            .filter(|(_, it)| !it.is_empty())
+            .filter(|(_, range)| !range.is_empty())
             .count();
         let mut ranges = BTreeMap::from_iter(all);
-        partitions.retain(|it| ranges.contains_key(&it.partition));
+        partitions.retain(|partition| ranges.contains_key(&partition.partition));
         let edges = match &*self.from {
             _ if !cursor.is_empty() => cursor,
             "time" => {
@@ -121,7 +121,8 @@ impl Selection {
         };
         for (number, range) in &mut ranges {
             // No record is as late as the time if the offset is negative.
-            let Some(edge) = edges.get(number).map(|it| if *it < 0 { range.end } else { *it })
+            let Some(edge) =
+                edges.get(number).map(|edge| if *edge < 0 { range.end } else { *edge })
             else {
                 continue;
             };
@@ -282,7 +283,7 @@ async fn find(
         visit.client.read_records(&TopicPartition::new(topic, partition), offset, 1).await?;
     let detail = "This offset has no record that can be read. Compaction may have removed it, or its transaction is not committed.";
     page.next_record()?
-        .filter(|it| it.offset == offset)
+        .filter(|record| record.offset == offset)
         .ok_or_else(|| Page::problem(StatusCode::NOT_FOUND, "Not found", detail))
 }
 
@@ -290,7 +291,7 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>, place: Place) -> Re
     let record = find(&visit, place).await?;
     let topic = &*record.topic;
     let path = path_of(&record.topic, record.partition, record.offset);
-    let headers = html! { @for it in record.headers.iter().take(HEADERS_SHOWN) { tr { td.data.key { (preview(Some(&it.key))) } td.data { (preview(it.value.as_ref())) } } } };
+    let headers = html! { @for header in record.headers.iter().take(HEADERS_SHOWN) { tr { td.data.key { (preview(Some(&header.key))) } td.data { (preview(header.value.as_ref())) } } } };
     let dialog = Dialog {
         button: "Send again",
         title: "Send this record again",
@@ -308,7 +309,7 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>, place: Place) -> Re
         dl.card.stats {
             (stat("Partition", record.partition))
             (stat("Offset", count(record.offset)))
-            (stat("Size", size([&record.key, &record.value].iter().map(|it| it.as_ref().map_or(0, |it| it.len() as u64)).sum())))
+            (stat("Size", size([&record.key, &record.value].iter().map(|field| field.as_ref().map_or(0, |bytes| bytes.len() as u64)).sum())))
             div.stat.wide { dt { "Time (UTC)" } dd { (time_of(&record)) } }
         }
         (viewer("Value", record.value.as_ref()))

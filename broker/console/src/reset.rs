@@ -45,7 +45,7 @@ pub(crate) async fn preview(
         section.card {
             header { form.filters {
                 input type="hidden" name="name" value=(reset.name);
-                label { "Topic" select name="topic" { @for it in &lag.topics { option selected[it.topic == reset.topic] { (it.topic) } } } }
+                label { "Topic" select name="topic" { @for topic in &lag.topics { option selected[topic.topic == reset.topic] { (topic.topic) } } } }
                 label.narrow { "Partition" input name="partition" type="number" min="0" value=(reset.partition) placeholder="all"; }
                 label { "Move to" select name="to" {
                     @for (value, text) in [("start", "The start"), ("end", "The end"), ("time", "A time"), ("offset", "An offset")] {
@@ -66,7 +66,7 @@ pub(crate) async fn preview(
 async fn new_offsets(visit: &Visit, reset: &Reset) -> Result<Vec<(i32, i64)>, Page> {
     let only = number::<i32>(&reset.partition, "The partition")?;
     let mut partitions = visit.admin.describe_topic(&reset.topic).await?.partitions;
-    partitions.retain(|it| only.is_none_or(|only| only == it.partition));
+    partitions.retain(|partition| only.is_none_or(|only| only == partition.partition));
     let ranges = readable_ranges(visit, &reset.topic, &partitions).await?;
     let mut wanted = match &*reset.to {
         "time" => {
@@ -106,12 +106,12 @@ async fn new_offsets(visit: &Visit, reset: &Reset) -> Result<Vec<(i32, i64)>, Pa
 fn changes(reset: &Reset, lag: &GroupLag, offsets: &[(i32, i64)]) -> Markup {
     let rows = html! {
         @for (number, new) in offsets {
-            @let old = lag.partition(&reset.topic, *number).map(|it| it.committed).filter(|old| *old >= 0);
+            @let old = lag.partition(&reset.topic, *number).map(|partition| partition.committed).filter(|old| *old >= 0);
             tr {
                 td { (reset.topic) "/" (number) }
                 td.number { (or_dash(old.map(count))) }
                 td.number { strong { (count(*new)) } }
-                td { @match new - old.or(lag.partition(&reset.topic, *number).map(|it| it.unread.log_start)).filter(|it| *it >= 0).unwrap_or(*new) {
+                td { @match new - old.or(lag.partition(&reset.topic, *number).map(|partition| partition.unread.log_start)).filter(|offset| *offset >= 0).unwrap_or(*new) {
                     0 => span.muted { @if old.is_some() { "no change" } @else { "first offset" } },
                     skipped @ 1.. => span.badge.warn { "skips " (plural(skipped, "offset")) },
                     repeated => span.badge.accent { "reads " (plural(-repeated, "offset")) " again" },
@@ -145,13 +145,16 @@ pub(crate) async fn apply(
     let offsets: Option<Vec<_>> = reset.offsets.split(',').map(parse).collect();
     let offsets =
         offsets.ok_or_else(|| Page::invalid("The form has no offsets. Open the preview again."))?;
-    let results = if visit.admin.describe_group(&reset.name).await.is_ok_and(|it| it.is_share()) {
-        visit.admin.alter_share_offsets(&reset.name, &offsets).await?
-    } else {
-        let offsets: Vec<_> =
-            offsets.into_iter().map(|(at, offset)| (at, CommittedOffset::new(offset))).collect();
-        visit.admin.alter_group_offsets(&reset.name, &offsets).await?
-    };
+    let results =
+        if visit.admin.describe_group(&reset.name).await.is_ok_and(|group| group.is_share()) {
+            visit.admin.alter_share_offsets(&reset.name, &offsets).await?
+        } else {
+            let offsets: Vec<_> = offsets
+                .into_iter()
+                .map(|(at, offset)| (at, CommittedOffset::new(offset)))
+                .collect();
+            visit.admin.alter_group_offsets(&reset.name, &offsets).await?
+        };
     results.into_iter().try_for_each(|(_, result)| result)?;
     Ok(Redirect::to(&url("/ui/group", &[("name", &reset.name)])))
 }

@@ -32,11 +32,13 @@ pub(crate) async fn offsets(
     partitions: &[PartitionDescription],
     spec: OffsetSpec,
 ) -> Result<BTreeMap<i32, i64>, AdminError> {
-    let led = partitions.iter().filter(|it| it.leader.is_some());
-    let asked: Vec<_> = led.map(|it| (TopicPartition::new(topic, it.partition), spec)).collect();
+    let led = partitions.iter().filter(|partition| partition.leader.is_some());
+    let asked: Vec<_> =
+        led.map(|partition| (TopicPartition::new(topic, partition.partition), spec)).collect();
     let listed = visit.admin.list_offsets(&asked, IsolationLevel::ReadCommitted).await?;
-    let found =
-        listed.into_iter().filter(|(_, it)| !it.as_ref().is_err_and(AdminError::is_retriable));
+    let found = listed
+        .into_iter()
+        .filter(|(_, result)| !result.as_ref().is_err_and(AdminError::is_retriable));
     found.map(|(at, listed)| Ok((at.partition, listed?.offset))).collect()
 }
 
@@ -116,7 +118,7 @@ impl Scan<'_> {
                 && clock::since(began) < SCAN_TIME_MAX;
             let waiting = readers
                 .iter_mut()
-                .filter(|it| may_read && it.found.is_empty() && !it.unread.is_empty());
+                .filter(|reader| may_read && reader.found.is_empty() && !reader.unread.is_empty());
             let reads: Vec<_> = waiting.map(|reader| self.read(reader, &effort)).collect();
             if !try_join_all(reads).await?.is_empty() {
                 continue;
@@ -126,14 +128,15 @@ impl Scan<'_> {
             };
             let next = readers
                 .iter_mut()
-                .filter(|it| !it.found.is_empty())
-                .min_by_key(|it| order(&it.found[0]));
+                .filter(|reader| !reader.found.is_empty())
+                .min_by_key(|reader| order(&reader.found[0]));
             let Some(found) = next.and_then(|reader| reader.found.pop_front()) else { break };
             rows.push(found.row);
         }
         let rest = readers.iter().filter_map(|reader| {
             let edge = if self.is_backward { reader.unread.end } else { reader.unread.start };
-            let found = reader.found.front().map(|it| it.offset + i64::from(self.is_backward));
+            let found =
+                reader.found.front().map(|record| record.offset + i64::from(self.is_backward));
             Some((reader.at.partition, found.or((!reader.unread.is_empty()).then_some(edge))?))
         });
         Ok(Scanned { rest: rest.collect(), rows, record_count: effort.records.into_inner() })
@@ -154,7 +157,8 @@ impl Scan<'_> {
             let mut page =
                 self.visit.client.read_records(&reader.at, offset, bytes_max as i32).await?;
             bytes += page.size_bytes();
-            while let Some(record) = page.next_record()?.filter(|it| it.offset < window.end) {
+            while let Some(record) = page.next_record()?.filter(|record| record.offset < window.end)
+            {
                 effort.records.fetch_add(1, Ordering::Relaxed);
                 if self.matches(&record) {
                     self.keep(reader, &record);
@@ -193,10 +197,12 @@ impl Scan<'_> {
     }
 
     fn matches(&self, record: &ConsumerRecord) -> bool {
-        let has =
-            |bytes: Option<&bytes::Bytes>| bytes.is_some_and(|it| self.text.find(it).is_some());
-        let in_headers =
-            || record.headers.iter().any(|it| has(Some(&it.key)) || has(it.value.as_ref()));
+        let has = |bytes: Option<&bytes::Bytes>| {
+            bytes.is_some_and(|bytes| self.text.find(bytes).is_some())
+        };
+        let in_headers = || {
+            record.headers.iter().any(|header| has(Some(&header.key)) || has(header.value.as_ref()))
+        };
         match self.field {
             _ if self.text.needle().is_empty() => true,
             "key" => has(record.key.as_ref()),

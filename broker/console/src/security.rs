@@ -48,14 +48,14 @@ pub(crate) async fn show(
     let mut users = users?;
     let mut acls = acls?;
     let mut members = security.members;
-    let mut denials: Vec<_> = brokers.into_values().flat_map(|it| it.denials).collect();
-    users.retain(|it| listing.accepts(&it.name));
-    members.retain(|it| listing.accepts(&it.user) || listing.accepts(&it.role));
+    let mut denials: Vec<_> = brokers.into_values().flat_map(|security| security.denials).collect();
+    users.retain(|user| listing.accepts(&user.name));
+    members.retain(|member| listing.accepts(&member.user) || listing.accepts(&member.role));
     members.sort();
-    acls.retain(|it| listing.accepts(&it.principal) || listing.accepts(&it.name));
+    acls.retain(|acl| listing.accepts(&acl.principal) || listing.accepts(&acl.name));
     acls.sort_by(|left, right| (&left.principal, left).cmp(&(&right.principal, right)));
-    denials.retain(|it| listing.accepts(&it.principal) || listing.accepts(&it.action));
-    denials.sort_by_key(|it| std::cmp::Reverse(it.time_ms));
+    denials.retain(|denial| listing.accepts(&denial.principal) || listing.accepts(&denial.action));
+    denials.sort_by_key(|denial| std::cmp::Reverse(denial.time_ms));
     let may_change = visit.may(Operation::Alter, Resource::CLUSTER);
     let body = html! {
         div.heading { h1 { "Security" } (listing.search_box("Filter by user, role or resource")) }
@@ -126,11 +126,11 @@ fn user_card(users: &[UserDescription], listing: &Listing, may_change: bool) -> 
 fn role_card(members: &[RoleMember], listing: &Listing, may_change: bool) -> Markup {
     let action = "/ui/security/role";
     let rows = html! {
-        @for it in listing.rows(members) {
+        @for member in listing.rows(members) {
             tr {
-                td.name { (it.role) }
-                td { (it.user) }
-                td.number { @if may_change { (removal("Remove", action, &it.user, html! { p { (it.user) " loses the rights of " (it.role) "." } (hidden(&[("role", &it.role), ("user", &it.user)])) })) } }
+                td.name { (member.role) }
+                td { (member.user) }
+                td.number { @if may_change { (removal("Remove", action, &member.user, html! { p { (member.user) " loses the rights of " (member.role) "." } (hidden(&[("role", &member.role), ("user", &member.user)])) })) } }
             }
         }
     };
@@ -182,9 +182,9 @@ fn acl_card(acls: &[Acl], listing: &Listing, may_change: bool) -> Markup {
             label { "Principal" input name="principal" required placeholder="User:billing"; }
             label { "Host" input name="host" value=(WILDCARD) required; }
             label { "Permission" select name="permission" { option { "Allow" } option { "Deny" } } }
-            label { "Operation" select name="operation" { @for it in Operation::ALL { option selected[*it == Operation::Read] { (it) } } } }
-            label { "Resource" select name="resource_type" { @for it in RESOURCE_TYPES { option { (it) } } } }
-            label { "Match" select name="pattern_type" { @for it in PatternType::ALL { option { (it) } } } }
+            label { "Operation" select name="operation" { @for operation in Operation::ALL { option selected[*operation == Operation::Read] { (operation) } } } }
+            label { "Resource" select name="resource_type" { @for resource_type in RESOURCE_TYPES { option { (resource_type) } } } }
+            label { "Match" select name="pattern_type" { @for pattern_type in PatternType::ALL { option { (pattern_type) } } } }
         }
         label { "Name; not needed for the cluster" input name="name" placeholder="orders"; }
     };
@@ -199,14 +199,14 @@ fn acl_card(acls: &[Acl], listing: &Listing, may_change: bool) -> Markup {
 
 fn denial_card(denials: &[DescribedDenial], now_ms: i64) -> Markup {
     let rows = html! {
-        @for it in denials.iter().take(DENIALS_SHOWN) {
+        @for denial in denials.iter().take(DENIALS_SHOWN) {
             tr {
-                td.muted.nowrap { (ago(it.time_ms, now_ms)) }
-                td { (visible(&it.principal, 80)) }
-                td { (it.host) }
-                td { @if it.action.is_empty() { "login" } @else { (visible(&it.action, 160)) } }
-                td.muted { (visible(&it.reason, 160)) }
-                td.number { (count(it.count)) }
+                td.muted.nowrap { (ago(denial.time_ms, now_ms)) }
+                td { (visible(&denial.principal, 80)) }
+                td { (denial.host) }
+                td { @if denial.action.is_empty() { "login" } @else { (visible(&denial.action, 160)) } }
+                td.muted { (visible(&denial.reason, 160)) }
+                td.number { (count(denial.count)) }
             }
         }
     };
@@ -244,7 +244,7 @@ impl Change {
 
     fn acl(&self) -> Option<Acl> {
         fn named<T: Copy + ToString>(all: &[T], name: &str) -> Option<T> {
-            all.iter().copied().find(|it| it.to_string() == name)
+            all.iter().copied().find(|variant| variant.to_string() == name)
         }
         let resource_type = named(ResourceType::ALL, &self.resource_type)?;
         let is_cluster = resource_type == ResourceType::Cluster && self.name.is_empty();
@@ -272,7 +272,7 @@ pub(crate) async fn change_user(
         return Err(Page::invalid("Enter a password."));
     }
     if change.confirm != change.user
-        && visit.admin.list_users().await?.iter().any(|it| it.name == change.user)
+        && visit.admin.list_users().await?.iter().any(|user| user.name == change.user)
     {
         return Err(Page::invalid(
             "This user exists. To replace its password, use Set password and type its name.",

@@ -129,7 +129,7 @@ impl Console {
                 .uri()
                 .path_and_query()
                 .filter(|_| !is_change)
-                .map_or("/ui", |it| it.as_str());
+                .map_or("/ui", |path| path.as_str());
             return login::form(&access, next, user.err().as_deref());
         };
         let mut response = match is_change && user.is_read_only() {
@@ -170,7 +170,8 @@ impl Console {
             |_| Err(Page::problem(StatusCode::GATEWAY_TIMEOUT, "The cluster is slow", detail));
         let prepared = tokio::time::timeout(PAGE_TIMEOUT, preparing).await.unwrap_or_else(late);
         // A redirection reports a change that has succeeded.
-        let has_changed = prepared.as_ref().is_ok_and(|it| it.status().is_redirection());
+        let has_changed =
+            prepared.as_ref().is_ok_and(|response| response.status().is_redirection());
         if !has_changed && is_throttled.load(Ordering::Relaxed) {
             let detail = "You have read or written more than your quota allows. Wait until your \
                           rate is below it again, or ask an administrator to raise it.";

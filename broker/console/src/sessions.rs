@@ -46,7 +46,8 @@ impl Sessions {
     pub(crate) fn find(&self, access: &ConsoleAccess, headers: &HeaderMap) -> Option<ConsoleUser> {
         let token = token(access, headers)?;
         let open = self.open.lock();
-        let session = open.iter().find(|it| it.token.as_bytes().ct_eq(token.as_bytes()).into())?;
+        let session =
+            open.iter().find(|session| session.token.as_bytes().ct_eq(token.as_bytes()).into())?;
         let is_valid =
             clock::since(session.opened_at) < LIFETIME && session.user.is_valid_for(access);
         is_valid.then(|| session.user.clone())
@@ -55,7 +56,7 @@ impl Sessions {
     /// Returns the value of the header `Set-Cookie`.
     pub(crate) fn close(&self, access: &ConsoleAccess, headers: &HeaderMap) -> String {
         let token = token(access, headers).unwrap_or_default();
-        self.open.lock().retain(|it| it.token.as_bytes().ct_ne(token.as_bytes()).into());
+        self.open.lock().retain(|session| session.token.as_bytes().ct_ne(token.as_bytes()).into());
         format!("{}; Max-Age=0", cookie(access, ""))
     }
 }

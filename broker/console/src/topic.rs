@@ -34,18 +34,18 @@ pub(crate) async fn frame(
     let totals = visit.totals(true).await?;
     let usage = totals.usage.as_ref().map(|all| all.get(name).copied().unwrap_or_default());
     let readers =
-        totals.groups.iter().filter(|group| group.topics.iter().any(|it| it.topic == *name));
+        totals.groups.iter().filter(|group| group.topics.iter().any(|topic| topic.topic == *name));
     let remote = uploaded(visit, name).await;
     let body = html! {
         div.heading { h1 { a.muted href="/ui/topics" { "Topics" } span.muted { " / " } (name) } }
         (totals.notices())
         dl.card.stats {
             (stat("Partitions", count(topic.partitions.len() as u64)))
-            (stat("Size", or_dash(usage.map(|it| size(it.bytes)))))
-            @if !remote.is_empty() { (stat("In the bucket", size(remote.iter().map(|it| it.size_bytes).sum()))) }
-            (stat("In", or_dash(usage.map(|it| rate(it.rate_in)))))
-            (stat("Out", or_dash(usage.map(|it| rate(it.rate_out)))))
-            div.stat.wide { dt { "Read by" } dd { (reader_links(&totals, &Vec::from_iter(readers.map(|it| &*it.group)))) } }
+            (stat("Size", or_dash(usage.map(|usage| size(usage.bytes)))))
+            @if !remote.is_empty() { (stat("In the bucket", size(remote.iter().map(|log| log.size_bytes).sum()))) }
+            (stat("In", or_dash(usage.map(|usage| rate(usage.rate_in)))))
+            (stat("Out", or_dash(usage.map(|usage| rate(usage.rate_out)))))
+            div.stat.wide { dt { "Read by" } dd { (reader_links(&totals, &Vec::from_iter(readers.map(|group| &*group.group)))) } }
         }
         nav.tabs aria-label="Topic" {
             @for (path, title) in [("", "Records"), ("/partitions", "Partitions"), ("/settings", "Settings")] {
@@ -67,7 +67,7 @@ async fn uploaded(visit: &Visit, topic: &str) -> Vec<RemoteLog> {
         .admin
         .describe_tiering(None, Some(topic), false)
         .await
-        .map(|it| it.partitions)
+        .map(|tiering| tiering.partitions)
         .unwrap_or_default()
 }
 
@@ -80,7 +80,8 @@ pub(crate) async fn partitions(
     let shown = listing.rows(&topic.partitions);
     let ranges = readable_ranges(&visit, &name, shown).await?;
     let remote = uploaded(&visit, &name).await;
-    let brokers: BTreeSet<i32> = shown.iter().flat_map(|it| it.replicas.iter().copied()).collect();
+    let brokers: BTreeSet<i32> =
+        shown.iter().flat_map(|partition| partition.replicas.iter().copied()).collect();
     let names: Vec<_> = brokers.iter().map(|id| format!("Broker {id}")).collect();
     let headings = ["Partition"]
         .into_iter()
@@ -93,11 +94,11 @@ pub(crate) async fn partitions(
             tr {
                 td { a href={ "/ui/topics/" (name) "?partition=" (partition.partition) } { (name) "/" (partition.partition) } @if partition.leader.is_none() { " " span.badge.bad { "no leader" } } }
                 @for id in &brokers { td { (replica(partition, *id)) } }
-                td.number { (or_dash(range.map(|it| count(it.start)))) }
-                td.number { (or_dash(range.map(|it| count(it.end)))) }
-                @if let Some(log) = usize::try_from(partition.partition).ok().and_then(|it| remote.get(it)) {
+                td.number { (or_dash(range.map(|range| count(range.start)))) }
+                td.number { (or_dash(range.map(|range| count(range.end)))) }
+                @if let Some(log) = usize::try_from(partition.partition).ok().and_then(|index| remote.get(index)) {
                     td.number { @if !log.lost().is_empty() { span.badge.bad { "damaged" } " " } (size(log.size_bytes)) }
-                    td.number { (or_dash(range.map(|it| count((it.end - log.end.0.max(it.start)).max(0))))) }
+                    td.number { (or_dash(range.map(|range| count((range.end - log.end.0.max(range.start)).max(0))))) }
                 }
             }
         }
@@ -121,7 +122,7 @@ pub(crate) async fn settings(
 ) -> Result<Page, Page> {
     let topic = visit.admin.describe_topic(&name).await?;
     let mut entries = visit.admin.describe_config(&ConfigResource::Topic(name.clone())).await?;
-    entries.sort_by_key(|it| (it.source != ConfigSource::Topic, it.name.clone()));
+    entries.sort_by_key(|entry| (entry.source != ConfigSource::Topic, entry.name.clone()));
     let may = |operation| visit.may(operation, Resource::topic(&name));
     let rows = html! {
         @for entry in &entries {
@@ -208,7 +209,7 @@ pub(crate) async fn empty(
     let partitions = visit.admin.describe_topic(&topic).await?.partitions;
     let ends: Vec<_> = partitions
         .iter()
-        .map(|it| (TopicPartition::new(&topic, it.partition), HIGH_WATERMARK))
+        .map(|partition| (TopicPartition::new(&topic, partition.partition), HIGH_WATERMARK))
         .collect();
     visit
         .admin

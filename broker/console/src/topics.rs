@@ -25,12 +25,16 @@ pub(crate) async fn list(
     let (topics, totals) = tokio::join!(visit.admin.list_topics(), visit.totals(true));
     let mut topics = topics?;
     let totals = totals?;
-    topics
-        .retain(|it| listing.accepts(&it.name) && (!it.is_internal || !listing.filter.is_empty()));
+    topics.retain(|topic| {
+        listing.accepts(&topic.name) && (!topic.is_internal || !listing.filter.is_empty())
+    });
     topics.sort_by(|left, right| left.name.cmp(&right.name));
     let mut readers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for group in &totals.groups {
-        group.topics.iter().for_each(|it| readers.entry(&it.topic).or_default().push(&group.group));
+        group
+            .topics
+            .iter()
+            .for_each(|topic| readers.entry(&topic.topic).or_default().push(&group.group));
     }
     let rows = html! {
         @for topic in listing.rows(&topics) {
@@ -39,9 +43,9 @@ pub(crate) async fn list(
                 td.name { (topic_link(&topic.name)) @if topic.is_internal { " " span.badge.plain { "internal" } } }
                 td.number { (topic.partitions) }
                 td.number { (topic.replication_factor) }
-                td.number { (or_dash(usage.map(|it| size(it.bytes)))) }
-                td.number { (or_dash(usage.map(|it| rate(it.rate_in)))) }
-                td.number { (or_dash(usage.map(|it| rate(it.rate_out)))) }
+                td.number { (or_dash(usage.map(|usage| size(usage.bytes)))) }
+                td.number { (or_dash(usage.map(|usage| rate(usage.rate_in)))) }
+                td.number { (or_dash(usage.map(|usage| rate(usage.rate_out)))) }
                 td { (reader_links(&totals, readers.get(&*topic.name).map_or(&[], Vec::as_slice))) }
             }
         }

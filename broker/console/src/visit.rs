@@ -81,7 +81,12 @@ impl Visit {
     pub(crate) async fn totals(&self, with_usage: bool) -> Result<Totals, Page> {
         let brokers = self.admin.describe_all_brokers().await?.brokers;
         let [ids, down] = [false, true].map(|is_fenced| {
-            Vec::from_iter(brokers.iter().filter(|it| it.is_fenced == is_fenced).map(|it| it.id))
+            Vec::from_iter(
+                brokers
+                    .iter()
+                    .filter(|broker| broker.is_fenced == is_fenced)
+                    .map(|broker| broker.id),
+            )
         });
         let with_usage = with_usage && self.user.allows(Operation::Describe, Resource::CLUSTER);
         let (activity, lags) = tokio::join!(

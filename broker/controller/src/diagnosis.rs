@@ -40,7 +40,8 @@ pub(crate) fn diagnose<K: Ord>(
     let of_disk = |id: &BrokerId| Some((*id, diagnose_disk(*id, reports, slow_sync_ms_min)?));
     let mut faults: BTreeMap<_, _> = reports.keys().filter_map(of_disk).collect();
     let others = reports.iter().filter(|(id, _)| !faults.contains_key(id));
-    let behind_slow_links = diagnose_links(&others.map(|(id, it)| (*id, *it)).collect(), blame);
+    let behind_slow_links =
+        diagnose_links(&others.map(|(id, report)| (*id, *report)).collect(), blame);
     if 2 * (faults.len() + behind_slow_links.len()) < reports.len() {
         faults.extend(behind_slow_links.into_iter().map(|id| (id, BrokerFault::SlowLink)));
     }
@@ -53,15 +54,18 @@ fn diagnose_disk(
     slow_sync_ms_min: i64,
 ) -> Option<BrokerFault> {
     let own = reports[&id];
-    let peers = reports.iter().filter(|(peer, it)| **peer != id && !it.has_failed && !it.is_full);
+    let peers = reports
+        .iter()
+        .filter(|(peer, report)| **peer != id && !report.has_failed && !report.is_full);
     let peers: Vec<_> = peers.map(|(_, report)| *report).collect();
     match disk_fault(own) {
         Some(BrokerFault::HungDisk) if !is_slower(own.unfinished_sync_ms, &peers) => None,
         Some(fault) => (!peers.is_empty()).then_some(fault),
         None if own.sync_ms < slow_sync_ms_min => None,
         None => {
-            let load =
-                |it: &HealthReport| it.appended_bytes_per_second.max(BUSY_BYTES_PER_SECOND_MIN);
+            let load = |report: &HealthReport| {
+                report.appended_bytes_per_second.max(BUSY_BYTES_PER_SECOND_MIN)
+            };
             let is_as_busy = |peer: &&HealthReport| load(peer) >= load(own) / BUSY_FACTOR;
             let as_busy: Vec<_> = peers.into_iter().filter(is_as_busy).collect();
             is_slower(own.sync_ms, &as_busy).then_some(BrokerFault::SlowDisk)
@@ -71,8 +75,9 @@ fn diagnose_disk(
 
 /// Whether more than half of the peers need a small fraction of this time for a sync.
 fn is_slower(sync_ms: i64, peers: &[&HealthReport]) -> bool {
-    let is_fast =
-        |it: &&&HealthReport| it.sync_ms.max(it.unfinished_sync_ms) <= sync_ms / SLOW_FACTOR;
+    let is_fast = |report: &&&HealthReport| {
+        report.sync_ms.max(report.unfinished_sync_ms) <= sync_ms / SLOW_FACTOR
+    };
     2 * peers.iter().filter(is_fast).count() > peers.len()
 }
 
@@ -83,7 +88,7 @@ fn diagnose_links<K: Ord>(reports: &Reports<'_>, blame: impl Fn(BrokerId) -> K) 
     let mut slow_links: BTreeMap<BrokerId, Vec<BrokerId>> = BTreeMap::new();
     for (id, report) in reports {
         let peers: BTreeSet<_> = report.slow_peers.iter().collect();
-        for peer in peers.into_iter().filter(|it| reports.contains_key(it) && *it != id) {
+        for peer in peers.into_iter().filter(|peer| reports.contains_key(peer) && *peer != id) {
             slow_links.entry(*id).or_default().push(*peer);
             slow_links.entry(*peer).or_default().push(*id);
         }
@@ -91,7 +96,7 @@ fn diagnose_links<K: Ord>(reports: &Reports<'_>, blame: impl Fn(BrokerId) -> K) 
     let mut sick = Vec::new();
     loop {
         slow_links.retain(|_, peers| peers.len() >= 2);
-        let worst = slow_links.iter().max_by_key(|(id, it)| (it.len(), blame(**id)));
+        let worst = slow_links.iter().max_by_key(|(id, peers)| (peers.len(), blame(**id)));
         let Some((&worst, _)) = worst else { return sick };
         slow_links.remove(&worst);
         slow_links.values_mut().for_each(|peers| peers.retain(|peer| *peer != worst));
@@ -110,7 +115,7 @@ mod tests {
     fn check(reports: &[HealthReport], expected: &[(i32, BrokerFault)]) {
         let reports = (1..).map(BrokerId).zip(reports).collect();
         let faults = diagnose(&reports, 50, |id| id);
-        assert_eq!(Vec::from_iter(faults.into_iter().map(|(id, it)| (id.0, it))), expected);
+        assert_eq!(Vec::from_iter(faults.into_iter().map(|(id, fault)| (id.0, fault))), expected);
     }
 
     fn healthy() -> HealthReport {

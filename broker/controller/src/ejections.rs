@@ -108,14 +108,14 @@ impl Ejections {
         fixed: &StaticConfig,
     ) -> Vec<EjectionRecord> {
         self.brokers
-            .retain(|id, it| image.broker(*id).is_some_and(|known| known.epoch == it.epoch));
+            .retain(|id, state| image.broker(*id).is_some_and(|known| known.epoch == state.epoch));
         let layers = image.config_layers(None, fixed);
         let is_enabled = layers.broker_boolean(EJECTION_ENABLE);
         let reports = self.brokers.iter().filter_map(|(id, observed)| {
             let (report, at) = observed.report.as_ref().filter(|_| is_enabled)?;
             (now - *at <= SILENCE_MS_MAX).then_some((*id, report))
         });
-        let is_ejected = |id| image.broker(id).is_some_and(|it| it.ejected_for.is_some());
+        let is_ejected = |id| image.broker(id).is_some_and(|broker| broker.ejected_for.is_some());
         let blame = |id| (is_ejected(id), id != controller, id);
         self.faults = diagnose(&reports.collect(), layers.broker_integer(EJECTION_SYNC), blame);
 
@@ -154,10 +154,10 @@ fn could_replace_a_sick_broker(
 ) -> bool {
     let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
     !faults.is_empty()
-        && partitions.any(|it| {
-            it.replicas.contains(&id)
-                && !it.isr.contains(&id)
-                && it.isr.iter().any(|member| faults.contains_key(member))
+        && partitions.any(|partition| {
+            partition.replicas.contains(&id)
+                && !partition.isr.contains(&id)
+                && partition.isr.iter().any(|member| faults.contains_key(member))
         })
 }
 

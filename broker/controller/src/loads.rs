@@ -76,7 +76,9 @@ impl Loads {
     pub fn is_complete(&self, image: &MetadataImage) -> bool {
         image.topics().all(|topic| {
             let mut partitions = topic.topic_id_partitions().zip(&topic.partitions);
-            partitions.all(|(name, it)| it.leader.is_none() || self.partitions.contains_key(&name))
+            partitions.all(|(name, partition)| {
+                partition.leader.is_none() || self.partitions.contains_key(&name)
+            })
         })
     }
 

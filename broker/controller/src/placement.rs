@@ -7,12 +7,15 @@ use varve_replication::Candidate;
 /// stop, and as few others as it takes to have `needed` many. A drained broker is never among them.
 #[must_use]
 pub(crate) fn candidates(image: &MetadataImage, needed: usize) -> Vec<Candidate> {
-    let rank = |it: &BrokerImage| (it.is_fenced, !it.is_ready() || it.stop_permit.is_some());
-    let serving = image.brokers().filter(|it| it.intent == BrokerIntent::Serve);
+    let rank = |broker: &BrokerImage| {
+        (broker.is_fenced, !broker.is_ready() || broker.stop_permit.is_some())
+    };
+    let serving = image.brokers().filter(|broker| broker.intent == BrokerIntent::Serve);
     let (mut chosen, mut others): (Vec<_>, Vec<_>) =
-        serving.partition(|it| rank(it) == (false, false));
+        serving.partition(|broker| rank(broker) == (false, false));
     while chosen.len() < needed {
-        let shares_rack = |it: &BrokerImage| chosen.iter().any(|other| other.rack == it.rack);
+        let shares_rack =
+            |broker: &BrokerImage| chosen.iter().any(|other| other.rack == broker.rack);
         let best = (0..others.len()).min_by_key(|at| (rank(others[*at]), shares_rack(others[*at])));
         let Some(best) = best else { break };
         chosen.push(others.remove(best));

@@ -76,7 +76,7 @@ impl<'a> Planning<'a> {
         let log_of = |id: &BrokerId| self.reports.get(name, *id, self.image);
         let describe = |id: &BrokerId| {
             let log = log_of(id)?;
-            let epoch = log.end.epoch.map_or(-1, |it| it.0);
+            let epoch = log.end.epoch.map_or(-1, |epoch| epoch.0);
             let end = log.end.offset;
             let state = if log.state < LogState::Damaged { "intact" } else { "damaged" };
             Some(format!("broker {id}: {state}, epoch {epoch}, end {end}"))

@@ -30,9 +30,11 @@ impl ReportedLog {
     /// Whether the sender is a replica, and both epochs are current.
     pub(super) fn is_current(&self, image: &MetadataImage) -> bool {
         let partition = image.partition(&self.partition);
-        partition.is_some_and(|it| {
-            it.leader_epoch == self.leader_epoch && it.replicas.contains(&self.broker)
-        }) && image.broker(self.broker).is_some_and(|it| Some(it.epoch) == self.broker_epoch)
+        partition.is_some_and(|partition| {
+            partition.leader_epoch == self.leader_epoch && partition.replicas.contains(&self.broker)
+        }) && image
+            .broker(self.broker)
+            .is_some_and(|broker| Some(broker.epoch) == self.broker_epoch)
     }
 }
 

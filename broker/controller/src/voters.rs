@@ -162,7 +162,8 @@ fn plan_voter(
 ) -> Result<Option<MembershipChange>, VoterError> {
     let request = &attempt.change;
     let id = attempt.change.broker;
-    let matched = |id| status.matched.iter().find(|it| it.0 == id).map(|it| it.1);
+    let matched =
+        |id| status.matched.iter().find(|matched| matched.0 == id).map(|matched| matched.1);
     let has_synced = |id| matched(id) >= Some(attempt.synced_index);
     let mut voters = status.membership.voters.clone();
     let registered = image.broker(id);
@@ -206,7 +207,7 @@ fn plan_voter(
     }
     let lives = |voter: &&BrokerId| {
         let broker = image.broker(**voter);
-        (**voter == own || (has_synced(**voter) && broker.is_some_and(|it| !it.is_fenced)))
+        (**voter == own || (has_synced(**voter) && broker.is_some_and(|broker| !broker.is_fenced)))
             && broker.is_none_or(|broker| broker.stop_permit.is_none())
     };
     let alive = voters.iter().filter(lives).count();
@@ -342,7 +343,8 @@ mod tests {
             allow_even: true,
             is_automatic: false,
         };
-        let attempt = |it| VoterAttempt { change: request(it), synced_index: 0, is_probe: false };
+        let attempt =
+            |change| VoterAttempt { change: request(change), synced_index: 0, is_probe: false };
         let plan = |directory| plan_voter(&attempt(directory), &image, &status, BrokerId(1));
         assert_eq!(plan(DirectoryId(102)), Ok(Some(MembershipChange::AddVoter(broker))));
         assert_eq!(plan(DirectoryId(7)), Err(VoterError::OtherDirectory(broker)));

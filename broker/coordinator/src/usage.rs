@@ -52,7 +52,9 @@ impl ByteEstimate {
         now: MonotonicMs,
         count: impl FnOnce() -> usize,
     ) -> bool {
-        let fits = |it: &Self| growth == 0 || it.bytes() + it.elsewhere.bytes + growth <= bytes_max;
+        let fits = |usage: &Self| {
+            growth == 0 || usage.bytes() + usage.elsewhere.bytes + growth <= bytes_max
+        };
         let is_old = self.counted_at.is_none_or(|at| now - at >= RECOUNT_INTERVAL_MS);
         if self.added > RECOUNT_BYTES + self.counted / 4 || (!fits(self) && is_old) {
             self.set(now, count());

@@ -132,14 +132,14 @@ impl Window {
     #[must_use]
     pub fn restored(stored: &StoredWindow, log_end: i64, now: MonotonicMs) -> Self {
         let end = stored.end_offset.min(log_end);
-        let runs = stored.unfinished.iter().filter(|it| it.first_offset < end).map(|it| {
-            let state = match it.failure {
+        let runs = stored.unfinished.iter().filter(|range| range.first_offset < end).map(|range| {
+            let state = match range.failure {
                 0 => State::Available { from: now },
                 1 => State::Failed(Failure::Rejected),
                 _ => State::Failed(Failure::DeliveryLimit),
             };
-            let end = end.min(it.first_offset + i64::from(it.count));
-            (it.first_offset, Run { end, delivery_count: it.delivery_count, state })
+            let end = end.min(range.first_offset + i64::from(range.count));
+            (range.first_offset, Run { end, delivery_count: range.delivery_count, state })
         });
         Self { end, unfinished: runs.collect(), version: 0, is_after_suspects: false }
     }
@@ -161,8 +161,8 @@ impl Window {
                 State::Failed(failure) => (run.delivery_count, failure as i8),
             };
             let count = i32::try_from(run.end - first).expect("the unfinished records are limited");
-            let continues = |it: &&mut UnfinishedRecords| {
-                (it.first_offset + i64::from(it.count), it.delivery_count, it.failure)
+            let continues = |range: &&mut UnfinishedRecords| {
+                (range.first_offset + i64::from(range.count), range.delivery_count, range.failure)
                     == (*first, delivery_count, failure)
             };
             match unfinished.last_mut().filter(continues) {
@@ -211,7 +211,7 @@ impl Window {
 
     /// The session of a member has ended.
     pub fn release_all(&mut self, at: Moment, holder: &str) {
-        self.release_if(at, |it, _| it == holder);
+        self.release_if(at, |owner, _| owner == holder);
     }
 
     /// Makes the records of a member available as if it had never acquired them.
@@ -337,10 +337,9 @@ impl Window {
             State::Acquired { holder: Arc::clone(holder), until: at.now.after(at.rules.lock_ms) };
         let delivery_count = run.delivery_count;
         let last_offset = offsets.end - 1;
-        match acquired
-            .last_mut()
-            .filter(|it| (it.last_offset + 1, it.delivery_count) == (offsets.start, delivery_count))
-        {
+        match acquired.last_mut().filter(|last| {
+            (last.last_offset + 1, last.delivery_count) == (offsets.start, delivery_count)
+        }) {
             Some(last) => last.last_offset = last_offset,
             None => acquired.push(AcquiredRecords {
                 first_offset: offsets.start,
@@ -373,11 +372,17 @@ impl Window {
         holder: &str,
         acknowledgements: &[(Range<i64>, AcknowledgeType)],
     ) -> Result<(), ErrorCode> {
-        if acknowledgements.iter().any(|(it, _)| it.start < self.end && self.end < it.end) {
+        if acknowledgements
+            .iter()
+            .any(|(offsets, _)| offsets.start < self.end && self.end < offsets.end)
+        {
             return Err(ErrorCode::InvalidRequest);
         }
         let start = self.start();
-        if !acknowledgements.iter().all(|(it, _)| self.holds(holder, it.start.max(start)..it.end)) {
+        if !acknowledgements
+            .iter()
+            .all(|(offsets, _)| self.holds(holder, offsets.start.max(start)..offsets.end))
+        {
             return Err(ErrorCode::InvalidRecordState);
         }
         for (offsets, kind) in acknowledgements {
@@ -439,7 +444,7 @@ impl Window {
             let was_locked = is_locked(&run);
             let changed = change(run);
             self.version +=
-                i64::from(changed.as_ref().is_none_or(|it| is_locked(it) != was_locked));
+                i64::from(changed.as_ref().is_none_or(|run| is_locked(run) != was_locked));
             self.unfinished.extend(changed.map(|run| (first, run)));
         }
     }

@@ -28,7 +28,8 @@ impl Facts {
     /// A lost quorum, and then what is wrong with each wanted broker.
     pub(crate) fn broker_causes(&self, is_wanted: impl Fn(i32) -> bool) -> Vec<Finding> {
         let brokers = self.overview.brokers.iter().filter(|broker| is_wanted(broker.id));
-        let causes = brokers.filter_map(|it| self.absence(it).or_else(|| self.sickness(it)));
+        let causes =
+            brokers.filter_map(|broker| self.absence(broker).or_else(|| self.sickness(broker)));
         self.lost_quorum()
             .into_iter()
             .chain(causes)
@@ -46,9 +47,10 @@ impl Facts {
     }
 
     fn lost_quorum(&self) -> Option<Finding> {
-        let overview =
-            Some(&self.overview).filter(|it| it.controller.is_none() && !it.brokers.is_empty())?;
-        let down = overview.brokers.iter().filter(|it| it.is_fenced).map(|it| it.id);
+        let overview = Some(&self.overview)
+            .filter(|overview| overview.controller.is_none() && !overview.brokers.is_empty())?;
+        let down =
+            overview.brokers.iter().filter(|broker| broker.is_fenced).map(|broker| broker.id);
         let finding = Finding::new(
             "no-quorum",
             "the cluster has no controller, because the metadata quorum has no majority",
@@ -82,17 +84,17 @@ impl Facts {
             return None;
         }
         let stop = self.last_event(&format!("broker {id}"), &["shutting down", "unfenced"]);
-        if let Some(stop) = stop.filter(|it| it.reason.ends_with(FAILED_DISK)) {
+        if let Some(stop) = stop.filter(|event| event.reason.ends_with(FAILED_DISK)) {
             return Some(failed_disk(id).since(stop.time_ms));
         }
         // Without a controller, nobody fences a broker, and the last such event is from an earlier outage.
         let event = self
             .last_event(&format!("broker {id}"), &["fenced", "unfenced"])
-            .filter(|it| it.change == "fenced");
+            .filter(|event| event.change == "fenced");
         let finding = Finding::new("broker-down", format!("broker {id} is down"))
             .since(event.map(|event| event.time_ms))
-            .evidence(event.map_or("it does not respond".to_owned(), |it| {
-                format!("the controller has fenced it ({})", it.reason)
+            .evidence(event.map_or("it does not respond".to_owned(), |event| {
+                format!("the controller has fenced it ({})", event.reason)
             }));
         Some(finding.next(
             format!("start broker {id}, whose log says why it has stopped; if it runs, check its machine and its network"),
@@ -105,7 +107,7 @@ impl Facts {
         let subject = format!("broker {id}");
         let mut failures = Vec::new();
         let mut is_planned = false;
-        for event in self.events.iter().filter(|it| it.subject == subject) {
+        for event in self.events.iter().filter(|event| event.subject == subject) {
             match event.change.as_str() {
                 "shutting down" => is_planned = true,
                 "unfenced" => is_planned = false,
@@ -137,7 +139,8 @@ impl Facts {
     fn sickness(&self, broker: &BrokerOverview) -> Option<Finding> {
         let id = broker.id;
         let slow_syncs = self.conditions(id, SLOW_SYNCS).next();
-        let slow_link = self.conditions(id, SLOW_LINK).find(|it| self.is_up(&it.subject));
+        let slow_link =
+            self.conditions(id, SLOW_LINK).find(|condition| self.is_up(&condition.subject));
         let fault = (broker.report.fault.as_deref().or(broker.ejected_for.as_deref()))
             .or(slow_syncs.map(|_| "slow disk"))
             .or(slow_link
@@ -148,16 +151,19 @@ impl Facts {
             .as_ref()
             .and_then(|_| self.last_event(&format!("broker {id}"), &["ejected"]));
         let incidents = self.conditions(id, DISK_FAULT).chain(slow_syncs).chain(slow_link);
-        let since_ms = incidents.map(|it| it.since_ms).chain(ejection.map(|it| it.time_ms)).min();
+        let since_ms = incidents
+            .map(|incident| incident.since_ms)
+            .chain(ejection.map(|event| event.time_ms))
+            .min();
         let activity = self.activity.get(&id);
         let (kind, evidence, advice, command) = match fault {
             "full disk" => (
                 "full-disk",
-                activity.map(|it| {
+                activity.map(|activity| {
                     format!(
                         "{} of {} are free, which is below storage.free_bytes_min",
-                        size(it.disk_free_bytes),
-                        size(it.disk_total_bytes)
+                        size(activity.disk_free_bytes),
+                        size(activity.disk_total_bytes)
                     )
                 }),
                 "enlarge the disk, delete a topic or old records, or lower a retention",
@@ -166,15 +172,15 @@ impl Facts {
             FAILED_DISK => return Some(failed_disk(id).since(since_ms)),
             "hung disk" | "slow disk" => (
                 if fault == "hung disk" { "hung-disk" } else { "slow-disk" },
-                activity
-                    .and_then(|it| it.samples.last())
-                    .map(|it| format!("its last syncs took {} on average", latency(it.sync_us))),
+                activity.and_then(|activity| activity.samples.last()).map(|sample| {
+                    format!("its last syncs took {} on average", latency(sample.sync_us))
+                }),
                 "check the disk, the kernel's log, and other programs that use the disk",
                 "varve cluster events --since -10m",
             ),
             _ => (
                 "slow-link",
-                slow_link.map(|it| format!("its pings to broker {} are late", it.subject)),
+                slow_link.map(|link| format!("its pings to broker {} are late", link.subject)),
                 "check its network and its processor load",
                 "varve cluster events --since -10m",
             ),
@@ -192,7 +198,9 @@ impl Facts {
 
     /// Both ends report a slow link, so the broker with several is the sick one.
     fn slow_links_of(&self, broker: i32) -> usize {
-        self.conditions(broker, SLOW_LINK).filter(|it| self.is_up(&it.subject)).count()
+        self.conditions(broker, SLOW_LINK)
+            .filter(|condition| self.is_up(&condition.subject))
+            .count()
     }
 
     fn expired_certificates(
@@ -200,39 +208,45 @@ impl Facts {
         is_wanted: impl Fn(i32) -> bool,
     ) -> impl Iterator<Item = Finding> {
         self.activity.iter().filter(move |(id, _)| is_wanted(**id)).flat_map(|(id, activity)| {
-            activity.certificates.iter().filter(|it| it.expires_ms <= activity.now_ms).map(
-                move |it| {
+            activity
+                .certificates
+                .iter()
+                .filter(|certificate| certificate.expires_ms <= activity.now_ms)
+                .map(move |certificate| {
                     Finding::new(
                         "expired-certificate",
-                        format!("broker {id} has the expired certificate {}", it.file),
+                        format!("broker {id} has the expired certificate {}", certificate.file),
                     )
-                    .since(it.expires_ms)
+                    .since(certificate.expires_ms)
                     .evidence(format!(
                         "it was valid until {} UTC, so new TLS connections fail",
-                        readable(it.expires_ms)
+                        readable(certificate.expires_ms)
                     ))
                     .next("replace the file; the broker loads it without a restart", "varve doctor")
-                },
-            )
+                })
         })
     }
 
     /// One finding for each wanted client and quota.
     pub(crate) fn throttles(&self, is_wanted: impl Fn(&Incident) -> bool) -> Vec<Finding> {
         let mut by_client: BTreeMap<_, Vec<(i32, &Incident)>> = BTreeMap::new();
-        for (id, it) in
-            self.incidents(THROTTLED, THROTTLE_AGE_MS_MAX).filter(|(_, it)| is_wanted(it))
+        for (id, incident) in self
+            .incidents(THROTTLED, THROTTLE_AGE_MS_MAX)
+            .filter(|(_, incident)| is_wanted(incident))
         {
-            by_client.entry((&it.principal, &it.subject, &it.detail)).or_default().push((id, it));
+            by_client
+                .entry((&incident.principal, &incident.subject, &incident.detail))
+                .or_default()
+                .push((id, incident));
         }
         let finding = |((principal, client, quota), found): (_, Vec<(i32, &Incident)>)| {
-            let count: u64 = found.iter().map(|(_, it)| it.count).sum();
+            let count: u64 = found.iter().map(|(_, incident)| incident.count).sum();
             let brokers = some_of(found.iter().map(|(id, _)| id));
             Finding::new(
                 "quota",
                 format!("the quota {quota} throttles client {client} of {principal}"),
             )
-            .since(found.iter().map(|(_, it)| it.since_ms).min())
+            .since(found.iter().map(|(_, incident)| incident.since_ms).min())
             .evidence(format!(
                 "it was found above the quota {}, on broker {brokers}",
                 plural(count, "time")
@@ -249,18 +263,18 @@ impl Facts {
         is_wanted: impl Fn(&str) -> bool,
     ) -> Vec<Finding> {
         let mut by_user: BTreeMap<_, Vec<&DescribedDenial>> = BTreeMap::new();
-        for denial in self.denials.iter().filter(|it| it.result == "denied") {
+        for denial in self.denials.iter().filter(|denial| denial.result == "denied") {
             let action = denial.action.split_once(" on ");
-            if let Some((operation, _)) =
-                action.filter(|(operation, it)| *it == resource && is_wanted(operation))
-            {
+            if let Some((operation, _)) = action.filter(|(operation, denied_resource)| {
+                *denied_resource == resource && is_wanted(operation)
+            }) {
                 by_user.entry((denial.principal.as_str(), operation)).or_default().push(denial);
             }
         }
         let finding = |((principal, operation), found): ((&str, &str), Vec<&DescribedDenial>)| {
             let first = found[0];
             let last = found[found.len() - 1];
-            let count = plural(found.iter().map(|it| it.count).sum::<i64>(), "denial");
+            let count = plural(found.iter().map(|denial| denial.count).sum::<i64>(), "denial");
             let user = quote(principal.strip_prefix("User:").unwrap_or(principal));
             let (kind, name) = resource.split_once(':').unwrap_or_default();
             let argument = quote(&format!("{}:{name}", kind.to_lowercase()));

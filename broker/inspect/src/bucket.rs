@@ -26,8 +26,10 @@ pub(crate) async fn test_bucket(admin: &Admin, facts: &Facts) -> Option<Finding>
         join_all(facts.activity.keys().copied().map(test)).await.into_iter().flatten(),
     );
     let (id, url, reason) = failed.first()?;
-    let cause =
-        format!("broker {} cannot use the bucket {url}", some_of(failed.iter().map(|it| it.0)));
+    let cause = format!(
+        "broker {} cannot use the bucket {url}",
+        some_of(failed.iter().map(|failure| failure.0))
+    );
     let finding = Finding::new("unusable-bucket", cause).evidence(format!("broker {id}: {reason}"));
     Some(finding.next(ADVICE, "varve cluster config get remote.storage.url"))
 }
@@ -38,11 +40,12 @@ pub(crate) async fn bucket_causes(
     facts: &Facts,
     at: &TopicPartition,
 ) -> Vec<Finding> {
-    let leader = facts.partition(at).and_then(|it| it.leader);
+    let leader = facts.partition(at).and_then(|partition| partition.leader);
     let Ok(described) = admin.describe_tiering(leader, Some(&at.topic), false).await else {
         return Vec::new();
     };
-    let Some(log) = usize::try_from(at.partition).ok().and_then(|it| described.partitions.get(it))
+    let Some(log) =
+        usize::try_from(at.partition).ok().and_then(|index| described.partitions.get(index))
     else {
         return Vec::new();
     };
@@ -68,5 +71,5 @@ pub(crate) async fn bucket_causes(
         )
     });
     // With a wrong endpoint or a missing mount, all objects seem to be missing.
-    failures.chain(damage).map(|it| it.evidence(state.clone())).collect()
+    failures.chain(damage).map(|finding| finding.evidence(state.clone())).collect()
 }

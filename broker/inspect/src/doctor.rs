@@ -43,13 +43,12 @@ pub async fn doctor(admin: &Admin, facts: &Facts) -> Vec<Finding> {
     }
     findings.extend(fragile_topics(facts));
     for group in lags.values().flatten() {
-        let near = group
-            .topics
-            .iter()
-            .filter(|it| (0..LOSS_WARNING_MS.min(it.age_ms)).contains(&it.time_to_loss_ms));
+        let near = group.topics.iter().filter(|topic| {
+            (0..LOSS_WARNING_MS.min(topic.age_ms)).contains(&topic.time_to_loss_ms)
+        });
         findings.extend(near.map(|topic| time_to_loss(group, topic)));
     }
-    let queues = lags.values().flatten().filter(|it| it.is_share()).take(QUEUES_MAX);
+    let queues = lags.values().flatten().filter(|group| group.is_share()).take(QUEUES_MAX);
     for queue in queues {
         let risk = tokio::time::timeout(SETTINGS_TIMEOUT, dead_letter_risk(admin, &queue.group));
         let Ok(risk) = risk.await else { break };
@@ -57,10 +56,11 @@ pub async fn doctor(admin: &Admin, facts: &Facts) -> Vec<Finding> {
     }
     // Findings above cover these two.
     let warnings = facts.overview.health().warnings.into_iter();
-    let warnings = warnings
-        .filter(|it| !it.contains("the only replica") && !it.contains("expired certificate"));
-    findings.extend(warnings.map(|it| {
-        Finding::new("warning", it).next("this shows all warnings", "varve cluster health")
+    let warnings = warnings.filter(|warning| {
+        !warning.contains("the only replica") && !warning.contains("expired certificate")
+    });
+    findings.extend(warnings.map(|warning| {
+        Finding::new("warning", warning).next("this shows all warnings", "varve cluster health")
     }));
     findings
 }
@@ -68,10 +68,9 @@ pub async fn doctor(admin: &Admin, facts: &Facts) -> Vec<Finding> {
 async fn dead_letter_risk(admin: &Admin, group: &str) -> Option<Finding> {
     const TOPIC: &str = "errors.deadletterqueue.topic.name";
     let settings = admin.describe_config(&ConfigResource::Group(group.to_owned())).await.ok()?;
-    if settings
-        .iter()
-        .any(|it| it.name == TOPIC && it.value.as_ref().is_some_and(|it| !it.is_empty()))
-    {
+    if settings.iter().any(|setting| {
+        setting.name == TOPIC && setting.value.as_ref().is_some_and(|value| !value.is_empty())
+    }) {
         return check_dead_letter_topic(admin, group).await;
     }
     let cause =
@@ -96,9 +95,12 @@ struct Retention {
 /// Of the topics that receive records. Compacted topics are missing, because their size depends on
 /// their keys.
 async fn retentions(admin: &Admin, facts: &Facts) -> BTreeMap<String, Retention> {
-    let busy =
-        facts.activity.values().flat_map(|it| &it.topics).filter(|it| it.bytes_in_per_second > 0);
-    let names = Vec::from_iter(busy.map(|it| it.topic.as_str()).collect::<BTreeSet<_>>());
+    let busy = facts
+        .activity
+        .values()
+        .flat_map(|activity| &activity.topics)
+        .filter(|topic| topic.bytes_in_per_second > 0);
+    let names = Vec::from_iter(busy.map(|topic| topic.topic.as_str()).collect::<BTreeSet<_>>());
     let values = async |key| -> BTreeMap<String, String> {
         let values = admin.describe_topic_setting(&names, key).await.unwrap_or_default();
         values.into_iter().filter_map(|(name, value)| Some((name, value.ok()??))).collect()
@@ -114,8 +116,9 @@ async fn retentions(admin: &Admin, facts: &Facts) -> BTreeMap<String, Retention>
     let deleting = policies.into_iter().filter(|(_, policy)| policy == "delete");
     let retention = |(name, _): (String, _)| {
         let limit = |values: &BTreeMap<String, String>| values.get(&name)?.parse().ok();
-        let is_on =
-            |values: &BTreeMap<String, String>| values.get(&name).is_some_and(|it| it == "true");
+        let is_on = |values: &BTreeMap<String, String>| {
+            values.get(&name).is_some_and(|value| value == "true")
+        };
         let is_tiered = is_on(&tiered) && !is_on(&stopped);
         let least =
             |all, local| limit(all).into_iter().chain(limit(local).filter(|_| is_tiered)).min();
@@ -140,28 +143,29 @@ fn filling_disk(
     retentions: &BTreeMap<String, Retention>,
 ) -> Option<Finding> {
     let mut rates: BTreeMap<&str, u64> = BTreeMap::new();
-    for it in facts.activity.values().flat_map(|it| &it.topics) {
-        *rates.entry(&it.topic).or_default() += it.bytes_in_per_second;
+    for topic in facts.activity.values().flat_map(|activity| &activity.topics) {
+        *rates.entry(&topic.topic).or_default() += topic.bytes_in_per_second;
     }
     let activity = &facts.activity[&id];
     let stored: BTreeMap<_, _> =
-        activity.topics.iter().map(|it| (it.topic.as_str(), it.stored_bytes)).collect();
+        activity.topics.iter().map(|topic| (topic.topic.as_str(), topic.stored_bytes)).collect();
     let topics = facts.overview.partitions.chunk_by(|left, right| left.topic == right.topic);
     let growths = topics.filter_map(|partitions| {
         let topic = partitions[0].topic.as_str();
         let retention = retentions.get(topic)?;
-        let own = partitions.iter().filter(|it| it.replicas.contains(&id)).count() as u64;
+        let own =
+            partitions.iter().filter(|partition| partition.replicas.contains(&id)).count() as u64;
         let bytes_per_second = rates.get(topic)? * own / partitions.len() as u64;
         let by_time = retention.ms.map(|ms| bytes_per_second.saturating_mul(ms / 1_000));
         let kept =
-            by_time.into_iter().chain(retention.bytes.map(|it| it.saturating_mul(own))).min();
+            by_time.into_iter().chain(retention.bytes.map(|bytes| bytes.saturating_mul(own))).min();
         let bytes_max = kept.unwrap_or(u64::MAX).saturating_sub(*stored.get(topic)?);
         Some(Growth { topic, bytes_per_second, bytes_max })
     });
     let is_full = facts.conditions(id, varve_client::activity::DISK_FAULT).next().is_some();
     let growths: Vec<_> = growths.filter(|_| !is_full).collect();
     let hours = hours_until(activity.disk_free_bytes, &growths)?;
-    let most = growths.iter().max_by_key(|it| grown(it, hours))?;
+    let most = growths.iter().max_by_key(|growth| grown(growth, hours))?;
     let finding = Finding::new(
         "disk-fills",
         format!("the disk of broker {id} fills within {}", span(hours.cast_signed() * HOUR_MS)),
@@ -192,13 +196,14 @@ fn grown(growth: &Growth<'_>, hours: u64) -> u64 {
 }
 
 fn hours_until(free_bytes: u64, growths: &[Growth<'_>]) -> Option<u64> {
-    let total = |hours| growths.iter().fold(0_u64, |sum, it| sum.saturating_add(grown(it, hours)));
+    let total =
+        |hours| growths.iter().fold(0_u64, |sum, growth| sum.saturating_add(grown(growth, hours)));
     (1..=FORECAST_HOURS).find(|hours| total(*hours) > free_bytes)
 }
 
 fn slow_syncs(id: i32, activity: &BrokerActivity) -> Option<Finding> {
     let mut times: Vec<_> =
-        activity.samples.iter().rev().take(SYNC_SAMPLES).map(|it| it.sync_us).collect();
+        activity.samples.iter().rev().take(SYNC_SAMPLES).map(|sample| sample.sync_us).collect();
     times.sort_unstable();
     let median_us =
         *times.get(times.len().checked_sub(1)? / 2).filter(|us| **us >= SLOW_SYNC_US_MIN)?;
@@ -248,14 +253,19 @@ fn low_limits(id: i32, activity: &BrokerActivity) -> Vec<Finding> {
 fn fragile_topics(facts: &Facts) -> Vec<Finding> {
     let overview = &facts.overview;
     let topics = |is_fragile: &dyn Fn(&PartitionOverview) -> bool| -> BTreeSet<&str> {
-        overview.partitions.iter().filter(|it| is_fragile(it)).map(|it| it.topic.as_str()).collect()
+        overview
+            .partitions
+            .iter()
+            .filter(|partition| is_fragile(partition))
+            .map(|partition| partition.topic.as_str())
+            .collect()
     };
     let rack_count = |is_wanted: &dyn Fn(i32) -> bool| {
         overview
             .brokers
             .iter()
-            .filter(|it| is_wanted(it.id))
-            .map(|it| &it.rack)
+            .filter(|broker| is_wanted(broker.id))
+            .map(|broker| &broker.rack)
             .collect::<BTreeSet<_>>()
             .len()
     };
@@ -270,7 +280,7 @@ fn fragile_topics(facts: &Facts) -> Vec<Finding> {
                 "one-replica",
                 "topics have only one replica, so the loss of one disk loses their records",
             ),
-            topics(&|it| it.replicas.len() == 1),
+            topics(&|partition| partition.replicas.len() == 1),
             (add, "varve topic alter TOPIC --replication-factor 3"),
         ),
         (
@@ -278,22 +288,22 @@ fn fragile_topics(facts: &Facts) -> Vec<Finding> {
                 "no-spare-replica",
                 "topics have no spare replica for acks=all, so their producers stop at each restart, or already do",
             ),
-            topics(&|it| it.min_insync_replicas >= it.replicas.len().max(2)),
+            topics(&|partition| partition.min_insync_replicas >= partition.replicas.len().max(2)),
             ("add a replica, or lower min.insync.replicas", "varve topic describe TOPIC"),
         ),
         (
             Finding::new("one-rack", "topics have all replicas of a partition in one rack"),
-            topics(&|it| {
+            topics(&|partition| {
                 has_racks
-                    && it.replicas.len() > 1
-                    && rack_count(&|id| it.replicas.contains(&id)) == 1
+                    && partition.replicas.len() > 1
+                    && rack_count(&|id| partition.replicas.contains(&id)) == 1
             }),
             ("let the balancer move them", "varve cluster partitions release TOPIC"),
         ),
     ];
     let found = risks.into_iter().filter_map(|(finding, names, (advice, command))| {
         let command = command
-            .replace("TOPIC", names.iter().find(|it| !it.starts_with("__")).or(names.first())?);
+            .replace("TOPIC", names.iter().find(|name| !name.starts_with("__")).or(names.first())?);
         Some(finding.evidence(some_of(&names)).next(advice, command))
     });
     found.collect()

@@ -52,8 +52,9 @@ impl Facts {
                 if !unreachable.is_empty() {
                     tokio::time::sleep(FENCING_TIME).await;
                     let later = admin.describe_all_brokers().await;
-                    let later =
-                        later.map(|it| self::unreachable(&overview, &it)).unwrap_or_default();
+                    let later = later
+                        .map(|cluster| self::unreachable(&overview, &cluster))
+                        .unwrap_or_default();
                     unreachable.retain(|id, _| later.contains_key(id));
                 }
                 return Ok(Self { unreachable, ..Self::of(admin, overview, now_ms, window).await });
@@ -75,8 +76,12 @@ impl Facts {
         now_ms: i64,
         window: Duration,
     ) -> Self {
-        let ids: Vec<i32> =
-            overview.brokers.iter().filter(|it| !it.is_fenced).map(|it| it.id).collect();
+        let ids: Vec<i32> = overview
+            .brokers
+            .iter()
+            .filter(|broker| !broker.is_fenced)
+            .map(|broker| broker.id)
+            .collect();
         let (activity, security, events) = tokio::join!(
             ask_each(&ids, |id| admin.describe_activity(id, window)),
             ask_each(&ids, |id| admin.describe_security(Some(id))),
@@ -85,8 +90,9 @@ impl Facts {
         let mut denials = Vec::new();
         for (id, security) in security {
             // Each broker has its own clock.
-            let since_ms = activity.get(&id).map_or(now_ms, |it| it.now_ms) - RECENT_MS;
-            denials.extend(security.denials.into_iter().filter(|it| it.time_ms >= since_ms));
+            let since_ms = activity.get(&id).map_or(now_ms, |activity| activity.now_ms) - RECENT_MS;
+            denials
+                .extend(security.denials.into_iter().filter(|denial| denial.time_ms >= since_ms));
         }
         denials.sort_by_key(|denial| denial.time_ms);
         let silent = ids.iter().filter(|id| !activity.contains_key(id));
@@ -111,8 +117,9 @@ impl Facts {
         age_ms_max: i64,
     ) -> impl Iterator<Item = (i32, &Incident)> {
         self.activity.iter().flat_map(move |(id, activity)| {
-            let is_wanted =
-                move |it: &&Incident| it.kind == kind && activity.now_ms - it.last_ms <= age_ms_max;
+            let is_wanted = move |incident: &&Incident| {
+                incident.kind == kind && activity.now_ms - incident.last_ms <= age_ms_max
+            };
             activity.incidents.iter().filter(is_wanted).map(|incident| (*id, incident))
         })
     }
@@ -122,7 +129,10 @@ impl Facts {
         self.activity.get(&broker).into_iter().flat_map(move |activity| {
             // A broker records its conditions just before the sample.
             let since_ms = activity.samples.last().map_or(0, |sample| sample.time_ms) - 1_000;
-            activity.incidents.iter().filter(move |it| it.kind == kind && it.last_ms >= since_ms)
+            activity
+                .incidents
+                .iter()
+                .filter(move |incident| incident.kind == kind && incident.last_ms >= since_ms)
         })
     }
 
@@ -135,12 +145,11 @@ impl Facts {
 
 /// The addresses of the brokers that have not responded, although the controller has not fenced them.
 fn unreachable(overview: &ClusterOverview, cluster: &ClusterDescription) -> BTreeMap<i32, String> {
-    let is_silent = |id| overview.brokers.iter().any(|it| it.id == id && it.is_fenced);
-    let found = cluster
-        .brokers
-        .iter()
-        .filter(|it| overview.controller.is_some() && !it.is_fenced && is_silent(it.id));
-    found.map(|it| (it.id, format!("{}:{}", it.host, it.port))).collect()
+    let is_silent = |id| overview.brokers.iter().any(|broker| broker.id == id && broker.is_fenced);
+    let found = cluster.brokers.iter().filter(|broker| {
+        overview.controller.is_some() && !broker.is_fenced && is_silent(broker.id)
+    });
+    found.map(|broker| (broker.id, format!("{}:{}", broker.host, broker.port))).collect()
 }
 
 /// Asks brokers at the same time. Those that fail or are late are missing in the result.
@@ -150,5 +159,9 @@ pub async fn ask_each<T, F: Future<Output = Result<T, AdminError>>>(
 ) -> BTreeMap<i32, T> {
     let responses = brokers.iter().map(|id| tokio::time::timeout(RESPONSE_TIMEOUT, ask(*id)));
     let responses = join_all(responses.collect::<Vec<_>>()).await;
-    brokers.iter().zip(responses).filter_map(|(id, it)| Some((*id, it.ok()?.ok()?))).collect()
+    brokers
+        .iter()
+        .zip(responses)
+        .filter_map(|(id, response)| Some((*id, response.ok()?.ok()?)))
+        .collect()
 }

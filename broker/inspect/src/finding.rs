@@ -37,7 +37,8 @@ impl Finding {
 
 /// Makes an argument of a name, for a shell. No option may follow it.
 pub(crate) fn quote(name: &str) -> String {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "._-:/=@".contains(it);
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "._-:/=@".contains(character);
     let end_of_options = if name.starts_with('-') { "-- " } else { "" };
     match !name.is_empty() && name.chars().all(is_plain) {
         true => format!("{end_of_options}{name}"),

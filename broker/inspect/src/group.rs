@@ -63,13 +63,13 @@ pub async fn why_group(
         findings.extend(case.without_members());
     }
     findings.extend(blocked);
-    findings.extend(facts.throttles(|it| {
-        it.detail != "producer_byte_rate"
-            && group.members.iter().any(|member| member.client_id == it.subject)
+    findings.extend(facts.throttles(|incident| {
+        incident.detail != "producer_byte_rate"
+            && group.members.iter().any(|member| member.client_id == incident.subject)
     }));
     findings.extend(case.missing_topics());
     findings.extend(case.unmatched_expression());
-    let has_failed = lag.partitions().any(|(_, it)| it.failed > 0);
+    let has_failed = lag.partitions().any(|(_, partition)| partition.failed > 0);
     let unusable = if has_failed { check_dead_letter_topic(&admin, name).await } else { None };
     findings.extend(unusable.or_else(|| case.failed_records()));
     // The next causes are also the symptoms of those above.
@@ -78,9 +78,10 @@ pub async fn why_group(
     if lag.members == 0 {
         findings.append(&mut join_denials);
     }
-    let unread = lag.topics.iter().filter(|it| it.records > 0);
-    let read_denials =
-        unread.flat_map(|it| facts.denials_on(&format!("Topic:{}", it.topic), |it| it == "Read"));
+    let unread = lag.topics.iter().filter(|topic| topic.records > 0);
+    let read_denials = unread.flat_map(|topic| {
+        facts.denials_on(&format!("Topic:{}", topic.topic), |operation| operation == "Read")
+    });
     if !is_explained {
         let stopped = if lag.members == 0 {
             Vec::from_iter(case.without_members())
@@ -117,11 +118,11 @@ pub async fn why_group(
 pub async fn check_dead_letter_topic(admin: &Admin, group: &str) -> Option<Finding> {
     const ENABLE: &str = "errors.deadletterqueue.group.enable";
     let value = |entries: &[ConfigEntry], key: &str| {
-        entries.iter().find(|it| it.name == key)?.value.clone()
+        entries.iter().find(|entry| entry.name == key)?.value.clone()
     };
     let settings = admin.describe_config(&ConfigResource::Group(group.to_owned())).await.ok()?;
     let topic =
-        value(&settings, "errors.deadletterqueue.topic.name").filter(|it| !it.is_empty())?;
+        value(&settings, "errors.deadletterqueue.topic.name").filter(|topic| !topic.is_empty())?;
     let set = |setting: &str| format!("varve topic alter-config {topic} --set {setting}");
     let (fault, command) = match admin.describe_config(&ConfigResource::Topic(topic.clone())).await
     {
@@ -184,12 +185,18 @@ impl Case<'_> {
     /// Old records wait, but the coordinator has not watched the group long enough to say why.
     fn undecided(&self) -> Option<Finding> {
         let watched_ms = self.facts.now_ms - self.watched_since_ms();
-        let waits = |(_, it): (&str, &PartitionLag)| {
-            it.committed >= 0 && it.previous_stall_ms == 0 && it.unread.age_ms >= *STALL_MS.start()
+        let waits = |(_, partition): (&str, &PartitionLag)| {
+            partition.committed >= 0
+                && partition.previous_stall_ms == 0
+                && partition.unread.age_ms >= *STALL_MS.start()
         };
         // Other members have joined at an earlier coordinator.
-        let joined =
-            self.lag.rebalances.iter().filter(|it| it.cause == "joined").map(|it| it.count);
+        let joined = self
+            .lag
+            .rebalances
+            .iter()
+            .filter(|rebalance| rebalance.cause == "joined")
+            .map(|rebalance| rebalance.count);
         let has_moved = joined.sum::<i64>() < self.lag.members.into();
         let stalled_since_ms = self.stalled_across_rebalances_since();
         let reason = match stalled_since_ms {
@@ -222,13 +229,13 @@ impl Case<'_> {
     /// How long records have waited in partitions whose offsets move, if that is unusually long.
     fn long_wait_ms(&self) -> Option<i64> {
         let now_ms = self.facts.now_ms;
-        let waits = self.lag.partitions().filter_map(|(_, it)| {
-            let interval_ms = it.previous_stall_ms.min(*STALL_MS.end());
-            let moves =
-                interval_ms > 0 && now_ms - it.stalled_since_ms <= LAG_MS_MIN.max(2 * interval_ms);
-            let wait_ms = (now_ms - it.goal_since_ms).max(it.previous_goal_ms);
-            let wait_ms = wait_ms.min(it.unread.age_ms);
-            (moves && it.goal_since_ms > 0 && wait_ms >= LAG_MS_MIN.max(3 * interval_ms))
+        let waits = self.lag.partitions().filter_map(|(_, partition)| {
+            let interval_ms = partition.previous_stall_ms.min(*STALL_MS.end());
+            let moves = interval_ms > 0
+                && now_ms - partition.stalled_since_ms <= LAG_MS_MIN.max(2 * interval_ms);
+            let wait_ms = (now_ms - partition.goal_since_ms).max(partition.previous_goal_ms);
+            let wait_ms = wait_ms.min(partition.unread.age_ms);
+            (moves && partition.goal_since_ms > 0 && wait_ms >= LAG_MS_MIN.max(3 * interval_ms))
                 .then_some(wait_ms)
         });
         waits.max()
@@ -247,46 +254,53 @@ impl Case<'_> {
 
     /// Like [`Self::stalled_since`] for any partition, but a rebalance does not restart the wait.
     fn stalled_across_rebalances_since(&self) -> Option<i64> {
-        let partitions = self.lag.partitions().map(|(_, it)| it);
+        let partitions = self.lag.partitions().map(|(_, partition)| partition);
         partitions
-            .filter(|it| self.is_long_stall(it, it.stalled_since_ms))
-            .map(|it| it.stalled_since_ms)
+            .filter(|partition| self.is_long_stall(partition, partition.stalled_since_ms))
+            .map(|partition| partition.stalled_since_ms)
             .min()
     }
 
     /// Committed offsets outside their logs.
     fn lost_records(&self) -> Vec<Finding> {
         let known = || {
-            self.lag
-                .partitions()
-                .filter(|(_, it)| it.committed >= 0 && it.unread.high_watermark >= 0)
+            self.lag.partitions().filter(|(_, partition)| {
+                partition.committed >= 0 && partition.unread.high_watermark >= 0
+            })
         };
         let mut findings = Vec::new();
         // A follower that has responded for the leader can be a little behind.
-        let is_led = |topic: &str, it: &PartitionLag| {
+        let is_led = |topic: &str, lag: &PartitionLag| {
             self.facts
-                .partition(&TopicPartition::new(topic, it.partition))
-                .is_none_or(|it| it.leader.is_some())
+                .partition(&TopicPartition::new(topic, lag.partition))
+                .is_none_or(|partition| partition.leader.is_some())
         };
-        if let Some((topic, it)) =
-            known().find(|(topic, it)| it.committed > it.unread.high_watermark && is_led(topic, it))
-        {
-            let finding = Finding::new("offset-beyond-end", format!("the committed offset of {topic}/{} is beyond the end of its log, so the group skips records", it.partition))
-                .evidence(format!("it has committed {}, and the log ends at {}", it.committed, it.unread.high_watermark));
+        if let Some((topic, partition)) = known().find(|(topic, partition)| {
+            partition.committed > partition.unread.high_watermark && is_led(topic, partition)
+        }) {
+            let finding = Finding::new("offset-beyond-end", format!("the committed offset of {topic}/{} is beyond the end of its log, so the group skips records", partition.partition))
+                .evidence(format!("it has committed {}, and the log ends at {}", partition.committed, partition.unread.high_watermark));
             findings.push(finding.next(
                 "stop the members, and move the offsets; if the topic was created again, --to end would skip its new records",
                 self.command(&format!("seek --topics {topic} --to start --dry-run")),
             ));
         }
-        let deleted: Vec<_> =
-            known().filter(|(_, it)| it.committed < it.unread.log_start).collect();
+        let deleted: Vec<_> = known()
+            .filter(|(_, partition)| partition.committed < partition.unread.log_start)
+            .collect();
         if let Some((topic, _)) = deleted.first() {
             let records = plural(
-                deleted.iter().map(|(_, it)| it.unread.log_start - it.committed).sum::<i64>(),
+                deleted
+                    .iter()
+                    .map(|(_, partition)| partition.unread.log_start - partition.committed)
+                    .sum::<i64>(),
                 "record",
             );
-            let places = deleted.iter().map(|(topic, it)| {
-                format!("{topic}/{} from {} to {}", it.partition, it.committed, it.unread.log_start)
+            let places = deleted.iter().map(|(topic, partition)| {
+                format!(
+                    "{topic}/{} from {} to {}",
+                    partition.partition, partition.committed, partition.unread.log_start
+                )
             });
             let finding = Finding::new(
                 "records-deleted",
@@ -312,8 +326,8 @@ impl Case<'_> {
         let times = lag
             .history
             .iter()
-            .filter(|it| it.rebalances > 0 && now_ms - it.time_ms <= LOOP_WINDOW_MS);
-        let times: Vec<_> = times.map(|it| it.time_ms).collect();
+            .filter(|sample| sample.rebalances > 0 && now_ms - sample.time_ms <= LOOP_WINDOW_MS);
+        let times: Vec<_> = times.map(|sample| sample.time_ms).collect();
         let is_frequent =
             times.last_chunk::<LOOP_SAMPLES_MIN>().is_some_and(|[first, .., last]| {
                 now_ms - last <= (last - first) / 2 + REBALANCE_MS_MAX
@@ -327,11 +341,14 @@ impl Case<'_> {
             let recent = lag
                 .history
                 .iter()
-                .filter(|it| it.time_ms >= times[0])
-                .map(|it| it.rebalances)
+                .filter(|sample| sample.time_ms >= times[0])
+                .map(|sample| sample.rebalances)
                 .sum::<i64>();
-            let causes = lag.rebalances.iter().map(|it| format!("{} {}", it.count, it.cause));
-            let advice = match lag.rebalances.iter().any(|it| it.cause == "expired") {
+            let causes = lag
+                .rebalances
+                .iter()
+                .map(|rebalance| format!("{} {}", rebalance.count, rebalance.cause));
+            let advice = match lag.rebalances.iter().any(|rebalance| rebalance.cause == "expired") {
                 true => "members crash or miss heartbeats: see their logs, and session.timeout.ms",
                 false => {
                     "members restart, or take longer than max.poll.interval.ms for their records: see their logs"
@@ -353,7 +370,7 @@ impl Case<'_> {
             .group
             .members
             .iter()
-            .find(|it| it.member_id == *id)
+            .find(|member| member.member_id == *id)
             .map_or_else(|| id.clone(), describe);
         let finding =
             Finding::new("rebalance-waits", format!("a rebalance waits for member {member}"))
@@ -363,7 +380,7 @@ impl Case<'_> {
                     lag.state,
                     some_of(&lag.waiting_for)
                 ));
-        let advice = match lag.silent_members.iter().any(|it| it.member_id == *id) {
+        let advice = match lag.silent_members.iter().any(|member| member.member_id == *id) {
             true => {
                 "it sends no heartbeats, so see its log; the group continues without it after its session.timeout.ms"
             }
@@ -375,9 +392,9 @@ impl Case<'_> {
     /// Members that have stopped without leaving. Their partitions wait for their session timeout.
     fn silent_members(&self) -> Vec<Finding> {
         let finding = self.lag.silent_members.iter().filter_map(|silent| {
-            let member = self.group.members.iter().find(|it| it.member_id == silent.member_id)?;
+            let member = self.group.members.iter().find(|member| member.member_id == silent.member_id)?;
             let owned = member.assignment.iter().filter_map(|at| self.lag.partition(&at.topic, at.partition));
-            let records: i64 = owned.map(|it| it.unread.records.max(0)).sum();
+            let records: i64 = owned.map(|partition| partition.unread.records.max(0)).sum();
             let finding = Finding::new("silent-member", format!("member {} sends no heartbeats", describe(member)))
                 .since(silent.since_ms)
                 .evidence(format!("its partitions have {}", plural(records, "unread record")));
@@ -391,18 +408,25 @@ impl Case<'_> {
     async fn blocked(&self, client: &Client) -> Vec<Finding> {
         let mut findings = Vec::<Finding>::new();
         let admin = client.admin();
-        let name = |(topic, it): (&str, &PartitionLag)| TopicPartition::new(topic, it.partition);
-        let offline = self.facts.overview.partitions.iter().filter(|it| it.leader.is_none());
-        if let Some(it) =
-            offline.into_iter().find(|it| self.lag.partition(&it.topic, it.partition).is_some())
+        let name = |(topic, partition): (&str, &PartitionLag)| {
+            TopicPartition::new(topic, partition.partition)
+        };
+        let offline =
+            self.facts.overview.partitions.iter().filter(|partition| partition.leader.is_none());
+        if let Some(partition) = offline
+            .into_iter()
+            .find(|partition| self.lag.partition(&partition.topic, partition.partition).is_some())
         {
-            findings
-                .extend(replica_causes(self.facts, &TopicPartition::new(&it.topic, it.partition)));
+            findings.extend(replica_causes(
+                self.facts,
+                &TopicPartition::new(&partition.topic, partition.partition),
+            ));
         }
         // A group that has committed beyond an open transaction does not wait for it.
-        let waiting = self.lag.partitions().filter(|(_, it)| {
-            it.unread.records > 0
-                && (it.committed..=it.unread.first_offset).contains(&it.unread.last_stable)
+        let waiting = self.lag.partitions().filter(|(_, partition)| {
+            partition.unread.records > 0
+                && (partition.committed..=partition.unread.first_offset)
+                    .contains(&partition.unread.last_stable)
         });
         let mut transactions = Vec::new();
         for at in waiting.take(EXAMINED_MAX).map(name).collect::<Vec<_>>() {
@@ -416,14 +440,16 @@ impl Case<'_> {
                 findings.push(found);
             }
         }
-        let stalled = self.lag.partitions().filter(|(_, it)| self.stalled_since(it).is_some());
-        let stalled: Vec<_> = stalled.take(EXAMINED_MAX).map(|it| (name(it), *it.1)).collect();
+        let stalled =
+            self.lag.partitions().filter(|(_, partition)| self.stalled_since(partition).is_some());
+        let stalled: Vec<_> =
+            stalled.take(EXAMINED_MAX).map(|entry| (name(entry), *entry.1)).collect();
         for (at, lag) in stalled {
             let offset = lag.committed.max(lag.unread.first_offset).max(lag.unread.log_start);
             let read =
                 tokio::time::timeout(CHECK_TIMEOUT, client.read_records(&at, offset, 1)).await;
             if read.is_ok_and(|read| {
-                read.is_err_and(|it| it.code() == Some(ErrorCode::CorruptMessage))
+                read.is_err_and(|error| error.code() == Some(ErrorCode::CorruptMessage))
             }) {
                 let finding = Finding::new(
                     "corrupt-records",
@@ -443,43 +469,43 @@ impl Case<'_> {
 
     /// Records of a share group that wait for the dead-letter topic, or for their next delivery.
     fn failed_records(&self) -> Option<Finding> {
-        let waits = |it: &PartitionLag| {
-            self.stalled_since(it).is_some()
-                || (it.unread.age_ms >= *STALL_MS.start()
-                    && 2 * i64::from(it.retried + it.failed) >= it.unread.records)
+        let waits = |partition: &PartitionLag| {
+            self.stalled_since(partition).is_some()
+                || (partition.unread.age_ms >= *STALL_MS.start()
+                    && 2 * i64::from(partition.retried + partition.failed)
+                        >= partition.unread.records)
         };
-        let waiting = || self.lag.partitions().filter(|(_, it)| waits(it));
-        if let Some((topic, it)) = self
-            .lag
-            .partitions()
-            .find(|(_, it)| it.failed > 0 && (self.lag.members == 0 || waits(it)))
-        {
+        let waiting = || self.lag.partitions().filter(|(_, partition)| waits(partition));
+        if let Some((topic, partition)) = self.lag.partitions().find(|(_, partition)| {
+            partition.failed > 0 && (self.lag.members == 0 || waits(partition))
+        }) {
             let finding = Finding::new(
                 "dead-letters-blocked",
                 "the group cannot write to its dead-letter topic",
             )
             .evidence(format!(
                 "it keeps {} of {topic}/{} until it can",
-                plural(it.failed, "failed record"),
-                it.partition
+                plural(partition.failed, "failed record"),
+                partition.partition
             ));
             let advice = "the topic needs enough in-sync replicas, and a max.message.bytes above the size of each letter; the log of the partition's leader has the error";
             return Some(finding.next(advice, self.command("config")));
         }
-        let (topic, it) = waiting().find(|(_, it)| it.retried > 0 && self.lag.members > 0)?;
+        let (topic, partition) =
+            waiting().find(|(_, partition)| partition.retried > 0 && self.lag.members > 0)?;
         let finding = Finding::new(
             "records-retried",
-            format!("members fail to process records of {topic}/{}", it.partition),
+            format!("members fail to process records of {topic}/{}", partition.partition),
         )
         .evidence(format!(
             "it retries {}, until share.delivery.count.limit",
-            plural(it.retried, "record")
+            plural(partition.retried, "record")
         ))
         .evidence(self.summary());
         let command = format!(
             "varve consume {topic} -p {} -o {} -n 1",
-            it.partition,
-            it.committed.max(it.unread.log_start)
+            partition.partition,
+            partition.committed.max(partition.unread.log_start)
         );
         Some(finding.next("see the logs of the members, and the oldest unfinished record", command))
     }
@@ -512,14 +538,15 @@ impl Case<'_> {
 
     fn without_members(&self) -> Option<Finding> {
         // Consumers that assign partitions themselves commit without being members.
-        let may_commit = |it: &PartitionLag| {
-            it.committed >= 0
-                && (it.previous_stall_ms > 0 || !self.had_members())
-                && self.stalled_since(it).is_none()
+        let may_commit = |partition: &PartitionLag| {
+            partition.committed >= 0
+                && (partition.previous_stall_ms > 0 || !self.had_members())
+                && self.stalled_since(partition).is_none()
         };
-        let mut waiting = self.lag.partitions().filter(|(_, it)| it.unread.records != 0);
-        let is_used = |it| self.lag.rebalances.is_empty() && may_commit(it);
-        waiting.any(|(_, it)| !is_used(it)).then(|| {
+        let mut waiting =
+            self.lag.partitions().filter(|(_, partition)| partition.unread.records != 0);
+        let is_used = |partition| self.lag.rebalances.is_empty() && may_commit(partition);
+        waiting.any(|(_, partition)| !is_used(partition)).then(|| {
             Finding::new("no-members", "the group has no members")
                 .since(self.lag.state_since_ms)
                 .evidence(self.summary())
@@ -535,7 +562,9 @@ impl Case<'_> {
             .group
             .members
             .iter()
-            .flat_map(|it| it.assignment.iter().map(move |at| ((&*at.topic, at.partition), it)))
+            .flat_map(|member| {
+                member.assignment.iter().map(move |at| ((&*at.topic, at.partition), member))
+            })
             .collect();
         let mut stalled: BTreeMap<Option<String>, Vec<(&str, &PartitionLag, i64)>> =
             BTreeMap::new();
@@ -547,11 +576,11 @@ impl Case<'_> {
         }
         let finding = |(owner, partitions): (Option<String>, Vec<(&str, &PartitionLag, i64)>)| {
             let (topic, first, _) = partitions[0];
-            let places = partitions.iter().map(|(topic, it, _)| {
+            let places = partitions.iter().map(|(topic, partition, _)| {
                 format!(
                     "{topic}/{} with {}",
-                    it.partition,
-                    plural(it.unread.records, "unread record")
+                    partition.partition,
+                    plural(partition.unread.records, "unread record")
                 )
             });
             let finding = match owner {
@@ -593,9 +622,9 @@ impl Case<'_> {
         let (topic, lag) = self
             .lag
             .partitions()
-            .max_by_key(|(_, it)| it.unread.records)
+            .max_by_key(|(_, partition)| partition.unread.records)
             .filter(|_| !self.lag.is_share())?;
-        let all = self.lag.topics.iter().find(|it| it.topic == topic)?;
+        let all = self.lag.topics.iter().find(|topic_lag| topic_lag.topic == topic)?;
         let own = lag.unread.records;
         let mean = (all.records - own).checked_div(all.partitions.len() as i64 - 1)?;
         if own < hot_key::RECORDS_MIN.max(hot_key::FACTOR_MIN * mean) {
@@ -606,7 +635,7 @@ impl Case<'_> {
             CHECK_TIMEOUT,
             hot_key::explain(client, &at, lag.unread.first_offset),
         );
-        let finding = found.await.ok()?.filter(|it| it.kind == "hot-key")?;
+        let finding = found.await.ok()?.filter(|finding| finding.kind == "hot-key")?;
         let share = format!(
             "this partition has {} of the topic's {} unread records",
             count(own),
@@ -619,10 +648,11 @@ impl Case<'_> {
         let lag = self.lag;
         let now_ms = self.facts.now_ms;
         // The trend begins at the last peak, because the backlog may have arrived at once.
-        let recent = || lag.history.iter().filter(|it| now_ms - it.time_ms <= TREND_WINDOW_MS);
-        let peak = recent()
-            .max_by_key(|it| it.records)
-            .filter(|it| it.records > lag.records() && now_ms - it.time_ms >= LAG_MS_MIN / 3);
+        let recent =
+            || lag.history.iter().filter(|sample| now_ms - sample.time_ms <= TREND_WINDOW_MS);
+        let peak = recent().max_by_key(|sample| sample.records).filter(|sample| {
+            sample.records > lag.records() && now_ms - sample.time_ms >= LAG_MS_MIN / 3
+        });
         let finding = match peak {
             Some(peak) => {
                 let left_ms = i128::from(lag.records()) * i128::from(now_ms - peak.time_ms)
@@ -641,11 +671,11 @@ impl Case<'_> {
                 ))
             }
             None => Finding::new("slow-consumers", "the consumers are slower than the producers")
-                .evidence(recent().next().filter(|it| it.time_ms < now_ms).map(|it| {
+                .evidence(recent().next().filter(|sample| sample.time_ms < now_ms).map(|sample| {
                     format!(
                         "it was {} behind {} ago",
-                        plural(it.records, "record"),
-                        span(now_ms - it.time_ms)
+                        plural(sample.records, "record"),
+                        span(now_ms - sample.time_ms)
                     )
                 })),
         };
@@ -666,13 +696,13 @@ impl Case<'_> {
 
     /// A group that keeps up loses nothing, also if the retention is short.
     fn near_loss(&self, has_cause: bool) -> Option<Finding> {
-        let is_near = |it: &&varve_client::TopicLag| {
-            (0..LOSS_WARNING_MS).contains(&it.time_to_loss_ms)
-                && (has_cause || it.time_to_loss_ms < it.age_ms)
+        let is_near = |topic: &&varve_client::TopicLag| {
+            (0..LOSS_WARNING_MS).contains(&topic.time_to_loss_ms)
+                && (has_cause || topic.time_to_loss_ms < topic.age_ms)
         };
         Some(time_to_loss(
             self.lag,
-            self.lag.topics.iter().filter(is_near).min_by_key(|it| it.time_to_loss_ms)?,
+            self.lag.topics.iter().filter(is_near).min_by_key(|topic| topic.time_to_loss_ms)?,
         ))
     }
 }

@@ -51,8 +51,9 @@ pub async fn why_partition(
 
 impl Facts {
     pub(crate) fn partition(&self, at: &TopicPartition) -> Option<&PartitionOverview> {
-        let is_wanted =
-            |it: &&PartitionOverview| it.partition == at.partition && *it.topic == *at.topic;
+        let is_wanted = |partition: &&PartitionOverview| {
+            partition.partition == at.partition && *partition.topic == *at.topic
+        };
         self.overview.partitions.iter().find(is_wanted)
     }
 }
@@ -75,15 +76,15 @@ pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding>
         () => partition.is(PartitionState::UnderReplicated).then_some("lacks a replica"),
     };
     let changed_ms =
-        facts.last_event(&name, &["leader", "in sync", "replicas"]).map(|it| it.time_ms);
+        facts.last_event(&name, &["leader", "in sync", "replicas"]).map(|event| event.time_ms);
     let mut findings = facts.broker_causes(|id| partition.replicas.contains(&id));
-    for finding in findings.iter_mut().filter(|it| it.kind != "expired-certificate") {
+    for finding in findings.iter_mut().filter(|finding| finding.kind != "expired-certificate") {
         finding.cause.extend(effect.map(|effect| format!(", so {name} {effect}")));
     }
     if partition.lacks_domains && partition.isr.len() >= partition.min_insync_replicas {
         findings.insert(0, missing_rack(facts, partition).since(changed_ms));
     }
-    let is_explained = |id: i32| !facts.broker_causes(|it| it == id).is_empty();
+    let is_explained = |id: i32| !facts.broker_causes(|broker| broker == id).is_empty();
     let behind =
         partition.replicas.iter().filter(|id| !partition.isr.contains(id) && !is_explained(**id));
     let behind = behind.filter(|_| partition.leader.is_some());
@@ -115,17 +116,17 @@ pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding>
             finding.next("lower the setting, or add replicas with varve topic alter", command),
         );
     }
-    for (id, it) in partition
+    for (id, incident) in partition
         .leader
         .iter()
-        .flat_map(|id| facts.conditions(*id, UNREADABLE).map(move |it| (id, it)))
+        .flat_map(|id| facts.conditions(*id, UNREADABLE).map(move |incident| (id, incident)))
     {
         let finding = Finding::new(
             "corrupt-records",
             format!("broker {id} has corrupt records, which may be in {name}"),
         );
         let advice = "see \"Recover from corrupt data\" in docs/operations.md";
-        findings.push(finding.since(it.since_ms).next(
+        findings.push(finding.since(incident.since_ms).next(
             advice,
             format!("varve consume {topic} -p {} -o :end --meta-only", at.partition),
         ));
@@ -134,9 +135,15 @@ pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding>
 }
 
 fn missing_rack(facts: &Facts, partition: &PartitionOverview) -> Finding {
-    let brokers = facts.overview.brokers.iter().filter(|it| partition.replicas.contains(&it.id));
-    let places = brokers.map(|it| {
-        format!("{} in {} is {}", it.id, it.rack.as_deref().unwrap_or("no rack"), it.state())
+    let brokers =
+        facts.overview.brokers.iter().filter(|broker| partition.replicas.contains(&broker.id));
+    let places = brokers.map(|broker| {
+        format!(
+            "{} in {} is {}",
+            broker.id,
+            broker.rack.as_deref().unwrap_or("no rack"),
+            broker.state()
+        )
     });
     let cause = format!(
         "a rack is missing: the in-sync replicas of {} are in fewer than {} racks, so it rejects records with acks=all",
@@ -153,18 +160,17 @@ fn missing_rack(facts: &Facts, partition: &PartitionOverview) -> Finding {
 fn follower(facts: &Facts, partition: &PartitionOverview, id: i32) -> Finding {
     let leader = partition.leader.and_then(|leader| facts.activity.get(&leader));
     let mut lags = leader.iter().flat_map(|activity| &activity.followers);
-    let lag = lags.find(|it| {
-        (it.partition, it.follower) == (partition.partition, id) && it.topic == partition.topic
+    let lag = lags.find(|lag| {
+        (lag.partition, lag.follower) == (partition.partition, id) && lag.topic == partition.topic
     });
-    let lag = lag.map(|it| format!("it is {} behind the leader", plural(it.records, "record")));
+    let lag = lag.map(|lag| format!("it is {} behind the leader", plural(lag.records, "record")));
     let name = partition.name();
     if partition.adding.contains(&id) {
         return Finding::new("move", format!("{name} is moving to broker {id}"))
             .evidence(lag)
-            .evidence(
-                leader
-                    .map(|it| format!("its leader has {} left to copy", size(it.move_bytes_left))),
-            )
+            .evidence(leader.map(|activity| {
+                format!("its leader has {} left to copy", size(activity.move_bytes_left))
+            }))
             .next("wait for the move, or cancel it", "varve cluster partitions move-status");
     }
     Finding::new("slow-follower", format!("broker {id} is a slow follower of {name}, and is not in sync")).evidence(lag).next(
@@ -175,9 +181,11 @@ fn follower(facts: &Facts, partition: &PartitionOverview, id: i32) -> Finding {
 
 /// Batches that a producer cannot send again as they are.
 fn rejections(facts: &Facts, topic: &str) -> Vec<Finding> {
-    let found = facts.incidents(REJECTED_BATCH, RECENT_MS).filter(|(_, it)| it.subject == topic);
-    let finding = found.filter_map(|(id, it)| {
-        let (problem, advice) = match it.detail.as_str() {
+    let found = facts
+        .incidents(REJECTED_BATCH, RECENT_MS)
+        .filter(|(_, incident)| incident.subject == topic);
+    let finding = found.filter_map(|(id, incident)| {
+        let (problem, advice) = match incident.detail.as_str() {
             "MessageTooLarge" | "RecordListTooLarge" => ("too large", "raise max.message.bytes of the topic, or send smaller batches"),
             "InvalidTimestamp" => ("outside the allowed timestamps", "correct the clock of the producer, or message.timestamp.after.max.ms and message.timestamp.before.max.ms"),
             "InvalidRecord" => ("invalid", "see the producer's error; a compacted topic needs a key in each record"),
@@ -185,8 +193,8 @@ fn rejections(facts: &Facts, topic: &str) -> Vec<Finding> {
             _ => return None,
         };
         let finding = Finding::new("rejected-batch", format!("{topic} rejects batches that are {problem}"))
-            .since(it.since_ms)
-            .evidence(format!("broker {id} has returned {} {}", it.detail, plural(it.count, "time")));
+            .since(incident.since_ms)
+            .evidence(format!("broker {id} has returned {} {}", incident.detail, plural(incident.count, "time")));
         Some(finding.next(advice, format!("varve topic describe {topic} -c")))
     });
     finding.collect()
@@ -202,18 +210,21 @@ pub(crate) async fn open_transaction(
         tokio::time::timeout(CHECK_TIMEOUT, admin.describe_producers(at)).await.ok()?.ok()?;
     let (start, producer) = producers
         .iter()
-        .filter_map(|it| Some((it.transaction_start?, it)))
+        .filter_map(|producer| Some((producer.transaction_start?, producer)))
         .min_by_key(|(start, _)| *start)?;
-    let transaction =
-        transaction_of(admin, producer.producer_id).await.filter(|it| it.partitions.contains(at));
-    let since_ms =
-        transaction.as_ref().and_then(|it| it.start_ms).unwrap_or(producer.last_timestamp_ms);
+    let transaction = transaction_of(admin, producer.producer_id)
+        .await
+        .filter(|transaction| transaction.partitions.contains(at));
+    let since_ms = transaction
+        .as_ref()
+        .and_then(|transaction| transaction.start_ms)
+        .unwrap_or(producer.last_timestamp_ms);
     if now_ms.saturating_sub(since_ms) < TRANSACTION_AGE_MS_MIN {
         return None;
     }
     let owner = transaction.as_ref().map_or_else(
         || format!("producer {}", producer.producer_id),
-        |it| it.transactional_id.clone(),
+        |transaction| transaction.transactional_id.clone(),
     );
     let cause = format!(
         "an open transaction of {owner} blocks read_committed consumers of {}/{}",
@@ -223,7 +234,7 @@ pub(crate) async fn open_transaction(
         "they cannot read beyond offset {start}, and uploads to a bucket stop there too"
     ));
     Some(match transaction {
-        Some(it) => advise_abort(finding, &it),
+        Some(transaction) => advise_abort(finding, &transaction),
         None => finding.next(
             "check whether a coordinator will end it",
             format!("varve txn find-hanging {} --before=-10s", at.topic),
@@ -238,8 +249,9 @@ pub(crate) async fn pending_offsets(
     now_ms: i64,
 ) -> Option<Finding> {
     let transaction = transaction_of(admin, producer_id).await?;
-    let since_ms =
-        transaction.start_ms.filter(|it| now_ms.saturating_sub(*it) >= TRANSACTION_AGE_MS_MIN)?;
+    let since_ms = transaction
+        .start_ms
+        .filter(|start_ms| now_ms.saturating_sub(*start_ms) >= TRANSACTION_AGE_MS_MIN)?;
     let cause = format!(
         "an open transaction of {} holds offsets of the group",
         transaction.transactional_id
@@ -280,8 +292,9 @@ async fn uneven_load(
 ) -> Option<Finding> {
     let admin = client.admin();
     let list = async |spec| {
-        let asked: Vec<_> =
-            (0..partitions).map(|it| (TopicPartition::new(&at.topic, it), spec)).collect();
+        let asked: Vec<_> = (0..partitions)
+            .map(|partition| (TopicPartition::new(&at.topic, partition), spec))
+            .collect();
         admin.list_offsets(&asked, IsolationLevel::ReadUncommitted).await.ok()
     };
     let starts = list(OffsetSpec::Timestamp(now_ms - LOAD_WINDOW_MS)).await?;

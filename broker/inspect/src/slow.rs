@@ -18,17 +18,17 @@ pub fn why_slow(facts: &Facts) -> Vec<Finding> {
     let mut findings = facts.broker_causes(|_| true);
     let has_sick_broker = !findings.is_empty();
     findings.extend(facts.throttles(|_| true));
-    for (id, it) in facts.incidents(REJECTED_CONNECTION, REJECTION_AGE_MS_MAX) {
-        if it.subject == "connections_max" {
+    for (id, incident) in facts.incidents(REJECTED_CONNECTION, REJECTION_AGE_MS_MAX) {
+        if incident.subject == "connections_max" {
             let activity = &facts.activity[&id];
             let finding = Finding::new(
                 "connection-limit",
                 format!("broker {id} has reached its limit of connections"),
             )
-            .since(it.since_ms)
+            .since(incident.since_ms)
             .evidence(format!(
                 "it has closed {}; {} of {} are open",
-                plural(it.count, "connection"),
+                plural(incident.count, "connection"),
                 activity.connections,
                 activity.connections_max
             ));
@@ -39,26 +39,26 @@ pub fn why_slow(facts: &Facts) -> Vec<Finding> {
         }
     }
     for id in facts.activity.keys() {
-        findings.extend(facts.conditions(*id, MEMORY).map(|it| {
+        findings.extend(facts.conditions(*id, MEMORY).map(|condition| {
             Finding::new("memory-limit", format!("requests wait for memory on broker {id}"))
-                .since(it.since_ms)
-                .evidence(format!("at least 90 % of {} are in use", it.subject))
+                .since(condition.since_ms)
+                .evidence(format!("at least 90 % of {} are in use", condition.subject))
                 .next(
                     "look for clients that send or read slowly, or raise the limit",
-                    format!("varve config explain {}", it.subject),
+                    format!("varve config explain {}", condition.subject),
                 )
         }));
     }
-    let bytes_left: u64 = facts.activity.values().map(|it| it.move_bytes_left).sum();
+    let bytes_left: u64 = facts.activity.values().map(|activity| activity.move_bytes_left).sum();
     if bytes_left > 0 {
         let event = facts
             .events
             .iter()
             .rev()
-            .find(|it| it.kind == "move" && it.change.contains("adding none"));
+            .find(|event| event.kind == "move" && event.change.contains("adding none"));
         let finding =
             Finding::new("move", "partitions are moving, which uses disks and the network")
-                .since(event.map(|it| it.time_ms))
+                .since(event.map(|event| event.time_ms))
                 .evidence(format!("{} are left to copy", size(bytes_left)));
         findings.push(
             finding
@@ -66,14 +66,17 @@ pub fn why_slow(facts: &Facts) -> Vec<Finding> {
         );
     }
     if !has_sick_broker {
-        let slow =
-            facts.activity.iter().filter_map(|(id, it)| Some((*id, it, slow_requests(*id, it)?)));
+        let slow = facts
+            .activity
+            .iter()
+            .filter_map(|(id, activity)| Some((*id, activity, slow_requests(*id, activity)?)));
         let slow: Vec<_> = slow.collect();
         let others = (slow.len() > 1).then(|| {
             format!("requests are slow on the brokers {}", some_of(slow.iter().map(|(id, ..)| id)))
         });
-        let slowest =
-            slow.into_iter().max_by_key(|(_, it, _)| it.samples.last().map(|it| it.produce_p99_us));
+        let slowest = slow.into_iter().max_by_key(|(_, activity, _)| {
+            activity.samples.last().map(|sample| sample.produce_p99_us)
+        });
         findings.extend(slowest.map(|(.., finding)| finding.evidence(others)));
     }
     findings
@@ -81,7 +84,9 @@ pub fn why_slow(facts: &Facts) -> Vec<Finding> {
 
 /// Where the Produce requests of a broker spend their time, if they are slow.
 fn slow_requests(id: i32, activity: &BrokerActivity) -> Option<Finding> {
-    let is_slow = |it: &&ActivitySample| it.produce_local_us + it.produce_remote_us >= SLOW_US_MIN;
+    let is_slow = |sample: &&ActivitySample| {
+        sample.produce_local_us + sample.produce_remote_us >= SLOW_US_MIN
+    };
     let slow: Vec<_> = activity.samples.iter().rev().take_while(is_slow).collect();
     let last = *slow.first().filter(|_| slow.len() >= SLOW_SAMPLES_MIN)?;
     let first = *slow.last()?;
@@ -108,13 +113,13 @@ fn slow_requests(id: i32, activity: &BrokerActivity) -> Option<Finding> {
             latency(last.sync_us),
             size(last.bytes_in * 1_000 / last.duration_ms.max(1))
         ))
-        .evidence(activity.followers.first().map(|it| {
+        .evidence(activity.followers.first().map(|follower| {
             format!(
                 "broker {} is {} behind in {}/{}",
-                it.follower,
-                plural(it.records, "record"),
-                it.topic,
-                it.partition
+                follower.follower,
+                plural(follower.records, "record"),
+                follower.topic,
+                follower.partition
             )
         }))
         .next(

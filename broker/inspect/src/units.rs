@@ -67,7 +67,7 @@ pub fn setting(name: &str, value: &str) -> Option<String> {
             Some(
                 ["00h", "00m", "00s"]
                     .iter()
-                    .find_map(|it| text.strip_suffix(it))
+                    .find_map(|suffix| text.strip_suffix(suffix))
                     .unwrap_or(&text)
                     .to_owned(),
             )
@@ -87,7 +87,7 @@ pub fn setting_value(name: &str, text: &str) -> String {
         Some("ms") if text == "unlimited" => Some(i64::MAX),
         Some("ms") => crate::timestamp::parse(&format!("+{compact}"), 0),
         Some("bytes") => {
-            varve_config::ByteSize::parse(&compact).and_then(|it| it.0.try_into().ok())
+            varve_config::ByteSize::parse(&compact).and_then(|size| size.0.try_into().ok())
         }
         _ => None,
     };

@@ -37,14 +37,14 @@ impl Acls {
 
     #[must_use]
     pub fn contains(&self, acl: &Acl) -> bool {
-        self.of(&acl.principal).binary_search_by(|it| (**it).cmp(acl)).is_ok()
+        self.of(&acl.principal).binary_search_by(|other| (**other).cmp(acl)).is_ok()
     }
 
     /// Adds or removes an ACL.
     pub fn set(&mut self, acl: &Acl, is_present: bool) {
         let acls =
             Arc::make_mut(self.by_principal.entry(acl.principal.as_str().into()).or_default());
-        match (acls.binary_search_by(|it| (**it).cmp(acl)), is_present) {
+        match (acls.binary_search_by(|other| (**other).cmp(acl)), is_present) {
             (Err(index), true) => {
                 acls.insert(index, Arc::new(acl.clone()));
                 self.len += 1;
@@ -98,7 +98,7 @@ impl Acls {
             let is_pattern = acl.pattern_type == PatternType::Prefixed || acl.name == WILDCARD;
             let name = &format!("{}{}", acl.name, if is_pattern { "\0" } else { "" });
             let decided = self.decide(principals.clone(), host, operation, Resource { kind, name });
-            decided.is_some_and(|it| it.permission == Permission::Allow)
+            decided.is_some_and(|acl| acl.permission == Permission::Allow)
         })
     }
 
@@ -112,13 +112,14 @@ fn covering<'a>(acls: &'a [Arc<Acl>], resource: Resource<'_>) -> impl Iterator<I
     let kind = resource.kind;
     // The ACLs with the last name of this pattern type that is not after `name`.
     let at_or_before = move |pattern_type, name: &[u8]| {
-        let end = acls.partition_point(|it| {
-            (it.resource_type, it.pattern_type, it.name.as_bytes()) <= (kind, pattern_type, name)
+        let end = acls.partition_point(|acl| {
+            (acl.resource_type, acl.pattern_type, acl.name.as_bytes()) <= (kind, pattern_type, name)
         });
         let has_type =
-            move |it: &&Arc<Acl>| (it.resource_type, it.pattern_type) == (kind, pattern_type);
+            move |acl: &&Arc<Acl>| (acl.resource_type, acl.pattern_type) == (kind, pattern_type);
         let last = acls[..end].last().filter(has_type)?;
-        let same = acls[..end].iter().rev().take_while(|it| has_type(it) && it.name == last.name);
+        let same =
+            acls[..end].iter().rev().take_while(|acl| has_type(acl) && acl.name == last.name);
         Some((last.name.as_bytes(), &acls[end - same.count()..end]))
     };
     let literals = [resource.name, WILDCARD].into_iter().filter_map(move |name| {
@@ -156,7 +157,8 @@ pub fn covers_host(range: &str, host: IpAddr) -> Option<bool> {
         IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
         IpAddr::V6(address) => address.to_bits(),
     };
-    let (first, length) = range.split_once('/').map_or((range, None), |(it, n)| (it, Some(n)));
+    let (first, length) =
+        range.split_once('/').map_or((range, None), |(network, n)| (network, Some(n)));
     let first: IpAddr = first.parse().ok()?;
     let width: u32 = if first.is_ipv4() { 32 } else { 128 };
     let free_bits = width.checked_sub(length.map_or(Ok(width), str::parse).ok()?)?;
@@ -193,12 +195,12 @@ mod tests {
         ) {
             let mut acls = Acls::default();
             all.iter().for_each(|acl| acls.set(acl, true));
-            let matching = all.iter().filter(|it| {
-                it.resource_type == ResourceType::Topic && it.principal != "User:b" && it.covers(&name)
-                    && applies(it, HOST, operation)
+            let matching = all.iter().filter(|acl| {
+                acl.resource_type == ResourceType::Topic && acl.principal != "User:b" && acl.covers(&name)
+                    && applies(acl, HOST, operation)
             });
             let decided = acls.decide(["User:a", "User:*"], HOST, operation, Resource::topic(&name));
-            prop_assert_eq!(decided.map(|it| it.permission), matching.map(|it| it.permission).min());
+            prop_assert_eq!(decided.map(|acl| acl.permission), matching.map(|acl| acl.permission).min());
             all.iter().for_each(|acl| acls.set(acl, false));
             prop_assert_eq!(acls, Acls::default());
         }
@@ -221,8 +223,10 @@ mod tests {
     fn all_prefixes_count_and_only_allowing_implies_describe() {
         use {Operation::*, Permission::*};
         let acls = acls(&[(Deny, Write, "f+"), (Allow, Alter, "fooa+"), (Allow, Write, "foobar+")]);
-        let decide = |it| acls.decide(["User:a"], HOST, it, Resource::topic("foobar"));
-        let decided = [Write, Describe, Alter].map(|it| decide(it).map(|acl| acl.permission));
+        let decide =
+            |operation| acls.decide(["User:a"], HOST, operation, Resource::topic("foobar"));
+        let decided =
+            [Write, Describe, Alter].map(|operation| decide(operation).map(|acl| acl.permission));
         assert_eq!(decided, [Some(Deny), Some(Allow), None]);
     }
 
@@ -244,6 +248,9 @@ mod tests {
             assert_eq!([HOST, mapped].map(|host| covers_host(range, host)), [Some(true); 2]);
         }
         let others = ["10.1.2.4", "10.2.0.0/16", "10.0.0.0/33", "broker"];
-        assert_eq!(others.map(|it| covers_host(it, HOST)), [Some(false), Some(false), None, None]);
+        assert_eq!(
+            others.map(|range| covers_host(range, HOST)),
+            [Some(false), Some(false), None, None]
+        );
     }
 }

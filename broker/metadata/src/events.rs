@@ -134,13 +134,19 @@ impl EntryEvents {
         match record {
             MetadataRecord::RegisterBroker(broker) => of_broker(broker.id, "registered"),
             MetadataRecord::BrokerChange(change) => of_broker(change.id, broker_change(change)?),
-            MetadataRecord::Ejection(it) if it.fault.is_some() => of_broker(it.id, "ejected"),
-            MetadataRecord::Ejection(it) => of_broker(it.id, "no longer ejected"),
-            MetadataRecord::BrokerIntent(it) => of_broker(it.id, it.intent.state()),
-            MetadataRecord::StopPermit(it) if it.permit.is_some() => of_broker(it.id, "may stop"),
-            MetadataRecord::StopPermit(it) => of_broker(it.id, "permit to stop ended"),
-            MetadataRecord::Voter(it) if it.is_voter => of_broker(it.id, "added to the voters"),
-            MetadataRecord::Voter(it) => of_broker(it.id, "removed from the voters"),
+            MetadataRecord::Ejection(ejection) if ejection.fault.is_some() => {
+                of_broker(ejection.id, "ejected")
+            }
+            MetadataRecord::Ejection(ejection) => of_broker(ejection.id, "no longer ejected"),
+            MetadataRecord::BrokerIntent(change) => of_broker(change.id, change.intent.state()),
+            MetadataRecord::StopPermit(stop) if stop.permit.is_some() => {
+                of_broker(stop.id, "may stop")
+            }
+            MetadataRecord::StopPermit(stop) => of_broker(stop.id, "permit to stop ended"),
+            MetadataRecord::Voter(voter) if voter.is_voter => {
+                of_broker(voter.id, "added to the voters")
+            }
+            MetadataRecord::Voter(voter) => of_broker(voter.id, "removed from the voters"),
             MetadataRecord::RemoveBroker(removal) => of_broker(removal.id, "removed"),
             MetadataRecord::Topic(topic) => {
                 self.created = Some(topic.id);
@@ -152,10 +158,10 @@ impl EntryEvents {
                     "deleted".to_owned()
                 });
             }
-            MetadataRecord::Partition(it) if self.created != Some(it.topic_id) => {
-                let subject = Subject::Partition(name(it.topic_id)?, it.partition.0);
+            MetadataRecord::Partition(partition) if self.created != Some(partition.topic_id) => {
+                let subject = Subject::Partition(name(partition.topic_id)?, partition.partition.0);
                 self.push(EventKind::Topic, subject, || {
-                    format!("created on {}", list(&it.replicas))
+                    format!("created on {}", list(&partition.replicas))
                 });
             }
             MetadataRecord::PartitionChange(change) => {
@@ -171,15 +177,15 @@ impl EntryEvents {
                 };
                 self.push(EventKind::Config, subject, || config_change(config));
             }
-            MetadataRecord::GroupConfig(it) => {
+            MetadataRecord::GroupConfig(config) => {
                 self.push(EventKind::Config, Subject::Cluster, || {
                     // Events are visible to users who may not describe the group.
-                    format!("{} of a group changed", it.name)
+                    format!("{} of a group changed", config.name)
                 })
             }
-            MetadataRecord::ClusterVersion(it) => {
+            MetadataRecord::ClusterVersion(change) => {
                 self.push(EventKind::Config, Subject::Cluster, || {
-                    format!("cluster version {}", it.version)
+                    format!("cluster version {}", change.version)
                 });
             }
             MetadataRecord::Acl(_)
@@ -215,12 +221,12 @@ impl EntryEvents {
 /// log has the names.
 fn security_change(record: &MetadataRecord) -> String {
     match record {
-        MetadataRecord::Acl(it) if it.is_present => "ACL created".to_owned(),
+        MetadataRecord::Acl(change) if change.is_present => "ACL created".to_owned(),
         MetadataRecord::Acl(_) => "ACL deleted".to_owned(),
-        MetadataRecord::User(it) if it.credentials.is_empty() => "user deleted".to_owned(),
+        MetadataRecord::User(user) if user.credentials.is_empty() => "user deleted".to_owned(),
         MetadataRecord::User(_) => "password changed".to_owned(),
-        MetadataRecord::Quota(it) => {
-            format!("{} of {}: {}", it.key.name(), it.entity, it.value.get())
+        MetadataRecord::Quota(quota) => {
+            format!("{} of {}: {}", quota.key.name(), quota.entity, quota.value.get())
         }
         _ => "role changed".to_owned(),
     }

@@ -130,7 +130,9 @@ impl MetadataImage {
     /// Whether some records may exist only in the bucket.
     #[must_use]
     pub fn has_remote_records(&self) -> bool {
-        self.topics().flat_map(|it| &it.partitions).any(|it| it.remote.served().has_records())
+        self.topics()
+            .flat_map(|topic| &topic.partitions)
+            .any(|partition| partition.remote.served().has_records())
     }
 
     /// A topic by name. Does not allocate.

@@ -124,7 +124,8 @@ impl SecurityImage {
         let user = requester.principal.strip_prefix(USER_PREFIX).unwrap_or_default();
         let is_own = |principal: &String| match principal.strip_prefix(ROLE_PREFIX) {
             Some(role) => {
-                self.has_role(user, role) || requester.token_roles.iter().any(|it| it == role)
+                self.has_role(user, role)
+                    || requester.token_roles.iter().any(|token_role| token_role == role)
             }
             None => principal == requester.principal,
         };

@@ -45,7 +45,7 @@ impl TopicImage {
     /// Whether its older records go to the bucket.
     #[must_use]
     pub fn is_tiered(&self) -> bool {
-        self.configs.get(crate::topic_config::REMOTE_ENABLE).is_some_and(|it| it == "true")
+        self.configs.get(crate::topic_config::REMOTE_ENABLE).is_some_and(|value| value == "true")
     }
 
     /// The replication factor of the first partition.

@@ -34,7 +34,10 @@ pub(crate) async fn balance(broker: Arc<Broker>, mut stopped: watch::Receiver<bo
             continue;
         }
         let term = metadata.quorum_status().role.term;
-        let mut balancer = before.filter(|it| it.0 == term).map(|it| it.1).unwrap_or_default();
+        let mut balancer = before
+            .filter(|previous| previous.0 == term)
+            .map(|previous| previous.1)
+            .unwrap_or_default();
         let _planning = broker.planning.lock().await;
         let (actions, balancer) =
             with_situation(metadata, move |situation| (balancer.on_tick(situation), balancer))

@@ -152,7 +152,9 @@ impl Broker {
     pub(crate) fn move_bytes_left(&self, lags: &[FollowerLag]) -> u64 {
         let image = self.metadata.load();
         let bytes_left = |lag: &FollowerLag| {
-            image.partition(&lag.partition).filter(|it| it.adding.contains(&lag.follower))?;
+            image
+                .partition(&lag.partition)
+                .filter(|partition| partition.adding.contains(&lag.follower))?;
             let log = self.partitions.get(&lag.partition)?;
             let offsets = (log.log_end() - log.log_start()).unsigned_abs().max(lag.records).max(1);
             let bytes = u128::from(log.reader().size_bytes()) * u128::from(lag.records);

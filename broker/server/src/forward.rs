@@ -172,7 +172,8 @@ impl Forwarder {
             self.peers.request(broker, &own_request(&request)?, SELF_REPORT_TIMEOUT).await;
         let mut response = own_response::<DescribeConfigsRequest>(forwarded.ok()?)?;
         let configs = response.results.pop()?.configs;
-        let value = |name: &str| configs.iter().find(|it| it.name == name)?.value.as_deref();
+        let value =
+            |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
         Some(SelfReport::from_configs(value))
     }
 

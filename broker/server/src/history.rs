@@ -66,8 +66,9 @@ impl History {
             .push_back((sample, Some(Rows { topics: sorted(topics), groups: sorted(groups) })));
         let mut bytes = 0;
         for (_, rows) in self.samples.iter_mut().rev() {
-            bytes +=
-                rows.as_ref().map_or(0, |it| size_of_val(&*it.topics) + size_of_val(&*it.groups));
+            bytes += rows
+                .as_ref()
+                .map_or(0, |rows| size_of_val(&*rows.topics) + size_of_val(&*rows.groups));
             rows.take_if(|_| bytes > ROW_BYTES_MAX);
         }
     }

@@ -45,14 +45,14 @@ impl Incidents {
         let mut by_kind = self.by_kind.lock();
         let incidents = by_kind.entry(kind).or_default();
         if let Some(known) =
-            incidents.get_mut(&key).filter(|it| now_ms - it.last_ms <= PAUSE_MS_MAX)
+            incidents.get_mut(&key).filter(|incident| now_ms - incident.last_ms <= PAUSE_MS_MAX)
         {
             known.last_ms = now_ms;
             known.count = known.count + count;
             return;
         }
         if incidents.len() >= INCIDENTS_MAX
-            && let Some((oldest, _)) = incidents.iter().min_by_key(|(_, it)| it.last_ms)
+            && let Some((oldest, _)) = incidents.iter().min_by_key(|(_, incident)| incident.last_ms)
         {
             incidents.remove(&oldest.clone());
         }
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn a_flood_displaces_only_its_own_kind_and_a_pause_ends_an_incident() {
         let incidents = Incidents::default();
-        let first = || incidents.all().first().map(|it| (it.since_ms, it.count));
+        let first = || incidents.all().first().map(|incident| (incident.since_ms, incident.count));
         incidents.record(Occurrence::of("a", ""), TimestampMs(1));
         incidents.record(Occurrence::of("a", ""), TimestampMs(PAUSE_MS_MAX));
         for number in 0..2 * INCIDENTS_MAX {

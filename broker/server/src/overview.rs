@@ -297,13 +297,15 @@ impl ClusterOverview {
         mut partitions: Vec<PartitionOverview>,
     ) -> Self {
         let cluster = Self { controller, brokers, voters, partitions: Vec::new() };
-        for down in cluster.brokers.iter().filter(|it| it.is_fenced && controller.is_none()) {
+        for down in cluster.brokers.iter().filter(|broker| broker.is_fenced && controller.is_none())
+        {
             for partition in &mut partitions {
                 partition.leader.take_if(|leader| *leader == down.id);
                 partition.isr.retain(|id| *id != down.id);
             }
         }
-        for partition in partitions.iter_mut().filter(|it| it.min_insync_domains > 1) {
+        for partition in partitions.iter_mut().filter(|partition| partition.min_insync_domains > 1)
+        {
             partition.lacks_domains =
                 cluster.rack_count(&partition.isr) < partition.min_insync_domains;
         }
@@ -362,13 +364,15 @@ impl ClusterOverview {
 
     /// Brokers without a rack count as one rack.
     fn rack_count(&self, brokers: &[i32]) -> usize {
-        let racks = brokers.iter().map(|id| self.broker(*id).and_then(|it| it.rack.as_deref()));
+        let racks =
+            brokers.iter().map(|id| self.broker(*id).and_then(|broker| broker.rack.as_deref()));
         racks.collect::<BTreeSet<_>>().len()
     }
 
     /// Warns if the loss of one rack stops the quorum, although the brokers allow better voters.
     fn voter_rack_warning(&self) -> Option<String> {
-        let racks: BTreeSet<_> = self.brokers.iter().filter_map(|it| it.rack.as_deref()).collect();
+        let racks: BTreeSet<_> =
+            self.brokers.iter().filter_map(|broker| broker.rack.as_deref()).collect();
         let count_in = |rack: &str| {
             let voters = self.voters.iter().filter_map(|id| self.broker(*id));
             voters.filter(|voter| voter.rack.as_deref() == Some(rack)).count()
@@ -416,19 +420,22 @@ impl ClusterOverview {
         health.reasons.extend(self.brokers.iter().filter_map(BrokerOverview::sickness));
         // The metadata names a leader for such a partition.
         for activity in [LOAD, LOAD_PRODUCERS] {
-            let is_failing =
-                |it: &&BrokerOverview| it.report.warnings.iter().any(|it| it.contains(activity));
+            let is_failing = |broker: &&BrokerOverview| {
+                broker.report.warnings.iter().any(|warning| warning.contains(activity))
+            };
             let failing = self.brokers.iter().filter(is_failing);
-            health.reasons.extend(failing.map(|it| format!("broker {} cannot {activity}", it.id)));
+            health
+                .reasons
+                .extend(failing.map(|broker| format!("broker {} cannot {activity}", broker.id)));
         }
         for (start, reason) in [
             (UNUSABLE, "the cluster cannot use its bucket"),
             (LOSS, "objects in the bucket are missing or corrupt"),
         ] {
-            let mut warnings = self.brokers.iter().flat_map(|it| &it.report.warnings);
-            health
-                .reasons
-                .extend(warnings.any(|it| it.starts_with(start)).then(|| reason.to_owned()));
+            let mut warnings = self.brokers.iter().flat_map(|broker| &broker.report.warnings);
+            health.reasons.extend(
+                warnings.any(|warning| warning.starts_with(start)).then(|| reason.to_owned()),
+            );
         }
         health.warnings.extend(self.voter_rack_warning());
         let counts = [
@@ -460,7 +467,9 @@ impl ClusterOverview {
         let rack = &self.broker(id)?.rack;
         let mut verdict =
             SafeToStopResult { broker: id, reasons: Vec::new(), partitions: Vec::new() };
-        if let Some(other) = self.brokers.iter().find(|it| it.has_stop_permit && it.rack != *rack) {
+        if let Some(other) =
+            self.brokers.iter().find(|broker| broker.has_stop_permit && broker.rack != *rack)
+        {
             verdict
                 .reasons
                 .push(format!("broker {} in another rack has a permit to stop", other.id));
@@ -469,7 +478,7 @@ impl ClusterOverview {
         let others: BTreeSet<i32> = others.map(|broker| broker.id).collect();
         for partition in self.partitions.iter().filter(|one| one.replicas.contains(&id)) {
             let rest: Vec<_> =
-                partition.isr.iter().copied().filter(|it| others.contains(it)).collect();
+                partition.isr.iter().copied().filter(|replica| others.contains(replica)).collect();
             let is_enough = rest.len() >= partition.least()
                 && self.rack_count(&rest) >= partition.min_insync_domains;
             if !is_enough {

@@ -144,24 +144,32 @@ pub fn decode_scan(file: &[u8]) -> Option<Survivor> {
 /// The survivor with the newest metadata. `survivors` are sorted by broker.
 fn choose_voter(survivors: &[Survivor]) -> Result<&Survivor, RecoveryError> {
     // The lowest ID wins among equals, so that each machine makes the same choice.
-    let rank = |it: &&Survivor| {
+    let rank = |survivor: &&Survivor| {
         // A recovery that was planned with an old scan must not hide newer metadata.
-        let log = QuorumSnapshot::decode(it.last_index, it.last_term, it.metadata.clone());
-        let last = (it.last_term, it.last_index);
-        (log.map_or(last, |log| log.last_evidence()), last, it.is_intact, -it.broker.0)
+        let log = QuorumSnapshot::decode(
+            survivor.last_index,
+            survivor.last_term,
+            survivor.metadata.clone(),
+        );
+        let last = (survivor.last_term, survivor.last_index);
+        (log.map_or(last, |log| log.last_evidence()), last, survivor.is_intact, -survivor.broker.0)
     };
-    let newest = survivors.iter().filter(|it| !it.cluster_id.is_empty()).max_by_key(rank);
+    let newest =
+        survivors.iter().filter(|survivor| !survivor.cluster_id.is_empty()).max_by_key(rank);
     let voter = newest.ok_or(RecoveryError::NoMetadata)?;
     if let Some(pair) = survivors.windows(2).find(|pair| pair[0].broker == pair[1].broker) {
         return Err(RecoveryError::Twice(pair[0].broker));
     }
     // Each recovery from labels gives them a new cluster ID, but the random IDs of topics stay.
     let topics: BTreeSet<_> = voter.labels.iter().map(|label| label.topic_id).collect();
-    let is_related = |it: &Survivor| {
-        voter.metadata.is_empty() && it.labels.iter().any(|label| topics.contains(&label.topic_id))
+    let is_related = |survivor: &Survivor| {
+        voter.metadata.is_empty()
+            && survivor.labels.iter().any(|label| topics.contains(&label.topic_id))
     };
-    let is_foreign = |it: &&Survivor| {
-        !it.cluster_id.is_empty() && it.cluster_id != voter.cluster_id && !is_related(it)
+    let is_foreign = |survivor: &&Survivor| {
+        !survivor.cluster_id.is_empty()
+            && survivor.cluster_id != voter.cluster_id
+            && !is_related(survivor)
     };
     match survivors.iter().find(is_foreign) {
         Some(other) => Err(RecoveryError::OtherCluster(voter.broker, other.broker)),
@@ -185,8 +193,10 @@ fn metadata_of(survivor: &Survivor) -> Option<(QuorumSnapshot, MetadataImage)> {
 /// Whether the survivors are at different stages of earlier recoveries, each of which leaves a sole
 /// voter. Started like that, some of them would set their logs aside.
 fn is_unfinished(survivors: &[Survivor], newest: &QuorumSnapshot, image: &MetadataImage) -> bool {
-    let all: Vec<_> =
-        survivors.iter().filter_map(|it| Some((it.broker, metadata_of(it)?))).collect();
+    let all: Vec<_> = survivors
+        .iter()
+        .filter_map(|survivor| Some((survivor.broker, metadata_of(survivor)?)))
+        .collect();
     let has_sole_voter = all.iter().any(|(_, (log, _))| log.membership.voters.len() == 1);
     let has_missed = all.iter().any(|(broker, (log, own))| {
         let is_behind = newest.membership.voters == [*broker] && log.index < newest.index;
@@ -233,22 +243,26 @@ impl Recovery {
         let newest = choose_voter(&survivors)?;
         let voter = newest.broker;
         let (snapshot, image) = metadata_of(newest).ok_or(RecoveryError::InvalidScan(voter))?;
-        if let Some(lost) = survivors.iter().find(|it| image.is_lost(it.directory)) {
+        if let Some(lost) = survivors.iter().find(|survivor| image.is_lost(survivor.directory)) {
             return Err(RecoveryError::AlreadyLost(lost.broker));
         }
         let voters = &snapshot.membership.voters;
-        let intact = survivors.iter().filter(|it| it.is_intact && voters.contains(&it.broker));
+        let intact = survivors
+            .iter()
+            .filter(|survivor| survivor.is_intact && voters.contains(&survivor.broker));
         if intact.count() > voters.len() / 2 && !is_unfinished(&survivors, &snapshot, &image) {
             return Err(RecoveryError::NotNeeded(voters.clone()));
         }
         let plan = plan_recovery(image.clone(), snapshot.index, &survivors);
-        let learners = survivors.iter().map(|it| it.broker).filter(|id| *id != voter).collect();
+        let learners =
+            survivors.iter().map(|survivor| survivor.broker).filter(|id| *id != voter).collect();
         let membership = Membership { voters: vec![voter], learners };
-        let term = survivors.iter().map(|it| it.term).max().unwrap_or(0);
+        let term = survivors.iter().map(|survivor| survivor.term).max().unwrap_or(0);
         let persist =
             snapshot.refound(membership, plan.image.to_snapshot(), term, plan.image.hash());
-        let addresses =
-            image.brokers().filter_map(|it| Some((it.id, internal_address(&it.endpoints)?)));
+        let addresses = image
+            .brokers()
+            .filter_map(|broker| Some((broker.id, internal_address(&broker.endpoints)?)));
         Ok(Self {
             plan,
             voter,

@@ -161,7 +161,7 @@ impl RemoteStorage {
     }
 
     pub(crate) fn reader(&self) -> Option<Arc<RemoteReader>> {
-        self.tier().map(|it| Arc::clone(&it.reader))
+        self.tier().map(|tier| Arc::clone(&tier.reader))
     }
 
     /// Opens a bucket for one test.
@@ -186,7 +186,10 @@ impl RemoteStorage {
     }
 
     fn connect(&self, url: &str) -> Result<Arc<dyn Bucket>, String> {
-        self.simulated.clone().map_or_else(|| open_bucket(url), Ok).map_err(|it| it.to_string())
+        self.simulated
+            .clone()
+            .map_or_else(|| open_bucket(url), Ok)
+            .map_err(|error| error.to_string())
     }
 
     fn open_with(&self, state: &mut State, url: &str) -> Result<Arc<Tier>, String> {
@@ -203,7 +206,10 @@ impl RemoteStorage {
             Some(thread) => thread.executor(),
             None => state
                 .thread
-                .insert(Thread::start("remote", ThreadKind::Network).map_err(|it| it.to_string())?)
+                .insert(
+                    Thread::start("remote", ThreadKind::Network)
+                        .map_err(|error| error.to_string())?,
+                )
                 .executor(),
         };
         let store = Arc::new(Store::new(bucket, self.limits, Arc::clone(&self.metrics)));
@@ -218,7 +224,7 @@ impl RemoteStorage {
     /// Records the result of an activity, and logs the start and the end of its failures.
     pub(crate) fn note(&self, activity: &'static str, result: Result<(), impl ToString>) {
         let failures = &mut self.state.lock().failures;
-        match (result.map_err(|it| it.to_string()), failures.remove(activity)) {
+        match (result.map_err(|error| error.to_string()), failures.remove(activity)) {
             (Ok(()), None) => {}
             (Ok(()), Some(_)) => tracing::info!(activity, "use of the bucket resumed"),
             (Err(error), earlier) => {
@@ -261,33 +267,37 @@ impl RemoteStorage {
             )
         });
         let problem = self.metadata.committed().bucket().problem.clone();
-        let problem = Some(problem).filter(|it| self.metadata.is_controller() && !it.is_empty());
-        let unusable = problem.iter().map(|it| format!("{UNUSABLE}: {it}"));
-        let others =
-            failures.filter(|it| problem.as_ref().is_none_or(|problem| !it.contains(problem)));
+        let problem =
+            Some(problem).filter(|problem| self.metadata.is_controller() && !problem.is_empty());
+        let unusable = problem.iter().map(|problem| format!("{UNUSABLE}: {problem}"));
+        let others = failures
+            .filter(|failure| problem.as_ref().is_none_or(|problem| !failure.contains(problem)));
         unusable.chain(others).chain(named).collect()
     }
 
     /// The offsets that the bucket lacks, by topic and partition. Only the controller reports them.
     fn losses(&self) -> Vec<(String, usize, Range<Offset>)> {
         let image = self.metadata.committed();
-        let topics = image.topics().filter(|it| self.metadata.is_controller() && it.is_tiered());
-        let partitions =
-            topics.flat_map(|topic| topic.partitions.iter().enumerate().map(move |it| (topic, it)));
-        let damaged = partitions.filter(|(_, (_, it))| !it.remote.lost().is_empty());
+        let topics =
+            image.topics().filter(|topic| self.metadata.is_controller() && topic.is_tiered());
+        let partitions = topics
+            .flat_map(|topic| topic.partitions.iter().enumerate().map(move |entry| (topic, entry)));
+        let damaged = partitions.filter(|(_, (_, partition))| !partition.remote.lost().is_empty());
         damaged
-            .map(|(topic, (number, it))| (topic.name.to_string(), number, it.remote.lost()))
+            .map(|(topic, (number, partition))| {
+                (topic.name.to_string(), number, partition.remote.lost())
+            })
             .collect()
     }
 
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {
-        let it = &self.metrics;
+        let metrics = &self.metrics;
         for (name, help, counters) in [
-            ("varve_remote_requests_total", "Requests to the bucket.", &it.requests),
+            ("varve_remote_requests_total", "Requests to the bucket.", &metrics.requests),
             (
                 "varve_remote_request_failures_total",
                 "Requests to the bucket that have failed or timed out.",
-                &it.failures,
+                &metrics.failures,
             ),
         ] {
             out.family(name, Kind::Counter, help);
@@ -296,25 +306,25 @@ impl RemoteStorage {
             }
         }
         let tier = self.state.lock().opened.as_ref().and_then(|(_, opened, _)| opened.clone().ok());
-        let cached = tier.map_or(0, |it| it.reader.cached_bytes() as u64);
+        let cached = tier.map_or(0, |tier| tier.reader.cached_bytes() as u64);
         for (name, kind, help, value) in [
             (
                 "varve_remote_uploaded_bytes_total",
                 Kind::Counter,
                 "Bytes written to the bucket.",
-                it.uploaded_bytes.value(),
+                metrics.uploaded_bytes.value(),
             ),
             (
                 "varve_remote_downloaded_bytes_total",
                 Kind::Counter,
                 "Bytes read from the bucket.",
-                it.downloaded_bytes.value(),
+                metrics.downloaded_bytes.value(),
             ),
             (
                 "varve_remote_damaged_reads_total",
                 Kind::Counter,
                 "Reads that have found an object corrupt or missing.",
-                it.damaged_reads.value(),
+                metrics.damaged_reads.value(),
             ),
             ("varve_remote_cache_bytes", Kind::Gauge, "Memory used by downloaded records.", cached),
             (

@@ -25,7 +25,7 @@ pub(crate) async fn search(
     // The local log comes first: what it deletes in the meantime is in the pointer that is read later.
     let local = search_local(remote, handle, wanted, upper).await;
     let at = handle.remote();
-    if local.is_ok_and(|it| it.is_some_and(|it| it.offset < at.log.log_start)) {
+    if local.is_ok_and(|found| found.is_some_and(|record| record.offset < at.log.log_start)) {
         // The replica is about to delete this record.
         return Err(ErrorCode::OffsetNotAvailable);
     }
@@ -34,14 +34,15 @@ pub(crate) async fn search(
     if !needs_bucket || sabotage::is_on(Sabotage::SearchOnlyLocally) {
         return local;
     }
-    let found = search_remote(remote, at, wanted, has_lease).await?.filter(|it| it.offset < upper);
+    let found =
+        search_remote(remote, at, wanted, has_lease).await?.filter(|record| record.offset < upper);
     // The bucket has the earlier records, so unreadable local ones do not matter then.
     if wanted.is_some() && found.is_some() {
         return Ok(found);
     }
     let local = local?;
     let is_better =
-        |it: &TimestampOffset| local.is_none_or(|local| it.timestamp >= local.timestamp);
+        |record: &TimestampOffset| local.is_none_or(|local| record.timestamp >= local.timestamp);
     Ok(found.filter(is_better).or(local))
 }
 

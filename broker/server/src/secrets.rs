@@ -44,7 +44,7 @@ impl Secrets {
         )?;
         let brokers = peer_transport(config)?;
         for (tls, trust) in
-            clients.iter().flatten().chain(&http).filter_map(|it| Some((it, brokers.trust()?)))
+            clients.iter().flatten().chain(&http).filter_map(|tls| Some((tls, brokers.trust()?)))
         {
             tls.certificate.follow(&trust.listening.certificate);
         }

@@ -76,9 +76,10 @@ impl Backup {
                 format!("{reason}; a newer release may have written it"),
             )
         };
-        let records = decode_batch(&self.snapshot).map_err(|it| unreadable(it.to_string()))?;
+        let records =
+            decode_batch(&self.snapshot).map_err(|error| unreadable(error.to_string()))?;
         let mut image = MetadataImage::default();
-        image.apply_all(&records).map_err(|it| unreadable(it.to_string()))?;
+        image.apply_all(&records).map_err(|error| unreadable(error.to_string()))?;
         Ok(image)
     }
 }
@@ -108,7 +109,7 @@ impl Store {
     /// If the listing fails.
     pub async fn backup_numbers(&self) -> Result<Vec<u64>, RemoteError> {
         let names = self.list(BACKUPS, 0).await?;
-        let numbers: BTreeSet<u64> = names.iter().filter_map(|it| it.parse().ok()).collect();
+        let numbers: BTreeSet<u64> = names.iter().filter_map(|name| name.parse().ok()).collect();
         *self.seen_backup.lock() = numbers.last().copied();
         Ok(Vec::from_iter(numbers))
     }
@@ -118,7 +119,7 @@ impl Store {
     pub async fn backup(&self, number: u64) -> Result<Backup, RemoteError> {
         let path = backup_path(number);
         let backup = Backup::open(&self.get(&path, None).await?)
-            .map_err(|it| RemoteError::corrupt(&path, it))?;
+            .map_err(|error| RemoteError::corrupt(&path, error))?;
         if backup.number == number {
             Ok(backup)
         } else {
@@ -202,7 +203,9 @@ impl Store {
 
     /// Whether the store reports that it has no backup with this number.
     pub async fn lacks_backup(&self, number: u64) -> bool {
-        self.check_exists(&backup_path(number)).await.is_err_and(|it| it.is(&BucketError::NotFound))
+        self.check_exists(&backup_path(number))
+            .await
+            .is_err_and(|error| error.is(&BucketError::NotFound))
     }
 
     /// The number of the first backup after the loss of the newest one. Lost backups may return, and must not be the
@@ -230,8 +233,10 @@ impl Store {
     pub async fn kept_backups(&self) -> Result<RangeInclusive<u64>, ChoiceError> {
         let mut numbers = retry(|| self.backup_numbers()).await?;
         let newest = *numbers.last().ok_or(ChoiceError::NoBackup)?;
-        if let Some(collected) = numbers.iter().copied().rfind(|it| self.collects_after(*it)) {
-            numbers.retain(|it| *it >= self.oldest_kept(collected));
+        if let Some(collected) =
+            numbers.iter().copied().rfind(|number| self.collects_after(*number))
+        {
+            numbers.retain(|number| *number >= self.oldest_kept(collected));
         }
         Ok(numbers[numbers.len().saturating_sub(self.limits.backups_kept)]..=newest)
     }
@@ -254,7 +259,8 @@ impl Store {
         let number = if number == 0 { newest } else { number };
         if !kept.contains(&number) {
             // A restore that was interrupted has copied it, which has made it too old.
-            let copy = retry(|| self.backup(newest)).await.ok().filter(|it| it.copy_of == number);
+            let copy =
+                retry(|| self.backup(newest)).await.ok().filter(|backup| backup.copy_of == number);
             return copy.ok_or(ChoiceError::NotKept { number, oldest, newest });
         }
         retry(|| self.backup(number)).await.map_err(|source| match source.is_damage() {
@@ -272,12 +278,12 @@ impl Store {
         loop {
             let kept = self.kept_backups().await?;
             let newest = match retry(|| self.backup(*kept.end())).await {
-                Ok(it)
-                    if it.cluster_id == cluster_id
-                        && it.copy_of > 0
-                        && [it.copy_of, it.number].contains(&number) =>
+                Ok(backup)
+                    if backup.cluster_id == cluster_id
+                        && backup.copy_of > 0
+                        && [backup.copy_of, backup.number].contains(&number) =>
                 {
-                    return Ok(it);
+                    return Ok(backup);
                 }
                 Err(error) if !error.is_damage() => return Err(error.into()),
                 newest => newest.unwrap_or_default(),
@@ -295,7 +301,7 @@ impl Store {
             match retry(|| self.create(&copy)).await {
                 // An earlier attempt may have created it.
                 Err(error) if error.is(&BucketError::Exists) => {
-                    if retry(|| self.backup(copy.number)).await.is_ok_and(|it| it == copy) {
+                    if retry(|| self.backup(copy.number)).await.is_ok_and(|backup| backup == copy) {
                         return Ok(copy);
                     }
                 }
@@ -313,7 +319,7 @@ impl Store {
         expected: usize,
     ) -> Result<BTreeSet<TopicIdPartition>, RemoteError> {
         let names = self.list(PARTITIONS, expected + UNEXPECTED_NAMES).await?;
-        Ok(names.iter().filter_map(|it| parse_directory(it)).collect())
+        Ok(names.iter().filter_map(|name| parse_directory(name)).collect())
     }
 
     /// Deletes the expired backups, and returns the numbers of the others, up to `newest`.
@@ -328,7 +334,7 @@ impl Store {
         let oldest = self.oldest_kept(newest);
         let numbers = self.backup_numbers().await?;
         let restore_count = BucketRecord::restore_count(image.bucket().sequence);
-        for &number in numbers.iter().filter(|it| **it < newest) {
+        for &number in numbers.iter().filter(|number| **number < newest) {
             let Backup { cluster_id, sequence, copy_of, .. } =
                 match retry(|| self.backup(number)).await {
                     Err(error) if error.is_damage() => continue,
@@ -342,7 +348,7 @@ impl Store {
                 return Err(OwnerError::Mixed { number, cluster_id });
             }
         }
-        for number in numbers.into_iter().filter(|it| *it < oldest) {
+        for number in numbers.into_iter().filter(|number| *number < oldest) {
             self.delete(&backup_path(number)).await?;
         }
         Ok((oldest..=newest).collect())
@@ -383,7 +389,7 @@ impl Store {
             let image = backup.image()?;
             // For a partition that was created later, its first backup is the oldest one.
             listed.retain(|name| {
-                let oldest = image.partition(name).map(|it| it.remote);
+                let oldest = image.partition(name).map(|partition| partition.remote);
                 plan.extend(oldest.map(|oldest| Collection { name: *name, oldest: Some(oldest) }));
                 oldest.is_none()
             });
@@ -410,7 +416,7 @@ impl Store {
             None => BTreeSet::new(),
         };
         let directory = directory_of(&name);
-        let version_max = oldest.map_or(u64::MAX, |it| it.manifest.version);
+        let version_max = oldest.map_or(u64::MAX, |log| log.manifest.version);
         let names =
             BTreeSet::from_iter(self.list(&directory, 2 * live.len() + UNEXPECTED_NAMES).await?);
         let is_garbage = |id: ObjectId| {
@@ -418,10 +424,10 @@ impl Store {
                 && !live.contains(&id)
                 && !sabotage::is_on(Sabotage::KeepGarbage)
         };
-        let garbage = names.iter().filter(|it| parse_object(it).is_some_and(is_garbage));
-        let garbage: Vec<_> = garbage.map(|it| format!("{directory}/{it}")).collect();
+        let garbage = names.iter().filter(|name| parse_object(name).is_some_and(is_garbage));
+        let garbage: Vec<_> = garbage.map(|name| format!("{directory}/{name}")).collect();
         for paths in garbage.chunks(DELETIONS_MAX) {
-            try_join_all(paths.iter().map(|it| self.delete(it)).collect::<Vec<_>>()).await?;
+            try_join_all(paths.iter().map(|path| self.delete(path)).collect::<Vec<_>>()).await?;
         }
         Ok(())
     }
@@ -442,12 +448,12 @@ impl Store {
         };
         let names =
             self.list(&directory_of(&at.name), 2 * objects.len() + UNEXPECTED_NAMES).await?;
-        let listed = BTreeSet::from_iter(names.iter().filter_map(|it| parse_object(it)));
-        let missing = objects.into_iter().filter(|(_, it)| !listed.contains(&it.id));
-        let describe = |(kind, it): (_, Extent)| {
-            let path = object_path(&at.name, it.id, kind);
+        let listed = BTreeSet::from_iter(names.iter().filter_map(|name| parse_object(name)));
+        let missing = objects.into_iter().filter(|(_, extent)| !listed.contains(&extent.id));
+        let describe = |(kind, extent): (_, Extent)| {
+            let path = object_path(&at.name, extent.id, kind);
             let source = BucketError::NotFound;
-            (RemoteError::Request { operation: "find", path, source }, it.start..it.end)
+            (RemoteError::Request { operation: "find", path, source }, extent.start..extent.end)
         };
         Ok(missing.map(describe).collect())
     }
@@ -460,7 +466,7 @@ impl Store {
         &self,
         at: &RemotePartition,
     ) -> Result<BTreeSet<ObjectId>, RemoteError> {
-        Ok(self.extents_of(at).await?.iter().map(|(_, it)| it.id).collect())
+        Ok(self.extents_of(at).await?.iter().map(|(_, extent)| extent.id).collect())
     }
 
     async fn extents_of(
@@ -475,8 +481,10 @@ impl Store {
             ..Extent::default()
         };
         let mut all = Vec::from_iter(at.log.has_records().then_some((MANIFEST, whole)));
-        all.extend(from_offset(&manifest.pages, at.log.log_start).iter().map(|it| (PAGE, *it)));
-        all.extend(self.all_segments(at).await?.into_iter().map(|it| (SEGMENT, it)));
+        all.extend(
+            from_offset(&manifest.pages, at.log.log_start).iter().map(|extent| (PAGE, *extent)),
+        );
+        all.extend(self.all_segments(at).await?.into_iter().map(|extent| (SEGMENT, extent)));
         Ok(all)
     }
 
@@ -485,7 +493,7 @@ impl Store {
         let mut from = at.log.log_start;
         while from < at.log.end {
             all.extend(self.segments_from(at, from).await?);
-            from = all.last().map_or(at.log.end, |it| it.end);
+            from = all.last().map_or(at.log.end, |extent| extent.end);
         }
         Ok(all)
     }

@@ -98,23 +98,23 @@ impl Blocks {
         now: MonotonicMs,
     ) -> bool {
         let offsets = offsets_of(entries);
-        let bytes = usize::try_from(entries.iter().map(|it| it.size_bytes).sum::<u64>())
+        let bytes = usize::try_from(entries.iter().map(|entry| entry.size_bytes).sum::<u64>())
             .unwrap_or(usize::MAX)
             .max(self.bytes_max / BLOCKS_MAX);
         let (least, kept_max) = match need {
             Need::Demand => (Progress::Begun, self.bytes_max.max(bytes)),
             Need::Ahead => (Progress::Finished, self.bytes_max / 2),
         };
-        let is_spare = |it: &Slot| {
-            let idle_ms_max = if it.is_awaited { ABANDONED_MS } else { UNUSED_AHEAD_MS };
-            it.block.is_some() && (it.progress >= least || now - it.used_at >= idle_ms_max)
+        let is_spare = |slot: &Slot| {
+            let idle_ms_max = if slot.is_awaited { ABANDONED_MS } else { UNUSED_AHEAD_MS };
+            slot.block.is_some() && (slot.progress >= least || now - slot.used_at >= idle_ms_max)
         };
-        let mut spare: Vec<_> = self.slots.iter().filter(|(_, it)| is_spare(it)).collect();
-        if self.bytes - spare.iter().map(|(_, it)| it.bytes).sum::<usize>() + bytes > kept_max {
+        let mut spare: Vec<_> = self.slots.iter().filter(|(_, slot)| is_spare(slot)).collect();
+        if self.bytes - spare.iter().map(|(_, slot)| slot.bytes).sum::<usize>() + bytes > kept_max {
             return false;
         }
         // Blocks that a reader is in go last.
-        spare.sort_by_key(|(_, it)| (it.progress == Progress::Begun, it.used_at));
+        spare.sort_by_key(|(_, slot)| (slot.progress == Progress::Begun, slot.used_at));
         for key in spare.into_iter().map(|(key, _)| *key).collect::<Vec<_>>() {
             if self.bytes + bytes > self.bytes_max {
                 self.remove(key.0, key.1);
@@ -122,7 +122,7 @@ impl Blocks {
         }
         // After tiering was turned off and on, the same offsets are in other blocks.
         let covered = self.slots.extract_if((log, offsets.start)..(log, offsets.end), |_, _| true);
-        self.bytes -= covered.map(|(_, it)| it.bytes).sum::<usize>();
+        self.bytes -= covered.map(|(_, slot)| slot.bytes).sum::<usize>();
         let slot = Slot {
             end: offsets.end,
             block: None,
@@ -155,7 +155,7 @@ impl Blocks {
         let slot = self
             .slots
             .get_mut(&(log, offsets.start))
-            .filter(|it| it.end == offsets.end && it.block.is_none());
+            .filter(|slot| slot.end == offsets.end && slot.block.is_none());
         match (slot, block) {
             (Some(slot), Some(block)) => {
                 slot.block = Some(Arc::new(block));
@@ -167,7 +167,7 @@ impl Blocks {
     }
 
     fn remove(&mut self, log: LogKey, start: Offset) {
-        self.bytes -= self.slots.remove(&(log, start)).map_or(0, |it| it.bytes);
+        self.bytes -= self.slots.remove(&(log, start)).map_or(0, |slot| slot.bytes);
     }
 }
 

@@ -111,7 +111,7 @@ impl Bucket for Cloud {
                 // Each store has its own error for a range that starts after the end.
                 (Err(error @ BucketError::Failed(_)), Some(range)) => {
                     let is_short =
-                        self.store.head(&path).await.is_ok_and(|it| it.size <= range.start);
+                        self.store.head(&path).await.is_ok_and(|object| object.size <= range.start);
                     return if is_short { Ok(Bytes::new()) } else { Err(error) };
                 }
                 (response, _) => response?,
@@ -126,14 +126,15 @@ impl Bucket for Cloud {
     fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Vec<String>> {
         Box::pin(async move {
             let listed =
-                self.store.list_with_delimiter(Some(&Path::from(directory))).await.map_err(|it| match explain(it) {
+                self.store.list_with_delimiter(Some(&Path::from(directory))).await.map_err(|cause| match explain(cause) {
                     // A missing directory is just empty.
                     BucketError::NotFound => BucketError::Failed(
                         "the store does not know the bucket; check its name, and that the endpoint has no path".to_owned(),
                     ),
                     error => error,
                 })?;
-            let paths = listed.objects.iter().map(|it| &it.location).chain(&listed.common_prefixes);
+            let paths =
+                listed.objects.iter().map(|object| &object.location).chain(&listed.common_prefixes);
             Ok(paths.filter_map(Path::filename).map(str::to_owned).collect())
         })
     }
@@ -178,9 +179,11 @@ fn explain(error: object_store::Error) -> BucketError {
         object_store::Error::AlreadyExists { .. } => BucketError::Exists,
         error => {
             // Only the innermost error says what is wrong with a connection.
-            let cause = std::iter::successors(error.source(), |it| (*it).source()).last();
+            let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last();
             let mut text = error.to_string();
-            if let Some(cause) = cause.map(ToString::to_string).filter(|it| !text.contains(it)) {
+            if let Some(cause) =
+                cause.map(ToString::to_string).filter(|cause| !text.contains(cause))
+            {
                 text = format!("{text}: {cause}");
             }
             if text.contains("URL scheme is not allowed") {
@@ -196,7 +199,9 @@ fn explain(error: object_store::Error) -> BucketError {
                     "; an endpoint, such as AWS_ENDPOINT, needs the form https://HOST:PORT",
                 );
             }
-            BucketError::Failed(text.chars().filter(|it| !it.is_control()).take(600).collect())
+            BucketError::Failed(
+                text.chars().filter(|character| !character.is_control()).take(600).collect(),
+            )
         }
     }
 }

@@ -67,7 +67,7 @@ impl Store {
             return Err(RemoteError::corrupt(&path, format!("no block has offset {from}")));
         };
         let requests =
-            blocks.chunks(1).map(|it| retry(move || self.blocks(&at.name, segment.id, it)));
+            blocks.chunks(1).map(|chunk| retry(move || self.blocks(&at.name, segment.id, chunk)));
         let mut batches = Bytes::from(try_join_all(requests.collect::<Vec<_>>()).await?.concat());
         while let Ok(first) = BatchHeader::parse(&batches)
             && first.next_offset() <= from
@@ -119,26 +119,26 @@ impl Store {
             segments => segments?[0].end,
         };
         let mut ended = Vec::new();
-        for it in producers {
-            let Some(first) = it.open_transaction else { continue };
-            let marker = match self.abort_marker(at, it.producer_id, first).await {
+        for producer in producers {
+            let Some(first) = producer.open_transaction else { continue };
+            let marker = match self.abort_marker(at, producer.producer_id, first).await {
                 // The outcome is unknown, and an aborted record must not become visible.
                 Err(error) if error.is_damage() => Some(from),
                 marker => marker?,
             };
-            let producer_id = it.producer_id;
-            let producer_epoch = it.epoch;
+            let producer_id = producer.producer_id;
+            let producer_epoch = producer.epoch;
             let is_commit = marker.is_none();
             let transaction = OpenTransaction { producer_id, producer_epoch, is_commit };
-            ended.extend(marker.is_none_or(|it| it < end).then_some(transaction));
+            ended.extend(marker.is_none_or(|offset| offset < end).then_some(transaction));
         }
         // The abort markers were in this range, so they fit. The places of commit markers are not known.
-        ended.sort_by_key(|it| it.is_commit);
+        ended.sort_by_key(|transaction| transaction.is_commit);
         ended.truncate(usize::try_from(end.0 - from.0).unwrap_or(usize::MAX));
         let mut batches = markers(&ended, from, at.leader_epoch, now);
         let mut ends = vec![from + 1, end];
         ends.dedup();
-        ends.retain(|it| it.0 > from.0 + ended.len() as i64);
+        ends.retain(|end| end.0 > from.0 + ended.len() as i64);
         batches.extend(ends.into_iter().flat_map(|end| empty_batch(end, at.leader_epoch)));
         Ok(batches.freeze())
     }
@@ -153,9 +153,12 @@ impl Store {
         let record = record.max(at.log.log_start);
         let segment = retry(|| self.segments_from(at, record)).await?[0];
         let index = retry(|| self.index(&at.name, &segment)).await?;
-        let mut own = index.aborted.iter().filter(|it| it.producer_id == producer_id);
-        let found = own.find(|it| (it.first_offset..=it.marker_offset).contains(&record));
-        Ok(found.map(|it| it.marker_offset))
+        let mut own =
+            index.aborted.iter().filter(|transaction| transaction.producer_id == producer_id);
+        let found = own.find(|transaction| {
+            (transaction.first_offset..=transaction.marker_offset).contains(&record)
+        });
+        Ok(found.map(|transaction| transaction.marker_offset))
     }
 
     /// Checks that the objects for the uploaded part of a range exist now. Verifies the manifest, the pages and
@@ -173,19 +176,20 @@ impl Store {
         while from < end {
             let manifest = retry(|| self.manifest(at)).await?;
             let mut segments = retry(|| self.segments_from(at, from)).await?;
-            segments.retain(|it| it.start < end);
+            segments.retain(|segment| segment.start < end);
             // The lookups above may have used the cache, so read the manifest and the page again.
-            let page = from_offset(&manifest.pages, from).first().map(|it| (it.id, PAGE));
+            let page = from_offset(&manifest.pages, from).first().map(|page| (page.id, PAGE));
             for (id, kind) in page.into_iter().chain([(manifest.id, MANIFEST)]) {
                 let path = object_path(&at.name, id, kind);
                 retry(|| self.look_up::<Manifest>(&path, None)).await?;
             }
             for segments in segments.chunks(CHECKS_MAX) {
-                let checks =
-                    segments.iter().map(|it| retry(move || self.download_index(&at.name, it)));
+                let checks = segments
+                    .iter()
+                    .map(|segment| retry(move || self.download_index(&at.name, segment)));
                 try_join_all(checks.collect::<Vec<_>>()).await?;
             }
-            from = segments.last().map_or(end, |it| it.end);
+            from = segments.last().map_or(end, |segment| segment.end);
         }
         Ok(())
     }
@@ -238,9 +242,10 @@ fn markers(
     now: TimestampMs,
 ) -> BytesMut {
     let mut markers = BytesMut::new();
-    for (it, offset) in transactions.iter().zip(start.0..) {
-        let marker = EndTransactionMarker { is_commit: it.is_commit, coordinator_epoch: 0 };
-        let batch = marker.to_batch(it.producer_id, it.producer_epoch, now);
+    for (transaction, offset) in transactions.iter().zip(start.0..) {
+        let marker =
+            EndTransactionMarker { is_commit: transaction.is_commit, coordinator_epoch: 0 };
+        let batch = marker.to_batch(transaction.producer_id, transaction.producer_epoch, now);
         let position = markers.len();
         markers.extend_from_slice(&batch.expect("a marker is small"));
         patch_base_offset_and_epoch(&mut markers[position..], Offset(offset), epoch)

@@ -107,7 +107,7 @@ message! {
 impl Index {
     /// The blocks with records from `offset` on.
     pub(crate) fn blocks_from(&self, offset: Offset) -> &[BlockEntry] {
-        &self.blocks[self.blocks.partition_point(|it| it.end <= offset)..]
+        &self.blocks[self.blocks.partition_point(|block| block.end <= offset)..]
     }
 }
 
@@ -122,8 +122,9 @@ pub(crate) trait Sealed: Message {
     }
 
     fn open(bytes: &Bytes) -> Result<Self, String> {
-        let body = open_envelope(Self::MAGIC, VERSION, bytes).map_err(|it| it.to_string())?;
-        Message::decode(&mut Reader::new(bytes.slice_ref(body)), 0).map_err(|it| it.to_string())
+        let body = open_envelope(Self::MAGIC, VERSION, bytes).map_err(|error| error.to_string())?;
+        Message::decode(&mut Reader::new(bytes.slice_ref(body)), 0)
+            .map_err(|error| error.to_string())
     }
 }
 
@@ -172,5 +173,5 @@ pub(crate) fn backup_path(number: u64) -> String {
 
 /// The extents with records from `offset` on.
 pub(crate) fn from_offset(extents: &[Extent], offset: Offset) -> &[Extent] {
-    &extents[extents.partition_point(|it| it.end <= offset)..]
+    &extents[extents.partition_point(|extent| extent.end <= offset)..]
 }

@@ -146,9 +146,9 @@ impl RemoteReader {
         let log = key_of(at);
         let now = clock::monotonic();
         let mut state = self.state.lock();
-        let is_served = state.shortage.as_mut().is_some_and(|it| {
-            it.called.remove(&log);
-            it.served.contains(&log)
+        let is_served = state.shortage.as_mut().is_some_and(|shortage| {
+            shortage.called.remove(&log);
+            shortage.served.contains(&log)
         });
         if is_served || self.free_bytes() == 0 {
             self.wait_for_memory(&mut state, log, waker);
@@ -176,8 +176,8 @@ impl RemoteReader {
             if part.is_empty() {
                 break;
             }
-            let overlaps = |it: &&AbortedTransaction| {
-                it.first_offset < end && it.last_offset >= read.next_offset
+            let overlaps = |transaction: &&AbortedTransaction| {
+                transaction.first_offset < end && transaction.last_offset >= read.next_offset
             };
             read.aborted.extend(block.aborted.iter().filter(overlaps));
             size = size + part.len();
@@ -199,7 +199,7 @@ impl RemoteReader {
         if !is_found {
             return self
                 .demand(&mut state, at, offsets.start, waker)
-                .map_or(Poll::Pending, |it| Poll::Ready(Err(it)));
+                .map_or(Poll::Pending, |error| Poll::Ready(Err(error)));
         }
         if let Some(shortage) = state.shortage.as_mut().filter(|_| size > 0) {
             shortage.served.insert(log);
@@ -213,9 +213,12 @@ impl RemoteReader {
             self.executor
                 .spawn("read-ahead", Box::pin(Arc::clone(self).read_ahead(*at, from, window)));
         }
-        let copy = || Bytes::from(parts.iter().map(|it| &it.0[..]).collect::<Vec<_>>().concat());
-        let batches = permit.with_bytes(shared.map_or_else(copy, |it| it.0.clone()));
-        read.aborted.sort_unstable_by_key(|it| (it.first_offset, it.last_offset));
+        let copy =
+            || Bytes::from(parts.iter().map(|part| &part.0[..]).collect::<Vec<_>>().concat());
+        let batches = permit.with_bytes(shared.map_or_else(copy, |part| part.0.clone()));
+        read.aborted.sort_unstable_by_key(|transaction| {
+            (transaction.first_offset, transaction.last_offset)
+        });
         read.aborted.dedup();
         Poll::Ready(Ok(RemoteRecords { batches, ..read }))
     }
@@ -231,8 +234,8 @@ impl RemoteReader {
         bytes_max: usize,
     ) -> Result<RemoteRecords, RemoteError> {
         loop {
-            let polled = std::future::poll_fn(|it| {
-                self.poll_read(at, from..at.log.end, bytes_max, true, it.waker())
+            let polled = std::future::poll_fn(|context| {
+                self.poll_read(at, from..at.log.end, bytes_max, true, context.waker())
             });
             // Nobody wakes a reader beyond the limit of demands.
             if let Ok(read) = tokio::time::timeout(Duration::from_secs(1), polled).await {
@@ -292,7 +295,13 @@ impl RemoteReader {
             called.into_iter().for_each(|log| wake(self.state.lock(), log));
             for _ in 0..TURN_MS_MAX {
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                if self.state.lock().shortage.as_ref().is_none_or(|it| it.called.is_empty()) {
+                if self
+                    .state
+                    .lock()
+                    .shortage
+                    .as_ref()
+                    .is_none_or(|shortage| shortage.called.is_empty())
+                {
                     break;
                 }
             }
@@ -380,7 +389,7 @@ impl RemoteReader {
             let wanted = window.div_ceil(WINDOW_REQUESTS_MIN).min(REQUEST_BLOCKS_MAX);
             let entries = index.blocks_from(from).iter().take(wanted).copied();
             let entries: Vec<_> =
-                entries.take_while(|it| blocks.find(log, it.start).is_none()).collect();
+                entries.take_while(|entry| blocks.find(log, entry.start).is_none()).collect();
             if entries.is_empty()
                 || !queue.is_empty()
                 || !blocks.reserve(log, &entries, Need::Ahead, window, clock::monotonic())
@@ -415,14 +424,13 @@ impl RemoteReader {
     ) -> Result<(), RemoteError> {
         let result = self.store.blocks(&at.name, segment, entries).await;
         let offsets = offsets_of(entries);
-        let overlapping = index
-            .aborted
-            .iter()
-            .filter(|it| it.first_offset < offsets.end && it.marker_offset >= offsets.start);
-        let aborted = overlapping.map(|it| AbortedTransaction {
-            producer_id: it.producer_id,
-            first_offset: it.first_offset,
-            last_offset: it.marker_offset,
+        let overlapping = index.aborted.iter().filter(|transaction| {
+            transaction.first_offset < offsets.end && transaction.marker_offset >= offsets.start
+        });
+        let aborted = overlapping.map(|transaction| AbortedTransaction {
+            producer_id: transaction.producer_id,
+            first_offset: transaction.first_offset,
+            last_offset: transaction.marker_offset,
         });
         let log = key_of(at);
         let mut state = self.state.lock();
@@ -448,21 +456,25 @@ impl RemoteReader {
             let mut extents = from_offset(&manifest.pages, from)
                 .iter()
                 .chain(from_offset(&manifest.segments, from));
-            let Some(extent) = extents.find(|it| it.max_timestamp >= timestamp) else {
+            let Some(extent) = extents.find(|extent| extent.max_timestamp >= timestamp) else {
                 return Ok(None);
             };
             from = from.max(extent.start);
             let segments = self.store.segments_from(at, from).await?;
-            let Some(segment) = segments.iter().find(|it| it.max_timestamp >= timestamp) else {
+            let Some(segment) = segments.iter().find(|segment| segment.max_timestamp >= timestamp)
+            else {
                 from = extent.end;
                 continue;
             };
             let index = self.store.index(&at.name, segment).await?;
-            for block in index.blocks_from(from).iter().filter(|it| it.max_timestamp >= timestamp) {
+            for block in
+                index.blocks_from(from).iter().filter(|block| block.max_timestamp >= timestamp)
+            {
                 let log = at.log;
                 let search = move |batches: &[RecordBatch]| {
-                    let late = batches.iter().filter(|it| it.header().max_timestamp >= timestamp);
-                    late.map(|it| first_record_at(it, timestamp, log.log_start, log.end.0))
+                    let late =
+                        batches.iter().filter(|batch| batch.header().max_timestamp >= timestamp);
+                    late.map(|batch| first_record_at(batch, timestamp, log.log_start, log.end.0))
                         .find_map(Result::transpose)
                         .transpose()
                 };
@@ -495,7 +507,9 @@ impl RemoteReader {
         };
         let end = at.log.end;
         let search = move |batches: &[RecordBatch]| {
-            batches.iter().try_fold(None, |max, it| Ok(max_timestamp_of(it, start..end)?.max(max)))
+            batches
+                .iter()
+                .try_fold(None, |max, batch| Ok(max_timestamp_of(batch, start..end)?.max(max)))
         };
         let of_block = self.search_block(at, block, search).await?;
         let extents = manifest
@@ -503,12 +517,12 @@ impl RemoteReader {
             .iter()
             .chain(&manifest.segments)
             .chain(&segments)
-            .filter(|it| it.start > start);
+            .filter(|extent| extent.start > start);
         let all = of_block
             .into_iter()
-            .chain(blocks.iter().map(|it| it.max_timestamp))
-            .chain(extents.map(|it| it.max_timestamp));
-        Ok(all.max().filter(|it| it.0 > i64::MIN))
+            .chain(blocks.iter().map(|block| block.max_timestamp))
+            .chain(extents.map(|extent| extent.max_timestamp));
+        Ok(all.max().filter(|timestamp| timestamp.0 > i64::MIN))
     }
 
     /// Calls `search` with the batches of a block that are not deleted.
@@ -526,7 +540,9 @@ impl RemoteReader {
             let _turn = turn;
             search(&Batches::new(read.batches).collect::<Result<Vec<_>, _>>()?)
         });
-        found.await.map_err(|it| RemoteError::corrupt(&directory_of(&at.name), it.to_string()))
+        found
+            .await
+            .map_err(|error| RemoteError::corrupt(&directory_of(&at.name), error.to_string()))
     }
 
     /// The largest epoch of a remote batch that is at most `epoch`, and where the next one starts, if that
@@ -540,12 +556,12 @@ impl RemoteReader {
         epoch: LeaderEpoch,
     ) -> Result<(LeaderEpoch, Option<Offset>), RemoteError> {
         let epochs = &self.store.manifest(at).await?.epochs;
-        let live =
-            &epochs[epochs.partition_point(|it| it.start <= at.log.log_start).saturating_sub(1)..];
-        let (until, later) = live.split_at(live.partition_point(|it| it.epoch <= epoch));
+        let live = &epochs
+            [epochs.partition_point(|entry| entry.start <= at.log.log_start).saturating_sub(1)..];
+        let (until, later) = live.split_at(live.partition_point(|entry| entry.epoch <= epoch));
         Ok((
-            until.last().map_or(epoch, |it| it.epoch),
-            later.first().map(|it| it.start.max(at.log.log_start)),
+            until.last().map_or(epoch, |entry| entry.epoch),
+            later.first().map(|entry| entry.start.max(at.log.log_start)),
         ))
     }
 }
@@ -564,7 +580,7 @@ impl Shortage {
 impl State {
     fn add_waker(&mut self, log: LogKey, waker: &Waker) {
         let wakers = self.wakers.entry(log).or_default();
-        if !wakers.iter().any(|it| it.will_wake(waker)) {
+        if !wakers.iter().any(|other| other.will_wake(waker)) {
             wakers.push(waker.clone());
         }
     }

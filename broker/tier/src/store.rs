@@ -177,7 +177,7 @@ impl Store {
         parts: Vec<Bytes>,
         mode: PutMode,
     ) -> Result<(), RemoteError> {
-        let size = parts.iter().map(|it| it.len() as u64).sum();
+        let size = parts.iter().map(|part| part.len() as u64).sum();
         let request = match size > OBJECT_BYTES_MAX {
             true => Box::pin(std::future::ready(Err(BucketError::TooLarge(size)))),
             false => self.bucket.put(path, parts, mode),
@@ -192,7 +192,7 @@ impl Store {
         path: &str,
         range: Option<Range<u64>>,
     ) -> Result<Bytes, RemoteError> {
-        let size = range.as_ref().map_or(0, |it| it.end - it.start);
+        let size = range.as_ref().map_or(0, |range| range.end - range.start);
         let result = self.request(Operation::Get, path, size, self.bucket.get(path, range)).await;
         let bytes = result.map_err(|error| match error {
             RemoteError::Request { source: source @ BucketError::TooLarge(_), .. } => {
@@ -281,7 +281,7 @@ impl Store {
         }
         let ranges = || manifest.pages.iter().chain(&manifest.segments);
         if let Some((_, next)) =
-            ranges().zip(ranges().skip(1)).find(|(it, next)| it.end != next.start)
+            ranges().zip(ranges().skip(1)).find(|(range, next)| range.end != next.start)
         {
             let reason = format!("it has a gap or an overlap at offset {}", next.start);
             return Err(RemoteError::corrupt(&path, reason));
@@ -340,12 +340,13 @@ impl Store {
     ) -> Result<Bytes, RemoteError> {
         let path = object_path(name, segment, SEGMENT);
         let start = blocks[0].position;
-        let size = blocks.iter().map(|it| it.size_bytes).sum();
+        let size = blocks.iter().map(|block| block.size_bytes).sum();
         self.download_rate.take(size).await;
         let bytes = self.get(&path, Some(start..start + size)).await?;
         let mut rest = &bytes[..];
         for block in blocks {
-            let part = usize::try_from(block.size_bytes).ok().and_then(|it| rest.split_off(..it));
+            let part =
+                usize::try_from(block.size_bytes).ok().and_then(|size| rest.split_off(..size));
             if part.map(crc32c::crc32c) != Some(block.crc.cast_unsigned())
                 && !sabotage::is_on(Sabotage::TrustBlocks)
             {
@@ -389,12 +390,12 @@ impl Store {
         log: &RemoteLog,
     ) -> Vec<(String, Arc<Manifest>)> {
         let cached = |id, kind| match self.cached(name, id)? {
-            List::Manifest(it) => Some((object_path(name, id, kind), it)),
+            List::Manifest(manifest) => Some((object_path(name, id, kind), manifest)),
             List::Index(_) => None,
         };
         let Some(manifest) = cached(log.manifest, MANIFEST) else { return Vec::new() };
         let pages = from_offset(&manifest.1.pages, log.log_start).iter();
-        pages.filter_map(|it| cached(it.id, PAGE)).chain([manifest.clone()]).collect()
+        pages.filter_map(|page| cached(page.id, PAGE)).chain([manifest.clone()]).collect()
     }
 
     /// Writes one of [`Self::cached_manifests`] again if it is missing or corrupt, and returns whether it was. An
@@ -420,14 +421,14 @@ impl Store {
         name: &TopicIdPartition,
         manifest: Manifest,
     ) -> Arc<Manifest> {
-        let it = manifest.id;
+        let manifest_id = manifest.id;
         let entries = manifest.pages.len()
             + manifest.segments.len()
             + manifest.epochs.len()
             + manifest.open.len()
             + manifest.producers.len().div_ceil(ENTRY_BYTES);
         let manifest = Arc::new(manifest);
-        self.keep(name, it, entries, List::Manifest(Arc::clone(&manifest)));
+        self.keep(name, manifest_id, entries, List::Manifest(Arc::clone(&manifest)));
         manifest
     }
 

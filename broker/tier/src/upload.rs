@@ -100,8 +100,8 @@ impl NewSegment {
         now: TimestampMs,
     ) -> Option<Self> {
         // The size in a corrupt header is not reliable, so each offset is tried.
-        let is_corrupt = |it: &i64| {
-            matches!(reader.read(Offset(*it), 0, offsets.end, true), Err(ReadError::Corrupt(_)))
+        let is_corrupt = |offset: &i64| {
+            matches!(reader.read(Offset(*offset), 0, offsets.end, true), Err(ReadError::Corrupt(_)))
         };
         let last = Offset(
             (offsets.start.0..offsets.end.0).take(SKIPPED_MAX).take_while(is_corrupt).last()?,
@@ -136,7 +136,7 @@ impl NewSegment {
             batch.check_crc()?;
             let header = batch.header();
             let size = batch.bytes().len() as u64;
-            if blocks.last().is_none_or(|it| it.size_bytes + size > block_bytes_max as u64) {
+            if blocks.last().is_none_or(|block| block.size_bytes + size > block_bytes_max as u64) {
                 blocks.push(BlockEntry {
                     start: extent.end,
                     position: extent.size_bytes,
@@ -174,17 +174,17 @@ impl NewSegment {
                 header.max_timestamp
             });
         }
-        for it in
-            aborted.iter().filter(|it| it.first_offset < extent.end && extent.end <= it.last_offset)
-        {
-            if let Some(Some(transaction)) = open.get_mut(&it.producer_id) {
+        for abort in aborted.iter().filter(|transaction| {
+            transaction.first_offset < extent.end && extent.end <= transaction.last_offset
+        }) {
+            if let Some(Some(transaction)) = open.get_mut(&abort.producer_id) {
                 transaction.is_commit = false;
             }
         }
-        let entry = |it: &AbortedTransaction| AbortedEntry {
-            producer_id: it.producer_id,
-            first_offset: it.first_offset,
-            marker_offset: it.last_offset,
+        let entry = |transaction: &AbortedTransaction| AbortedEntry {
+            producer_id: transaction.producer_id,
+            first_offset: transaction.first_offset,
+            marker_offset: transaction.last_offset,
         };
         let index =
             Index { blocks, aborted: aborted.iter().map(entry).collect(), ..Index::default() };
@@ -255,11 +255,11 @@ impl Store {
         }
         let manifest = self.manifest(at).await?;
         let oldest = self.segments_from(at, log.log_start).await?;
-        let listed_end = oldest.last().map_or(log.end, |it| it.end);
+        let listed_end = oldest.last().map_or(log.end, |segment| segment.end);
         let later = [&manifest.pages, &manifest.segments]
             .into_iter()
-            .flat_map(|it| from_offset(it, listed_end));
-        log.size_bytes = oldest.iter().chain(later).map(|it| it.size_bytes).sum();
+            .flat_map(|extents| from_offset(extents, listed_end));
+        log.size_bytes = oldest.iter().chain(later).map(|extent| extent.size_bytes).sum();
         for first in oldest {
             if !retention.removes(&first, log.size_bytes) {
                 return Ok(RetentionPlan { log, first: Some(first) });
@@ -277,7 +277,8 @@ impl Store {
     pub async fn continue_log(&self, at: &RemotePartition) -> Result<Upload<'_>, RemoteError> {
         let start = at.log.log_start;
         let old = self.manifest(at).await?;
-        let first_epoch = old.epochs.partition_point(|it| it.start <= start).saturating_sub(1);
+        let first_epoch =
+            old.epochs.partition_point(|epoch| epoch.start <= start).saturating_sub(1);
         let next = Manifest {
             pages: from_offset(&old.pages, start).to_vec(),
             segments: from_offset(&old.segments, start).to_vec(),
@@ -317,14 +318,14 @@ impl Store {
             let page = self.page(&at.name, page).await?;
             next.segments = from_offset(&page.segments, at.log.log_start).to_vec();
         }
-        next.pages.retain(|it| it.end <= lost);
-        next.segments.retain(|it| it.end <= lost);
+        next.pages.retain(|page| page.end <= lost);
+        next.segments.retain(|segment| segment.end <= lost);
         let mut upload = self.replace_log(at, now);
         for kept in next.pages.iter().chain(&next.segments) {
             upload.log.end = kept.end;
             upload.log.size_bytes += kept.size_bytes;
         }
-        next.epochs.retain(|it| it.start < upload.log.end);
+        next.epochs.retain(|epoch| epoch.start < upload.log.end);
         Ok(Upload { next, producers, ..upload })
     }
 }
@@ -383,8 +384,8 @@ impl Upload<'_> {
             let next = &mut self.next;
             let index = Index { id, ..index }.seal();
             next.segments.push(Extent { id, index_bytes: index.len() as u64, ..extent });
-            epochs.into_iter().for_each(|it| add_epoch(&mut next.epochs, it));
-            next.open.retain(|it| !open.contains_key(&it.producer_id));
+            epochs.into_iter().for_each(|epoch| add_epoch(&mut next.epochs, epoch));
+            next.open.retain(|transaction| !open.contains_key(&transaction.producer_id));
             next.open.extend(open.into_values().flatten());
             objects.push((object_path(&self.name, id, SEGMENT), vec![batches, index]));
             self.producers.merge(&producers);
@@ -431,7 +432,7 @@ impl Upload<'_> {
         // A count that is too high would make a leader set committed records aside.
         let room = usize::try_from(high_watermark.0 - log.end.0).unwrap_or(0);
         let marker_count = i32::try_from(next.open.len().min(room)).unwrap_or(i32::MAX);
-        let end_epoch = next.epochs.last().map_or(LeaderEpoch(-1), |it| it.epoch);
+        let end_epoch = next.epochs.last().map_or(LeaderEpoch(-1), |latest| latest.epoch);
         Ok(RemoteLog {
             manifest: store.keep_manifest(&name, next).id,
             end_epoch,
@@ -446,11 +447,11 @@ impl Upload<'_> {
 }
 
 fn summarize(page: &Manifest) -> Extent {
-    let add = |all: Extent, it: &Extent| Extent {
-        end: it.end,
-        size_bytes: all.size_bytes + it.size_bytes,
-        max_timestamp: all.max_timestamp.max(it.max_timestamp),
-        newest: all.newest.max(it.newest),
+    let add = |all: Extent, extent: &Extent| Extent {
+        end: extent.end,
+        size_bytes: all.size_bytes + extent.size_bytes,
+        max_timestamp: all.max_timestamp.max(extent.max_timestamp),
+        newest: all.newest.max(extent.newest),
         ..all
     };
     page.segments[1..].iter().fold(Extent { id: page.id, index_bytes: 0, ..page.segments[0] }, add)

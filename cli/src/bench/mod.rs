@@ -89,8 +89,8 @@ fn parse_duration(text: &str) -> Result<Duration, &'static str> {
 }
 
 fn parse_size(text: &str) -> Result<usize, String> {
-    let size =
-        ByteSize::parse(text).filter(|it| (HEADER_BYTES as u64..=RECORD_BYTES_MAX).contains(&it.0));
+    let size = ByteSize::parse(text)
+        .filter(|size| (HEADER_BYTES as u64..=RECORD_BYTES_MAX).contains(&size.0));
     size.map(ByteSize::as_usize).ok_or(format!("expected a size from {HEADER_BYTES} to 64MiB"))
 }
 
@@ -151,9 +151,11 @@ async fn partition_count(client: &Client, topic: &str) -> Result<Option<i32>, Cl
         Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => return Ok(None),
         described => described?.partitions,
     };
-    match partitions.iter().find(|it| it.leader.is_none()) {
-        Some(it) => Err(CliError::failed(format!("{topic}/{} has no leader", it.partition))
-            .help(format!("run varve why partition {topic}/{}", it.partition))),
+    match partitions.iter().find(|partition| partition.leader.is_none()) {
+        Some(partition) => {
+            Err(CliError::failed(format!("{topic}/{} has no leader", partition.partition))
+                .help(format!("run varve why partition {topic}/{}", partition.partition)))
+        }
         None => Ok(Some(partitions.len() as i32)),
     }
 }
@@ -229,7 +231,7 @@ async fn load(
     let receiving = async {
         let Some(consumer) = &mut consumer else { return Ok(None) };
         if !is_e2e {
-            let _ = run.is_finished.subscribe().wait_for(|it| *it).await;
+            let _ = run.is_finished.subscribe().wait_for(|is_finished| *is_finished).await;
         }
         run.receive(consumer, &mut verifier).await.map(Some)
     };
@@ -345,7 +347,7 @@ impl Run<'_> {
             tokio::select! {
                 biased;
                 received = consumer.recv() => {
-                    let stamp = received.map_err(CliError::failed)?.and_then(|it| verifier.on_record(&it));
+                    let stamp = received.map_err(CliError::failed)?.and_then(|record| verifier.on_record(&record));
                     if let Some(stamp) = stamp.filter(|stamp| stamp.run == self.id) {
                         self.count(&mut side, Duration::from_micros(stamp.due_us));
                     }

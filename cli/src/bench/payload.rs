@@ -69,7 +69,10 @@ pub(super) struct Verifier {
 impl Verifier {
     /// Expects all records of a run. Of other runs, retention may have deleted the first ones.
     pub(super) fn of_run(run: u64, partitions: i32) -> Self {
-        Self { expected: (0..partitions).map(|it| ((run, it), 0)).collect(), ..Self::default() }
+        Self {
+            expected: (0..partitions).map(|partition| ((run, partition), 0)).collect(),
+            ..Self::default()
+        }
     }
 
     pub(super) fn on_record(&mut self, record: &ConsumerRecord) -> Option<Stamp> {

@@ -96,7 +96,7 @@ pub(super) fn print(
     } else {
         print_text(&lines.join("\n"))?
     }
-    match verifier.map(|it| it.missing + it.repeated + it.corrupt) {
+    match verifier.map(|verifier| verifier.missing + verifier.repeated + verifier.corrupt) {
         Some(1..) => Err(CliError::reported(EXIT_UNHEALTHY)),
         _ => Ok(()),
     }

@@ -116,7 +116,7 @@ pub(super) async fn run(
     } else {
         print_text(&describe(&backup, None))?;
     }
-    left_out(&backup).iter().for_each(|it| print_note(&format!("warning: {it}")));
+    left_out(&backup).iter().for_each(|warning| print_note(&format!("warning: {warning}")));
     match matches!(command, BackupCommand::Now { .. }) && backup.topics.iter().any(is_damaged) {
         true => Err(CliError::reported(DAMAGED)),
         false => Ok(()),
@@ -124,7 +124,7 @@ pub(super) async fn run(
 }
 
 fn is_damaged(topic: &BackupTopic) -> bool {
-    topic.partitions.iter().any(|it| !it.lost().is_empty())
+    topic.partitions.iter().any(|partition| !partition.lost().is_empty())
 }
 
 async fn back_up(admin: &Admin, timeout: Duration) -> Result<BackupDescription, CliError> {
@@ -143,7 +143,10 @@ async fn back_up(admin: &Admin, timeout: Duration) -> Result<BackupDescription, 
         }
     };
     written.map_err(|error| {
-        match (error.code(), error.context().and_then(|it| it.topic.clone().zip(it.partition))) {
+        match (
+            error.code(),
+            error.context().and_then(|context| context.topic.clone().zip(context.partition)),
+        ) {
             (Some(ErrorCode::TopicAuthorizationFailed), _) => {
                 CliError::from(error).help("this command needs the right Describe on all topics")
             }
@@ -157,16 +160,19 @@ async fn back_up(admin: &Admin, timeout: Duration) -> Result<BackupDescription, 
 /// What some broker fails to do with the bucket.
 async fn first_failure(admin: &Admin) -> Option<String> {
     let brokers: Vec<_> =
-        admin.describe_cluster().await.ok()?.brokers.iter().map(|it| it.id).collect();
+        admin.describe_cluster().await.ok()?.brokers.iter().map(|broker| broker.id).collect();
     let described = ask_each(&brokers, |id| admin.describe_tiering(Some(id), None, false)).await;
-    described.iter().find_map(|(id, it)| Some(format!("broker {id} {}", it.failures.first()?)))
+    described
+        .iter()
+        .find_map(|(id, tiering)| Some(format!("broker {id} {}", tiering.failures.first()?)))
 }
 
 fn topics(backup: &BackupDescription, broker_count: Option<i32>) -> Table {
     let mut table = Table::new(["TOPIC", "PARTITIONS", "REPLICAS", "TIERED", "OFFSETS", "BYTES"]);
-    for topic in backup.topics.iter().filter(|it| it.name != TRANSACTION_STATE) {
+    for topic in backup.topics.iter().filter(|topic| topic.name != TRANSACTION_STATE) {
         let replicas = i32::from(topic.replication_factor).min(broker_count.unwrap_or(i32::MAX));
-        let offsets: i64 = topic.partitions.iter().map(|it| it.end.0 - it.log_start.0).sum();
+        let offsets: i64 =
+            topic.partitions.iter().map(|partition| partition.end.0 - partition.log_start.0).sum();
         table.row([
             topic.name.clone().into(),
             topic.partitions.len().into(),
@@ -180,7 +186,7 @@ fn topics(backup: &BackupDescription, broker_count: Option<i32>) -> Table {
 }
 
 fn size_of(topic: &BackupTopic) -> u64 {
-    topic.partitions.iter().map(|it| it.size_bytes).sum()
+    topic.partitions.iter().map(|partition| partition.size_bytes).sum()
 }
 
 fn to_json(backup: &BackupDescription) -> Value {
@@ -225,8 +231,12 @@ fn describe(backup: &BackupDescription, broker_count: Option<i32>) -> String {
 /// What a restore of this backup lacks.
 fn left_out(backup: &BackupDescription) -> Vec<String> {
     let about = |text: &str, is_affected: fn(&BackupTopic) -> bool| {
-        let names: Vec<_> =
-            backup.topics.iter().filter(|it| is_affected(it)).map(|it| it.name.as_str()).collect();
+        let names: Vec<_> = backup
+            .topics
+            .iter()
+            .filter(|topic| is_affected(topic))
+            .map(|topic| topic.name.as_str())
+            .collect();
         let more = if names.len() > NAMED_MAX {
             format!(" and {} more", names.len() - NAMED_MAX)
         } else {
@@ -236,16 +246,16 @@ fn left_out(backup: &BackupDescription) -> Vec<String> {
             .then(|| format!("{text}: {}{more}", names[..names.len().min(NAMED_MAX)].join(", ")))
     };
     let warnings = [
-        about("the backup has no records of topics without remote.storage.enable=true", |it| {
-            !it.is_tiered && !it.is_internal
+        about("the backup has no records of topics without remote.storage.enable=true", |topic| {
+            !topic.is_tiered && !topic.is_internal
         }),
         about(
             "the backup has no offsets of groups, because this topic lacks remote.storage.enable=true",
-            |it| !it.is_tiered && it.name == CONSUMER_OFFSETS,
+            |topic| !topic.is_tiered && topic.name == CONSUMER_OFFSETS,
         ),
         about(
             "the backup lacks the newer records of topics with remote.log.copy.disable=true",
-            |it| it.is_tiered && it.is_upload_disabled,
+            |topic| topic.is_tiered && topic.is_upload_disabled,
         ),
         about("objects of these topics are missing or corrupt", is_damaged),
     ];
@@ -274,17 +284,19 @@ async fn verify(admin: &Admin, source: &BackupSource, output: &OutputArgs) -> Re
     progress.finish();
     // The cluster deletes the objects of a backup that has expired during a long check.
     let newest = admin.describe_backup(&BackupSource { number: None, ..source.clone() }).await;
-    let newest = newest.ok().filter(|it| it.oldest_number > backup.number);
+    let newest = newest.ok().filter(|newest| newest.oldest_number > backup.number);
     for (topic, index, result) in checks {
         let is_kept = |damage: &BackupDamage| {
             let old = topic.partitions[index as usize];
-            newest.as_ref().is_none_or(|it| {
-                let now = it
+            newest.as_ref().is_none_or(|newest| {
+                let now = newest
                     .topics
                     .iter()
-                    .find(|it| it.topic_id == topic.topic_id)
-                    .and_then(|it| it.partitions.get(index as usize));
-                now.is_some_and(|it| it.replaced_at == old.replaced_at && it.log_start < damage.end)
+                    .find(|current| current.topic_id == topic.topic_id)
+                    .and_then(|current| current.partitions.get(index as usize));
+                now.is_some_and(|log| {
+                    log.replaced_at == old.replaced_at && log.log_start < damage.end
+                })
             })
         };
         for BackupDamage { start, end, reason } in result?.into_iter().filter(is_kept) {
@@ -324,7 +336,8 @@ pub(super) async fn restore(
 ) -> Result<(), CliError> {
     let admin = connection.admin().await?;
     let backup = admin.plan_restore(&arguments.source.parse()).await?;
-    let notes: String = consequences(&backup).iter().map(|it| format!("\n- {it}")).collect();
+    let notes: String =
+        consequences(&backup).iter().map(|consequence| format!("\n- {consequence}")).collect();
     print_text(&format!(
         "{}\n\nBefore you restore:{notes}",
         describe(&backup, Some(backup.broker_count))
@@ -392,13 +405,15 @@ fn consequences(backup: &BackupDescription) -> Vec<String> {
     }
     notes.extend(fewer_replicas(backup));
     notes.extend(
-        left_out(backup).iter().map(|it| format!("{}{}.", it[..1].to_uppercase(), &it[1..])),
+        left_out(backup)
+            .iter()
+            .map(|warning| format!("{}{}.", warning[..1].to_uppercase(), &warning[1..])),
     );
     notes
 }
 
 fn fewer_replicas(backup: &BackupDescription) -> Option<String> {
-    backup.topics.iter().any(|it| i32::from(it.replication_factor) > backup.broker_count).then(|| {
+    backup.topics.iter().any(|topic| i32::from(topic.replication_factor) > backup.broker_count).then(|| {
         format!(
             "Topics get fewer replicas than they had, because this cluster has only {}. Lower default.replication.factor and min.insync.replicas where they are higher, or producers and groups wait.",
             plural(backup.broker_count, "broker")
@@ -408,11 +423,11 @@ fn fewer_replicas(backup: &BackupDescription) -> Option<String> {
 
 /// Fails if a broker keeps failing to load a partition.
 async fn wait_for_leaders(admin: &Admin, backup: &BackupDescription) -> Result<(), CliError> {
-    let topics = backup.topics.iter().filter(|it| it.name != TRANSACTION_STATE);
-    let partitions = topics.flat_map(|it| {
-        (0..).zip(&it.partitions).map(|(index, _)| TopicPartition::new(&it.name, index))
+    let topics = backup.topics.iter().filter(|topic| topic.name != TRANSACTION_STATE);
+    let partitions = topics.flat_map(|topic| {
+        (0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(&topic.name, index))
     });
-    let wanted: Vec<_> = partitions.map(|it| (it, OffsetSpec::Latest)).collect();
+    let wanted: Vec<_> = partitions.map(|partition| (partition, OffsetSpec::Latest)).collect();
     let mut listing = std::pin::pin!(async {
         loop {
             let listed = admin.list_offsets(&wanted, IsolationLevel::ReadUncommitted).await?;
@@ -422,7 +437,7 @@ async fn wait_for_leaders(admin: &Admin, backup: &BackupDescription) -> Result<(
             }
             // The restored ACLs apply to this user too.
             if let Some(error) =
-                errors.find(|it| it.code() == Some(ErrorCode::TopicAuthorizationFailed))
+                errors.find(|error| error.code() == Some(ErrorCode::TopicAuthorizationFailed))
             {
                 return Err(CliError::from(error)
                     .help("the restore is complete, but this user cannot check it"));

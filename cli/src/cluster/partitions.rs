@@ -245,7 +245,8 @@ async fn move_replicas(admin: &Admin, arguments: &MoveArgs) -> Result<(), CliErr
     if *no_wait {
         return Ok(());
     }
-    let is_wanted = |at: &TopicPartition, _: &[i32]| reassignments.iter().any(|(it, _)| it == at);
+    let is_wanted =
+        |at: &TopicPartition, _: &[i32]| reassignments.iter().any(|(partition, _)| partition == at);
     follow(admin, is_wanted, async |running, _| Ok(running == 0)).await
 }
 
@@ -261,10 +262,13 @@ async fn print_moves(
     for (at, to) in reassignments {
         let to = to.as_deref().unwrap_or_default();
         let mut partitions = overview.partitions.iter();
-        let found = partitions.find(|it| it.topic == *at.topic && it.partition == at.partition);
+        let found = partitions
+            .find(|partition| partition.topic == *at.topic && partition.partition == at.partition);
         let found =
             found.ok_or_else(|| CliError::failed(format!("partition {at} does not exist")))?;
-        if let Some(id) = to.iter().find(|id| overview.brokers.iter().all(|it| it.id != **id)) {
+        if let Some(id) =
+            to.iter().find(|id| overview.brokers.iter().all(|broker| broker.id != **id))
+        {
             return Err(unknown_broker(*id));
         }
         let size = found.leader.and_then(|id| sizes.get(&(at.clone(), id)));

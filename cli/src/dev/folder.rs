@@ -74,7 +74,7 @@ impl Folder {
     /// Whether `other` is the directory of another running `varve dev`.
     pub(super) fn is_other_in_use(&self, other: &Path) -> bool {
         other != self.path()
-            && File::open(other.join(LOCK_FILE)).is_ok_and(|it| it.try_lock().is_err())
+            && File::open(other.join(LOCK_FILE)).is_ok_and(|file| file.try_lock().is_err())
     }
 
     pub(super) fn path(&self) -> &Path {

@@ -414,7 +414,7 @@ async fn watch(
             is_ready = true;
             let scheme = if cluster.admin.is_some() { "tls://" } else { "" };
             let brokers =
-                cluster.entries().iter().map(|it| format!("{scheme}{}", it.kafka)).collect();
+                cluster.entries().iter().map(|entry| format!("{scheme}{}", entry.kafka)).collect();
             let profile = Profile { brokers, ..cluster.admin.clone().unwrap_or_default() };
             let has_profile = !no_profile && save_profile(folder, profile);
             welcome(folder, cluster, !has_profile, events.lines.is_some());

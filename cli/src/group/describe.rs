@@ -67,8 +67,10 @@ pub(super) async fn describe(
         };
         let commits = lags.commit_table(&group);
         let topics = lags.topic_table();
-        let retried: i64 = measured.partitions().map(|(_, it)| i64::from(it.retried)).sum();
-        let failed: i64 = measured.partitions().map(|(_, it)| i64::from(it.failed)).sum();
+        let retried: i64 =
+            measured.partitions().map(|(_, partition)| i64::from(partition.retried)).sum();
+        let failed: i64 =
+            measured.partitions().map(|(_, partition)| i64::from(partition.failed)).sum();
         documents.push(json!({
             "group": group.group,
             "coordinator": group.coordinator,
@@ -189,8 +191,10 @@ impl Lags {
         for at in group.members.iter().flat_map(|member| &member.assignment) {
             partitions.entry(at.clone()).or_default();
         }
-        for (topic, it) in measured.partitions().filter(|(_, it)| it.unread.records > 0) {
-            partitions.entry(TopicPartition::new(topic, it.partition)).or_default();
+        for (topic, partition) in
+            measured.partitions().filter(|(_, partition)| partition.unread.records > 0)
+        {
+            partitions.entry(TopicPartition::new(topic, partition.partition)).or_default();
         }
         let topics: BTreeSet<String> = partitions.keys().map(|at| at.topic.to_string()).collect();
         let names = Vec::from_iter(topics.iter().map(String::as_str));

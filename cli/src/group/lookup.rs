@@ -17,11 +17,11 @@ pub(super) async fn positions_of(
         return offsets.map(|(at, offset)| Ok((at, offset?.start))).collect();
     }
     let offsets = admin.list_group_offsets(group, None).await?.into_iter();
-    offsets.map(|(at, committed)| Ok((at, committed?.map(|it| it.offset)))).collect()
+    offsets.map(|(at, committed)| Ok((at, committed?.map(|committed| committed.offset)))).collect()
 }
 
 pub(super) async fn is_share(admin: &Admin, group: &str) -> bool {
-    admin.describe_group(group).await.is_ok_and(|it| it.is_share())
+    admin.describe_group(group).await.is_ok_and(|group| group.is_share())
 }
 
 /// The leaders of the partitions that store groups. Empty if the user may not describe them.

@@ -143,7 +143,7 @@ async fn config(connection: &ConnectionArgs, arguments: &ConfigArgs) -> Result<(
         ));
     }
     let mut entries = admin.describe_config(&group).await?;
-    entries.sort_by_key(|it| (it.is_default(), it.name.clone()));
+    entries.sort_by_key(|entry| (entry.is_default(), entry.name.clone()));
     let mut table = Table::new(["KEY", "VALUE", "SOURCE"]);
     for entry in entries {
         let source = if entry.is_default() { "default" } else { "group" };
@@ -215,7 +215,7 @@ async fn offset_delete(
 
 async fn delete_share_offsets(admin: &Admin, arguments: &OffsetDeleteArgs) -> Result<(), CliError> {
     let topics: Vec<&str> = arguments.topics.iter().map(String::as_str).collect();
-    if topics.iter().any(|it| it.contains(':')) {
+    if topics.iter().any(|topic| topic.contains(':')) {
         return Err(CliError::usage("a share group can only forget whole topics")
             .help("to move partitions: varve group seek"));
     }

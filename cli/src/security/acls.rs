@@ -216,8 +216,9 @@ impl RuleArgs {
 
 /// Brokers accept ACLs that never match, as Kafka does. A denial of that kind would protect nothing.
 fn checked(acl: Acl) -> Result<Acl, CliError> {
-    let is_topic =
-        |name: &str| name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
+    let is_topic = |name: &str| {
+        name.chars().all(|character| character.is_ascii_alphanumeric() || "._-".contains(character))
+    };
     let is_wildcard = acl.pattern_type == PatternType::Literal && acl.name == WILDCARD;
     let problem = match () {
         () if acl.operation != Operation::All
@@ -264,7 +265,7 @@ pub(super) async fn note_missing_topics(admin: &Admin, acls: &[Acl]) {
         acl.resource_type == ResourceType::Topic && acl.pattern_type == PatternType::Literal
     });
     let mut missing: Vec<_> = named
-        .filter(|acl| !topics.iter().any(|it| acl.covers(&it.name)) && acl.name != WILDCARD)
+        .filter(|acl| !topics.iter().any(|topic| acl.covers(&topic.name)) && acl.name != WILDCARD)
         .map(|acl| &*acl.name)
         .collect();
     missing.sort_unstable();

@@ -69,7 +69,9 @@ pub(crate) struct DevCaArgs {
 /// Reads a host name or an IP address.
 pub(super) fn host(text: &str) -> Result<String, &'static str> {
     let is_name = !text.is_empty()
-        && text.chars().all(|it| it.is_ascii_alphanumeric() || "-._*".contains(it));
+        && text
+            .chars()
+            .all(|character| character.is_ascii_alphanumeric() || "-._*".contains(character));
     match () {
         () if text.ends_with(".varve.internal") => Err("this name is the identity of a broker"),
         () if is_name || text.parse::<IpAddr>().is_ok() => Ok(text.to_owned()),
@@ -199,7 +201,7 @@ impl Authority {
             let der =
                 base64::engine::general_purpose::STANDARD.decode(block.replace(['\r', '\n'], ""));
             der.is_ok_and(|der| {
-                der.windows(key.public_key_raw().len()).any(|it| it == key.public_key_raw())
+                der.windows(key.public_key_raw().len()).any(|window| window == key.public_key_raw())
             })
         };
         if !pem.split("-----").any(has_key) {
@@ -258,7 +260,7 @@ fn write_pair(
 /// Each CA has its own name, because revocation lists are found by it.
 fn ca_params(key: &KeyPair) -> Result<CertificateParams, CliError> {
     let suffix: String =
-        key.public_key_raw().iter().rev().take(6).map(|it| format!("{it:02x}")).collect();
+        key.public_key_raw().iter().rev().take(6).map(|byte| format!("{byte:02x}")).collect();
     let mut params = params(&[], &format!("varve CA {suffix}"), CA_YEARS)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

@@ -23,8 +23,10 @@ pub(super) fn client_config(
     user: &str,
     password: &str,
 ) -> String {
-    let addresses =
-        own.bootstrap_servers.iter().map(|it| it.split_once("://").unwrap_or(("tcp", it)));
+    let addresses = own
+        .bootstrap_servers
+        .iter()
+        .map(|server| server.split_once("://").unwrap_or(("tcp", server)));
     let is_secure = |scheme: &str| !["tcp", "kafka", "PLAINTEXT"].contains(&scheme);
     let is_encrypted =
         own.transport != Transport::Tcp || addresses.clone().any(|(scheme, _)| is_secure(scheme));
@@ -57,8 +59,11 @@ pub(super) fn client_config(
         }
         ClientKind::Env => {
             let scheme = if is_encrypted { "tls://" } else { "" };
-            let brokers =
-                servers.iter().map(|it| format!("{scheme}{it}")).collect::<Vec<_>>().join(",");
+            let brokers = servers
+                .iter()
+                .map(|server| format!("{scheme}{server}"))
+                .collect::<Vec<_>>()
+                .join(",");
             let all = [
                 ("BROKERS", Some(&*brokers)),
                 ("USER", Some(user)),
@@ -80,7 +85,7 @@ fn ascii(text: &str) -> String {
         u8::try_from(unit)
             .ok()
             .filter(u8::is_ascii)
-            .map_or(format!("\\u{unit:04x}"), |it| char::from(it).to_string())
+            .map_or(format!("\\u{unit:04x}"), |byte| char::from(byte).to_string())
     };
     text.encode_utf16().map(escaped).collect()
 }

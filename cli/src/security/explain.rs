@@ -125,7 +125,9 @@ pub(super) async fn denials(
             Err(error) => failure = Some(error),
         }
     }
-    all.retain(|(denial, _)| arguments.principal.as_ref().is_none_or(|it| *it == denial.principal));
+    all.retain(|(denial, _)| {
+        arguments.principal.as_ref().is_none_or(|principal| *principal == denial.principal)
+    });
     all.sort_by_key(|(denial, _)| denial.time_ms);
     let mut table = Table::new([
         "LAST",
@@ -138,18 +140,18 @@ pub(super) async fn denials(
         "ACTION",
         "REASON",
     ]);
-    for (it, broker) in all {
-        let time = timestamp::format("%Y-%m-%dT%H:%M:%SZ", it.time_ms).ok().into();
+    for (denial, broker) in all {
+        let time = timestamp::format("%Y-%m-%dT%H:%M:%SZ", denial.time_ms).ok().into();
         table.row([
             time,
-            it.count.into(),
+            denial.count.into(),
             broker.into(),
-            it.principal.into(),
-            it.host.into(),
-            it.api.into(),
-            it.result.into(),
-            it.action.into(),
-            it.reason.into(),
+            denial.principal.into(),
+            denial.host.into(),
+            denial.api.into(),
+            denial.result.into(),
+            denial.action.into(),
+            denial.reason.into(),
         ]);
     }
     if failure.is_none() || !table.is_empty() {

@@ -86,7 +86,7 @@ pub(super) fn run(arguments: &InitArgs) -> Result<(), CliError> {
     let directory = arguments.directory.canonicalize()?;
     let hosts: Vec<&String> = arguments.hosts.iter().cycle().take(count).collect();
     let port = |index: usize| {
-        arguments.port + hosts[..index].iter().filter(|it| **it == hosts[index]).count() as u16
+        arguments.port + hosts[..index].iter().filter(|host| **host == hosts[index]).count() as u16
     };
     let brokers: Vec<_> = (1..)
         .zip(&hosts)
@@ -165,7 +165,7 @@ impl Broker<'_> {
         );
         let voters = all.iter().take(if all.len() < VOTERS_MAX { 1 } else { VOTERS_MAX });
         config.cluster.voters = voters
-            .map(|it| Voter { id: it.id.into(), address: it.address(INTERNAL_OFFSET) })
+            .map(|voter| Voter { id: voter.id.into(), address: voter.address(INTERNAL_OFFSET) })
             .collect();
         secure(&mut config, directory, self.id);
         config

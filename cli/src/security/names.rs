@@ -81,7 +81,8 @@ pub(super) fn operation(text: &str) -> Result<Operation, &'static str> {
 
 /// Quotes a word for a shell, if it needs that.
 pub(super) fn quoted(word: &str) -> String {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_.,:/=@+".contains(it);
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "-_.,:/=@+".contains(character);
     if word.chars().all(is_plain) {
         word.to_owned()
     } else {
@@ -92,7 +93,7 @@ pub(super) fn quoted(word: &str) -> String {
 /// Ignores case, `-` and `_`.
 fn find<T: Copy>(all: &[T], text: &str, name: fn(T) -> &'static str) -> Option<T> {
     let text = text.replace(['-', '_'], "");
-    all.iter().copied().find(|it| name(*it).eq_ignore_ascii_case(&text))
+    all.iter().copied().find(|variant| name(*variant).eq_ignore_ascii_case(&text))
 }
 
 #[cfg(test)]

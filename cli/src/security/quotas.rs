@@ -43,8 +43,11 @@ pub(super) async fn run(
     let admin = connection.admin().await?;
     match command {
         QuotaCommand::Set { entity, values } => {
-            let mut names = entity.parts().filter(|(kind, _)| *kind == USER).filter_map(|it| it.1);
-            if names.any(|name| ["User:", "Role:", "role:"].iter().any(|it| name.starts_with(it))) {
+            let mut names =
+                entity.parts().filter(|(kind, _)| *kind == USER).filter_map(|part| part.1);
+            if names.any(|name| {
+                ["User:", "Role:", "role:"].iter().any(|prefix| name.starts_with(prefix))
+            }) {
                 return Err(CliError::usage("a quota needs the name of a user without a prefix")
                     .help("roles have no quotas; user=* is the default for each user"));
             }
@@ -52,10 +55,11 @@ pub(super) async fn run(
             print_text(&format!("Set the quotas of {entity}."))
         }
         QuotaCommand::Delete { entity, keys } => {
-            let own = admin.describe_quotas().await?.into_iter().filter(|it| it.entity == *entity);
+            let own =
+                admin.describe_quotas().await?.into_iter().filter(|quota| quota.entity == *entity);
             let values: Vec<_> = own
-                .filter(|it| keys.is_empty() || keys.contains(&it.key))
-                .map(|it| (it.key, None))
+                .filter(|quota| keys.is_empty() || keys.contains(&quota.key))
+                .map(|quota| (quota.key, None))
                 .collect();
             if values.is_empty() {
                 return Err(CliError::failed(format!("{entity} has no such quota"))

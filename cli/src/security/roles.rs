@@ -38,10 +38,9 @@ pub(super) async fn run(
         RoleCommand::Remove(MembersArgs { role, users }) => {
             let role = bare(role);
             let members = members(&admin).await?;
-            if let Some(user) = users
-                .iter()
-                .find(|user| !members.iter().any(|it| it.role == role && it.user == **user))
-            {
+            if let Some(user) = users.iter().find(|user| {
+                !members.iter().any(|member| member.role == role && member.user == **user)
+            }) {
                 return Err(CliError::failed(format!("{user} is no member of {role}"))
                     .help("list the members: varve security role list"));
             }
@@ -53,7 +52,7 @@ pub(super) async fn run(
             members(&admin)
                 .await?
                 .into_iter()
-                .for_each(|it| table.row([it.role.into(), it.user.into()]));
+                .for_each(|member| table.row([member.role.into(), member.user.into()]));
             table.print(output)
         }
     }

@@ -31,7 +31,7 @@ pub(crate) enum UserCommand {
     /// Replace the password of a user; its open connections stay
     Password(PasswordArgs),
     /// Print the settings of a client for a user
-    #[command(mut_arg("client", |it| it.required(true)))]
+    #[command(mut_arg("client", |argument| argument.required(true)))]
     Config(PasswordArgs),
     /// List the users that have a password
     List(OutputArgs),
@@ -80,7 +80,7 @@ pub(super) async fn run(
             let own = own.password.filter(|_| own.username.as_ref() == Some(&user.name));
             let password = user
                 .given_password()?
-                .or(own.map(|it| String::from_utf8_lossy(it.expose()).into_owned()));
+                .or(own.map(|password| String::from_utf8_lossy(password.expose()).into_owned()));
             if password.is_none() {
                 print_note(
                     "Replace PASSWORD: the cluster does not store it. For a new one, use `password` instead of `config`.",
@@ -94,8 +94,11 @@ pub(super) async fn run(
             let members = roles::members(&admin).await?;
             let mut table = Table::new(["USER", "MECHANISMS", "ROLES"]);
             for user in users {
-                let roles: Vec<_> =
-                    members.iter().filter(|it| it.user == user.name).map(|it| &*it.role).collect();
+                let roles: Vec<_> = members
+                    .iter()
+                    .filter(|member| member.user == user.name)
+                    .map(|member| &*member.role)
+                    .collect();
                 table.row([
                     user.name.into(),
                     user.mechanisms.join(" ").into(),
@@ -138,7 +141,7 @@ async fn create(
     if !acls.is_empty() {
         admin.create_acls(&acls).await?;
     }
-    for member in roles::members(&admin).await?.iter().filter(|it| it.user == *name) {
+    for member in roles::members(&admin).await?.iter().filter(|member| member.user == *name) {
         print_note(&format!("The name {name} is already in the role {}.", member.role));
     }
     for role in roles {
@@ -147,9 +150,10 @@ async fn create(
     admin.set_password(name, &Secret::new(&password)).await?;
     print_note(format!("Created the user {name}.\n{}", acls::lines("  ", &acls)).trim_end());
     acls::note_missing_topics(&admin, &acls).await;
-    let extends =
-        |long: &str, short: &str| long.strip_prefix(short).is_some_and(|it| it.starts_with('.'));
-    let mut others = admin.list_users().await.unwrap_or_default().into_iter().map(|it| it.name);
+    let extends = |long: &str, short: &str| {
+        long.strip_prefix(short).is_some_and(|rest| rest.starts_with('.'))
+    };
+    let mut others = admin.list_users().await.unwrap_or_default().into_iter().map(|user| user.name);
     if let Some(other) = others.find(|other| extends(name, other) || extends(other, name)) {
         print_note(&format!(
             "The default groups and transactional ids of {name} and {other} overlap, because one name begins with the other."
@@ -173,10 +177,12 @@ async fn delete(admin: &Admin, name: &str, is_confirmed: bool) -> Result<(), Cli
     let members = roles::members(admin).await?;
     let quotas = admin.describe_quotas().await?;
     admin.delete_user(name).await?;
-    for member in members.into_iter().filter(|it| it.user == name) {
+    for member in members.into_iter().filter(|member| member.user == name) {
         admin.alter_role(&member.role, &[], &[member.user]).await?;
     }
-    for quota in quotas.into_iter().filter(|it| it.entity.user == EntityName::Named(name.into())) {
+    for quota in
+        quotas.into_iter().filter(|quota| quota.entity.user == EntityName::Named(name.into()))
+    {
         admin.alter_quotas(&quota.entity, &[(quota.key, None)]).await?;
     }
     if !acls.is_empty() {
@@ -233,7 +239,7 @@ fn update_profiles(
         let own = profiles
             .all
             .iter_mut()
-            .filter(|it| it.name == name && it.user.as_deref() == Some(user));
+            .filter(|profile| profile.name == name && profile.user.as_deref() == Some(user));
         for profile in own {
             profile.password = Some(password.to_owned());
             // The next `varve dev` in this directory makes its profile from the file.

@@ -201,18 +201,21 @@ async fn partition_table(
 /// Where the records of a tiered topic are. The table is empty for other topics.
 async fn tier_table(admin: &Admin, topic: &TopicDescription, configs: &[ConfigEntry]) -> Table {
     let mut table = Table::new(["PARTITION", "LOCAL-START-OFFSET", "LAST-UPLOADED-OFFSET"]);
-    if !configs
-        .iter()
-        .any(|it| it.name == "remote.storage.enable" && it.value.as_deref() == Some("true"))
-    {
+    if !configs.iter().any(|config| {
+        config.name == "remote.storage.enable" && config.value.as_deref() == Some("true")
+    }) {
         return table;
     }
     let ask = |spec| positions::available(admin, topic, spec);
     let (local, uploaded) =
         tokio::join!(ask(OffsetSpec::EarliestLocal), ask(OffsetSpec::LatestTiered));
-    for number in topic.partitions.iter().map(|it| it.partition) {
+    for number in topic.partitions.iter().map(|partition| partition.partition) {
         let offset = |from: &positions::Listed| -> Cell {
-            from.get(&number).and_then(|it| it.as_ref().ok()).copied().filter(|it| *it >= 0).into()
+            from.get(&number)
+                .and_then(|result| result.as_ref().ok())
+                .copied()
+                .filter(|offset| *offset >= 0)
+                .into()
         };
         table.row([number.into(), offset(&local), offset(&uploaded)]);
     }
@@ -228,10 +231,12 @@ fn racks_of(replicas: &[i32], racks: &BTreeMap<i32, String>) -> Option<String> {
 
 fn config_text(mut entries: Vec<ConfigEntry>, with_defaults: bool) -> String {
     let style = Style::of_stdout();
-    let hidden =
-        entries.extract_if(.., |it| !with_defaults && it.source != ConfigSource::Topic).count();
-    let table =
-        Some(config_table(&entries, true)).filter(|it| !it.is_empty()).map(|it| it.text(style));
+    let hidden = entries
+        .extract_if(.., |entry| !with_defaults && entry.source != ConfigSource::Topic)
+        .count();
+    let table = Some(config_table(&entries, true))
+        .filter(|table| !table.is_empty())
+        .map(|table| table.text(style));
     let note = (hidden > 0).then(|| {
         style.dim(&format!("{hidden} settings have the defaults of the cluster; -c prints them"))
     });
@@ -241,8 +246,8 @@ fn config_text(mut entries: Vec<ConfigEntry>, with_defaults: bool) -> String {
 /// The settings of the topic come first, then those of the cluster, then the defaults.
 fn config_table(entries: &[ConfigEntry], with_units: bool) -> Table {
     let mut entries: Vec<&ConfigEntry> = entries.iter().collect();
-    entries.sort_by_key(|it| {
-        (it.source != ConfigSource::Topic, it.source == ConfigSource::Default, &it.name)
+    entries.sort_by_key(|entry| {
+        (entry.source != ConfigSource::Topic, entry.source == ConfigSource::Default, &entry.name)
     });
     let mut table = Table::new(["KEY", "VALUE", "SOURCE"]);
     for entry in entries {

@@ -21,7 +21,7 @@ impl Admin {
         self.call(WHAT, Target::Controller, request, |response, _| {
             first_failure(
                 WHAT,
-                response.results.iter().map(|it| (it.error_code, &it.error_message)),
+                response.results.iter().map(|result| (result.error_code, &result.error_message)),
                 (),
             )
         })
@@ -104,11 +104,13 @@ impl Admin {
                     permission_type: acl.permission_type,
                 })
             });
-            let results =
-                response.filter_results.iter().map(|it| (it.error_code, &it.error_message));
+            let results = response
+                .filter_results
+                .iter()
+                .map(|result| (result.error_code, &result.error_message));
             first_failure(
                 WHAT,
-                results.chain(matching.map(|it| (it.error_code, &it.error_message))),
+                results.chain(matching.map(|acl| (acl.error_code, &acl.error_message))),
                 deleted.collect(),
             )
         })

@@ -66,13 +66,14 @@ impl Admin {
     pub async fn back_up(&self, timeout: Duration) -> Result<BackupDescription, AdminError> {
         let mut behind = None;
         let uploaded = tokio::time::timeout(timeout, self.wait_for_uploads(&mut behind)).await;
-        let is_complete = uploaded.map_or(Ok(false), |it| it.map(|()| true))?;
+        let is_complete = uploaded.map_or(Ok(false), |result| result.map(|()| true))?;
         let backup =
             self.manage(BACK_UP, BackupSource::default().request(action::WRITE)).await?.backup;
         if is_complete {
             return Ok(backup);
         }
-        let (topic, partition) = behind.map(|it| (it.topic.to_string(), it.partition)).unzip();
+        let (topic, partition) =
+            behind.map(|partition| (partition.topic.to_string(), partition.partition)).unzip();
         let message = format!(
             "backup {} is incomplete: a partition has no leader or an open transaction, the bucket is slow or damaged, or the wait was too short",
             backup.number
@@ -116,7 +117,7 @@ impl Admin {
     /// The ends of all partitions that are uploaded.
     async fn uploaded_ends(&self, present: &BackupDescription) -> Result<Ends, AdminError> {
         let partitions = || {
-            let topics = present.topics.iter().filter(|it| is_uploaded(it));
+            let topics = present.topics.iter().filter(|topic| is_uploaded(topic));
             topics.flat_map(|topic| {
                 (0..).zip(&topic.partitions).map(move |(index, _)| (topic, index))
             })
@@ -127,7 +128,9 @@ impl Admin {
         let listed = self.list_offsets(&wanted, IsolationLevel::ReadUncommitted).await?;
         partitions()
             .zip(listed)
-            .map(|((topic, index), (_, it))| Ok(((topic.topic_id, index), Offset(it?.offset))))
+            .map(|((topic, index), (_, offset))| {
+                Ok(((topic.topic_id, index), Offset(offset?.offset)))
+            })
             .collect()
     }
 
@@ -143,7 +146,7 @@ impl Admin {
         partition: i32,
         mut on_progress: impl FnMut(u64),
     ) -> Result<Vec<BackupDamage>, AdminError> {
-        let known = usize::try_from(partition).ok().and_then(|it| topic.partitions.get(it));
+        let known = usize::try_from(partition).ok().and_then(|index| topic.partitions.get(index));
         let mut log = known.copied().unwrap_or_default();
         let mut damage = Vec::new();
         while log.has_records() {
@@ -251,7 +254,7 @@ fn is_uploaded(topic: &BackupTopic) -> bool {
 }
 
 fn first_behind(present: &BackupDescription, ends: &Ends) -> Option<TopicPartition> {
-    present.topics.iter().filter(|it| is_uploaded(it)).find_map(|topic| {
+    present.topics.iter().filter(|topic| is_uploaded(topic)).find_map(|topic| {
         let is_behind = |(index, log): &(i32, &RemoteLog)| {
             ends.get(&(topic.topic_id, *index)).is_some_and(|end| log.end < *end)
         };

@@ -241,13 +241,14 @@ impl FetchedOffsets {
         macro_rules! add {
             ($topics:expr) => {
                 for topic in $topics {
-                    for it in topic.partitions {
-                        let offset = it.committed_offset;
-                        let leader_epoch = it.committed_leader_epoch;
-                        let metadata = it.metadata.unwrap_or_default();
+                    for partition in topic.partitions {
+                        let offset = partition.committed_offset;
+                        let leader_epoch = partition.committed_leader_epoch;
+                        let metadata = partition.metadata.unwrap_or_default();
                         let committed = CommittedOffset { offset, leader_epoch, metadata };
-                        let at = TopicPartition::new(topic.name.as_str(), it.partition_index);
-                        partitions.push((at, it.error_code, committed));
+                        let at =
+                            TopicPartition::new(topic.name.as_str(), partition.partition_index);
+                        partitions.push((at, partition.error_code, committed));
                     }
                 }
             };

@@ -165,13 +165,13 @@ impl Admin {
         self.call(DESCRIBE, Target::GroupCoordinator(group), request, |mut response, attempt| {
             let found = response.groups.pop().unwrap_or_default();
             check(DESCRIBE, found.error_code, None, ErrorContext::group(group))?;
-            let members = found.members.into_iter().map(|it| MemberDescription {
-                group_instance_id: it.instance_id,
+            let members = found.members.into_iter().map(|member| MemberDescription {
+                group_instance_id: member.instance_id,
                 ..MemberDescription::assigned(
-                    it.member_id,
-                    it.client_id,
-                    it.client_host,
-                    &it.assignment,
+                    member.member_id,
+                    member.client_id,
+                    member.client_host,
+                    &member.assignment,
                 )
             });
             Ok(ResponseOutcome::Done(GroupDescription {
@@ -194,12 +194,12 @@ impl Admin {
         self.call(DESCRIBE, Target::GroupCoordinator(group), request, |mut response, attempt| {
             let found = response.groups.pop().unwrap_or_default();
             check(DESCRIBE, found.error_code, None, ErrorContext::group(group))?;
-            let members = found.members.into_iter().map(|it| {
+            let members = found.members.into_iter().map(|member| {
                 MemberDescription::assigned(
-                    it.member_id,
-                    it.client_id,
-                    it.client_host,
-                    &it.assignment,
+                    member.member_id,
+                    member.client_id,
+                    member.client_host,
+                    &member.assignment,
                 )
             });
             Ok(ResponseOutcome::Done(GroupDescription {
@@ -318,7 +318,10 @@ impl MemberDescription {
     ) -> Self {
         let topics = assignment.topic_partitions.iter();
         let assignment = topics.flat_map(|topic| {
-            topic.partitions.iter().map(|it| TopicPartition::new(&topic.topic_name, *it))
+            topic
+                .partitions
+                .iter()
+                .map(|partition| TopicPartition::new(&topic.topic_name, *partition))
         });
         Self {
             member_id,

@@ -43,11 +43,11 @@ impl Admin {
                     let parts =
                         entry.entity.into_iter().map(|part| (part.entity_type, part.entity_name));
                     let Ok(entity) = QuotaEntity::from_wire(parts) else { continue };
-                    quotas.extend(entry.values.into_iter().filter_map(|it| {
+                    quotas.extend(entry.values.into_iter().filter_map(|quota| {
                         Some(Quota {
                             entity: entity.clone(),
-                            key: QuotaKey::parse(&it.key)?,
-                            value: it.value.get(),
+                            key: QuotaKey::parse(&quota.key)?,
+                            value: quota.value.get(),
                         })
                     }));
                 }
@@ -88,7 +88,7 @@ impl Admin {
         self.call(WHAT, Target::Controller, request, |response, _| {
             first_failure(
                 WHAT,
-                response.entries.iter().map(|it| (it.error_code, &it.error_message)),
+                response.entries.iter().map(|entry| (entry.error_code, &entry.error_message)),
                 (),
             )
         })

@@ -51,12 +51,15 @@ impl Admin {
             }
             let known = |value: i64| (value >= 0).then_some(value);
             let results = found.topics.iter().flat_map(|topic| {
-                topic.partitions.iter().map(|it| {
-                    let offset = ShareOffset { start: known(it.start_offset), lag: known(it.lag) };
+                topic.partitions.iter().map(|partition| {
+                    let offset = ShareOffset {
+                        start: known(partition.start_offset),
+                        lag: known(partition.lag),
+                    };
                     result(
                         WHAT,
-                        TopicPartition::new(&topic.topic_name, it.partition_index),
-                        it.error_code,
+                        TopicPartition::new(&topic.topic_name, partition.partition_index),
+                        partition.error_code,
                         offset,
                     )
                 })
@@ -102,11 +105,11 @@ impl Admin {
                 return again_or(error, response.error_code);
             }
             let results = response.responses.iter().flat_map(|topic| {
-                topic.partitions.iter().map(|it| {
+                topic.partitions.iter().map(|partition| {
                     result(
                         WHAT,
-                        TopicPartition::new(&topic.topic_name, it.partition_index),
-                        it.error_code,
+                        TopicPartition::new(&topic.topic_name, partition.partition_index),
+                        partition.error_code,
                         (),
                     )
                 })
@@ -142,14 +145,14 @@ impl Admin {
             ) {
                 return again_or(error, response.error_code);
             }
-            let results = response.responses.into_iter().map(|it| {
+            let results = response.responses.into_iter().map(|topic| {
                 let result = check(
                     WHAT,
-                    it.error_code,
-                    it.error_message.as_deref(),
-                    ErrorContext::topic(&it.topic_name),
+                    topic.error_code,
+                    topic.error_message.as_deref(),
+                    ErrorContext::topic(&topic.topic_name),
                 );
-                (it.topic_name, result)
+                (topic.topic_name, result)
             });
             Ok(ResponseOutcome::Done(results.collect()))
         })

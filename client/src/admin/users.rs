@@ -59,7 +59,7 @@ impl Admin {
                 let mechanisms = user
                     .credential_infos
                     .iter()
-                    .filter_map(|it| ScramMechanism::from_code(it.mechanism));
+                    .filter_map(|credential| ScramMechanism::from_code(credential.mechanism));
                 UserDescription {
                     name: user.user,
                     mechanisms: mechanisms.map(ScramMechanism::name).collect(),
@@ -145,12 +145,17 @@ impl Admin {
             WHAT,
             broker.map_or(Target::Any, Target::Broker),
             |_| DescribeSecurityRequest {},
-            |it, _| {
-                check(WHAT, it.error_code, it.error_message.as_deref(), ErrorContext::default())?;
-                let acl_mode = it.acl_mode;
-                let super_users = it.super_users;
-                let members = it.members;
-                let denials = it.denials;
+            |response, _| {
+                check(
+                    WHAT,
+                    response.error_code,
+                    response.error_message.as_deref(),
+                    ErrorContext::default(),
+                )?;
+                let acl_mode = response.acl_mode;
+                let super_users = response.super_users;
+                let members = response.members;
+                let denials = response.denials;
                 Ok(ResponseOutcome::Done(SecurityDescription {
                     acl_mode,
                     super_users,
@@ -174,7 +179,10 @@ impl Admin {
             |response, _| {
                 first_failure(
                     what,
-                    response.results.iter().map(|it| (it.error_code, &it.error_message)),
+                    response
+                        .results
+                        .iter()
+                        .map(|result| (result.error_code, &result.error_message)),
                     (),
                 )
             },

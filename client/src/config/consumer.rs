@@ -247,12 +247,12 @@ impl Default for ConsumerConfig {
 impl ConsumerConfig {
     /// Whether the member starts with the protocol of KIP-848.
     pub(crate) fn prefers_consumer_protocol(&self) -> bool {
-        let classic_settings = |it: &Self| {
+        let classic_settings = |config: &Self| {
             (
-                it.assignment_strategies.clone(),
-                it.session_timeout,
-                it.heartbeat_interval,
-                it.group_instance_id.is_some(),
+                config.assignment_strategies.clone(),
+                config.session_timeout,
+                config.heartbeat_interval,
+                config.group_instance_id.is_some(),
             )
         };
         match self.group_protocol {

@@ -47,7 +47,7 @@ fn unescape(text: &str) -> String {
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('\\') {
         units.extend(before.encode_utf16());
-        let digits = after.strip_prefix('u').and_then(|it| it.get(..4));
+        let digits = after.strip_prefix('u').and_then(|digits| digits.get(..4));
         let unit = digits.and_then(|digits| u16::from_str_radix(digits, 16).ok());
         rest = match (unit, after.chars().next()) {
             (Some(unit), _) => {

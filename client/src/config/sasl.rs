@@ -137,7 +137,7 @@ fn jaas_value(text: &str) -> (String, &str) {
     };
     let mut value = String::new();
     let mut characters = text[1..].chars();
-    while let Some(character) = characters.next().filter(|it| *it != quote) {
+    while let Some(character) = characters.next().filter(|character| *character != quote) {
         value.extend(if character == '\\' { characters.next() } else { Some(character) });
     }
     (value, characters.as_str())

@@ -311,10 +311,13 @@ impl<'a> GroupMember<'a> {
                 Some(_) => cluster
                     .ask(target, |_| self.last_heartbeat(), deadline)
                     .await
-                    .map(|it| it.0.error_code),
+                    .map(|response| response.0.error_code),
                 None => {
                     let request = |version| self.leave_request(reason, version);
-                    cluster.ask(target, request, deadline).await.map(|it| it.0.error_code)
+                    cluster
+                        .ask(target, request, deadline)
+                        .await
+                        .map(|response| response.0.error_code)
                 }
             };
             let may_succeed = match code {

@@ -50,7 +50,7 @@ fn fetch(agent: &ureq::Agent, config: &SaslConfig) -> Result<Token, ConnectError
         .encode([id.as_bytes(), secret.expose()].join(&b':'));
     let form = [("grant_type", "client_credentials")]
         .into_iter()
-        .chain(config.scope.as_deref().map(|it| ("scope", it)));
+        .chain(config.scope.as_deref().map(|scope| ("scope", scope)));
     let response =
         agent.post(url).header("authorization", format!("Basic {basic}")).send_form(form);
     let mut response = response.map_err(|error| failed(error.to_string(), true))?;

@@ -153,14 +153,14 @@ impl GroupLag {
 
     /// All partitions, each with the name of its topic.
     pub fn partitions(&self) -> impl Iterator<Item = (&str, &PartitionLag)> {
-        self.topics.iter().flat_map(|it| it.partitions.iter().map(|one| (it.topic.as_str(), one)))
+        self.topics.iter().flat_map(|topic| topic.partitions.iter().map(|one| (topic.topic.as_str(), one)))
     }
 
     /// Finds a partition by binary search.
     #[must_use]
     pub fn partition(&self, topic: &str, partition: i32) -> Option<&PartitionLag> {
-        let index = self.topics.binary_search_by(|it| it.topic.as_str().cmp(topic)).ok()?;
+        let index = self.topics.binary_search_by(|lag| lag.topic.as_str().cmp(topic)).ok()?;
         let partitions = &self.topics[index].partitions;
-        partitions.get(partitions.binary_search_by_key(&partition, |it| it.partition).ok()?)
+        partitions.get(partitions.binary_search_by_key(&partition, |lag| lag.partition).ok()?)
     }
 }

@@ -115,6 +115,6 @@ pub enum AcknowledgeType {
 impl AcknowledgeType {
     #[must_use]
     pub fn from_code(code: i8) -> Option<Self> {
-        [Self::Gap, Self::Accept, Self::Release, Self::Reject, Self::Renew].into_iter().find(|it| *it as i8 == code)
+        [Self::Gap, Self::Accept, Self::Release, Self::Reject, Self::Renew].into_iter().find(|kind| *kind as i8 == code)
     }
 }

@@ -67,21 +67,21 @@ impl StoredWindow {
     /// The first unfinished offset; -1 if the group has not started yet.
     #[must_use]
     pub fn start_offset(&self) -> i64 {
-        self.unfinished.first().map_or(self.end_offset, |it| it.first_offset)
+        self.unfinished.first().map_or(self.end_offset, |range| range.first_offset)
     }
 
     /// Forgets the records from `end` on.
     pub fn truncate(&mut self, end: i64) {
         self.end_offset = self.end_offset.min(end);
-        self.unfinished.retain(|it| it.first_offset < end);
-        for it in &mut self.unfinished {
-            it.count = it.count.min(i32::try_from(end.saturating_sub(it.first_offset)).unwrap_or(i32::MAX));
+        self.unfinished.retain(|range| range.first_offset < end);
+        for range in &mut self.unfinished {
+            range.count = range.count.min(i32::try_from(end.saturating_sub(range.first_offset)).unwrap_or(i32::MAX));
         }
     }
 
     /// The number of unfinished records below the end.
     #[must_use]
     pub fn unfinished_count(&self) -> i64 {
-        self.unfinished.iter().map(|it| i64::from(it.count)).sum()
+        self.unfinished.iter().map(|range| i64::from(range.count)).sum()
     }
 }

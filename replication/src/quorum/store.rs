@@ -48,7 +48,9 @@ impl Store {
             snapshot_index: snapshot.map_or(0, |snapshot| snapshot.index),
             snapshot_term: snapshot.map_or(0, |snapshot| snapshot.term),
             snapshot_conf_state: conf_state(membership),
-            snapshot_data: snapshot.map(|it| it.terms.join(&it.data)).unwrap_or_default(),
+            snapshot_data: snapshot
+                .map(|snapshot| snapshot.terms.join(&snapshot.data))
+                .unwrap_or_default(),
             entries,
             snapshot_wanted: Cell::new(false),
         }

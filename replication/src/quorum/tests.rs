@@ -97,7 +97,8 @@ impl Cluster {
     /// Starts a broker. It connects to all running brokers.
     fn start(&mut self, id: BrokerId) {
         self.start_unconnected(id);
-        let others: Vec<BrokerId> = self.running.keys().copied().filter(|it| *it != id).collect();
+        let others: Vec<BrokerId> =
+            self.running.keys().copied().filter(|other| *other != id).collect();
         for other in others {
             self.connect(id, other);
         }

@@ -53,7 +53,7 @@ impl Rules {
             log_start: log.log_start().0,
             cleaned_end: log.cleaned_end().0,
             last_of_producers: log.last_offsets_of_producers(),
-            epoch_starts: log.reader().epochs().iter().map(|it| it.start_offset.0).collect(),
+            epoch_starts: log.reader().epochs().iter().map(|epoch| epoch.start_offset.0).collect(),
             mapped_end: None,
         }
     }

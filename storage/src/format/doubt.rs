@@ -88,7 +88,8 @@ impl DoubtMarker {
             Some((kind, log)) => (kind, Some(parse_partition_dir(log)?)),
             None => (name, None),
         };
-        let doubt = [Doubt::TornEnd, Doubt::Damaged].into_iter().find(|it| it.name() == kind)?;
+        let doubt =
+            [Doubt::TornEnd, Doubt::Damaged].into_iter().find(|doubt| doubt.name() == kind)?;
         Some(Self { log, doubt })
     }
 

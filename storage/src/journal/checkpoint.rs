@@ -264,7 +264,7 @@ fn decode_log(reader: &mut FieldReader<'_>) -> Result<LogRecord, FieldError> {
         first_append_ms: reader.optional_i64()?,
         newest_ms: reader.optional_i64()?,
         doubt: Doubt::decode(reader)?,
-        confirmed_epoch: Some(LeaderEpoch(reader.i32()?)).filter(|it| it.0 >= 0),
+        confirmed_epoch: Some(LeaderEpoch(reader.i32()?)).filter(|epoch| epoch.0 >= 0),
         saved_epoch: EpochCache::decode(reader)?.pop(),
         epochs: EpochCache::decode(reader)?,
         producers: match reader.u8()? {

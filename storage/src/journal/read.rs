@@ -154,8 +154,12 @@ impl Chain {
     /// Whether the end entry of the last write is there.
     fn has_end(&self) -> bool {
         match self.lap {
-            Some(lap) => self.entries_after_end().any(|it| it.entry.is_none() && it.lap == lap),
-            None => read_entry(&self.content, JOURNAL_START).is_some_and(|it| it.sequence == 0),
+            Some(lap) => {
+                self.entries_after_end().any(|found| found.entry.is_none() && found.lap == lap)
+            }
+            None => {
+                read_entry(&self.content, JOURNAL_START).is_some_and(|entry| entry.sequence == 0)
+            }
         }
     }
 

@@ -68,8 +68,8 @@ impl<D: Disk> Damage<D> {
     pub(super) fn first_unreadable(&self, from: Offset) -> Option<Offset> {
         self.segments
             .values()
-            .find(|it| it.segment.next_offset() > from.0)
-            .map(|it| Offset(it.first))
+            .find(|damaged| damaged.segment.next_offset() > from.0)
+            .map(|damaged| Offset(damaged.first))
     }
 
     /// Marks the segment that contains an offset. With `is_exact`, the repair asks for copies before
@@ -77,7 +77,7 @@ impl<D: Disk> Damage<D> {
     pub(super) fn add(&mut self, log: &LogShared<D>, offset: i64, is_exact: bool) -> bool {
         let first = offset.max(log.log_start().0);
         let segments = log.segments();
-        let Some(segment) = segments.iter().find(|it| it.next_offset() > first) else {
+        let Some(segment) = segments.iter().find(|segment| segment.next_offset() > first) else {
             return false;
         };
         if let Some(known) = self.segments.get_mut(&segment.base_offset) {
@@ -97,18 +97,21 @@ impl<D: Disk> Damage<D> {
     pub(super) fn update(&mut self, log: &LogShared<D>, producers: &ProducerStates) {
         let log_start = log.log_start().0;
         let segments = log.segments();
-        self.segments.retain(|_, it| {
-            if it.wanted.is_some_and(|wanted| wanted < log_start) {
-                it.wanted = None;
-                it.rewrite = None;
+        self.segments.retain(|_, damaged| {
+            if damaged.wanted.is_some_and(|wanted| wanted < log_start) {
+                damaged.wanted = None;
+                damaged.rewrite = None;
             }
-            it.first.max(log_start) < it.segment.next_offset()
-                && segments.iter().any(|segment| Arc::ptr_eq(segment, &it.segment))
+            damaged.first.max(log_start) < damaged.segment.next_offset()
+                && segments.iter().any(|segment| Arc::ptr_eq(segment, &damaged.segment))
         });
-        for missing in segments.iter().filter(|it| it.is_missing && it.next_offset() > log_start) {
+        for missing in segments
+            .iter()
+            .filter(|segment| segment.is_missing && segment.next_offset() > log_start)
+        {
             self.add(log, missing.base_offset, true);
         }
-        if let Some(unknown) = producers.unknown().filter(|it| it.gap_end > log_start) {
+        if let Some(unknown) = producers.unknown().filter(|unknown| unknown.gap_end > log_start) {
             self.add(log, unknown.gap_start, false);
         }
     }
@@ -132,8 +135,8 @@ impl<D: Disk> Damage<D> {
         if self.is_repair_running || self.has_copies() {
             return Vec::new();
         }
-        let ready = self.segments.values().filter(|it| it.may_replace(checkpointed_base));
-        ready.filter_map(|it| it.wanted.map(Offset)).collect()
+        let ready = self.segments.values().filter(|damaged| damaged.may_replace(checkpointed_base));
+        ready.filter_map(|damaged| damaged.wanted.map(Offset)).collect()
     }
 
     /// See [`Log::add_copies`](super::Log::add_copies).
@@ -143,7 +146,8 @@ impl<D: Disk> Damage<D> {
         offset: Offset,
         records: &Bytes,
     ) -> bool {
-        let Some(damaged) = self.segments.values_mut().find(|it| it.wanted == Some(offset.0))
+        let Some(damaged) =
+            self.segments.values_mut().find(|damaged| damaged.wanted == Some(offset.0))
         else {
             return false;
         };
@@ -152,13 +156,13 @@ impl<D: Disk> Damage<D> {
     }
 
     pub(super) fn has_copies(&self) -> bool {
-        self.segments.values().any(|it| !it.copies.is_empty())
+        self.segments.values().any(|damaged| !damaged.copies.is_empty())
     }
 
     pub(super) fn waits_for_checkpoint(&self, checkpointed_base: Option<i64>) -> bool {
         self.segments
             .values()
-            .any(|it| it.segment.is_sealed() && !it.may_replace(checkpointed_base))
+            .any(|damaged| damaged.segment.is_sealed() && !damaged.may_replace(checkpointed_base))
     }
 
     /// The next piece of a repair. One runs at a time.
@@ -170,9 +174,10 @@ impl<D: Disk> Damage<D> {
         config: &LogConfig,
     ) -> Option<RepairJob<D>> {
         let space = files.disk().space_guard();
-        let is_due = |it: &&mut DamagedSegment<D>| {
-            let has_room = it.rewrite.is_some() || space.has_room_for(it.segment.size_bytes());
-            it.wanted.is_none() && has_room && it.may_replace(checkpointed_base)
+        let is_due = |damaged: &&mut DamagedSegment<D>| {
+            let has_room =
+                damaged.rewrite.is_some() || space.has_room_for(damaged.segment.size_bytes());
+            damaged.wanted.is_none() && has_room && damaged.may_replace(checkpointed_base)
         };
         let damaged =
             self.segments.values_mut().find(is_due).filter(|_| !self.is_repair_running)?;
@@ -187,7 +192,8 @@ impl<D: Disk> Damage<D> {
         self.is_repair_running = false;
         let segment = Arc::clone(job.segment());
         let rewrite = job.into_rewrite().filter(|_| is_current)?;
-        let damaged = self.segments.values_mut().find(|it| Arc::ptr_eq(&it.segment, &segment))?;
+        let damaged =
+            self.segments.values_mut().find(|damaged| Arc::ptr_eq(&damaged.segment, &segment))?;
         if rewrite.is_complete() {
             return Some(rewrite);
         }

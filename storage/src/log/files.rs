@@ -284,7 +284,8 @@ impl<D: Disk> LogFiles<D> {
     ) -> io::Result<()> {
         let segments = shared.segments();
         let from = offset.max(shared.log_start()).0;
-        let is_cut = |it: &&Arc<Segment<D>>| it.next_offset() > from && it.size_bytes() > 0;
+        let is_cut =
+            |segment: &&Arc<Segment<D>>| segment.next_offset() > from && segment.size_bytes() > 0;
         let cut: Vec<_> = segments.iter().filter(is_cut).collect();
         if cut.is_empty() {
             return Ok(());

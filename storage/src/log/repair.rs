@@ -73,7 +73,8 @@ impl Copies {
         if offset < self.from {
             return None;
         }
-        std::iter::from_fn(|| self.batches.pop_front()).find(|(it, _)| it.next_offset().0 > offset)
+        std::iter::from_fn(|| self.batches.pop_front())
+            .find(|(header, _)| header.next_offset().0 > offset)
     }
 }
 
@@ -142,7 +143,8 @@ impl<D: Disk> RepairJob<D> {
     /// fails the directory.
     pub(crate) fn run(&mut self) {
         let rewrite = self.rewrite.take().map_or_else(|| self.begin(), Ok);
-        self.rewrite = rewrite.and_then(|mut it| self.copy(&mut it).map(|()| it)).ok();
+        self.rewrite =
+            rewrite.and_then(|mut rewrite| self.copy(&mut rewrite).map(|()| rewrite)).ok();
     }
 
     fn begin(&self) -> io::Result<Rewrite<D>> {
@@ -179,8 +181,8 @@ impl<D: Disk> RepairJob<D> {
                         read.slices.iter().try_for_each(|slice| new.put_all(&slice.bytes()?))?;
                         continue;
                     }
-                    Err(ReadError::Corrupt(it)) => {
-                        unreadable_end = it.next_offset.map_or(end, |offset| offset.0);
+                    Err(ReadError::Corrupt(corruption)) => {
+                        unreadable_end = corruption.next_offset.map_or(end, |offset| offset.0);
                     }
                     Err(error) => return Err(io::Error::other(error)),
                 }

@@ -105,7 +105,8 @@ impl<D: Disk> Unsynced<D> {
             }
             NextFlush::Segments => {}
         }
-        let written = self.segments.iter().map(|it| (Arc::clone(it), it.end_position()));
+        let written =
+            self.segments.iter().map(|segment| (Arc::clone(segment), segment.end_position()));
         Some(LogFlush::Segments(written.collect()))
     }
 

@@ -67,11 +67,11 @@ fn uploaded_producers_complete_a_log_without_snapshots() {
     log.extend((2..8).map(|sequence| (2, 0, sequence)));
     let end = log.len() as i64;
     let headers = |offsets: Range<i64>| {
-        let batches = (0..).zip(&log).filter(move |it| offsets.contains(&it.0));
+        let batches = (0..).zip(&log).filter(move |entry| offsets.contains(&entry.0));
         batches.map(|(offset, (id, epoch, sequence))| header(*id, *epoch, *sequence, 1, offset))
     };
     let replay = |states: &mut ProducerStates, offsets| {
-        headers(offsets).for_each(|it| _ = states.apply(&it, None, 1));
+        headers(offsets).for_each(|header| _ = states.apply(&header, None, 1));
     };
     let mut expected = ProducerStates::default();
     replay(&mut expected, 0..end);
@@ -79,7 +79,7 @@ fn uploaded_producers_complete_a_log_without_snapshots() {
     for uploaded_end in 1..=end {
         let mut segment = UploadedProducers::default();
         headers(uploaded_end - 2..uploaded_end)
-            .for_each(|it| segment.apply(&it, &bytes::Bytes::new(), TimestampMs(1)));
+            .for_each(|header| segment.apply(&header, &bytes::Bytes::new(), TimestampMs(1)));
         uploaded.merge(&segment);
         for gap in (1..=uploaded_end).flat_map(|end| (0..end).map(move |start| start..end)) {
             for log_end in gap.end..=end {

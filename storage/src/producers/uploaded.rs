@@ -76,21 +76,26 @@ impl ProducerEntry {
         if self.last_offset() < other.last_offset() {
             self.last_timestamp = other.last_timestamp;
         }
-        if self.last_marker.map(|it| it.offset) < other.last_marker.map(|it| it.offset) {
+        if self.last_marker.map(|marker| marker.offset)
+            < other.last_marker.map(|marker| marker.offset)
+        {
             self.last_marker = other.last_marker;
         }
         self.last_write_ms = self.last_write_ms.max(other.last_write_ms);
         let epoch = self.epoch.max(other.epoch);
-        let current = [&*self, other].into_iter().filter(|it| it.epoch == epoch);
+        let current = [&*self, other].into_iter().filter(|producer| producer.epoch == epoch);
         let mut batches: Vec<_> = current.flat_map(Self::batches).copied().collect();
-        batches.sort_by_key(|it| it.base_offset);
-        batches.dedup_by_key(|it| it.base_offset);
+        batches.sort_by_key(|batch| batch.base_offset);
+        batches.dedup_by_key(|batch| batch.base_offset);
         self.epoch = epoch;
         self.count = 0;
-        batches.into_iter().for_each(|it| self.add_batch(it));
+        batches.into_iter().for_each(|batch| self.add_batch(batch));
     }
 
     fn last_offset(&self) -> Option<i64> {
-        self.batches().last().map(|it| it.last_offset).max(self.last_marker.map(|it| it.offset))
+        self.batches()
+            .last()
+            .map(|batch| batch.last_offset)
+            .max(self.last_marker.map(|marker| marker.offset))
     }
 }

@@ -50,13 +50,15 @@ impl<D: Disk> LogReader<D> {
     pub fn lists_abort_marker(&self, offsets: Range<Offset>) -> Result<bool, ReadError> {
         let segments = self.shared.segments();
         let Range { start, end } = offsets;
-        for segment in
-            segments.iter().filter(|it| it.base_offset < end.0 && start.0 < it.next_offset())
+        for segment in segments
+            .iter()
+            .filter(|segment| segment.base_offset < end.0 && start.0 < segment.next_offset())
         {
-            let has_marker = segment.with_transactions(&segments, self.log_start().0, |it| {
-                it.aborted_within(start.0..end.0, start.0..end.0).next().is_some()
-            });
-            if has_marker.map_err(|it| self.explain(segment, start, it.into()))? {
+            let has_marker =
+                segment.with_transactions(&segments, self.log_start().0, |transactions| {
+                    transactions.aborted_within(start.0..end.0, start.0..end.0).next().is_some()
+                });
+            if has_marker.map_err(|error| self.explain(segment, start, error.into()))? {
                 return Ok(true);
             }
         }
@@ -81,11 +83,11 @@ impl<D: Disk> LogReader<D> {
                 (end_offset >= to.0 && transactions.ends_all_below(to.0), transactions.unknown)
             });
             let (is_last, unknown) =
-                visited.map_err(|it| self.explain(segment, from, it.into()))?;
-            if let Some(it) =
-                unknown.filter(|it| from.0.max(it.first_offset) < to.0.min(it.end_offset))
+                visited.map_err(|error| self.explain(segment, from, error.into()))?;
+            if let Some(unknown) = unknown
+                .filter(|unknown| from.0.max(unknown.first_offset) < to.0.min(unknown.end_offset))
             {
-                let offset = it.gap_start.max(log_start);
+                let offset = unknown.gap_start.max(log_start);
                 let gap = segments.iter().find(|gap| gap.next_offset() > offset).unwrap_or(segment);
                 let corruption = gap.corruption(0, offset, CorruptionKind::Transactions);
                 return Err(ReadError::Corrupt(Box::new(corruption)));

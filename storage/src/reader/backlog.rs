@@ -61,8 +61,9 @@ impl<D: Disk> LogReader<D> {
         let mut headers: Vec<BatchHeader> = Vec::new();
         let is_complete = self.visit_headers(from, end, |header| {
             headers.push(header);
-            let may_be_hidden =
-                |it: &BatchHeader| it.attributes.is_transactional() || it.record_count == 0;
+            let may_be_hidden = |header: &BatchHeader| {
+                header.attributes.is_transactional() || header.record_count == 0
+            };
             headers.len() < batches_max && (had_transactions || may_be_hidden(&headers[0]))
         })?;
         let last = headers.last().filter(|_| !is_complete);
@@ -84,9 +85,10 @@ impl<D: Disk> LogReader<D> {
         for header in &headers {
             let count = i64::from(header.record_count).min(header.next_offset() - from);
             let is_aborted = header.attributes.is_transactional()
-                && aborted.iter().any(|it| {
-                    it.producer_id == header.producer_id
-                        && (it.first_offset..it.last_offset).contains(&header.base_offset)
+                && aborted.iter().any(|transaction| {
+                    transaction.producer_id == header.producer_id
+                        && (transaction.first_offset..transaction.last_offset)
+                            .contains(&header.base_offset)
                 });
             if is_aborted || header.attributes.is_control() {
                 backlog.hidden += count;

@@ -32,7 +32,7 @@ impl<D: Disk> LogReader<D> {
     #[must_use]
     pub fn bytes_from(&self, from: Offset) -> u64 {
         let segments = self.shared.segments();
-        let later = segments.iter().rev().take_while(|it| it.next_offset() > from.0);
+        let later = segments.iter().rev().take_while(|segment| segment.next_offset() > from.0);
         let sizes = later.map(|segment| {
             let size = segment.size_bytes();
             let end = segment.next_offset();
@@ -57,8 +57,8 @@ impl<D: Disk> LogReader<D> {
         segments
             .iter()
             .rev()
-            .take_while(|it| it.base_offset >= from.0)
-            .map(|it| it.size_bytes())
+            .take_while(|segment| segment.base_offset >= from.0)
+            .map(|segment| segment.size_bytes())
             .sum()
     }
 
@@ -92,18 +92,18 @@ impl<D: Disk> LogReader<D> {
             let last = segments.last().ok_or(io::ErrorKind::NotFound)?;
             last.producers_at(&segments, offsets.start..end, now.0)
         };
-        let scanned = scan_to(offsets.end).map_err(|it| self.io_error(it))?;
+        let scanned = scan_to(offsets.end).map_err(|error| self.io_error(error))?;
         let Some(unknown) = scanned.unknown() else { return Ok(scanned) };
         // A scan does not tell which batch is corrupt. A read does, and it skips the deleted ones.
         let mut next = Offset(unknown.gap_start.max(offsets.start));
-        let mut producers = scan_to(next.0).map_err(|it| self.io_error(it))?;
+        let mut producers = scan_to(next.0).map_err(|error| self.io_error(error))?;
         loop {
             let read = self.read(next, READ_BYTES_MAX, Offset(offsets.end), true)?;
             if read.len == 0 {
                 return Ok(producers);
             }
             for slice in &read.slices {
-                for batch in Batches::new(slice.bytes().map_err(|it| self.io_error(it))?) {
+                for batch in Batches::new(slice.bytes().map_err(|error| self.io_error(error))?) {
                     let batch =
                         batch.map_err(|source| ReadError::Batch { offset: next, source })?;
                     producers.apply(

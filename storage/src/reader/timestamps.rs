@@ -122,8 +122,10 @@ impl<D: Disk> LogReader<D> {
         for source in [TimestampSource::Summaries, TimestampSource::Batches] {
             let offsets = self.log_start()..upper;
             let mut segments = self.shared.segments().to_vec();
-            segments.retain(|it| it.base_offset < upper.0 && offsets.start.0 < it.next_offset());
-            segments.sort_by_cached_key(|it| Reverse(it.max_timestamp()));
+            segments.retain(|segment| {
+                segment.base_offset < upper.0 && offsets.start.0 < segment.next_offset()
+            });
+            segments.sort_by_cached_key(|segment| Reverse(segment.max_timestamp()));
             let mut max = MaxTimestamp::NONE;
             for segment in &segments {
                 if segment.max_timestamp() > max {

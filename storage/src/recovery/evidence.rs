@@ -161,7 +161,10 @@ impl LogEvidence {
     /// The highest confirmed epoch in checkpoint and journal.
     pub(crate) fn confirmed_epoch(&self) -> Option<LeaderEpoch> {
         let marked = self.epochs.iter().filter_map(|mark| i32::try_from(mark.value).ok());
-        marked.map(LeaderEpoch).max().max(self.record.as_ref().and_then(|it| it.confirmed_epoch))
+        marked
+            .map(LeaderEpoch)
+            .max()
+            .max(self.record.as_ref().and_then(|record| record.confirmed_epoch))
     }
 
     /// Whether there is, or was, a log. If its directory is missing, it was lost: a deletion
@@ -179,7 +182,8 @@ impl LogEvidence {
     /// The highest mark, limited to what is not void. A mark is written once the segments themselves
     /// were synced.
     pub(super) fn marked_end(&self, identities: &[SegmentIdentity]) -> Option<i64> {
-        let end = |it: &DurableMark| void_range(identities, it.generation).clamp_end(it.value);
+        let end =
+            |mark: &DurableMark| void_range(identities, mark.generation).clamp_end(mark.value);
         self.marks.iter().filter_map(end).max()
     }
 

@@ -134,8 +134,8 @@ fn restore_files<D: Disk>(
     files.remove_void(expected.identities())?;
     expected.note_segments(files.segments());
     // The offsets of a segment that is older than the state file records become a gap.
-    files.set_aside(|it| {
-        it.header().rewrite < expected.rewrite_min(it.base_offset(), it.generation())
+    files.set_aside(|segment| {
+        segment.header().rewrite < expected.rewrite_min(segment.base_offset(), segment.generation())
     })?;
     let replayed_bytes = replay_journal(files, expected, evidence.entries())?;
     let new_headers = rebuild_headers(files, expected, evidence)?;
@@ -146,13 +146,14 @@ fn restore_files<D: Disk>(
         expected.note_segments(files.segments());
     }
     rebuilt.extend(new_headers);
-    if files.segments().iter().any(|it| it.header().cleaned_end > expected.cleaned_end()) {
+    if files.segments().iter().any(|segment| segment.header().cleaned_end > expected.cleaned_end())
+    {
         // The state file is older than a segment, so other segments may be old copies too. Without
         // a cleaned end, a follower copies the log again.
         files.dir().raise_doubt(Doubt::Damaged)?;
         expected.forget_cleaned_end();
     }
-    let newest = expected.identities().iter().map(|it| it.generation).max();
+    let newest = expected.identities().iter().map(|identity| identity.generation).max();
     if evidence.marks().iter().any(|mark| Some(mark.generation) > newest) {
         // The segment of a truncation is lost, so the log may end with truncated records.
         files.dir().raise_doubt(Doubt::Damaged)?;
@@ -225,7 +226,7 @@ fn recreate<D: Disk>(
 fn first_gap<D: Disk>(files: &SegmentFiles<'_, D>, expected: &Expected) -> Option<(i64, String)> {
     let segments = files.segments();
     let Range { start, end } =
-        (0..segments.len()).find_map(|it| expected.gap_before(segments, it))?;
+        (0..segments.len()).find_map(|index| expected.gap_before(segments, index))?;
     let mut reason = format!("{}: offsets {start} to {end} are missing", files.dir().path());
     for file in files.headerless() {
         reason = format!("{reason}; {}", file.reason());

@@ -246,7 +246,9 @@ impl<D: Disk> Segment<D> {
             if (seal.end_position, seal.headers_crc) == (mark.position, mark.headers_crc) {
                 continue;
             }
-            let at_mark = mark.relative_offset.map(|it| self.base_offset + i64::from(it));
+            let at_mark = mark
+                .relative_offset
+                .map(|relative_offset| self.base_offset + i64::from(relative_offset));
             let next_offset = at_mark.unwrap_or(self.next_offset());
             if next_offset > offset {
                 return Ok((proven, false));
@@ -265,7 +267,7 @@ impl<D: Disk> Segment<D> {
     /// An offset below which all records of the segment are earlier than `timestamp`.
     pub(crate) fn offset_before_timestamp(self: &Arc<Self>, timestamp: i64) -> io::Result<i64> {
         let entry = self.with_index(|index| index.entry_for_timestamp(timestamp))?;
-        Ok(self.base_offset + entry.map_or(0, |it| i64::from(it.relative_offset)))
+        Ok(self.base_offset + entry.map_or(0, |entry| i64::from(entry.relative_offset)))
     }
 
     /// The last indexed offset up to `offset`, and the latest timestamp of the batches before it.
@@ -275,8 +277,8 @@ impl<D: Disk> Segment<D> {
     ) -> io::Result<(i64, MaxTimestamp)> {
         let relative = u32::try_from((offset - self.base_offset).max(0)).unwrap_or(u32::MAX);
         let entry = self.with_index(|index| index.entry_for_offset(relative))?;
-        Ok(entry.map_or((self.base_offset, MaxTimestamp::NONE), |it| {
-            (self.base_offset + i64::from(it.relative_offset), it.max_timestamp_before)
+        Ok(entry.map_or((self.base_offset, MaxTimestamp::NONE), |entry| {
+            (self.base_offset + i64::from(entry.relative_offset), entry.max_timestamp_before)
         }))
     }
 

@@ -36,9 +36,10 @@ impl Replay {
         now_ms: i64,
     ) -> Self {
         let from = snapshot.as_ref().map(|snapshot| snapshot.offset);
-        let first = segments.clone().next().map_or(offsets.start, |it| offsets.start.min(it.0));
-        let mut producers =
-            snapshot.map_or_else(|| ProducerStates::starting_at(first), |it| it.producers);
+        let first =
+            segments.clone().next().map_or(offsets.start, |segment| offsets.start.min(segment.0));
+        let mut producers = snapshot
+            .map_or_else(|| ProducerStates::starting_at(first), |snapshot| snapshot.producers);
         if let Some(from) = from.filter(|from| *from < offsets.end) {
             producers.forget_compacted_transactions(from, segments);
         }

@@ -22,7 +22,7 @@ impl<D: Disk> Segment<D> {
     pub(crate) fn forget_transactions(&self, always: bool) {
         self.transactions
             .write()
-            .take_if(|it| self.is_sealed() && (always || it.unknown.is_some()));
+            .take_if(|transactions| self.is_sealed() && (always || transactions.unknown.is_some()));
     }
 
     /// The aborted transactions with a marker in the segment. `None` if they are not in memory, or
@@ -30,7 +30,7 @@ impl<D: Disk> Segment<D> {
     pub(crate) fn aborted(&self) -> Option<Vec<AbortedTransaction>> {
         let offsets = self.base_offset..self.next_offset();
         let transactions = self.transactions.read();
-        let known = transactions.as_ref().filter(|it| it.unknown.is_none())?;
+        let known = transactions.as_ref().filter(|transactions| transactions.unknown.is_none())?;
         Some(known.aborted_within(offsets.clone(), offsets).collect())
     }
 

@@ -60,33 +60,40 @@ impl<D: Disk> LogShard<D> {
         if !self.confirmations.is_empty() && self.do_confirmations_fit() {
             return self.confirmations.len();
         }
-        self.confirmations.partition_point(|it| it.checkpoint <= self.checkpoints.done())
+        self.confirmations
+            .partition_point(|confirmation| confirmation.checkpoint <= self.checkpoints.done())
     }
 
     /// Takes the confirmations for a flush, and the journal entries for those that need them. The
     /// durable end comes first, so that a start notices if a log has lost confirmed records.
     pub(super) fn take_confirmations(&mut self) -> (Vec<Confirmation>, Vec<OutgoingEntry>) {
         let taken: Vec<_> = self.confirmations.drain(..self.due_confirmation_count()).collect();
-        let unsaved = taken.iter().filter(|it| it.checkpoint > self.checkpoints.done());
+        let unsaved =
+            taken.iter().filter(|confirmation| confirmation.checkpoint > self.checkpoints.done());
         let entry = |kind, value: fn(&Confirmation) -> i64| {
-            let mark = |it: &Confirmation| DurableMark {
-                tp: it.log.tp,
-                generation: it.generation,
-                value: value(it),
+            let mark = |confirmation: &Confirmation| DurableMark {
+                tp: confirmation.log.tp,
+                generation: confirmation.generation,
+                value: value(confirmation),
             };
             let marks: Vec<_> = unsaved.clone().map(mark).collect();
             (!marks.is_empty()).then(|| encode_durable_marks(kind, &marks))
         };
-        let ends = entry(EntryKind::Marks, |it| it.end_offset);
-        let entries =
-            ends.into_iter().chain(entry(EntryKind::Epochs, |it| it.epoch.0.into())).collect();
+        let ends = entry(EntryKind::Marks, |confirmation| confirmation.end_offset);
+        let entries = ends
+            .into_iter()
+            .chain(entry(EntryKind::Epochs, |confirmation| confirmation.epoch.0.into()))
+            .collect();
         (taken, entries)
     }
 
     /// A confirmation is durable. Returns its log with the durable end, unless the log is deleted.
-    pub(super) fn on_confirmed(&mut self, it: Confirmation) -> Option<(TopicIdPartition, Offset)> {
-        let log = self.log_of(it.log)?;
-        log.checkpoint_mut().on_confirmed(it.epoch);
-        Some((it.log.tp, log.durable_end()))
+    pub(super) fn on_confirmed(
+        &mut self,
+        confirmation: Confirmation,
+    ) -> Option<(TopicIdPartition, Offset)> {
+        let log = self.log_of(confirmation.log)?;
+        log.checkpoint_mut().on_confirmed(confirmation.epoch);
+        Some((confirmation.log.tp, log.durable_end()))
     }
 }

@@ -95,7 +95,7 @@ impl<D: Disk> LogShard<D> {
         let id = self.id;
         // If a removal fails, the next checkpoint tries again.
         let remove =
-            |marker: &DoubtMarker| marker.paths(id).iter().try_for_each(|it| disk.remove(it));
+            |marker: &DoubtMarker| marker.paths(id).iter().try_for_each(|path| disk.remove(path));
         self.markers.retain(|marker, first| *first > number || remove(marker).is_err());
     }
 }

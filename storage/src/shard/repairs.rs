@@ -75,7 +75,8 @@ impl<D: Disk> Repairs<D> {
         let installed = log.finish_repair_job(job, self.now).map_err(|error| {
             log.files().disk().latch().fail("installing a repaired segment", &error)
         })?;
-        self.installed.extend(installed.map(|it| ReplaceSegmentsJob::new(log, it)));
+        self.installed
+            .extend(installed.map(|replacement| ReplaceSegmentsJob::new(log, replacement)));
         Ok(())
     }
 }

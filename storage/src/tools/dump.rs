@@ -136,7 +136,7 @@ fn dump_segment<D: Disk>(disk: &D, path: &str, visit: &mut dyn FnMut(Line)) -> i
         ),
         None => visit(Line::new("segment").with("header", "corrupt")),
     }
-    let seal = header.and_then(|it| Seal::decode(&page[512..], &it.tp, it.base_offset));
+    let seal = header.and_then(|header| Seal::decode(&page[512..], &header.tp, header.base_offset));
     if let Some(seal) = &seal {
         visit(
             Line::new("seal")

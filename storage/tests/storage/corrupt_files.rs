@@ -371,7 +371,9 @@ fn a_corrupt_header_gives_no_wrong_result_for_a_timestamp() {
         assert!(matches!(first, Err(ReadError::Corrupt(_))), "{position}: {first:?}");
         match reader.max_timestamp(Offset(6)) {
             Err(ReadError::Corrupt(_)) => {}
-            max => assert_eq!(max.unwrap().map(|it| it.offset), Some(Offset(3)), "{position}"),
+            max => {
+                assert_eq!(max.unwrap().map(|record| record.offset), Some(Offset(3)), "{position}")
+            }
         }
         fixture.disk.flip_bit(&path, 4096 + position, bit);
     }

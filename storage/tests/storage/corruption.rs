@@ -289,7 +289,7 @@ fn followers_receive_unchecked_only_batches_of_this_process() {
             let checked = reader.read(from, max_bytes, end, true).unwrap();
             let trusted = reader.read_for_follower(from, max_bytes, end, true).unwrap();
             assert_eq!((trusted.len, trusted.next_offset), (checked.len, checked.next_offset));
-            let sent = checked.slices.iter().flat_map(|it| it.bytes().unwrap());
+            let sent = checked.slices.iter().flat_map(|slice| slice.bytes().unwrap());
             let received = OffsetsChecksum::of(&sent.collect::<Vec<_>>());
             assert_eq!([trusted.offsets_checksum, checked.offsets_checksum], [received; 2]);
             ranges += 1;

@@ -378,7 +378,10 @@ fn a_flipped_offset_or_epoch_after_the_checkpoint_never_makes_a_log_better() {
         let context = format!("{position}, bit {bit}");
         let (count, doubt) = state(&shard, 0);
         assert_eq!(log.log_end().0, 2 * i64::try_from(count).unwrap(), "{context}");
-        assert!(log.latest_epoch().is_none_or(|it| it.epoch <= LeaderEpoch(3)), "{context}");
+        assert!(
+            log.latest_epoch().is_none_or(|latest| latest.epoch <= LeaderEpoch(3)),
+            "{context}"
+        );
         assert!(count == 5 || doubt.is_some(), "{context}");
     }
 }
@@ -441,7 +444,10 @@ fn a_flipped_epoch_at_or_below_the_log_start_is_not_adopted() {
         }
         let shard = open(&disk);
         let log = shard.log(&partition(0)).unwrap();
-        assert!(log.latest_epoch().is_none_or(|it| it.epoch <= LeaderEpoch(3)), "{position}");
+        assert!(
+            log.latest_epoch().is_none_or(|latest| latest.epoch <= LeaderEpoch(3)),
+            "{position}"
+        );
         let read = log.reader().read(Offset(3), 1, Offset(4), true);
         assert!(position == 0 || !read.is_ok_and(|read| read.len > 0));
     }
@@ -555,7 +561,8 @@ fn a_lowered_last_offset_at_the_end_of_a_segment_skips_no_record() {
     let next: i64 = segments[1].rsplit('/').next().unwrap()[..20].parse().unwrap();
     let base = (next - 10).to_be_bytes();
     let bytes = content(&disk, &segments[0]);
-    let last = bytes.windows(10).rposition(|it| it[..8] == base && it[8..] == [0, 0]).unwrap();
+    let last =
+        bytes.windows(10).rposition(|window| window[..8] == base && window[8..] == [0, 0]).unwrap();
     // The last offset delta is 9.
     disk.flip_bit(&segments[0], last as u64 + 26, 3);
     let reader = fixture.reader(0);
@@ -586,7 +593,10 @@ fn the_state_and_the_snapshots_of_another_log_count_as_corrupt() {
     }
     let problems = check(&disk, 1, |_| {}).unwrap().problems;
     assert!(copied.len() >= 2);
-    assert!(copied.iter().all(|path| problems.iter().any(|it| it.path == *path)), "{problems:?}");
+    assert!(
+        copied.iter().all(|path| problems.iter().any(|problem| problem.path == *path)),
+        "{problems:?}"
+    );
     assert_eq!(state(&open(&disk), 0), (40, DAMAGED));
 }
 

@@ -50,7 +50,8 @@ pub(crate) fn repair(
             return Ok(fetches);
         }
         if let Some(offset) = log.wanted_copies().first().copied() {
-            let is_needed = |it: &&Bytes| BatchHeader::parse(it).unwrap().next_offset() > offset;
+            let is_needed =
+                |batch: &&Bytes| BatchHeader::parse(batch).unwrap().next_offset() > offset;
             let records = source.iter().filter(is_needed).take(2).flatten().copied().collect();
             assert!(log.add_copies(offset, &records), "{offset}");
             fetches += 1;

@@ -69,8 +69,8 @@ impl<'a> Layout<'a> {
                 rack: *racks.entry(broker.rack.as_deref()).or_insert(rack_count),
                 availability: situation.availability(broker),
                 load: [0.0; 3],
-                free_bytes: space.map_or(f64::INFINITY, |it| it.free_bytes as f64),
-                total_bytes: space.map_or(0.0, |it| it.total_bytes as f64),
+                free_bytes: space.map_or(f64::INFINITY, |space| space.free_bytes as f64),
+                total_bytes: space.map_or(0.0, |space| space.total_bytes as f64),
             }
         });
         let mut hosts: Vec<_> = hosts.collect();
@@ -80,8 +80,9 @@ impl<'a> Layout<'a> {
                 situation.settings().topic_values(&topic.configs).min_in_sync().domains();
             for (name, image) in topic.topic_id_partitions().zip(&topic.partitions) {
                 let load = situation.loads.partition(&name);
-                let weight =
-                    load.map_or([0.0, 0.0, 1.0], |it| [it.bytes as f64, it.bytes_per_second, 1.0]);
+                let weight = load.map_or([0.0, 0.0, 1.0], |load| {
+                    [load.bytes as f64, load.bytes_per_second, 1.0]
+                });
                 let index_of = |id| hosts.binary_search_by_key(&id, |host: &Host| host.id).ok();
                 let replicas: Vec<_> = image.target_replicas().filter_map(index_of).collect();
                 for host in &replicas {
@@ -93,7 +94,7 @@ impl<'a> Layout<'a> {
                 }
                 let reason = None;
                 partitions.push(Placed {
-                    copied_bytes: load.map_or(0, |it| it.copied_bytes(image)),
+                    copied_bytes: load.map_or(0, |load| load.copied_bytes(image)),
                     name,
                     topic,
                     image,
@@ -136,7 +137,7 @@ impl<'a> Layout<'a> {
         let is_required = || {
             self.hosts
                 .iter()
-                .any(|it| it.availability.is_leaving() && image.removing.contains(&it.id))
+                .any(|host| host.availability.is_leaving() && image.removing.contains(&host.id))
         };
         let is_copy = image.adding.contains(id) && !image.isr.contains(id);
         match availability {
@@ -174,7 +175,7 @@ impl<'a> Layout<'a> {
                 && self.rack_count(index) < self.partitions[index].replicas.len()
             {
                 let mut staying =
-                    self.hosts.iter().filter(|it| it.availability == Availability::Ready);
+                    self.hosts.iter().filter(|host| host.availability == Availability::Ready);
                 if staying.all(|host| self.has_rack(index, host.rack, None)) {
                     break;
                 }
@@ -281,7 +282,7 @@ impl<'a> Layout<'a> {
         let is_new_rack = |host: &usize| {
             let is_staying = |other: &&usize| !self.hosts[**other].availability.is_leaving();
             let mut others =
-                placed.replicas.iter().filter(|it| Some(**it) != from).filter(is_staying);
+                placed.replicas.iter().filter(|replica| Some(**replica) != from).filter(is_staying);
             others.all(|other| self.hosts[*other].rack != self.hosts[*host].rack)
         };
         let free = (0..self.hosts.len()).filter(|host| {
@@ -303,7 +304,7 @@ impl<'a> Layout<'a> {
         best.map(|(.., host)| host).ok_or_else(|| match () {
             () if free.count() == 0 => Obstacle::NoBroker,
             () if suitable.clone().count() == 0 => Obstacle::BelowMinDomains,
-            () if suitable.clone().any(|it| availability(&it) == Availability::Away) => {
+            () if suitable.clone().any(|host| availability(&host) == Availability::Away) => {
                 Obstacle::BrokersAway
             }
             () => Obstacle::NoSpace,

@@ -107,7 +107,7 @@ pub fn plan_intent(
     check_remaining_brokers(&situation, intent)?;
     let mut layout = Layout::of(&situation);
     let rack_counts: Vec<_> =
-        (0..layout.partitions.len()).map(|it| layout.rack_count(it)).collect();
+        (0..layout.partitions.len()).map(|partition| layout.rack_count(partition)).collect();
     layout.evacuate();
     let shrunk =
         layout.partitions.iter().zip(rack_counts).enumerate().find(|(index, (placed, before))| {
@@ -116,8 +116,9 @@ pub fn plan_intent(
     let shrunk =
         shrunk.map(|(_, (placed, _))| (placed.topic.name.to_string(), placed.name.partition));
     let Plan { mut moves, blocked } = layout.into_plan();
-    let is_own =
-        |it: &Blocked| [MoveReason::Drained(id), MoveReason::Gone(id)].contains(&it.reason);
+    let is_own = |blocked: &Blocked| {
+        [MoveReason::Drained(id), MoveReason::Gone(id)].contains(&blocked.reason)
+    };
     if let Some(blocked) = blocked.into_iter().find(is_own) {
         return Err(blocked.into());
     }
@@ -185,7 +186,8 @@ fn check_factor(
     factor: usize,
 ) -> Result<(), PlacementError> {
     let settings = situation.settings();
-    let most = situation.image.brokers().filter(|it| it.intent == BrokerIntent::Serve).count();
+    let most =
+        situation.image.brokers().filter(|broker| broker.intent == BrokerIntent::Serve).count();
     let (least, why) = match topic.is_internal {
         true => (
             settings.internal_replication_factor(situation.voters.len()),
@@ -197,7 +199,9 @@ fn check_factor(
         return Err(PlacementError::InvalidFactor { least, most, why });
     }
     let min = settings.topic_values(&topic.configs).min_in_sync().replicas(factor);
-    if factor < min && topic.partitions.iter().any(|it| it.target_replicas().count() > factor) {
+    if factor < min
+        && topic.partitions.iter().any(|partition| partition.target_replicas().count() > factor)
+    {
         return Err(PlacementError::BelowMinimum { setting: "min.insync.replicas", min });
     }
     Ok(())

@@ -98,18 +98,24 @@ pub fn why_waiting(situation: &Situation<'_>) -> Vec<String> {
     let Situation { image, voters, .. } = *situation;
     let mut by_cause = BTreeMap::new();
     for topic in image.topics_by_name() {
-        for (index, it) in topic.partitions.iter().enumerate().filter(|it| it.1.is_reassigning()) {
-            let mut targets = it.target_replicas().filter_map(|id| image.broker(id));
-            let cause = match targets.find(|it| !it.in_maintenance && absence(it).is_some()) {
-                _ if it.leader.is_none() => Some("the partition has no leader".to_owned()),
+        for (index, partition) in
+            topic.partitions.iter().enumerate().filter(|entry| entry.1.is_reassigning())
+        {
+            let mut targets = partition.target_replicas().filter_map(|id| image.broker(id));
+            let cause = match targets
+                .find(|target| !target.in_maintenance && absence(target).is_some())
+            {
+                _ if partition.leader.is_none() => Some("the partition has no leader".to_owned()),
                 Some(broker) => {
                     absence(broker).map(|state| format!("broker {} {state}", broker.id))
                 }
-                None => it.target_replicas().all(|id| it.isr.contains(&id)).then(|| {
-                    "its target is below min.insync.replicas or min.insync.domains; lower the \
+                None => {
+                    partition.target_replicas().all(|id| partition.isr.contains(&id)).then(|| {
+                        "its target is below min.insync.replicas or min.insync.domains; lower the \
                      setting, or cancel the move"
-                        .to_owned()
-                }),
+                            .to_owned()
+                    })
+                }
             };
             if let Some(cause) = cause {
                 by_cause.entry(cause).or_insert((&topic.name, index, 0)).2 += 1;
@@ -120,13 +126,13 @@ pub fn why_waiting(situation: &Situation<'_>) -> Vec<String> {
         let others = if count > 1 { format!(" ({count} partitions)") } else { String::new() };
         format!("the move of {topic}/{index} may wait while {cause}{others}")
     });
-    let leaving = image.brokers().filter(|it| {
-        it.intent == BrokerIntent::Decommission
-            && voters.contains(&it.id)
+    let leaving = image.brokers().filter(|broker| {
+        broker.intent == BrokerIntent::Decommission
+            && voters.contains(&broker.id)
             && choose_voter_step(situation, false).is_none()
     });
-    let votes = leaving.map(|it| {
-        format!("broker {} keeps its vote until another broker is ready to take it", it.id)
+    let votes = leaving.map(|broker| {
+        format!("broker {} keeps its vote until another broker is ready to take it", broker.id)
     });
     moves.chain(votes).collect()
 }
@@ -151,12 +157,16 @@ fn startable(situation: &Situation<'_>, plan: Plan) -> Vec<Move> {
         *bytes = bytes.saturating_add(size);
     };
     for topic in image.topics() {
-        for (name, it) in topic.topic_id_partitions().zip(&topic.partitions) {
-            for id in it.adding.iter().filter(|id| it.leader.is_some() && !it.isr.contains(id)) {
+        for (name, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
+            for id in partition
+                .adding
+                .iter()
+                .filter(|id| partition.leader.is_some() && !partition.isr.contains(id))
+            {
                 count_in(
                     &mut incoming,
                     *id,
-                    loads.partition(&name).map_or(0, |load| load.copied_bytes(it)),
+                    loads.partition(&name).map_or(0, |load| load.copied_bytes(partition)),
                 );
             }
         }

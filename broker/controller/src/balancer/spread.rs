@@ -83,7 +83,7 @@ impl<'a, 'b> Spread<'a, 'b> {
         }
         for partitions in &mut movable {
             // Any few neighbours are then a sample of all topics.
-            partitions.sort_unstable_by_key(|it| scatter(it.index));
+            partitions.sort_unstable_by_key(|partition| scatter(partition.index));
         }
         let factors = cost_factors(&layout.hosts, loads.iter());
         Self { layout, role, loads, movable, topic_counts, factors, step_count: 0 }
@@ -99,7 +99,7 @@ impl<'a, 'b> Spread<'a, 'b> {
                 |host: &&usize| self.layout.hosts[**host].availability == Availability::Ready;
             let step = order.iter().filter(is_ready).find_map(|to| {
                 let mut sources =
-                    order.iter().rev().take_while(|it| self.is_uneven(kind, **it, *to));
+                    order.iter().rev().take_while(|host| self.is_uneven(kind, **host, *to));
                 sources.find_map(|from| {
                     let is_exhausted = &mut is_exhausted[from * host_count + to];
                     let position = if *is_exhausted { None } else { self.choose(kind, *from, *to) };

@@ -47,18 +47,22 @@ pub(super) fn choose_voter_step(situation: &Situation<'_>, is_settled: bool) -> 
     let members: Vec<&BrokerImage> =
         voters.iter().map(|id| Some(&**image.broker(*id)?)).collect::<Option<_>>()?;
     let staying_in_rack = |broker: &BrokerImage| {
-        members.iter().filter(|it| it.rack == broker.rack && why_leaving(it).is_none()).count()
+        members
+            .iter()
+            .filter(|member| member.rack == broker.rack && why_leaving(member).is_none())
+            .count()
     };
-    let best =
-        candidates.iter().min_by_key(|it| (staying_in_rack(it), it.intent != BrokerIntent::Serve));
-    let worst = members.iter().max_by_key(|it| {
-        let is_drained = it.intent != BrokerIntent::Serve;
+    let best = candidates.iter().min_by_key(|candidate| {
+        (staying_in_rack(candidate), candidate.intent != BrokerIntent::Serve)
+    });
+    let worst = members.iter().max_by_key(|member| {
+        let is_drained = member.intent != BrokerIntent::Serve;
         (
-            why_leaving(it).is_some(),
-            it.is_fenced,
-            staying_in_rack(it),
+            why_leaving(member).is_some(),
+            member.is_fenced,
+            staying_in_rack(member),
             is_drained,
-            it.id != controller,
+            member.id != controller,
         )
     })?;
     let add = |reason| best.map(|best| VoterStep { broker: best.id, votes: true, reason });

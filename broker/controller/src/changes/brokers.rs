@@ -58,8 +58,8 @@ impl Change for RegisterMember {
         }
         // The former process is fenced first, together with all others that ended with it.
         let former = planning.image.broker(registration.id);
-        let former =
-            former.filter(|it| !it.is_fenced && it.incarnation != registration.incarnation);
+        let former = former
+            .filter(|broker| !broker.is_fenced && broker.incarnation != registration.incarnation);
         if let Some(former) = former.filter(|_| !sabotage::is_on(Sabotage::StayInSyncOnRestart)) {
             planning.restarted.insert(former.id, former.epoch);
             return Err(ChangeError::Busy);
@@ -82,7 +82,11 @@ impl Change for RemoveBroker {
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         let voters = planning.quorum.membership().voters;
-        if planning.image.broker(self.0).is_some_and(|it| it.intent == BrokerIntent::Decommission) {
+        if planning
+            .image
+            .broker(self.0)
+            .is_some_and(|broker| broker.intent == BrokerIntent::Decommission)
+        {
             planning.reason = format!("broker {} is decommissioned", self.0);
         }
         let planned = plan_remove_broker(planning.image, &voters, self.0);
@@ -136,7 +140,9 @@ impl Change for LivenessChange {
                 let mut brokers = Vec::new();
                 let mut reasons = Vec::new();
                 for Fencing { id, epoch, why, silent_ms } in fencings {
-                    let broker = image.broker(id).filter(|it| !it.is_fenced && it.epoch == epoch);
+                    let broker = image
+                        .broker(id)
+                        .filter(|broker| !broker.is_fenced && broker.epoch == epoch);
                     let Some(broker) = broker else { continue };
                     if !broker.in_controlled_shutdown {
                         tracing::warn!(

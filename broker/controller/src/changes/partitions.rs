@@ -31,7 +31,7 @@ impl Change for AlterPartitions {
             let known = planning.image.partition(&change.partition);
             known.is_some_and(|known| change.isr.len() > known.isr.len())
         };
-        planning.reason = match changes.iter().filter(|it| is_joining(it)).count() {
+        planning.reason = match changes.iter().filter(|change| is_joining(change)).count() {
             _ if changes.is_empty() => "the replicas have reported their logs",
             0 => "a replica lags or is damaged",
             count if count == changes.len() => "a replica has caught up",
@@ -56,8 +56,10 @@ impl Change for AlterPartitions {
             let leads_on = altered.leader == Some(leader);
             // With eligible replicas, the leader must not commit. It may not know the minimum that
             // says so yet, so it learns this ISR only from the metadata.
-            let has_elr =
-                planning.image.partition(&change.partition).is_some_and(|it| !it.elr.is_empty());
+            let has_elr = planning
+                .image
+                .partition(&change.partition)
+                .is_some_and(|partition| !partition.elr.is_empty());
             match (leads_on, has_elr) {
                 (false, _) => Err(ErrorCode::NewLeaderElected),
                 (true, true) => Err(ErrorCode::InvalidUpdateVersion),

@@ -33,10 +33,10 @@ impl Change for StartMoves {
 }
 
 fn is_current(image: &MetadataImage, planned: &Move) -> bool {
-    let accepts = |id| image.broker(id).is_some_and(|it| it.intent == BrokerIntent::Serve);
-    image.partition(&planned.partition).is_some_and(|it| {
-        let is_pinned = it.is_pinned && !sabotage::is_on(Sabotage::MovePinned);
-        it.target_replicas().eq(planned.from.iter().copied())
+    let accepts = |id| image.broker(id).is_some_and(|broker| broker.intent == BrokerIntent::Serve);
+    image.partition(&planned.partition).is_some_and(|partition| {
+        let is_pinned = partition.is_pinned && !sabotage::is_on(Sabotage::MovePinned);
+        partition.target_replicas().eq(planned.from.iter().copied())
             && !(is_pinned && planned.reason.is_optional())
     }) && planned.added().all(accepts)
 }
@@ -67,7 +67,9 @@ impl Change for ReleasePartitions {
         let Some(topic) = planning.image.topic(&self.topic) else {
             return Ok(Err(PlacementError::UnknownTopic(self.topic)));
         };
-        if let Some(unknown) = self.partitions.iter().find(|it| topic.partition(**it).is_none()) {
+        if let Some(unknown) =
+            self.partitions.iter().find(|partition| topic.partition(**partition).is_none())
+        {
             return Ok(Err(PlacementError::UnknownPartition(self.topic, *unknown)));
         }
         self.partitions.sort_unstable();

@@ -67,7 +67,7 @@ pub fn check_restore(image: &MetadataImage, source: &MetadataImage) -> Result<us
     if image.bucket().sequence > 0 {
         return Err(RestoreError::HasBackups);
     }
-    if let Some(topic) = image.topics().find(|it| !it.is_internal) {
+    if let Some(topic) = image.topics().find(|topic| !topic.is_internal) {
         return Err(RestoreError::HasTopic(topic.name.to_string()));
     }
     if image.next_producer_id() > 0 {
@@ -76,7 +76,9 @@ pub fn check_restore(image: &MetadataImage, source: &MetadataImage) -> Result<us
     if image.cluster_version() < source.cluster_version() {
         return Err(RestoreError::NeedsVersion(source.cluster_version()));
     }
-    Some(candidates(image, usize::MAX).len()).filter(|it| *it > 0).ok_or(RestoreError::NoBrokers)
+    Some(candidates(image, usize::MAX).len())
+        .filter(|count| *count > 0)
+        .ok_or(RestoreError::NoBrokers)
 }
 
 impl Change for Restore {
@@ -90,11 +92,15 @@ impl Change for Restore {
         planning.reason = format!("backup {} is restored", self.bucket.restored_from);
         // Clients that have come too early create the internal topics.
         planning.apply(
-            planning.image.topics().map(|it| RemoveTopicRecord { id: it.id }.into()).collect(),
+            planning
+                .image
+                .topics()
+                .map(|topic| RemoveTopicRecord { id: topic.id }.into())
+                .collect(),
         );
         planning.apply(self.plan_settings(planning.image));
         // Its transactions would refer to records that the backup may lack.
-        for topic in self.source.topics().filter(|it| &*it.name != TRANSACTION_STATE) {
+        for topic in self.source.topics().filter(|topic| &*topic.name != TRANSACTION_STATE) {
             planning.apply(self.plan_topic(planning.image, topic));
         }
         let skipped = SKIPPED_PRODUCER_IDS.saturating_mul(self.restore_count().into());
@@ -108,8 +114,8 @@ impl Change for Restore {
 impl Restore {
     /// The restores since the backup, including this one.
     fn restore_count(&self) -> i32 {
-        let [after, before] =
-            [&self.bucket, self.source.bucket()].map(|it| BucketRecord::restore_count(it.sequence));
+        let [after, before] = [&self.bucket, self.source.bucket()]
+            .map(|bucket| BucketRecord::restore_count(bucket.sequence));
         i32::try_from(after.saturating_sub(before)).unwrap_or(i32::MAX)
     }
 
@@ -121,15 +127,15 @@ impl Restore {
             name: name.to_owned(),
             value,
         };
-        let own = image.cluster_configs().keys().filter(|it| *it != CLEANUP_PAUSED);
+        let own = image.cluster_configs().keys().filter(|name| *name != CLEANUP_PAUSED);
         let mut records: Vec<_> = own.map(|name| setting(name, None).into()).collect();
         let is_restored = |record: &MetadataRecord| match record {
-            MetadataRecord::Config(it) => {
-                it.target == ConfigTarget::Cluster
-                    && (it.name != CLEANUP_PAUSED
-                        || !image.cluster_configs().contains_key(&it.name))
+            MetadataRecord::Config(config) => {
+                config.target == ConfigTarget::Cluster
+                    && (config.name != CLEANUP_PAUSED
+                        || !image.cluster_configs().contains_key(&config.name))
             }
-            MetadataRecord::User(it) => !image.security().users.contains_key(&it.name),
+            MetadataRecord::User(user) => !image.security().users.contains_key(&user.name),
             MetadataRecord::ClusterSettings(_)
             | MetadataRecord::GroupConfig(_)
             | MetadataRecord::Secret(_)

@@ -238,7 +238,7 @@ impl AlterRole {
         self.removed.sort_unstable();
         if self.role == ADMINISTRATORS && self.added.is_empty() && !self.removed.is_empty() {
             let stays =
-                |user: &str| self.removed.binary_search_by(|it| it.as_str().cmp(user)).is_err();
+                |user: &str| self.removed.binary_search_by(|name| name.as_str().cmp(user)).is_err();
             require(security.administrators().any(stays), SecurityError::LastAdministrator)?;
         }
         let record =

@@ -60,7 +60,7 @@ impl CommitRemoteLogs {
         if is_upload && sabotage::is_on(Sabotage::CommitAnyManifest) {
             return Ok((old, new));
         }
-        if image.broker(self.leader).is_none_or(|it| Some(it.epoch) != self.epoch) {
+        if image.broker(self.leader).is_none_or(|broker| Some(broker.epoch) != self.epoch) {
             return Err(ErrorCode::StaleBrokerEpoch);
         }
         if partition.leader != Some(self.leader) || partition.leader_epoch != commit.leader_epoch {
@@ -107,8 +107,8 @@ impl Change for SetLostOffsets {
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
         require_version(planning.image)?;
-        let old = planning.image.partition(&self.name).map(|it| it.remote);
-        if let Some(old) = old.filter(|it| it.replaced_at == self.replaced_at) {
+        let old = planning.image.partition(&self.name).map(|partition| partition.remote);
+        if let Some(old) = old.filter(|log| log.replaced_at == self.replaced_at) {
             let log = RemoteLog { lost_start: self.lost.start, lost_end: self.lost.end, ..old };
             let record = RemoteLogRecord {
                 topic_id: self.name.topic_id,
@@ -206,15 +206,15 @@ fn plan_copy_of_offsets(image: &MetadataImage) -> Vec<MetadataRecord> {
         name: REMOTE_ENABLE.to_owned(),
         value: Some("true".to_owned()),
     };
-    let topic = topic.filter(|it| !it.configs.contains_key(REMOTE_ENABLE));
-    Vec::from_iter(topic.map(|it| enable(ConfigTarget::Topic(it.id)).into()))
+    let topic = topic.filter(|topic| !topic.configs.contains_key(REMOTE_ENABLE));
+    Vec::from_iter(topic.map(|topic| enable(ConfigTarget::Topic(topic.id)).into()))
 }
 
 /// Rejects a change for a bucket that is no longer configured. The backup task notices a new URL only after a delay.
 fn require_bucket(planning: &Planning<'_>, url: &str) -> Result<(), ChangeError> {
     require_version(planning.image)?;
     let layers = planning.image.config_layers(None, planning.fixed());
-    let is_current = layers.broker_value(REMOTE_URL).is_some_and(|(it, _)| it == url);
+    let is_current = layers.broker_value(REMOTE_URL).is_some_and(|(value, _)| value == url);
     is_current.then_some(()).ok_or(ChangeError::Outdated)
 }
 

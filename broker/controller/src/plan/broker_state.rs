@@ -24,7 +24,8 @@ pub fn plan_fence(
     brokers: &[(BrokerId, BrokerEpoch)],
 ) -> Vec<MetadataRecord> {
     let brokers = brokers.iter().filter_map(|(id, epoch)| registered(image, *id, *epoch));
-    let fence = |broker: &BrokerImage| (broker.id, changed(broker, |it| it.is_fenced = Some(true)));
+    let fence =
+        |broker: &BrokerImage| (broker.id, changed(broker, |change| change.is_fenced = Some(true)));
     let (ids, mut records): (Vec<_>, Vec<_>) =
         brokers.filter(|broker| !broker.is_fenced).map(fence).unzip();
     if ids.is_empty() {

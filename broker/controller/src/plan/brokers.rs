@@ -106,8 +106,9 @@ fn register_record(
     is_fenced: bool,
 ) -> MetadataRecord {
     let known = image.broker(registration.id);
-    let directories =
-        known.iter().flat_map(|it| it.replaced_directories.iter().chain([&it.directory]));
+    let directories = known
+        .iter()
+        .flat_map(|broker| broker.replaced_directories.iter().chain([&broker.directory]));
     MetadataRecord::RegisterBroker(BrokerImage {
         id: registration.id,
         incarnation: registration.incarnation,
@@ -117,7 +118,7 @@ fn register_record(
         endpoints: registration.endpoints.clone(),
         directory: registration.directory,
         replaced_directories: directories
-            .filter(|it| **it != registration.directory)
+            .filter(|directory| **directory != registration.directory)
             .copied()
             .collect(),
         is_fenced,

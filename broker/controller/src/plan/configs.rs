@@ -170,7 +170,7 @@ pub fn plan_config_change(
                 effects.extend(plan_end_of_tiering(topic));
             } else if is_switched
                 && topic.configs.contains_key(DELETE_ON_DISABLE)
-                && edits.iter().all(|it| it.name != DELETE_ON_DISABLE)
+                && edits.iter().all(|edit| edit.name != DELETE_ON_DISABLE)
             {
                 // An earlier confirmation does not cover the records that are uploaded from now on.
                 let target = ConfigTarget::Topic(topic.id);
@@ -294,7 +294,7 @@ fn plan_other_bucket(
         }
         .into(),
     ];
-    for topic in image.topics().filter(|it| it.is_tiered()) {
+    for topic in image.topics().filter(|topic| topic.is_tiered()) {
         if !topic.is_internal {
             return Err(ConfigError::BucketInUse(topic.name.to_string()));
         }
@@ -311,10 +311,9 @@ fn plan_other_bucket(
 fn may_have_partial_replicas(topic: &TopicImage) -> bool {
     // Turning tiering off also increments the manifest version.
     let without_uploads = u64::from(!topic.is_tiered());
-    topic
-        .partitions
-        .iter()
-        .any(|it| it.replicas.len() > 1 && it.remote.manifest.version > without_uploads)
+    topic.partitions.iter().any(|partition| {
+        partition.replicas.len() > 1 && partition.remote.manifest.version > without_uploads
+    })
 }
 
 /// Every replica of a compacted topic must have the whole log. Otherwise a new leader would remove keys, also from the backup.
@@ -326,7 +325,7 @@ fn check_policy(
     let Some((name, value)) = changes.iter().find(|(name, _)| name == CLEANUP_POLICY) else {
         return Ok(());
     };
-    let next: ConfigMap = value.iter().map(|it| (name.clone(), it.clone())).collect();
+    let next: ConfigMap = value.iter().map(|value| (name.clone(), value.clone())).collect();
     let is_compacted = |configs: &ConfigMap| layers.topic_values(configs).has_policy(COMPACT);
     if is_compacted(&next) && !is_compacted(&topic.configs) && may_have_partial_replicas(topic) {
         return Err(ConfigError::CompactionAfterTiering);
@@ -342,18 +341,19 @@ fn check_default_policy(
     if !changes.iter().any(|(name, _)| name == "log.cleanup.policy") {
         return Ok(());
     }
-    let topic = image.topics().find(|it| {
-        (it.is_tiered() || may_have_partial_replicas(it))
-            && !it.configs.contains_key(CLEANUP_POLICY)
+    let topic = image.topics().find(|topic| {
+        (topic.is_tiered() || may_have_partial_replicas(topic))
+            && !topic.configs.contains_key(CLEANUP_POLICY)
     });
-    topic.map_or(Ok(()), |it| Err(ConfigError::PolicyInUse(it.name.to_string())))
+    topic.map_or(Ok(()), |topic| Err(ConfigError::PolicyInUse(topic.name.to_string())))
 }
 
 /// Empties the pointers of a topic that is no longer tiered (KIP-950). The next version rejects running uploads.
 fn plan_end_of_tiering(topic: &TopicImage) -> impl Iterator<Item = MetadataRecord> + '_ {
-    topic.topic_id_partitions().zip(&topic.partitions).map(|(name, it)| {
-        let manifest = ObjectId { version: it.remote.manifest.version + 1, nonce: 0 };
-        let log = RemoteLog { manifest, ..RemoteLog::default() }.starting_at(it.remote.log_start);
+    topic.topic_id_partitions().zip(&topic.partitions).map(|(name, partition)| {
+        let manifest = ObjectId { version: partition.remote.manifest.version + 1, nonce: 0 };
+        let log =
+            RemoteLog { manifest, ..RemoteLog::default() }.starting_at(partition.remote.log_start);
         RemoteLogRecord { topic_id: name.topic_id, partition: name.partition, log }.into()
     })
 }

@@ -21,7 +21,7 @@ const UNKNOWN_DIRECTORY: DirectoryId = DirectoryId(1);
 /// Rebuilds the topics and adds the brokers whose labels are newer than `image`, which has the metadata log up to
 /// `index`. An empty image becomes a cluster with a new ID, which no old broker can join.
 pub(super) fn add_labelled(image: &mut MetadataImage, index: u64, survivors: &[Survivor]) {
-    let mut labels: Vec<&Label> = survivors.iter().flat_map(|it| &it.labels).collect();
+    let mut labels: Vec<&Label> = survivors.iter().flat_map(|survivor| &survivor.labels).collect();
     labels.sort_by_key(|label| std::cmp::Reverse(label.metadata_index));
     let mut apply = |plan: &dyn Fn(&MetadataImage) -> Vec<MetadataRecord>| {
         image.apply_all(&plan(image)).expect("records planned on an image fit that image");
@@ -50,7 +50,8 @@ fn plan_cluster(
     if image.cluster_id().is_empty() {
         // Each machine must compute the same ID.
         let old = ClusterId::parse(&labels[0].cluster_id).map_or(0, |id| id.0);
-        let id = survivors.iter().fold(old, |id, it| id.rotate_left(7) ^ it.directory.0);
+        let id =
+            survivors.iter().fold(old, |id, survivor| id.rotate_left(7) ^ survivor.directory.0);
         records.push(ClusterIdRecord { id: ClusterId(id).to_string() }.into());
     }
     let version = labels.iter().map(|label| label.cluster_version).max().unwrap_or_default();
@@ -70,9 +71,10 @@ fn plan_brokers(
     labels: &[&Label],
     survivors: &[Survivor],
 ) -> Vec<MetadataRecord> {
-    let named = labels.iter().flat_map(|it| &it.replicas).map(|id| (*id, UNKNOWN_DIRECTORY));
-    let all: BTreeMap<_, _> =
-        named.chain(survivors.iter().map(|it| (it.broker, it.directory))).collect();
+    let named = labels.iter().flat_map(|label| &label.replicas).map(|id| (*id, UNKNOWN_DIRECTORY));
+    let all: BTreeMap<_, _> = named
+        .chain(survivors.iter().map(|survivor| (survivor.broker, survivor.directory)))
+        .collect();
     let unknown = all.into_iter().filter(|(id, _)| image.broker(*id).is_none());
     let record = |((id, directory), epoch)| {
         let epoch = BrokerEpoch(epoch);
@@ -100,19 +102,19 @@ fn holders_of(survivors: &[Survivor]) -> Holders {
 
 /// A topic that is still tiered keeps its pointers. Without them, its objects would become garbage.
 fn plan_pointers(image: &MetadataImage, label: &Label) -> Vec<MetadataRecord> {
-    let is_tiered = label.configs.get(REMOTE_ENABLE).is_some_and(|it| it == "true");
+    let is_tiered = label.configs.get(REMOTE_ENABLE).is_some_and(|value| value == "true");
     let topic = image.topic_by_id(label.topic_id).filter(|_| is_tiered);
     let partitions =
-        topic.into_iter().flat_map(|it| (0..label.partition_count).zip(&it.partitions));
-    let record = |(index, it): (i32, &PartitionImage)| {
+        topic.into_iter().flat_map(|topic| (0..label.partition_count).zip(&topic.partitions));
+    let record = |(index, partition): (i32, &PartitionImage)| {
         RemoteLogRecord {
             topic_id: label.topic_id,
             partition: PartitionIndex(index),
-            log: it.remote,
+            log: partition.remote,
         }
         .into()
     };
-    partitions.filter(|(_, it)| it.remote != Default::default()).map(record).collect()
+    partitions.filter(|(_, partition)| partition.remote != Default::default()).map(record).collect()
 }
 
 /// The brokers with the best logs keep them. Other survivors get the missing replicas, and lost
@@ -125,8 +127,8 @@ fn plan_topic(label: &Label, holders: &Holders, survivors: &[Survivor]) -> Vec<M
     let count = label.partition_count.max(last.map_or(0, |((_, index), _)| index + 1));
     for index in 0..count {
         let copies = holders.get(&(topic_id, index)).map_or(&[][..], Vec::as_slice);
-        let epoch = copies.iter().filter_map(|(_, end)| end.epoch).max().map_or(0, |it| it.0);
-        let others = survivors.iter().map(|it| it.broker).cycle();
+        let epoch = copies.iter().filter_map(|(_, end)| end.epoch).max().map_or(0, |epoch| epoch.0);
+        let others = survivors.iter().map(|survivor| survivor.broker).cycle();
         let others = others.skip(index as usize % survivors.len()).take(survivors.len());
         let mut seen = BTreeSet::new();
         let all = copies.iter().map(|(id, _)| *id).chain(others).chain(label.replicas.clone());

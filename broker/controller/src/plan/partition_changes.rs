@@ -185,7 +185,7 @@ pub(super) fn change(
         adding: differs(&old.adding, &next.adding),
         removing: differs(&old.removing, &next.removing),
         recovery: next.recovery.filter(|_| old.recovery != next.recovery),
-        is_pinned: Some(next.is_pinned).filter(|it| *it != old.is_pinned),
+        is_pinned: Some(next.is_pinned).filter(|is_pinned| *is_pinned != old.is_pinned),
         ..PartitionChangeRecord::new(name.topic_id, name.partition)
     };
     (!record.is_empty()).then_some(MetadataRecord::PartitionChange(record))
@@ -195,7 +195,9 @@ pub(super) fn change(
 /// its decision needs one too.
 pub(super) fn starts_leader_epoch(old: &PartitionImage, next: &PartitionImage) -> bool {
     let is_shorter = old.replicas.iter().any(|id| !next.replicas.contains(id));
-    let is_undecided = |it: &PartitionImage| it.recovery.is_some_and(|it| it.log_end.is_some());
+    let is_undecided = |partition: &PartitionImage| {
+        partition.recovery.is_some_and(|recovery| recovery.log_end.is_some())
+    };
     is_shorter || old.leader != next.leader || (is_undecided(old) && !is_undecided(next))
 }
 
@@ -223,7 +225,10 @@ pub(crate) fn apply_topic_rules(
     let mut records = Vec::new();
     for_each_partition(image, &planner, |name, old, rule| {
         let is_moving = old.is_reassigning() && old.leader.is_some();
-        if is_moving || !old.elr.is_empty() || old.recovery.is_some_and(|it| it.log_end.is_some()) {
+        if is_moving
+            || !old.elr.is_empty()
+            || old.recovery.is_some_and(|recovery| recovery.log_end.is_some())
+        {
             let mut next = old.clone();
             planner.clear_eligible_if_isr_commits(&mut next, rule);
             if is_moving {

@@ -101,7 +101,8 @@ pub fn plan_recovery(mut image: MetadataImage, index: u64, survivors: &[Survivor
             }
             records.extend(change(name, old, &changed, false));
             let local_start = copies.iter().map(|(_, log)| log.start).max();
-            let detached_end = local_start.filter(|it| topic.is_tiered() && *it > old.remote.end);
+            let detached_end =
+                local_start.filter(|start| topic.is_tiered() && *start > old.remote.end);
             let topic = topic.name.to_string();
             let loss = loss.max(least);
             partitions.push(RecoveredPartition {
@@ -114,7 +115,7 @@ pub fn plan_recovery(mut image: MetadataImage, index: u64, survivors: &[Survivor
         }
     }
     let unknown_logs = logs.values().map(Vec::len).sum();
-    let was_tiered = image.topics().any(|it| it.is_tiered());
+    let was_tiered = image.topics().any(|topic| topic.is_tiered());
     RecoveryPlan { image: apply(records), lost_brokers, partitions, unknown_logs, was_tiered }
 }
 
@@ -126,10 +127,11 @@ fn plan_lost_brokers(
     let is_lost = |id: &BrokerId| survivors.iter().all(|survivor| survivor.broker != *id);
     let lost = image.brokers().map(|broker| broker.id).filter(is_lost).collect();
     let surviving: BTreeSet<_> = survivors.iter().map(|survivor| survivor.directory).collect();
-    let known =
-        image.brokers().flat_map(|it| it.replaced_directories.iter().chain([&it.directory]));
+    let known = image
+        .brokers()
+        .flat_map(|broker| broker.replaced_directories.iter().chain([&broker.directory]));
     let known = known.filter(|_| !sabotage::is_on(Sabotage::AcceptLostDirectories));
-    let directories = known.filter(|it| !surviving.contains(it)).copied().collect();
+    let directories = known.filter(|directory| !surviving.contains(directory)).copied().collect();
     let next = image.next_producer_id().saturating_add(PRODUCER_ID_STEP);
     let ids = ProducerIdBlockRecord { next, ..ProducerIdBlockRecord::default() };
     (lost, vec![LostDirectoriesRecord { directories }.into(), ids.into()])
@@ -175,7 +177,8 @@ fn assess(
 ) -> (Option<(BrokerId, Offset)>, Loss) {
     let loss_of = |(survivor, log): &(&Survivor, SurvivingLog)| {
         let id = survivor.broker;
-        let is_same_disk = image.broker(id).is_some_and(|it| it.directory == survivor.directory);
+        let is_same_disk =
+            image.broker(id).is_some_and(|broker| broker.directory == survivor.directory);
         match partition.isr.contains(&id) || partition.elr.contains(&id) {
             _ if !log.is_intact => Loss::Damaged,
             true if is_same_disk => Loss::Nothing,

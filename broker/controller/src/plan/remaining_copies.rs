@@ -48,7 +48,8 @@ fn has_enough_copies(
     isr: &[BrokerId],
     min: MinInSync,
 ) -> bool {
-    let stays = |id: &BrokerId| image.broker(*id).is_some_and(|it| it.stop_permit.is_none());
+    let stays =
+        |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.stop_permit.is_none());
     let in_sync: Vec<_> =
         replicas.iter().copied().filter(|id| isr.contains(id) && stays(id)).collect();
     let domains_max = domain_count(image, replicas).max(domain_count(image, original));
@@ -58,7 +59,8 @@ fn has_enough_copies(
 
 /// Brokers without a rack are in the same failure domain.
 pub(super) fn domain_count(image: &MetadataImage, brokers: &[BrokerId]) -> usize {
-    let racks = brokers.iter().map(|id| image.broker(*id).and_then(|it| it.rack.as_deref()));
+    let racks =
+        brokers.iter().map(|id| image.broker(*id).and_then(|broker| broker.rack.as_deref()));
     racks.collect::<BTreeSet<_>>().len()
 }
 

@@ -73,8 +73,9 @@ impl Label {
             let is_changed = source != ConfigSource::Default && Some(value) != key.default;
             is_changed.then(|| (key.name.to_owned(), value.to_owned()))
         });
-        let mut replicas =
-            Vec::from_iter(topic.partitions.iter().take(1).flat_map(|it| it.target_replicas()));
+        let mut replicas = Vec::from_iter(
+            topic.partitions.iter().take(1).flat_map(|partition| partition.target_replicas()),
+        );
         replicas.sort_unstable();
         Self {
             metadata_index: 0,

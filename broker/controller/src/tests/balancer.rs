@@ -125,7 +125,8 @@ impl Cluster {
         allows_fewer_racks: bool,
     ) -> Result<(), String> {
         let record = BrokerIntentRecord { id: BrokerId(id), intent };
-        plan_intent(&self.situation(), record, allows_fewer_racks).map_err(|it| it.to_string())?;
+        plan_intent(&self.situation(), record, allows_fewer_racks)
+            .map_err(|error| error.to_string())?;
         self.apply(&[record.into()]);
         Ok(())
     }
@@ -173,25 +174,29 @@ impl Cluster {
     }
 
     fn partitions(&self) -> impl Iterator<Item = (&PartitionImage, u64)> {
-        let all = self.image.topics().flat_map(|it| it.topic_id_partitions().zip(&it.partitions));
+        let all = self
+            .image
+            .topics()
+            .flat_map(|topic| topic.topic_id_partitions().zip(&topic.partitions));
         all.map(|(name, partition)| (partition, self.loads.partition(&name).unwrap().bytes))
     }
 
     fn by_broker(&self, value: impl Fn(&PartitionImage, u64, BrokerId) -> u64) -> Vec<u64> {
-        let sum = |id| self.partitions().map(|(it, bytes)| value(it, bytes, id)).sum();
+        let sum =
+            |id| self.partitions().map(|(partition, bytes)| value(partition, bytes, id)).sum();
         self.image.brokers().map(|broker| sum(broker.id)).collect()
     }
 
     fn bytes(&self) -> Vec<u64> {
-        self.by_broker(|it, bytes, id| bytes * u64::from(it.replicas.contains(&id)))
+        self.by_broker(|partition, bytes, id| bytes * u64::from(partition.replicas.contains(&id)))
     }
 
     fn replicas(&self) -> Vec<u64> {
-        self.by_broker(|it, _, id| it.replicas.contains(&id).into())
+        self.by_broker(|partition, _, id| partition.replicas.contains(&id).into())
     }
 
     fn leaders(&self) -> Vec<u64> {
-        self.by_broker(|it, _, id| (it.replicas[0] == id).into())
+        self.by_broker(|partition, _, id| (partition.replicas[0] == id).into())
     }
 
     fn rack_count(&self, brokers: impl Iterator<Item = BrokerId>) -> usize {
@@ -202,7 +207,7 @@ impl Cluster {
 #[track_caller]
 fn check_even(values: &[u64]) {
     let mean = values.iter().sum::<u64>() as f64 / values.len() as f64;
-    assert!(values.iter().all(|it| (*it as f64 - mean).abs() <= mean / 10.0), "{values:?}");
+    assert!(values.iter().all(|value| (*value as f64 - mean).abs() <= mean / 10.0), "{values:?}");
 }
 
 #[track_caller]
@@ -215,7 +220,11 @@ fn check_rejected<T: std::fmt::Debug>(result: Result<T, impl ToString>, expected
 fn growing_and_shrinking_moves_few_bytes() {
     for (racks, evenly) in [("aaaaa", 0..5), ("abcde", 0..5), ("ababc", 0..0), ("abcab", 0..2)] {
         let mut cluster = Cluster::new(&racks[..3]);
-        cluster.create("large", 3, &Vec::from_iter((0..48).map(|it| (50 + it * 37 % 400) * MIB)));
+        cluster.create(
+            "large",
+            3,
+            &Vec::from_iter((0..48).map(|index| (50 + index * 37 % 400) * MIB)),
+        );
         cluster.create("empty", 3, &[0; 50]);
         cluster.settle();
         for id in [None, Some(2)] {
@@ -254,7 +263,8 @@ fn each_topic_is_spread() {
     cluster.add("aaa");
     cluster.settle();
     for topic in cluster.image.topics() {
-        let brokers: BTreeSet<_> = topic.partitions.iter().map(|it| it.replicas[0]).collect();
+        let brokers: BTreeSet<_> =
+            topic.partitions.iter().map(|partition| partition.replicas[0]).collect();
         assert_eq!(brokers.len(), 6, "{topic:?}");
     }
 }
@@ -271,7 +281,7 @@ fn busy_partitions_get_different_brokers() {
         |index| if index % 3 == 0 && index < 9 { 21 } else { 1 },
     );
     cluster.settle();
-    let busy = cluster.partitions().step_by(3).take(3).map(|(it, _)| it.replicas[0]);
+    let busy = cluster.partitions().step_by(3).take(3).map(|(partition, _)| partition.replicas[0]);
     assert_eq!(busy.collect::<BTreeSet<_>>().len(), 3);
 }
 
@@ -494,7 +504,7 @@ proptest! {
         cluster.add(&later);
         cluster.settle();
         prop_assert_eq!(plan_moves(&cluster.situation(), true).moves, []);
-        let racks = cluster.rack_count(cluster.image.brokers().map(|it| it.id));
+        let racks = cluster.rack_count(cluster.image.brokers().map(|broker| broker.id));
         prop_assert_eq!(cluster.rack_count(cluster.voters.iter().copied()), racks.min(3));
         for (PartitionImage { replicas, .. }, _) in cluster.partitions() {
             prop_assert_eq!(replicas.iter().collect::<BTreeSet<_>>().len(), replicas.len());

@@ -438,7 +438,7 @@ fn the_size_of_all_settings_is_limited() {
 
     let set = |image: &_, resource, name, value| {
         let change = incremental(resource, &[(name, AlterOperation::Set, value)]);
-        plan_config_change(image, &StaticConfig::default(), &change).map_err(|it| it.code())
+        plan_config_change(image, &StaticConfig::default(), &change).map_err(|error| error.code())
     };
     let topic = ConfigResource::Topic("t0".into());
     let group = ConfigResource::Group("g".into());

@@ -83,7 +83,7 @@ impl Coordinator {
             let offsets = replayed.offsets;
             let pending_offsets = replayed.pending_offsets;
             let group = Group { kind, offsets, pending_offsets, ..Group::new(id, now) };
-            self.context.members_here += group.modern().map_or(0, |it| it.members().len());
+            self.context.members_here += group.modern().map_or(0, |modern| modern.members().len());
             for producer_id in group.pending_offsets.producers() {
                 self.transactions.insert((producer_id, group.id.clone()));
             }
@@ -161,7 +161,10 @@ impl Coordinator {
     /// When a bug has broken it.
     pub fn assert_invariants(&self) {
         let modern = self.groups.values().filter_map(Group::modern);
-        assert_eq!(modern.map(|it| it.members().len()).sum::<usize>(), self.context.members_here);
+        assert_eq!(
+            modern.map(|modern| modern.members().len()).sum::<usize>(),
+            self.context.members_here
+        );
         for group in self.groups.values() {
             group.assert_invariants();
             for producer_id in group.pending_offsets.producers() {
@@ -246,27 +249,29 @@ impl StateMachine for Coordinator {
                 }
             }
             Pending::Reserve { group, generation } => {
-                self.with_classic(now, &group, |it, step| it.on_reserved(step, generation, result));
+                self.with_classic(now, &group, |classic, step| {
+                    classic.on_reserved(step, generation, result)
+                });
             }
             Pending::Assignment { group, generation, assignments } => {
-                self.with_classic(now, &group, |it, step| {
-                    it.on_assigned(step, generation, assignments, result)
+                self.with_classic(now, &group, |classic, step| {
+                    classic.on_assigned(step, generation, assignments, result)
                 });
             }
             Pending::Replacement(replacement) => {
                 let group = replacement.group.clone();
-                self.with_classic(now, &group, |it, step| {
-                    it.on_replaced(step, *replacement, result)
+                self.with_classic(now, &group, |classic, step| {
+                    classic.on_replaced(step, *replacement, result)
                 });
             }
             Pending::Emptied { group, generation } => {
                 let generation = result.ok().map(|()| generation);
-                self.with_classic(now, &group, |it, _| {
-                    it.persisted_generation = it.persisted_generation.max(generation);
+                self.with_classic(now, &group, |classic, _| {
+                    classic.persisted_generation = classic.persisted_generation.max(generation);
                 });
             }
             Pending::Changes { group } => {
-                self.with_modern(now, &group, |it, step| it.on_written(step, result));
+                self.with_modern(now, &group, |modern, step| modern.on_written(step, result));
             }
             Pending::Conversion { group, metadata } => {
                 self.on_converted(now, &group, *metadata, result)

@@ -114,10 +114,10 @@ impl Group {
     pub fn silences_ms(&self, now: MonotonicMs) -> Vec<(&str, i64)> {
         match &self.kind {
             GroupKind::Classic(group) => {
-                group.members().map(|it| (&*it.id, it.silence_ms(now))).collect()
+                group.members().map(|member| (&*member.id, member.silence_ms(now))).collect()
             }
             GroupKind::Modern(group) => {
-                group.members().map(|it| (&*it.id, it.silence_ms(now))).collect()
+                group.members().map(|member| (&*member.id, member.silence_ms(now))).collect()
             }
         }
     }
@@ -126,8 +126,10 @@ impl Group {
     #[must_use]
     pub fn awaited_members(&self) -> Vec<&str> {
         match &self.kind {
-            GroupKind::Classic(group) => group.awaited_members().map(|it| &*it.id).collect(),
-            GroupKind::Modern(group) => group.awaited_members().map(|it| &*it.id).collect(),
+            GroupKind::Classic(group) => {
+                group.awaited_members().map(|member| &*member.id).collect()
+            }
+            GroupKind::Modern(group) => group.awaited_members().map(|member| &*member.id).collect(),
         }
     }
 

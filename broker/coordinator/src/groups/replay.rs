@@ -125,11 +125,11 @@ impl Replay {
             }
             for ((group_type, key), mut value) in known.modern {
                 match (group_type, &key, &mut value) {
-                    (GroupType::Share, ModernKey::Window(at), ModernValue::Window(it)) => {
+                    (GroupType::Share, ModernKey::Window(at), ModernValue::Window(stored)) => {
                         let Some(end) = end_of(image.topic_by_id(at.topic_id), at.partition) else {
                             continue;
                         };
-                        it.window.truncate(end.0);
+                        stored.window.truncate(end.0);
                     }
                     (
                         GroupType::Share,

@@ -79,7 +79,7 @@ impl MemberSession {
         now: MonotonicMs,
         connection: ConnectionId,
     ) -> Option<MonotonicMs> {
-        self.connection.take_if(|it| *it == connection)?;
+        self.connection.take_if(|current| *current == connection)?;
         let expected_ms = self.interval_ms.unwrap_or(CLASSIC_INTERVAL_MS);
         let [older_ms, last_ms] = self.gaps_ms.unwrap_or([expected_ms; 2]);
         let longest_ms = older_ms.max(last_ms).max(self.silence_ms(now));

@@ -433,7 +433,8 @@ const PARTITION_BYTES: usize = 64;
 
 fn count_bytes(entries: &BTreeMap<TransactionalId, Entry>) -> usize {
     let bytes = |(id, entry): (&TransactionalId, &Entry)| {
-        let partitions = entry.transaction.as_ref().into_iter().flat_map(|it| &it.partitions);
+        let partitions =
+            entry.transaction.as_ref().into_iter().flat_map(|transaction| &transaction.partitions);
         let partitions =
             partitions.map(|(topic, indexes)| indexes.len() * (PARTITION_BYTES + topic.len()));
         ID_BYTES + id.len() + partitions.sum::<usize>()

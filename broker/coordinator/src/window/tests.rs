@@ -40,8 +40,9 @@ impl Queue {
         let acquired = self.window.acquire(self.at, &holder.into(), &candidates, &read);
         acquired
             .iter()
-            .flat_map(|it| {
-                (it.first_offset..=it.last_offset).map(|offset| (offset, it.delivery_count))
+            .flat_map(|range| {
+                (range.first_offset..=range.last_offset)
+                    .map(|offset| (offset, range.delivery_count))
             })
             .collect()
     }
@@ -196,7 +197,7 @@ proptest! {
         let ending = [(5, 0, 0)].into_iter().chain([(0, 0, 1), (2, 0, 0)].repeat(60));
         for (action, member, number) in steps.into_iter().chain(ending) {
             let name = ["a", "b"][member];
-            let own: Vec<i64> = holders.iter().filter(|(_, it)| **it == name).map(|(offset, _)| *offset).collect();
+            let own: Vec<i64> = holders.iter().filter(|(_, holder)| **holder == name).map(|(offset, _)| *offset).collect();
             match (action, own.get(number as usize % own.len().max(1)).copied()) {
                 (0 | 1, _) => {
                     for (offset, count) in queue.fetch(name, number) {

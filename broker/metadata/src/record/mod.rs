@@ -209,7 +209,9 @@ mod tests {
     #[test]
     fn a_record_is_written_in_the_newest_form_of_the_cluster_version() {
         let body = |at| {
-            encode(&LaterRecord::default(), ClusterVersion(at)).ok().map(|it| it.body.to_vec())
+            encode(&LaterRecord::default(), ClusterVersion(at))
+                .ok()
+                .map(|encoded| encoded.body.to_vec())
         };
         assert_eq!([4, 5, 6, 7].map(body), [None, Some(vec![1]), Some(vec![1]), Some(vec![1, 2])]);
     }

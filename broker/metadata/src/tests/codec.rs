@@ -321,7 +321,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                         adding,
                         removing,
                         recovery,
-                        is_pinned: recovery.map(|it| it.log_end.is_some()),
+                        is_pinned: recovery.map(|recovery| recovery.log_end.is_some()),
                     })
                 }
             ),

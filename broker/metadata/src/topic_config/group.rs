@@ -125,7 +125,10 @@ pub static GROUP_CONFIGS: &[ConfigDefinition] = &[
 /// Returns the definition of a group's setting.
 #[must_use]
 pub fn group_config(name: &str) -> Option<&'static ConfigDefinition> {
-    GROUP_CONFIGS.binary_search_by(|it| it.name.cmp(name)).ok().map(|index| &GROUP_CONFIGS[index])
+    GROUP_CONFIGS
+        .binary_search_by(|definition| definition.name.cmp(name))
+        .ok()
+        .map(|index| &GROUP_CONFIGS[index])
 }
 
 /// The effective settings of one group. The methods panic for a key that is not in
@@ -147,7 +150,8 @@ impl<'a> GroupValues<'a> {
 
     #[must_use]
     pub fn boolean(self, name: &str) -> bool {
-        let parsed = group_config(name).and_then(|it| it.parse(self.text(name)).ok());
+        let parsed =
+            group_config(name).and_then(|definition| definition.parse(self.text(name)).ok());
         parsed == Some(ConfigValue::Boolean(true))
     }
 
@@ -172,7 +176,7 @@ mod tests {
 
     #[test]
     fn the_table_is_sorted_and_its_defaults_are_valid() {
-        assert!(GROUP_CONFIGS.is_sorted_by_key(|it| it.name));
+        assert!(GROUP_CONFIGS.is_sorted_by_key(|definition| definition.name));
         for definition in GROUP_CONFIGS {
             definition.parse(definition.default.unwrap()).unwrap();
         }

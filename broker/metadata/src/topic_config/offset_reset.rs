@@ -25,10 +25,10 @@ impl OffsetReset {
         }
         let duration = text
             .strip_prefix("by_duration:")
-            .filter(|it| it.len() <= DURATION_BYTES_MAX)?
+            .filter(|duration| duration.len() <= DURATION_BYTES_MAX)?
             .to_ascii_uppercase();
         let duration =
-            duration.strip_prefix('P').filter(|it| !it.is_empty() && !it.ends_with('T'))?;
+            duration.strip_prefix('P').filter(|rest| !rest.is_empty() && !rest.ends_with('T'))?;
         let (days, time) = duration.split_once('T').unwrap_or((duration, ""));
         let time_ms = sum(time, &[('H', 3_600_000), ('M', 60_000), ('S', 1_000)])?;
         Some(Self::ByDuration { ms: sum(days, &[('D', 86_400_000)])? + time_ms })

@@ -214,7 +214,9 @@ fn three_replicas_need_two_copies_unless_another_minimum_is_set() {
 fn a_file_that_disagrees_with_the_cluster_is_reported() {
     let check = |world: &Configs, expected: &[&str]| {
         let ignored = world.layers().ignored_settings().into_iter();
-        let describe = |it: IgnoredSetting| format!("{} {:?} {:?}", it.name, it.file, it.cluster);
+        let describe = |setting: IgnoredSetting| {
+            format!("{} {:?} {:?}", setting.name, setting.file, setting.cluster)
+        };
         assert_eq!(ignored.map(describe).collect::<Vec<_>>(), expected);
     };
     let mut world = Configs::default();

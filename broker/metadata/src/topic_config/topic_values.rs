@@ -47,7 +47,7 @@ impl TopicValues<'_> {
     /// Whether `cleanup.policy` contains this word.
     #[must_use]
     pub fn has_policy(&self, name: &str) -> bool {
-        self.list("cleanup.policy").iter().any(|it| it == name)
+        self.list("cleanup.policy").iter().any(|policy| policy == name)
     }
 
     /// The value of a boolean key.

@@ -201,10 +201,12 @@ pub fn is_bucket_url(text: &str) -> bool {
     if let Some(directory) = text.strip_prefix("file:///") {
         return !directory.is_empty() && !directory.contains(char::is_control);
     }
-    let path = ["s3://", "gs://", "az://"].iter().find_map(|it| text.strip_prefix(it));
+    let path = ["s3://", "gs://", "az://"].iter().find_map(|scheme| text.strip_prefix(scheme));
     let is_name = |name: &str| {
         !matches!(name, "" | "." | "..")
-            && name.chars().all(|it| it.is_ascii_alphanumeric() || "-_.=+".contains(it))
+            && name
+                .chars()
+                .all(|character| character.is_ascii_alphanumeric() || "-_.=+".contains(character))
     };
     path.is_some_and(|path| path.strip_suffix('/').unwrap_or(path).split('/').all(is_name))
 }

@@ -259,7 +259,7 @@ impl ClientCertVerifier for Certificate {
         between: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.with_verifiers(|it| it.of_clients.verify_client_cert(own, between, now))
+        self.with_verifiers(|verifiers| verifiers.of_clients.verify_client_cert(own, between, now))
     }
 }
 
@@ -274,7 +274,9 @@ impl ServerCertVerifier for Certificate {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.with_verifiers(|it| it.of_servers.verify_server_cert(own, between, name, ocsp, now))
+        self.with_verifiers(|verifiers| {
+            verifiers.of_servers.verify_server_cert(own, between, name, ocsp, now)
+        })
     }
 }
 
@@ -422,7 +424,9 @@ pub fn read_all<T: PemObject>(path: &Path, what: &'static str) -> Result<Vec<T>,
 pub fn certificate_hosts(path: &Path) -> Vec<String> {
     let chain: Vec<CertificateDer<'_>> = read_all(path, "certificate").unwrap_or_default();
     let leaf = chain.first().and_then(|der| x509_cert::Certificate::from_der(der).ok());
-    let names = leaf.and_then(|it| it.tbs_certificate().get_extension::<SubjectAltName>().ok()?);
+    let names = leaf.and_then(|certificate| {
+        certificate.tbs_certificate().get_extension::<SubjectAltName>().ok()?
+    });
     let host = |name| match name {
         GeneralName::DnsName(name) => Some(name.to_string()),
         GeneralName::IpAddress(bytes) => <[u8; 4]>::try_from(bytes.as_bytes())

@@ -245,7 +245,7 @@ impl IncomingConnection {
         let connection = incoming.accept()?.await?;
         let chain = connection
             .peer_identity()
-            .and_then(|it| it.downcast::<Vec<CertificateDer<'static>>>().ok());
+            .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
         Ok((connection, chain.and_then(|chain| PeerChain::new(&chain, files))))
     }
 }

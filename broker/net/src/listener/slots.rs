@@ -129,7 +129,7 @@ impl Ticket {
 impl TicketWatch {
     /// Returns when the connection must end. Call it when the connection is accepted.
     pub async fn revoked(mut self) -> Revoked {
-        if tokio::time::timeout(LOGIN_TIMEOUT, self.until(|it| *it != Stage::LoggingIn))
+        if tokio::time::timeout(LOGIN_TIMEOUT, self.until(|stage| *stage != Stage::LoggingIn))
             .await
             .is_err()
         {
@@ -242,7 +242,8 @@ mod tests {
     fn the_user_with_the_most_connections_makes_room_for_others() {
         let admission = Admission::new(9, 4, Turns::new(1));
         let mut tickets = [(); 8].map(|()| admission.admit([10, 0, 0, 1].into()));
-        let users = ["a", "a", "a", "a", "a", "b", "b", "b"].map(|it| Owner::Principal(it.into()));
+        let users =
+            ["a", "a", "a", "a", "a", "b", "b", "b"].map(|name| Owner::Principal(name.into()));
         let admitted = tickets.iter_mut().zip(users).map(|(ticket, user)| ticket.log_in(user));
         assert_eq!(Vec::from_iter(admitted), [true, true, true, true, false, true, true, false]);
         assert_eq!(evicted(&tickets), [2, 3]);

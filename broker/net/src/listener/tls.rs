@@ -99,7 +99,8 @@ impl Tls {
     ) -> std::io::Result<(Box<TlsStream<S>>, PeerCertificate)> {
         let files = self.certificate.before_handshake();
         let stream = TlsAcceptor::from(Arc::clone(&self.tcp)).accept(stream).await?;
-        let chain = stream.get_ref().1.peer_certificates().and_then(|it| PeerChain::new(it, files));
+        let chain =
+            stream.get_ref().1.peer_certificates().and_then(|chain| PeerChain::new(chain, files));
         Ok((Box::new(stream), chain))
     }
 }

@@ -183,7 +183,7 @@ impl LocalIdentity {
         // If this broker's metadata has diverged, only a leader's messages can show that. But
         // replaced voters can elect a leader of their own, which this broker must not follow.
         let is_replaced =
-            known.is_some_and(|it| it.replaced_directories.contains(&hello.directory_id));
+            known.is_some_and(|broker| broker.replaced_directories.contains(&hello.directory_id));
         let needs_leader = log.is_leaderless && lane == Lane::Control && !is_replaced;
         if let Some((theirs, registered)) = hello.epoch.zip(known.map(|known| known.epoch))
             && theirs < registered

@@ -289,7 +289,8 @@ impl Link {
                 self.dialer.shared.host.on_peer_address(self.peer, &address);
                 last_connected_address = address;
                 if self.lane == Lane::Control {
-                    self.process.send_if_modified(|it| replace(it, incarnation) != incarnation);
+                    self.process
+                        .send_if_modified(|current| replace(current, incarnation) != incarnation);
                 }
                 self.exchange(incoming, outgoing, replaced(process, incarnation)).await;
                 continue;

@@ -173,7 +173,7 @@ fn read_one(
         return failed(rejection(handle, &error));
     }
     let reader = target.remote.as_ref();
-    let room = reader.map_or(0, |it| it.response_bytes_max()).saturating_sub(*remote_bytes);
+    let room = reader.map_or(0, |reader| reader.response_bytes_max()).saturating_sub(*remote_bytes);
     let offsets = offset..upper(handle, bounds);
     match poll_remote(handle, reader, offsets, bytes_max.min(room), is_first) {
         Poll::Pending => data,
@@ -209,7 +209,7 @@ pub fn is_for_bucket(handle: &PartitionHandle, offset: Offset, error: &ReadError
 /// Whether an offset is not deleted, but below the local log.
 pub fn is_only_remote(handle: &PartitionHandle, offset: Offset) -> bool {
     // A follower can have the start of its leader before it has the pointer.
-    let may_lag = || !handle.is_leader() && handle.config().is_some_and(|it| it.is_tiered);
+    let may_lag = || !handle.is_leader() && handle.config().is_some_and(|config| config.is_tiered);
     let remote = handle.remote().log;
     (remote.log_start..handle.log_start()).contains(&offset) && (remote.has_records() || may_lag())
 }

@@ -175,8 +175,9 @@ impl LeaderSession {
         let limits = limits.clone();
         let reads_old_records = !targets.iter().all(is_hot);
         // New records must not wait for another thread only because old ones are throttled.
-        let (throttled, targets): (Vec<_>, Vec<_>) =
-            targets.into_iter().partition(|it| reads_old_records && it.is_throttled(&limits));
+        let (throttled, targets): (Vec<_>, Vec<_>) = targets
+            .into_iter()
+            .partition(|target| reads_old_records && target.is_throttled(&limits));
         let (targets, outcomes) = if reads_old_records && !targets.iter().all(is_hot) {
             spawn::blocking(move || read_all(targets, bytes_max, &limits)).await
         } else {
@@ -387,7 +388,7 @@ fn read_target(target: &Target, bytes_max: usize, is_first: bool) -> ReadOutcome
         leader_positions: positions(handle),
     };
     let read = |log_end| read(target, log_end, bytes_max, is_first);
-    read_partition(&leader_partition, *position, *has_positions, read, |it| handle.report(it))
+    read_partition(&leader_partition, *position, *has_positions, read, |error| handle.report(error))
 }
 
 /// The state of a leader's partition when it checks a follower's position.
@@ -464,9 +465,9 @@ pub(crate) fn read_partition<D: Disk>(
         }
         PositionCheck::OutOfRange => out_of_range(leader_positions.log_start),
         PositionCheck::Nothing if has_positions => ReadOutcome::Nothing,
-        PositionCheck::Nothing => {
-            confirmation().map_or_else(failed, |it| ReadOutcome::Positions(it, leader_positions))
-        }
+        PositionCheck::Nothing => confirmation().map_or_else(failed, |confirmation| {
+            ReadOutcome::Positions(confirmation, leader_positions)
+        }),
         PositionCheck::Records => match read(view.log_end) {
             // The records may lack tombstones after the cleaned end of the response. The change
             // marks the partition, so it is read again.

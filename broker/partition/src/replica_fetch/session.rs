@@ -143,7 +143,9 @@ impl FetchSession {
 
     /// Whether the follower has got the leader's positions for its log.
     pub(crate) fn has_positions(&self, slot: u32) -> bool {
-        self.followed[slot as usize].as_ref().is_some_and(|it| it.leader_positions.is_some())
+        self.followed[slot as usize]
+            .as_ref()
+            .is_some_and(|followed| followed.leader_positions.is_some())
     }
 
     /// The number of partitions to check.

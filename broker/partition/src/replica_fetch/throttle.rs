@@ -172,7 +172,10 @@ impl FetchLimits {
             rates.follower.map(|_| followers.entry(self.follower).or_default()),
             rates.is_paced.then_some(&mut moves.bucket),
         ];
-        spent.into_iter().flatten().for_each(|it| it.bytes = it.bytes.saturating_sub(bytes));
+        spent
+            .into_iter()
+            .flatten()
+            .for_each(|bucket| bucket.bytes = bucket.bytes.saturating_sub(bytes));
     }
 
     fn rates(&self, tp: &TopicIdPartition) -> Rates {
@@ -183,7 +186,11 @@ impl FetchLimits {
         // A partition that has lost all copies but one needs the new one at once.
         let is_paced = partition.adding.contains(&self.follower)
             && (partition.isr.len() > 1 || partition.replication_factor() == 1)
-            && self.image.cluster_configs().get(MOVE_THROTTLE_ENABLE).is_none_or(|it| it == "true");
+            && self
+                .image
+                .cluster_configs()
+                .get(MOVE_THROTTLE_ENABLE)
+                .is_none_or(|value| value == "true");
         let names = |list: &str, broker: BrokerId| {
             let item = format!("{}:{}", tp.partition.0, broker.0);
             let text = topic.configs.get(list).map_or("", String::as_str);

@@ -95,7 +95,7 @@ pub fn start_append(
     for (handle, items, indexes) in by_shard {
         let queued = if origin == AppendOrigin::Leader {
             let bytes =
-                items.iter().map(|it| it.batch.bytes.len().max(BATCH_BYTES_MIN) as u64).sum();
+                items.iter().map(|item| item.batch.bytes.len().max(BATCH_BYTES_MIN) as u64).sum();
             let Some(queued) = handle.queue_capacity().take(bytes) else {
                 for (item, index) in items.into_iter().zip(indexes) {
                     started.results[index] = Some(Err(ProduceError::QueueFull));

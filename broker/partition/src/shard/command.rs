@@ -119,7 +119,9 @@ impl<A> Command<A> {
             _ => 0,
         };
         match self {
-            Self::Append { items, .. } => items.iter().map(|it| it.batch.bytes.len() as u64).sum(),
+            Self::Append { items, .. } => {
+                items.iter().map(|item| item.batch.bytes.len() as u64).sum()
+            }
             Self::ReplicaAppend { appends, .. } => appends.iter().map(fetched).sum(),
             Self::AppendUploaded { uploaded, .. } => uploaded.batches.len() as u64,
             _ => 0,

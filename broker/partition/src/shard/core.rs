@@ -104,7 +104,7 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     fn take_over(&self, log: &Log<D>) -> Partition {
-        let newest_epoch = log.latest_epoch().map(|it| it.epoch).max(log.confirmed_epoch());
+        let newest_epoch = log.latest_epoch().map(|latest| latest.epoch).max(log.confirmed_epoch());
         let recovered = RecoveredLog {
             newest_epoch: newest_epoch.unwrap_or(LeaderEpoch(-1)),
             log_start: log.log_start(),
@@ -184,7 +184,8 @@ impl<D: Disk, A> ShardCore<D, A> {
                 self.respond(response, Outcome::LogsChanged(results));
             }
             Command::SetAsideLastCopies { replicas, response } => {
-                let results = replicas.iter().map(|it| self.set_aside_last_copy(it, now)).collect();
+                let results =
+                    replicas.iter().map(|replica| self.set_aside_last_copy(replica, now)).collect();
                 self.respond(response, Outcome::LogsChanged(results));
             }
             Command::ReportMissing { partitions, response } => {

@@ -660,9 +660,9 @@ impl PartitionHost for Partitions {
 
     fn set_aside_last_copies(&self, replicas: Vec<super::RemovedReplica>) -> HostResults<'_> {
         let command = |replicas, response| Command::SetAsideLastCopies { replicas, response };
-        Box::pin(
-            async move { host_errors(self.change(replicas, |it| it.partition, command).await) },
-        )
+        Box::pin(async move {
+            host_errors(self.change(replicas, |replica| replica.partition, command).await)
+        })
     }
 
     fn report_missing(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {

@@ -336,7 +336,8 @@ fn a_lost_log_continues_after_its_offsets() {
     let mut world = TestShard::open(world.disk.after_power_cut(1));
     world.output();
     let reader = world.core.reader(&tp(0)).unwrap();
-    let read = |offset| reader.read(Offset(offset), 1, Offset(6), true).map(|it| it.next_offset);
+    let read =
+        |offset| reader.read(Offset(offset), 1, Offset(6), true).map(|read| read.next_offset);
     assert!(matches!(read(4), Err(varve_storage::ReadError::Corrupt(_))));
     assert_eq!(read(5).unwrap(), Offset(6));
     let partition = tp(0);

@@ -54,8 +54,9 @@ impl Shares {
         if borrowers.iter().any(|borrower| borrower.ptr_eq(&account)) {
             return true;
         }
-        let is_idle =
-            |it: &&mut Weak<Account>| it.upgrade().is_none_or(|it| it.used.held_bytes() == 0);
+        let is_idle = |borrower: &&mut Weak<Account>| {
+            borrower.upgrade().is_none_or(|account| account.used.held_bytes() == 0)
+        };
         borrowers.iter_mut().find(is_idle).map(|borrower| *borrower = account).is_some()
     }
 }

@@ -110,7 +110,10 @@ impl ConnectionMetrics {
 
     /// The rejected connections by reason.
     pub fn rejections(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        RejectReason::ALL.iter().zip(&self.rejected).map(|((_, name), it)| (*name, it.value()))
+        RejectReason::ALL
+            .iter()
+            .zip(&self.rejected)
+            .map(|((_, name), counter)| (*name, counter.value()))
     }
 
     /// Counts a connection that the broker rejected or closed.

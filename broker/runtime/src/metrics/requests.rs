@@ -95,7 +95,8 @@ impl RequestMetrics {
     #[must_use]
     pub fn durations(&self, api: ApiKey, phase: Option<Phase>) -> Durations {
         let series = self.apis.get(usize::from(api.code().unsigned_abs())).and_then(OnceLock::get);
-        let histogram = series.map(|it| phase.map_or(&it.duration, |one| &it.phases[one as usize]));
+        let histogram =
+            series.map(|series| phase.map_or(&series.duration, |one| &series.phases[one as usize]));
         histogram.map(Histogram::durations).unwrap_or_default()
     }
 

@@ -39,7 +39,8 @@ impl Syncs {
         let result = sync();
         let duration = clock::since(began);
         let State { running, finished, .. } = &mut *self.0.lock();
-        running.remove(running.iter().position(|it| *it == began).expect("it was added above"));
+        running
+            .remove(running.iter().position(|start| *start == began).expect("it was added above"));
         finished.count += 1;
         finished.duration += duration;
         (result, duration)

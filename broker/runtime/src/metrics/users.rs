@@ -39,10 +39,10 @@ impl UserRegistry {
         let users = self.users.lock().clone();
         type Read = fn(&UserMetrics) -> &Counter;
         let families: [(&str, &str, Read); 3] = [
-            ("varve_user_receive_bytes_total", "Bytes of requests.", |it| &it.received_bytes),
-            ("varve_user_transmit_bytes_total", "Bytes of responses.", |it| &it.sent_bytes),
-            ("varve_user_throttled_requests_total", "Requests above a quota.", |it| {
-                &it.throttled_requests
+            ("varve_user_receive_bytes_total", "Bytes of requests.", |user| &user.received_bytes),
+            ("varve_user_transmit_bytes_total", "Bytes of responses.", |user| &user.sent_bytes),
+            ("varve_user_throttled_requests_total", "Requests above a quota.", |user| {
+                &user.throttled_requests
             }),
         ];
         for (name, help, read) in families {

@@ -189,12 +189,14 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
             let topic = image.topic(K::TOPIC.name()).ok_or(ErrorCode::CoordinatorNotAvailable)?;
             let led = topic
                 .partition(partition)
-                .filter(|it| it.leader == Some(self.metadata().broker_id()));
+                .filter(|partition| partition.leader == Some(self.metadata().broker_id()));
             let name = TopicIdPartition { topic_id: topic.id, partition };
             (name, led.ok_or(ErrorCode::NotCoordinator)?.leader_epoch)
         };
         // A coordinator of an earlier epoch may have been replaced in between.
-        let current = || self.running_coordinator(name).filter(|it| it.epoch() >= Some(epoch));
+        let current = || {
+            self.running_coordinator(name).filter(|coordinator| coordinator.epoch() >= Some(epoch))
+        };
         if current().is_none() {
             // The published image may be newer than the one that the coordinators follow.
             self.follow();

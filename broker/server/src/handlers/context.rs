@@ -59,8 +59,8 @@ impl RequestContext {
 
     /// Reports the end of the connection to the member's group. Returns the ID of the connection.
     pub(crate) fn watch_member(&self, group_id: &str, member_id: &str) -> ConnectionId {
-        self.connection.iter().for_each(|it| it.note_member(group_id, member_id));
-        self.connection.as_ref().map(|it| it.id).unwrap_or_default()
+        self.connection.iter().for_each(|connection| connection.note_member(group_id, member_id));
+        self.connection.as_ref().map(|connection| connection.id).unwrap_or_default()
     }
 
     /// The client's address, in Kafka's spelling.

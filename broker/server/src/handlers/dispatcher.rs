@@ -308,7 +308,7 @@ impl Dispatcher {
                     request
                         .user()
                         .iter()
-                        .for_each(|it| it.sent_bytes.add(response.frame.len as u64));
+                        .for_each(|user| user.sent_bytes.add(response.frame.len as u64));
                     Some(response)
                 }
                 Err(error) => {
@@ -645,7 +645,9 @@ impl CompletedRequest<'_> {
         let api = self.api.name();
         let encoded = encode_response(self.api, version, self.correlation_id, response);
         encoded
-            .inspect(|frame| self.user().iter().for_each(|it| it.sent_bytes.add(frame.len as u64)))
+            .inspect(|frame| {
+                self.user().iter().for_each(|user| user.sent_bytes.add(frame.len as u64))
+            })
             .inspect_err(|error| tracing::error!(api, version, %error, "failed to encode response"))
             .ok()
     }

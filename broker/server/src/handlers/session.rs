@@ -68,7 +68,11 @@ impl Session {
         let error_code = login.on_handshake(&request.mechanism, version == 0, clock::now()).code();
         SaslHandshakeResponse {
             error_code,
-            mechanisms: login.mechanisms().iter().map(|it| it.name().to_owned()).collect(),
+            mechanisms: login
+                .mechanisms()
+                .iter()
+                .map(|mechanism| mechanism.name().to_owned())
+                .collect(),
         }
     }
 

@@ -114,8 +114,11 @@ impl Credentials {
     }
 
     pub(super) async fn check(self, security: &Security) -> Result<Proof, Refusal> {
-        let accepts_passwords =
-            security.config.listeners.for_clients().any(|(_, it)| it.accepts_passwords());
+        let accepts_passwords = security
+            .config
+            .listeners
+            .for_clients()
+            .any(|(_, listener)| listener.accepts_passwords());
         match self {
             Self::Token(token) => {
                 security.check_token(&String::from_utf8_lossy(token.expose())).await
@@ -143,7 +146,9 @@ fn labels(line: &str) -> impl Iterator<Item = (&str, String)> {
         loop {
             match characters.next()? {
                 '"' => break,
-                '\\' => value.push(characters.next().map(|it| if it == 'n' { '\n' } else { it })?),
+                '\\' => value.push(
+                    characters.next().map(|escaped| if escaped == 'n' { '\n' } else { escaped })?,
+                ),
                 character => value.push(character),
             }
         }
@@ -162,7 +167,12 @@ impl Hosts {
     pub fn of(config: &BrokerConfig) -> Self {
         let advertised = config.listeners.for_clients().map(|(_, listener)| &listener.advertised);
         let advertised = advertised.chain([&config.listeners.internal.advertised]).flatten();
-        Self(advertised.chain(&config.http.hosts).map(|it| without_port(it).to_owned()).collect())
+        Self(
+            advertised
+                .chain(&config.http.hosts)
+                .map(|address| without_port(address).to_owned())
+                .collect(),
+        )
     }
 
     pub(super) fn allow(&self, headers: &HeaderMap) -> bool {
@@ -171,7 +181,7 @@ impl Hosts {
         let host = without_port(host.to_str().unwrap_or_default());
         let mut names = self.0.iter().map(String::as_str).chain(["localhost"]);
         host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-            || names.any(|it| it == "*" || it.eq_ignore_ascii_case(host))
+            || names.any(|name| name == "*" || name.eq_ignore_ascii_case(host))
     }
 }
 

@@ -22,8 +22,10 @@ const HIDDEN: &str = "(hidden)";
 /// Hidden topics still count for the health of the cluster.
 fn overview(observed: &dyn MonitoredBroker, viewer: &Viewer) -> Option<ClusterOverview> {
     let mut overview = observed.overview()?;
-    for partition in
-        overview.partitions.iter_mut().filter(|it| !viewer.sees(Resource::topic(&it.topic)))
+    for partition in overview
+        .partitions
+        .iter_mut()
+        .filter(|partition| !viewer.sees(Resource::topic(&partition.topic)))
     {
         HIDDEN.clone_into(&mut partition.topic);
     }

@@ -102,7 +102,8 @@ impl ConsoleAccess {
             return self.on_checked(self.broker.security.check_certificate(chain)).map(Some);
         }
         let http = &self.broker.config.http;
-        let is_wanted = http.console != "auto" || http.bind.is_some_and(|it| it.ip().is_loopback());
+        let is_wanted =
+            http.console != "auto" || http.bind.is_some_and(|address| address.ip().is_loopback());
         let is_admitted = is_wanted && self.has_listener(|listener| !listener.authenticates());
         Ok(is_admitted.then(|| self.user_of(self.anonymous(), Proof::default())))
     }
@@ -201,7 +202,8 @@ impl ConsoleUser {
         let own = self.broker.metadata.broker_id();
         let mut brokers = image.brokers().filter(|broker| {
             let endpoint = broker.endpoint(KAFKA_LISTENER);
-            !broker.is_fenced && endpoint.is_some_and(|it| it.host == host && it.port == port)
+            !broker.is_fenced
+                && endpoint.is_some_and(|endpoint| endpoint.host == host && endpoint.port == port)
         });
         let target = match self.bootstrap_address().strip_suffix(":1") == Some(host) {
             true => Some(own),

@@ -17,40 +17,42 @@ const TOPIC_FAMILIES: [Family<TopicLag>; 5] = [
     (
         "varve_group_lag",
         "Records that the group has not consumed, in all partitions, without transaction markers and aborted records.",
-        |it| count(it.records),
+        |topic| count(topic.records),
     ),
-    ("varve_group_lag_max", "The same for the partition with the most records.", |it| {
-        count(it.records_max)
+    ("varve_group_lag_max", "The same for the partition with the most records.", |topic| {
+        count(topic.records_max)
     }),
     (
         "varve_group_lag_seconds",
         "Age of the oldest record that the group has not consumed.",
-        |it| time(it.age_ms),
+        |topic| time(topic.age_ms),
     ),
     (
         "varve_group_time_to_loss_seconds",
         "Time until retention may delete a record that the group has not consumed. Missing if it never does.",
-        |it| time(it.time_to_loss_ms),
+        |topic| time(topic.time_to_loss_ms),
     ),
     (
         "varve_group_lag_unknown_partitions",
         "Partitions that the lag of a `group` and `topic` lacks, because no replica has responded. Missing if there are none.",
-        |it| count(it.unknown_partitions.into()).filter(|count| *count > 0.0),
+        |topic| count(topic.unknown_partitions.into()).filter(|count| *count > 0.0),
     ),
 ];
 
 const PARTITION_FAMILIES: [Family<PartitionLag>; 4] = [
-    ("varve_group_committed_offset", "Committed offset.", |it| count(it.committed)),
-    ("varve_group_partition_lag", "varve_group_lag of one partition.", |it| {
-        count(it.unread.records)
+    ("varve_group_committed_offset", "Committed offset.", |partition| count(partition.committed)),
+    ("varve_group_partition_lag", "varve_group_lag of one partition.", |partition| {
+        count(partition.unread.records)
     }),
-    ("varve_group_partition_lag_seconds", "varve_group_lag_seconds of one partition.", |it| {
-        time(it.unread.age_ms)
-    }),
+    (
+        "varve_group_partition_lag_seconds",
+        "varve_group_lag_seconds of one partition.",
+        |partition| time(partition.unread.age_ms),
+    ),
     (
         "varve_group_partition_time_to_loss_seconds",
         "varve_group_time_to_loss_seconds of one partition.",
-        |it| time(it.unread.time_to_loss_ms),
+        |partition| time(partition.unread.time_to_loss_ms),
     ),
 ];
 
@@ -71,7 +73,8 @@ pub fn write_groups(groups: &[GroupLag], detail: Detail, out: &mut Exposition) {
     out.count(name, &[], (total - groups.len()) as u64);
     // A group that never commits may keep its offsets elsewhere.
     let topics = || {
-        let all = groups.iter().flat_map(|it| it.topics.iter().map(|topic| (&*it.group, topic)));
+        let all =
+            groups.iter().flat_map(|group| group.topics.iter().map(|topic| (&*group.group, topic)));
         all.filter(|(_, topic)| topic.has_offsets)
     };
     if detail == Detail::Topics {
@@ -88,7 +91,9 @@ pub fn write_groups(groups: &[GroupLag], detail: Detail, out: &mut Exposition) {
     for (name, help, read) in PARTITION_FAMILIES {
         out.family(name, Kind::Gauge, help);
         for (group, topic) in topics() {
-            for (lag, value) in topic.partitions.iter().filter_map(|it| Some((it, read(it)?))) {
+            for (lag, value) in
+                topic.partitions.iter().filter_map(|partition| Some((partition, read(partition)?)))
+            {
                 let number = lag.partition.to_string();
                 let labels = [("group", group), ("topic", &topic.topic), ("partition", &number)];
                 out.sample(name, &labels, value);
@@ -106,7 +111,7 @@ fn smallest(groups: &[GroupLag], detail: Detail, mut bytes_left: usize) -> Vec<&
             Detail::Topics => TOPIC_FAMILIES.len(),
             _ => PARTITION_FAMILIES.len() * topic.partitions.len(),
         };
-        let topics = group.topics.iter().map(|it| lines(it) * (line + it.topic.len()));
+        let topics = group.topics.iter().map(|topic| lines(topic) * (line + topic.topic.len()));
         (2 + group.rebalances.len()) * line + topics.sum::<usize>()
     };
     let mut sized: Vec<_> = groups.iter().map(|group| (size(group), group)).collect();
@@ -131,8 +136,12 @@ fn write_members(groups: &[&GroupLag], out: &mut Exposition) {
     let help = "Rebalances since this broker became the coordinator of the group, by reason.";
     out.family(name, Kind::Counter, help);
     for group in groups {
-        for it in &group.rebalances {
-            out.position(name, &[("group", &group.group), ("reason", &it.cause)], it.count);
+        for rebalance in &group.rebalances {
+            out.position(
+                name,
+                &[("group", &group.group), ("reason", &rebalance.cause)],
+                rebalance.count,
+            );
         }
     }
 }

@@ -86,8 +86,8 @@ impl Scans {
                 backlog.first_timestamp.map(|time| now.wall.0.saturating_sub(time.0).max(0));
             let time_to_loss_ms = log
                 .config()
-                .filter(|it| !it.is_tiered)
-                .and_then(|it| log.reader().time_to_loss_ms(&backlog, &it, now.wall));
+                .filter(|config| !config.is_tiered)
+                .and_then(|config| log.reader().time_to_loss_ms(&backlog, &config, now.wall));
             Unread {
                 records,
                 first_offset: backlog.first_offset.map_or(-1, |offset| offset.0),

@@ -65,7 +65,7 @@ type FirstUnread = BTreeMap<(String, i32), i64>;
 impl Measurement {
     /// A group, and since when this broker has measured it.
     pub(crate) fn group(&self, name: &str) -> Option<(&GroupLag, i64)> {
-        let index = self.groups.binary_search_by(|it| it.group.as_str().cmp(name)).ok()?;
+        let index = self.groups.binary_search_by(|group| group.group.as_str().cmp(name)).ok()?;
         Some((&self.groups[index], self.since_ms[index]))
     }
 
@@ -74,10 +74,14 @@ impl Measurement {
         if group.members == 0 {
             return self.first_unread.get(&group.group).cloned().unwrap_or_default();
         }
-        let unread = group.partitions().filter(|(_, it)| it.committed < 0 && it.unread.records > 0);
-        let known = unread.filter(|(_, it)| it.unread.first_offset >= 0);
+        let unread = group
+            .partitions()
+            .filter(|(_, partition)| partition.committed < 0 && partition.unread.records > 0);
+        let known = unread.filter(|(_, partition)| partition.unread.first_offset >= 0);
         known
-            .map(|(topic, it)| ((topic.to_owned(), it.partition), it.unread.first_offset))
+            .map(|(topic, partition)| {
+                ((topic.to_owned(), partition.partition), partition.unread.first_offset)
+            })
             .collect()
     }
 }
@@ -110,8 +114,9 @@ impl LagMeter {
         let mut groups = spawn::blocking(move || {
             let mut groups = Vec::new();
             let mut room = PARTITIONS_MAX;
-            coordinator
-                .each(|it| groups.extend(it.groups().map(|it| list(it, &listed, &mut room))));
+            coordinator.each(|core| {
+                groups.extend(core.groups().map(|group| list(group, &listed, &mut room)))
+            });
             groups.sort_unstable_by(|left, right| left.group.cmp(&right.group));
             groups
         })
@@ -119,7 +124,8 @@ impl LagMeter {
         self.complete(&mut groups, &image).await;
         let previous = self.latest();
         let now_ms = clock::wall().0;
-        let since_ms = |it: &GroupLag| previous.group(&it.group).map_or(now_ms, |(_, since)| since);
+        let since_ms =
+            |group: &GroupLag| previous.group(&group.group).map_or(now_ms, |(_, since)| since);
         let since_ms = groups.iter().map(since_ms).collect();
         let first_unread = groups.iter().filter_map(|group| {
             let offsets = previous.first_unread_after(group);
@@ -203,7 +209,10 @@ impl LagMeter {
         };
         let request = CountUnreadRequest { positions: positions.to_vec() };
         let response = link.request(&request, LEADER_TIMEOUT).await;
-        response.inspect_err(|_| drop(self.links.lock().remove(&leader))).ok().map(|it| it.results)
+        response
+            .inspect_err(|_| drop(self.links.lock().remove(&leader)))
+            .ok()
+            .map(|response| response.results)
     }
 }
 
@@ -229,7 +238,7 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
         group
             .offsets()
             .iter()
-            .filter(|(topic, _, it)| crate::coordinator::is_live(image, topic, it.topic_id))
+            .filter(|(topic, _, offset)| crate::coordinator::is_live(image, topic, offset.topic_id))
     };
     for (topic, partition, committed) in live() {
         add(
@@ -237,8 +246,9 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
             PartitionLag { partition, committed: committed.offset.0, ..PartitionLag::default() },
         );
     }
-    let windows: BTreeMap<_, _> = group.modern().into_iter().flat_map(|it| it.windows()).collect();
-    let shared = group.modern().into_iter().flat_map(|it| it.read_topics());
+    let windows: BTreeMap<_, _> =
+        group.modern().into_iter().flat_map(|modern| modern.windows()).collect();
+    let shared = group.modern().into_iter().flat_map(|modern| modern.read_topics());
     // Partitions that were added later start at their first record.
     let added = StoredWindow { end_offset: 0, unfinished: Vec::new() };
     for topic in shared.filter_map(|name| image.topic(name)) {
@@ -260,16 +270,17 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
         };
         let numbers = 0..topic.partition_count();
         // In a share group, they all have windows.
-        let lacks_offset = |it: &i32| {
-            group.group_type() != GroupType::Share && group.offsets().get(name, *it).is_none()
+        let lacks_offset = |partition: &i32| {
+            group.group_type() != GroupType::Share
+                && group.offsets().get(name, *partition).is_none()
         };
         numbers
             .filter(lacks_offset)
-            .all(|it| add(name, PartitionLag { partition: it, ..PartitionLag::default() }));
+            .all(|partition| add(name, PartitionLag { partition, ..PartitionLag::default() }));
     }
-    let unmatched = group.modern().into_iter().flat_map(|it| it.unmatched_expressions());
+    let unmatched = group.modern().into_iter().flat_map(|modern| modern.unmatched_expressions());
     let named = |(name, mut lag): (&str, TopicLag)| {
-        lag.partitions.sort_unstable_by_key(|it| it.partition);
+        lag.partitions.sort_unstable_by_key(|partition| partition.partition);
         TopicLag { topic: name.to_owned(), ..lag }
     };
     let rebalances = group.rebalances().iter().map(|(cause, count)| RebalanceCount {
@@ -300,7 +311,7 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
             .pending_offsets()
             .producers()
             .take(NAMES_MAX)
-            .map(|it| it.0)
+            .map(|producer_id| producer_id.0)
             .collect(),
         rebalances: rebalances.collect(),
         missing_topics,
@@ -319,10 +330,10 @@ fn of_window(partition: i32, window: &StoredWindow) -> PartitionLag {
         finished: window.end_offset - committed - window.unfinished_count(),
         retried: ranges
             .clone()
-            .filter(|it| it.failure == 0 && it.delivery_count > 0)
-            .map(|it| it.count)
+            .filter(|range| range.failure == 0 && range.delivery_count > 0)
+            .map(|range| range.count)
             .sum(),
-        failed: ranges.filter(|it| it.failure != 0).map(|it| it.count).sum(),
+        failed: ranges.filter(|range| range.failure != 0).map(|range| range.count).sum(),
         ..PartitionLag::default()
     }
 }
@@ -343,7 +354,7 @@ fn for_each_position(
                 let partition = lag.partition;
                 let first_unread = first_unread.filter(|_| lag.committed < 0);
                 let first_unread =
-                    first_unread.and_then(|it| it.get(&(topic.topic.clone(), partition)));
+                    first_unread.and_then(|offsets| offsets.get(&(topic.topic.clone(), partition)));
                 let offset = first_unread.copied().unwrap_or(lag.committed);
                 let since_ms = match (offset, group.members) {
                     (0.., _) => -1,

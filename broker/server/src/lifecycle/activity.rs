@@ -108,10 +108,15 @@ impl Totals {
     ) -> Vec<(NameHash, Traffic)> {
         let earlier = std::mem::take(&mut self.topics);
         let mut rows = Vec::new();
-        for (name, it) in broker.metrics.topics.all() {
-            let totals =
-                [&it.bytes_in, &it.bytes_out, &it.records_in, &it.batches_in, &it.rejections]
-                    .map(|counter| counter.value());
+        for (name, topic) in broker.metrics.topics.all() {
+            let totals = [
+                &topic.bytes_in,
+                &topic.bytes_out,
+                &topic.records_in,
+                &topic.batches_in,
+                &topic.rejections,
+            ]
+            .map(|counter| counter.value());
             let before = earlier.get(&name).copied().unwrap_or_default();
             // The counters of a topic that was created again start at zero.
             let [bytes_in, bytes_out, records, batches, count] =
@@ -121,7 +126,7 @@ impl Totals {
             sample.records_in += records;
             sample.batches_in += batches;
             if count > 0 {
-                let detail = it.last_error().name();
+                let detail = topic.last_error().name();
                 broker.on_incident(Occurrence {
                     count,
                     detail,
@@ -136,7 +141,8 @@ impl Totals {
 }
 
 fn lag_row(group: &GroupLag, before: &Measurement) -> (NameHash, LagRow) {
-    let rebalances = |group: &GroupLag| group.rebalances.iter().map(|it| it.count).sum::<i64>();
+    let rebalances =
+        |group: &GroupLag| group.rebalances.iter().map(|rebalance| rebalance.count).sum::<i64>();
     let earlier = before.group(&group.group).map_or(0, |(group, _)| rebalances(group));
     let row = LagRow {
         records: group.records(),

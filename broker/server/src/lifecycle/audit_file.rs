@@ -38,7 +38,7 @@ impl AuditFile {
                 let is_last = stopped.recv_timeout(WRITE_INTERVAL) != Err(RecvTimeoutError::Timeout);
                 let lines = audit.take_lines();
                 if !lines.is_empty() {
-                    let error = append(&path, &lines, bytes_max).err().map(|it| it.to_string());
+                    let error = append(&path, &lines, bytes_max).err().map(|error| error.to_string());
                     if let Some(error) = audit.on_written(lines.len(), error) {
                         tracing::error!(file = %path.display(), %error, "failed to write the audit log");
                     }
@@ -60,7 +60,10 @@ impl AuditFile {
 
 /// Opens the file each time, so that another program may move it away.
 fn append(path: &Path, lines: &[String], bytes_max: u64) -> io::Result<()> {
-    let len = std::fs::metadata(path).ok().filter(|it| it.is_file()).map_or(0, |it| it.len());
+    let len = std::fs::metadata(path)
+        .ok()
+        .filter(|metadata| metadata.is_file())
+        .map_or(0, |metadata| metadata.len());
     let mut last = [b'\n'];
     if len >= bytes_max.max(1) {
         std::fs::rename(path, PathBuf::from(format!("{}.1", path.display())))?;

@@ -34,9 +34,9 @@ pub(super) fn watch_catch_up(
 /// A partition without a leader may wait for a broker that starts only after this one is ready. A
 /// replica that a move adds is not needed yet.
 fn lagging_replicas(image: &MetadataImage, own: BrokerId) -> usize {
-    let lags = |it: &&PartitionImage| {
-        let is_needed = it.replicas.contains(&own) && !it.adding.contains(&own);
-        is_needed && it.leader.is_some() && !it.isr.contains(&own)
+    let lags = |partition: &&PartitionImage| {
+        let is_needed = partition.replicas.contains(&own) && !partition.adding.contains(&own);
+        is_needed && partition.leader.is_some() && !partition.isr.contains(&own)
     };
     image.topics().flat_map(|topic| &topic.partitions).filter(lags).count()
 }

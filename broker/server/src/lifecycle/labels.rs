@@ -43,7 +43,8 @@ fn update(broker: &Broker, mut before: Written) -> (Written, bool) {
     let Some(own) = image.broker(broker.metadata.broker_id()) else { return (before, true) };
     for topic in image.topics() {
         let partitions = topic.topic_id_partitions().zip(&topic.partitions);
-        let mut hosted = partitions.filter(|(_, it)| it.replicas.contains(&own.id)).peekable();
+        let mut hosted =
+            partitions.filter(|(_, partition)| partition.replicas.contains(&own.id)).peekable();
         if hosted.peek().is_none() {
             continue;
         }

@@ -83,8 +83,8 @@ impl MonitoredBroker for BrokerMonitor {
             ClusterOverview::of(&metadata.image(), metadata.fixed(), controller, voters);
         if broker.has_lost_controller() {
             let samples = broker.health_samples.lock();
-            let silent = |it: &&mut BrokerOverview| samples.is_silent(BrokerId(it.id));
-            overview.brokers.iter_mut().filter(silent).for_each(|it| it.is_fenced = true);
+            let silent = |broker: &&mut BrokerOverview| samples.is_silent(BrokerId(broker.id));
+            overview.brokers.iter_mut().filter(silent).for_each(|broker| broker.is_fenced = true);
             drop(samples);
             let ClusterOverview { brokers, voters, partitions, .. } = overview;
             overview = ClusterOverview::new(None, brokers, voters, partitions);
@@ -109,7 +109,10 @@ impl MonitoredBroker for BrokerMonitor {
     fn follower_lags(&self, detail: Detail) -> BoxFuture<Vec<FollowerLag>> {
         let has_moves = |broker: &Broker| {
             let image = broker.metadata.load();
-            image.topics().flat_map(|topic| &topic.partitions).any(|it| it.is_reassigning())
+            image
+                .topics()
+                .flat_map(|topic| &topic.partitions)
+                .any(|partition| partition.is_reassigning())
         };
         let broker = self.broker();
         Box::pin(async move {
@@ -126,7 +129,7 @@ impl MonitoredBroker for BrokerMonitor {
         let mut out = Exposition::default();
         if detail == Detail::Topics {
             let is_ready =
-                self.health.checks(&self.metrics, self.fenced()).iter().all(|it| it.passed);
+                self.health.checks(&self.metrics, self.fenced()).iter().all(|check| check.passed);
             out.one(
                 "varve_broker_ready",
                 Kind::Gauge,
@@ -174,20 +177,21 @@ impl Broker {
 
     fn write_replication(&self, lags: &[FollowerLag], out: &mut Exposition) {
         let accepted = &self.metrics.peer_connections;
-        let dialed = self.forwarder.as_ref().map(|it| &it.peers().dialer().shared);
+        let dialed = self.forwarder.as_ref().map(|forwarder| &forwarder.peers().dialer().shared);
         let rows = [
             (
                 "varve_peer_receive_bytes_total",
                 Kind::Counter,
                 "Bytes received from other brokers.",
-                accepted.sum(|it| it.received_bytes.value())
-                    + dialed.map_or(0, |it| it.received().value()),
+                accepted.sum(|metrics| metrics.received_bytes.value())
+                    + dialed.map_or(0, |dialer| dialer.received().value()),
             ),
             (
                 "varve_peer_transmit_bytes_total",
                 Kind::Counter,
                 "Bytes sent to other brokers.",
-                accepted.sum(|it| it.sent_bytes.value()) + dialed.map_or(0, |it| it.sent().value()),
+                accepted.sum(|metrics| metrics.sent_bytes.value())
+                    + dialed.map_or(0, |dialer| dialer.sent().value()),
             ),
             (
                 "varve_move_remaining_bytes",

@@ -56,7 +56,7 @@ impl SetAsideMonitor {
         now: TimestampMs,
     ) -> io::Result<()> {
         let (removed, count) =
-            expire_set_aside(disk, self.retention_ms, |it| waits_for_bucket(it, image), now)?;
+            expire_set_aside(disk, self.retention_ms, |item| waits_for_bucket(item, image), now)?;
         for item in &removed {
             let age_ms = now.0.saturating_sub(item.time.0);
             tracing::info!(item = item.name, age_ms, "removed data that was set aside");
@@ -66,8 +66,8 @@ impl SetAsideMonitor {
             return Ok(());
         }
         let mut items = list_set_aside(disk)?;
-        items.retain(|it| {
-            it.reason != SetAsideReason::Uploaded || now.0 - it.time.0 >= UPLOADED_DELAY_MS
+        items.retain(|item| {
+            item.reason != SetAsideReason::Uploaded || now.0 - item.time.0 >= UPLOADED_DELAY_MS
         });
         for item in items.iter().filter(|item| !self.known.contains(&item.name)) {
             tracing::warn!(
@@ -85,6 +85,6 @@ impl SetAsideMonitor {
 
 /// Whether the item may be the last copy of tiered records. Only local retention removes such an item.
 fn waits_for_bucket(item: &SetAsideItem, image: &MetadataImage) -> bool {
-    let topic = item.partition().and_then(|it| image.topic_by_id(it.topic_id));
-    item.reason == SetAsideReason::Uploaded && topic.is_some_and(|it| it.is_tiered())
+    let topic = item.partition().and_then(|partition| image.topic_by_id(partition.topic_id));
+    item.reason == SetAsideReason::Uploaded && topic.is_some_and(|topic| topic.is_tiered())
 }

@@ -181,8 +181,9 @@ impl Bound {
             configured => u32::from(configured),
         };
         let newest = setup.release.newest_version;
-        let data_dir =
-            with_environment(|it| it.lock_data_dir(&config.data_dir, shard_count, newest))?;
+        let data_dir = with_environment(|environment| {
+            environment.lock_data_dir(&config.data_dir, shard_count, newest)
+        })?;
         // This comes before any write, because a start on a full disk may need the reserved space.
         // The task that watches the free space finds and logs an error again.
         let disk = data_dir.disk();
@@ -342,7 +343,8 @@ impl Joined {
 
         let config = &bound.config;
         let metrics = Arc::clone(&bound.monitor.metrics);
-        let forwarder = cluster.membership.as_ref().map(|it| Arc::clone(&it.forwarder));
+        let forwarder =
+            cluster.membership.as_ref().map(|membership| Arc::clone(&membership.forwarder));
         let groups =
             GroupCoordinator::start(config, metadata.clone(), partitions.clone(), metrics.clone());
         let marker_writer = MarkerWriter {
@@ -410,7 +412,7 @@ impl Joined {
             throttle: cluster
                 .membership
                 .as_ref()
-                .map(|it| Arc::clone(&it.throttle))
+                .map(|membership| Arc::clone(&membership.throttle))
                 .unwrap_or_default(),
             planning: tokio::sync::Mutex::default(),
             lease: Lease::default(),
@@ -429,7 +431,7 @@ impl Joined {
         let weak = Arc::downgrade(&broker);
         spawn::critical("closed connections", async move {
             while let Some((closed, broker)) =
-                closed.recv().await.and_then(|it| Some((it, weak.upgrade()?)))
+                closed.recv().await.and_then(|closed| Some((closed, weak.upgrade()?)))
             {
                 broker.on_connection_closed(closed);
             }

@@ -88,7 +88,9 @@ impl Broker {
         let own = self.metadata.broker_id();
         let voters = self.metadata.quorum_status().membership.voters.clone();
         let listed = &self.config.cluster.voters;
-        if !listed.is_empty() && !voters.iter().any(|id| listed.iter().any(|it| it.id == id.0)) {
+        if !listed.is_empty()
+            && !voters.iter().any(|id| listed.iter().any(|broker| broker.id == id.0))
+        {
             return Some(
                 "lists no current voter in cluster.voters, so brokers with empty disks could create a \
                  second cluster; put the voters of `varve cluster quorum` in its file, and restart it",

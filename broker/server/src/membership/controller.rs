@@ -41,6 +41,8 @@ impl IsrController for Controller {
     fn is_superseded(&self, proposal: &ProposedIsr) -> bool {
         let image = self.metadata.load();
         let partition = image.partition(&proposal.partition);
-        partition.is_some_and(|it| proposal.is_before(it.leader_epoch, it.partition_epoch))
+        partition.is_some_and(|partition| {
+            proposal.is_before(partition.leader_epoch, partition.partition_epoch)
+        })
     }
 }

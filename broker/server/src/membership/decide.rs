@@ -44,8 +44,8 @@ pub(crate) async fn register(
         host: listener.host.clone(),
         port: listener.port,
     };
-    let feature = request.features.iter().find(|it| it.name == ClusterVersion::FEATURE);
-    let newest_version = ClusterVersion(feature.map_or(0, |it| it.max_supported_version));
+    let feature = request.features.iter().find(|feature| feature.name == ClusterVersion::FEATURE);
+    let newest_version = ClusterVersion(feature.map_or(0, |feature| feature.max_supported_version));
     let registration = BrokerRegistration {
         id: BrokerId(request.broker_id),
         incarnation: request.incarnation_id,

@@ -137,9 +137,11 @@ pub(super) async fn send_heartbeat(
     if request.health.has_failed || request.health.unfinished_sync_ms >= BLOCKED_MS_MIN {
         // The metadata thread cannot store a new term, so it may not know the controller.
         let status = metadata.quorum_status();
-        for voter in status.membership.voters.iter().filter(|it| peers.is_connected(**it)) {
+        for voter in status.membership.voters.iter().filter(|voter| peers.is_connected(**voter)) {
             let response = peers.request(*voter, &request, REQUEST_TIMEOUT).await.ok();
-            if response.as_ref().is_some_and(|it| it.error_code != ErrorCode::NotController.code())
+            if response
+                .as_ref()
+                .is_some_and(|response| response.error_code != ErrorCode::NotController.code())
             {
                 return response;
             }

@@ -22,7 +22,10 @@ impl LogSizes {
     pub(super) fn next(&mut self, partitions: &Partitions, now: MonotonicMs) -> Vec<LogSize> {
         if self.waiting.is_empty() && self.began_at.is_none_or(|at| now - at >= ROUND_INTERVAL_MS) {
             let led = partitions.all().into_iter().filter(PartitionHandle::is_leader);
-            *self = Self { waiting: led.map(|it| it.partition()).collect(), began_at: Some(now) };
+            *self = Self {
+                waiting: led.map(|handle| handle.partition()).collect(),
+                began_at: Some(now),
+            };
         }
         let next = self.waiting.drain(self.waiting.len().saturating_sub(LOGS_MAX)..);
         let size_of = |handle: PartitionHandle| LogSize {

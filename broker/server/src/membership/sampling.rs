@@ -34,8 +34,8 @@ pub(super) async fn take_samples(
         }
         broker.throttle.on_tick(clock::monotonic());
         let image = broker.metadata.image();
-        let others = image.brokers().filter(|it| it.id != own && it.is_active());
-        let others: Vec<BrokerId> = others.map(|it| it.id).collect();
+        let others = image.brokers().filter(|broker| broker.id != own && broker.is_active());
+        let others: Vec<BrokerId> = others.map(|broker| broker.id).collect();
         let layers = image.config_layers(None, broker.metadata.fixed());
         let limit =
             Duration::from_millis(layers.broker_integer(EJECTION_ROUND_TRIP).unsigned_abs());

@@ -162,7 +162,8 @@ impl MetadataHandle {
         let synced = status.wait_for(|status| {
             let counts = |id| id == attempt.change.broker || status.membership.voters.contains(&id);
             let runs = |id| image.broker(id).is_some_and(|broker| !broker.is_fenced);
-            let mut behind = status.matched.iter().filter(|it| it.1 < attempt.synced_index);
+            let mut behind =
+                status.matched.iter().filter(|matched| matched.1 < attempt.synced_index);
             !behind.any(|(id, _)| counts(*id) && runs(*id))
         });
         let _ = tokio::time::timeout(VOTER_SYNC_TIMEOUT, synced).await;

@@ -34,7 +34,7 @@ impl EventLog {
     ) -> Vec<Event> {
         let events = self.0.lock();
         let mut latest: Vec<_> =
-            events.iter().rev().filter(|it| is_wanted(it)).take(count_max).cloned().collect();
+            events.iter().rev().filter(|event| is_wanted(event)).take(count_max).cloned().collect();
         latest.reverse();
         latest
     }

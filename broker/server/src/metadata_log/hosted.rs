@@ -79,7 +79,7 @@ async fn keep_last_copies(
 ) -> Vec<HostError> {
     let at_risk = |name: &_| {
         let known = image.partition(name)?;
-        let election = known.recovery.filter(|_| !was_copy(name)).map(|it| it.epoch);
+        let election = known.recovery.filter(|_| !was_copy(name)).map(|recovery| recovery.epoch);
         let remote = known.remote.served();
         (election.is_some() || remote.has_records()).then_some(RemovedReplica {
             partition: *name,

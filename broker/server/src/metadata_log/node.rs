@@ -110,7 +110,9 @@ impl Node {
     /// Why the process has to end, if it has to.
     pub(super) fn exit_reason(&self) -> Option<String> {
         let diverged = || "the metadata has to be discarded; start the broker again".to_owned();
-        self.newer_version.map(|it| it.to_string()).or_else(|| self.must_restart().then(diverged))
+        self.newer_version
+            .map(|error| error.to_string())
+            .or_else(|| self.must_restart().then(diverged))
     }
 
     fn is_writable(&self) -> bool {
@@ -229,7 +231,8 @@ impl Node {
     /// Transfers leadership to the suitable voter that has most of the log.
     pub(super) fn resign_leadership(&mut self, is_suitable: impl Fn(&BrokerImage) -> bool) {
         let status = self.quorum.status();
-        let suits = |id: &BrokerId| self.image.broker(*id).is_some_and(|it| is_suitable(it));
+        let suits =
+            |id: &BrokerId| self.image.broker(*id).is_some_and(|broker| is_suitable(broker));
         let others = status.matched.iter().filter(|(id, _)| *id != self.broker);
         let voters = others.filter(|(id, _)| status.membership.voters.contains(id) && suits(id));
         if let Some((successor, _)) = voters.max_by_key(|(_, matched)| *matched) {

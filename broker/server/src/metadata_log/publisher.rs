@@ -279,9 +279,9 @@ async fn remove_logs(
     let broker = shared.broker_id;
     let mut undeleted = Vec::new();
     let was_copy = |name: &_| {
-        previous
-            .partition(name)
-            .is_some_and(|it| it.adding.contains(&broker) && it.leader.is_some())
+        previous.partition(name).is_some_and(|partition| {
+            partition.adding.contains(&broker) && partition.leader.is_some()
+        })
     };
     for next in removed_logs(previous, image, delta, broker).chunks(LOGS_AT_ONCE_MAX) {
         if let Some(error) = delete_logs(next.to_vec(), image, was_copy, host).await.first() {

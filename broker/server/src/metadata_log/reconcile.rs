@@ -92,7 +92,8 @@ pub async fn reconcile(
         configs.extend(existing.map(|name| (name, config.clone())));
     }
     log_failures("failed to change log configuration", host.set_config(configs).await);
-    let is_only_copy = |name: &&_| image.partition(name).is_some_and(|it| it.replicas == [broker]);
+    let is_only_copy =
+        |name: &&_| image.partition(name).is_some_and(|partition| partition.replicas == [broker]);
     if let Some(example) = missing.iter().find(is_only_copy) {
         tracing::warn!(
             logs = missing.iter().filter(is_only_copy).count(),

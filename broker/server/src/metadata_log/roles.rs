@@ -100,7 +100,8 @@ fn role(
         id: *id,
         rack: image.broker(*id).and_then(|broker| broker.rack.as_deref()).map(Arc::from),
     };
-    let is_ejected = |id: &BrokerId| image.broker(*id).is_some_and(|it| it.ejected_for.is_some());
+    let is_ejected =
+        |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.ejected_for.is_some());
     PartitionRole {
         partition: name,
         leader: partition.leader,

@@ -153,7 +153,8 @@ impl Security {
                 _ => {}
             }
         }
-        let failed = self.files.certificates.iter().filter_map(|it| it.failed_reload());
+        let failed =
+            self.files.certificates.iter().filter_map(|certificate| certificate.failed_reload());
         warnings.extend(failed.collect::<BTreeSet<_>>().into_iter().map(|file| {
             format!(
                 "cannot load {} or its key or CA, and would not start again; see its log",
@@ -216,7 +217,8 @@ impl Security {
     ) -> (Credential, Option<i64>) {
         let image = self.metadata.load();
         let found = image.security().users.get(name).and_then(|user| {
-            let credential = mechanism.map_or(user.credentials.last(), |it| user.credential(it))?;
+            let credential = mechanism
+                .map_or(user.credentials.last(), |mechanism| user.credential(mechanism))?;
             Some((credential.clone(), Some(user.id)))
         });
         let mechanism = mechanism.unwrap_or(ScramMechanism::Sha512);
@@ -242,7 +244,7 @@ impl Security {
     pub(crate) fn credentials_of(&self, proof: &Proof) -> Vec<Credential> {
         let image = self.metadata.load();
         let user =
-            image.security().users.get(&proof.user).filter(|it| Some(it.id) == proof.user_id);
+            image.security().users.get(&proof.user).filter(|user| Some(user.id) == proof.user_id);
         user.map(|user| user.credentials.clone()).unwrap_or_default()
     }
 

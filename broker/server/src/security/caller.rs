@@ -104,8 +104,9 @@ impl Caller {
             }
             _ => Principal::Anonymous,
         };
-        let theirs =
-            [AclMode::Off, AclMode::Report].into_iter().find(|it| *it as i8 == request.acl_mode);
+        let theirs = [AclMode::Off, AclMode::Report]
+            .into_iter()
+            .find(|mode| *mode as i8 == request.acl_mode);
         let mode_min = theirs.unwrap_or(AclMode::Enforce);
         Self { principal, roles: request.roles.clone(), mode_min, tenant: None, ..own }
     }
@@ -164,8 +165,9 @@ impl Caller {
         resource: Resource<'_>,
     ) -> Decision<'a> {
         let requester = self.requester(image);
-        requester
-            .map_or(Decision::SuperUser, |it| image.security().decide(&it, operation, resource))
+        requester.map_or(Decision::SuperUser, |requester| {
+            image.security().decide(&requester, operation, resource)
+        })
     }
 
     /// Counts `amount` against a quota. Returns how long the client is over it afterwards.

@@ -108,13 +108,14 @@ impl Gate {
         self.assert_documented(operation, ResourceType::Topic);
         let image = self.image();
         let requester = self.caller.requester(&image);
-        if requester
-            .is_none_or(|it| image.security().allows_any(&it, operation, ResourceType::Topic))
-        {
+        if requester.is_none_or(|requester| {
+            image.security().allows_any(&requester, operation, ResourceType::Topic)
+        }) {
             return Ok(());
         }
         self.check(other, Resource::CLUSTER).map_err(|denial| {
-            let message = denial.message.map(|it| format!("{it}, and {operation} on every topic"));
+            let message =
+                denial.message.map(|message| format!("{message}, and {operation} on every topic"));
             Denial { message, ..denial }
         })
     }
@@ -135,7 +136,10 @@ impl Gate {
     pub(crate) fn allows_everything(&self) -> bool {
         let image = self.image();
         self.caller.mode() != AclMode::Enforce
-            || self.caller.requester(&image).is_none_or(|it| image.security().is_super_user(&it))
+            || self
+                .caller
+                .requester(&image)
+                .is_none_or(|requester| image.security().is_super_user(&requester))
     }
 
     /// The allowed operations on a resource, as a bit for each code (KIP-430).
@@ -143,7 +147,11 @@ impl Gate {
         if resource.kind == ResourceType::Cluster && !self.allows(Operation::Describe, resource) {
             return 0;
         }
-        let allowed = resource.kind.operations().iter().filter(|it| self.allows(**it, resource));
+        let allowed = resource
+            .kind
+            .operations()
+            .iter()
+            .filter(|operation| self.allows(**operation, resource));
         allowed.map(|operation| 1 << *operation as i8).sum()
     }
 

@@ -164,8 +164,11 @@ impl Login {
             (Stage::Ready, _) => return ErrorCode::IllegalSaslState,
             _ => return self.fail("a second SaslHandshake", ErrorCode::IllegalSaslState),
         };
-        let mut mechanisms =
-            self.mechanisms.iter().copied().filter(|it| renewed.is_none_or(|old| old == *it));
+        let mut mechanisms = self
+            .mechanisms
+            .iter()
+            .copied()
+            .filter(|mechanism| renewed.is_none_or(|old| old == *mechanism));
         let Some(mechanism) = mechanisms.find(|mechanism| mechanism.name() == name) else {
             return self.fail(
                 "the listener or the session has another SASL mechanism",
@@ -209,7 +212,10 @@ impl Login {
         if let (Stage::Failed(reason), true) = (&self.stage, has_responded) {
             return Err(reason.clone());
         }
-        if self.session.as_ref().is_some_and(|it| self.caller.security.is_deleted(&it.proof))
+        if self
+            .session
+            .as_ref()
+            .is_some_and(|session| self.caller.security.is_deleted(&session.proof))
             && !sabotage::is_on(Sabotage::KeepDeletedUsers)
         {
             return Err("the user was deleted".to_owned());

@@ -91,7 +91,7 @@ pub(super) fn subject(der: &CertificateDer<'_>) -> String {
 pub(super) fn is_subject(name: &str) -> bool {
     name.split_once('=').is_some_and(|(kind, _)| {
         let is_number =
-            kind.contains('.') && kind.bytes().all(|it| it == b'.' || it.is_ascii_digit());
+            kind.contains('.') && kind.bytes().all(|byte| byte == b'.' || byte.is_ascii_digit());
         is_number || kind == "SHA256" || KEYWORDS.iter().any(|(_, keyword)| *keyword == kind)
     })
 }

@@ -81,8 +81,9 @@ impl Key {
         let bytes =
             |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str()?.trim_end_matches('=')).ok();
         // Some providers put a zero before a number, as Java does.
-        let number =
-            |name| bytes(name).map(|it| it.into_iter().skip_while(|it| *it == 0).collect());
+        let number = |name| {
+            bytes(name).map(|bytes| bytes.into_iter().skip_while(|byte| *byte == 0).collect())
+        };
         let point = || Some([vec![4], bytes("x")?, bytes("y")?].concat());
         let curve = |name, algorithm, bytes| {
             Material::Curve(name, UnparsedPublicKey::new(algorithm, bytes))
@@ -133,7 +134,10 @@ pub(super) fn verify(
     let claims = signed_claims(token, keys)?;
     let require = |condition: bool, error| condition.then_some(()).ok_or(error);
     require(claims["iss"] == *expected.issuer, TokenError::Issuer)?;
-    require(strings(&claims["aud"]).any(|it| it == expected.audience), TokenError::Audience)?;
+    require(
+        strings(&claims["aud"]).any(|audience| audience == expected.audience),
+        TokenError::Audience,
+    )?;
     let now = now.0 as f64 / 1_000.0;
     let remaining = claims["exp"].as_f64().ok_or(TokenError::Expired)? - now;
     require(remaining > -SKEW_SECONDS, TokenError::Expired)?;
@@ -203,7 +207,8 @@ mod tests {
         let mut claims =
             json!({"iss": "i", "aud": ["x", "a"], "exp": 1_060, "sub": "u", "r": {"all": ["ops"]}});
         claims.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
-        let signed = [header, claims].map(|it| URL_SAFE_NO_PAD.encode(it.to_string())).join(".");
+        let signed =
+            [header, claims].map(|json| URL_SAFE_NO_PAD.encode(json.to_string())).join(".");
         let token = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(sign(signed.as_bytes())));
         let key = |id, purpose, seed| json!({"kty": "OKP", "crv": "Ed25519", "kid": id, "use": purpose, "x": URL_SAFE_NO_PAD.encode(pair(seed).public_key())});
         let keys = parse_keys(

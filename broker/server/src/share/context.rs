@@ -88,7 +88,7 @@ impl ShareContext {
         };
         let response = self.request(coordinator, &mut link, &StoreWindowsRequest { updates }).await;
         for (sender, result) in
-            senders.into_iter().zip(response.into_iter().flat_map(|it| it.results))
+            senders.into_iter().zip(response.into_iter().flat_map(|response| response.results))
         {
             // Its window may have ended.
             let _ = sender.send(result);
@@ -101,8 +101,11 @@ impl ShareContext {
         &self,
         request: AppendDeadLettersRequest,
     ) -> Result<(), ErrorCode> {
-        let leader =
-            self.metadata.load().partition(&destination(&request)).and_then(|it| it.leader);
+        let leader = self
+            .metadata
+            .load()
+            .partition(&destination(&request))
+            .and_then(|partition| partition.leader);
         let leader = leader.ok_or(ErrorCode::LeaderNotAvailable)?;
         let Some(remote) = self.remote(leader) else { return self.append_here(request).await };
         let response =
@@ -126,8 +129,11 @@ impl ShareContext {
     pub(super) async fn resume_dead_letters(&self, windows: Vec<WindowName>) -> Vec<WindowName> {
         let mut by_leader: BTreeMap<BrokerId, Vec<WindowName>> = BTreeMap::new();
         for window in windows {
-            let leader =
-                self.metadata.load().partition(&partition_of(&window)).and_then(|it| it.leader);
+            let leader = self
+                .metadata
+                .load()
+                .partition(&partition_of(&window))
+                .and_then(|partition| partition.leader);
             leader
                 .into_iter()
                 .for_each(|leader| by_leader.entry(leader).or_default().push(window.clone()));

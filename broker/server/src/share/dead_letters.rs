@@ -57,7 +57,7 @@ pub(super) fn build(
         }
         let Record { key, value, mut headers, .. } = originals.remove(&offset).unwrap_or_default();
         // A letter of a letter does not grow.
-        headers.retain(|it| !it.key.starts_with(HEADER_PREFIX.as_bytes()));
+        headers.retain(|header| !header.key.starts_with(HEADER_PREFIX.as_bytes()));
         let message = match records.failure {
             Failure::Rejected => "Offset rejected by client.",
             Failure::DeliveryLimit => "Offset delivery count exceeded the threshold.",
@@ -101,7 +101,7 @@ fn read_originals(
         Some(read) => (vec![read.batches.clone()], read.next_offset),
         None => {
             let read = reader.read(from, 1, reader.log_end(), true)?;
-            let pieces: Result<_, _> = read.slices.iter().map(|it| it.bytes()).collect();
+            let pieces: Result<_, _> = read.slices.iter().map(|slice| slice.bytes()).collect();
             (
                 pieces.map_err(|source| ReadError::Io { partition: reader.partition(), source })?,
                 read.next_offset,
@@ -120,9 +120,10 @@ fn read_originals(
             {
                 let record = record.map_err(undecodable)?;
                 let offset = batch.offset_of(&record).0;
-                let run = failed.get(failed.partition_point(|it| it.offsets.end <= offset));
+                let run = failed.get(failed.partition_point(|run| run.offsets.end <= offset));
                 originals.extend(
-                    run.is_some_and(|it| it.offsets.contains(&offset)).then_some((offset, record)),
+                    run.is_some_and(|run| run.offsets.contains(&offset))
+                        .then_some((offset, record)),
                 );
             }
         }

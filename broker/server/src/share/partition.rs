@@ -97,8 +97,8 @@ impl StoredVersion {
     /// If the partition has another leader, or the window was reset.
     pub(crate) async fn until_stored(self) -> Result<(), ErrorCode> {
         let Self(partition, version) = self;
-        let is_stored = |it: &State| {
-            it.stored >= version || sabotage::is_on(Sabotage::AcknowledgeBeforeStoring)
+        let is_stored = |state: &State| {
+            state.stored >= version || sabotage::is_on(Sabotage::AcknowledgeBeforeStoring)
         };
         partition
             .until(|state| if is_stored(state) { Some(Ok(())) } else { state.end.map(Err) })
@@ -205,7 +205,7 @@ impl SharePartition {
                 .update(|window, at| window.candidates(at, readable_end.0, demand.records))
                 .flatten();
             let Some(candidates) =
-                found.filter(|it| is_ready && (demand.is_first || !it.is_suspect))
+                found.filter(|candidates| is_ready && (demand.is_first || !candidates.is_suspect))
             else {
                 break;
             };
@@ -232,7 +232,7 @@ impl SharePartition {
                     match poll_remote(&self.log, reader.as_ref(), offsets, wanted.bytes_max, true) {
                         Poll::Pending => break,
                         Poll::Ready(read) => {
-                            let read = read.map_err(|it| remote_error(it.as_ref(), false))?;
+                            let read = read.map_err(|error| remote_error(error.as_ref(), false))?;
                             read::of_remote(read, &wanted).map_err(|_| ErrorCode::CorruptMessage)?
                         }
                     }
@@ -272,11 +272,11 @@ impl SharePartition {
 
     /// Adds delivered records to the metrics, and returns their number.
     fn count(&self, acquired: &[AcquiredRecords]) -> i64 {
-        let counts = acquired.iter().map(|it| {
+        let counts = acquired.iter().map(|range| {
             let metrics = &self.context.metrics.groups;
-            let count = it.last_offset + 1 - it.first_offset;
+            let count = range.last_offset + 1 - range.first_offset;
             metrics.records_delivered.add(count.unsigned_abs());
-            metrics.records_redelivered.add(if it.delivery_count > 1 {
+            metrics.records_redelivered.add(if range.delivery_count > 1 {
                 count.unsigned_abs()
             } else {
                 0
@@ -331,8 +331,9 @@ impl SharePartition {
     /// Runs until the partition has ended, or nobody needs it.
     pub(super) async fn run(&self) {
         let ended = self.until(|state| {
-            let is_busy = |it: &Window| {
-                it.next_deadline(clock::monotonic()).is_some() || it.failed().next().is_some()
+            let is_busy = |window: &Window| {
+                window.next_deadline(clock::monotonic()).is_some()
+                    || window.failed().next().is_some()
             };
             if state.sessions == 0
                 && state.stored == state.version
@@ -375,7 +376,7 @@ impl SharePartition {
                     .window
                     .as_ref()
                     .filter(|_| state.version > state.stored)
-                    .map(|it| (state.version, it.stored()))
+                    .map(|window| (state.version, window.stored()))
             };
             let (version, window) = self.until(next).await;
             self.send(owner, version, window).await?;
@@ -435,7 +436,7 @@ impl SharePartition {
             OffsetReset::ByDuration { ms } => {
                 let time = TimestampMs((clock::wall().0 - ms).max(0));
                 let found = search(&self.context.remote, &self.log, Some(time), end, false).await?;
-                Ok(found.map_or(end, |it| it.offset))
+                Ok(found.map_or(end, |record| record.offset))
             }
         }
     }
@@ -448,7 +449,7 @@ impl SharePartition {
             let due = self.until(next).await;
             let wait = Duration::from_millis(u64::try_from(due - clock::monotonic()).unwrap_or(0));
             let is_earlier =
-                self.until(|state| next(state).is_none_or(|it| it < due).then_some(()));
+                self.until(|state| next(state).is_none_or(|deadline| deadline < due).then_some(()));
             if tokio::time::timeout(wait, is_earlier).await.is_ok() {
                 continue;
             }
@@ -479,15 +480,15 @@ impl SharePartition {
             let image = self.context.metadata.image();
             let topic = image.group_values(group).text("errors.deadletterqueue.topic.name");
             if topic.is_empty() || sabotage::is_on(Sabotage::SkipDeadLetters) {
-                if let Some(it) = failed
+                if let Some(run) = failed
                     .iter()
-                    .find(|it| it.failure == Failure::DeliveryLimit)
+                    .find(|run| run.failure == Failure::DeliveryLimit)
                     .filter(|_| may_warn())
                 {
-                    tracing::warn!(%group, %partition, offset = it.offsets.start, "dropped records at the delivery limit, because the group has no dead-letter topic");
+                    tracing::warn!(%group, %partition, offset = run.offsets.start, "dropped records at the delivery limit, because the group has no dead-letter topic");
                 }
                 self.finish(
-                    failed.into_iter().map(|it| it.offsets),
+                    failed.into_iter().map(|run| run.offsets),
                     &self.context.metrics.groups.records_dropped,
                 );
                 continue;
@@ -502,7 +503,7 @@ impl SharePartition {
             }
             tokio::time::sleep(backoff.next(Jitter::NONE)).await;
             // The group may be gone. If it is not, its coordinator has the window opened again.
-            let is_abandoned = |it: &State| it.sessions == 0 && it.stored == it.version;
+            let is_abandoned = |state: &State| state.sessions == 0 && state.stored == state.version;
             if self.check().is_err()
                 || (backoff.failures() >= ABANDON_FAILURES && is_abandoned(&self.state.lock()))
             {
@@ -514,16 +515,18 @@ impl SharePartition {
     /// The failed records from an offset on, or else the first ones.
     fn next_failed(&self, from: i64) -> Vec<FailedRecords> {
         let list = |window: &Window, from: i64| -> Vec<_> {
-            let later = window.failed().filter(|it| it.offsets.end > from).take(FAILED_RUNS_MAX);
+            let later = window.failed().filter(|run| run.offsets.end > from).take(FAILED_RUNS_MAX);
             later
-                .map(|it| FailedRecords {
-                    offsets: it.offsets.start.max(from)..it.offsets.end,
-                    ..it
+                .map(|run| FailedRecords {
+                    offsets: run.offsets.start.max(from)..run.offsets.end,
+                    ..run
                 })
                 .collect()
         };
         let found = self.update(|window, _| {
-            Some(list(window, from)).filter(|it| !it.is_empty()).unwrap_or_else(|| list(window, 0))
+            Some(list(window, from))
+                .filter(|runs| !runs.is_empty())
+                .unwrap_or_else(|| list(window, 0))
         });
         found.unwrap_or_default()
     }
@@ -568,7 +571,7 @@ impl SharePartition {
                 let reader = reader
                     .filter(|_| at.log.contains(first))
                     .ok_or("the bucket is not available")?;
-                Some(reader.read(&at, first, 1).await.map_err(|it| it.to_string())?)
+                Some(reader.read(&at, first, 1).await.map_err(|error| error.to_string())?)
             }
             false => None,
         };

@@ -73,9 +73,12 @@ fn add_deliverable(
 ) -> Result<(), BatchError> {
     while !batches.is_empty() {
         let header = BatchHeader::parse(batches)?;
-        let mut own = aborted.iter().filter(|it| it.producer_id == header.producer_id);
+        let mut own =
+            aborted.iter().filter(|transaction| transaction.producer_id == header.producer_id);
         let is_aborted = header.attributes.is_transactional()
-            && own.any(|it| (it.first_offset..it.last_offset).contains(&header.base_offset));
+            && own.any(|transaction| {
+                (transaction.first_offset..transaction.last_offset).contains(&header.base_offset)
+            });
         if !header.attributes.is_control() && !is_aborted && header.record_count > 0 {
             deliverable.push(header.base_offset.0..header.next_offset().0);
         }

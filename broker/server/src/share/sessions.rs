@@ -116,10 +116,15 @@ impl ShareLeader {
         request: SessionRequest,
     ) -> Result<Vec<TopicIdPartition>, ErrorCode> {
         let table = &mut *self.table.lock();
-        let known =
-            table.sessions.get(id).filter(|_| request.epoch != OPEN).map(|it| &it.partitions);
-        let added =
-            request.added.iter().filter(|name| known.is_none_or(|it| !it.contains_key(name)));
+        let known = table
+            .sessions
+            .get(id)
+            .filter(|_| request.epoch != OPEN)
+            .map(|session| &session.partitions);
+        let added = request
+            .added
+            .iter()
+            .filter(|name| known.is_none_or(|partitions| !partitions.contains_key(name)));
         let image = self.context.metadata.load();
         // Partitions that do not exist cannot take the room of those that do.
         let has_unknown = added.clone().any(|name| image.partition(name).is_none());
@@ -147,7 +152,8 @@ impl ShareLeader {
             };
             table.sessions.insert(id.clone(), session);
         }
-        let session = table.sessions.get_mut(id).filter(|it| it.connection == request.connection);
+        let session =
+            table.sessions.get_mut(id).filter(|session| session.connection == request.connection);
         let session = session.ok_or(ErrorCode::ShareSessionNotFound)?;
         if request.epoch != session.next_epoch && request.epoch != CLOSE {
             return Err(ErrorCode::InvalidShareSessionEpoch);
@@ -159,7 +165,11 @@ impl ShareLeader {
         }
         // A closing session releases the records of all its partitions.
         for name in request.forgotten.iter().filter(|_| request.epoch != CLOSE) {
-            session.partitions.remove(name).flatten().inspect(|it| it.remove_session());
+            session
+                .partitions
+                .remove(name)
+                .flatten()
+                .inspect(|partition| partition.remove_session());
         }
         table.partition_count += session.partitions.len();
         let mut names: Vec<_> = session.partitions.keys().copied().collect();
@@ -176,13 +186,17 @@ impl ShareLeader {
         log: Result<PartitionHandle, ErrorCode>,
     ) -> Result<Arc<SharePartition>, ErrorCode> {
         let Table { sessions, partitions, tasks, .. } = &mut *self.table.lock();
-        let slot = sessions.get_mut(id).and_then(|it| it.partitions.get_mut(&name));
+        let slot = sessions.get_mut(id).and_then(|session| session.partitions.get_mut(&name));
         let (slot, tasks) = slot.zip(tasks.as_mut()).ok_or(ErrorCode::NotLeaderOrFollower)?;
-        slot.take_if(|it| log.is_err() || it.check().is_err()).inspect(|it| it.remove_session());
+        slot.take_if(|partition| log.is_err() || partition.check().is_err())
+            .inspect(|partition| partition.remove_session());
         let log = log?;
         let key = (Arc::clone(&id.group), name);
         let running = slot.clone().or_else(|| {
-            partitions.get(&key).filter(|it| it.check().is_ok() && it.add_session()).cloned()
+            partitions
+                .get(&key)
+                .filter(|partition| partition.check().is_ok() && partition.add_session())
+                .cloned()
         });
         let partition = running.unwrap_or_else(|| self.start(key, log, partitions, tasks));
         Ok(Arc::clone(slot.insert(partition)))
@@ -210,14 +224,16 @@ impl ShareLeader {
     pub(crate) async fn resume_dead_letters(&self, groups: &[GroupLag]) {
         let image = self.context.metadata.image();
         let mut windows = Vec::new();
-        for group in groups.iter().filter(|it| it.is_share()) {
-            for (topic, it) in
-                group.partitions().filter(|(_, it)| it.failed > 0).take(RESUMED_MAX - windows.len())
+        for group in groups.iter().filter(|group| group.is_share()) {
+            for (topic, partition) in group
+                .partitions()
+                .filter(|(_, partition)| partition.failed > 0)
+                .take(RESUMED_MAX - windows.len())
             {
                 windows.extend(image.topic_id(topic).map(|topic_id| WindowName {
                     group_id: group.group.clone(),
                     topic_id,
-                    partition: it.partition,
+                    partition: partition.partition,
                 }));
             }
         }
@@ -227,9 +243,11 @@ impl ShareLeader {
     /// They close again when they have nothing to do.
     pub(crate) fn open_windows(&self, windows: Vec<WindowName>) {
         let Table { partitions, tasks: Some(tasks), .. } = &mut *self.table.lock() else { return };
-        for (window, log) in windows.iter().filter_map(|it| Some((it, self.context.log_of(it)?))) {
+        for (window, log) in
+            windows.iter().filter_map(|window| Some((window, self.context.log_of(window)?)))
+        {
             let key = (window.group_id.as_str().into(), log.partition());
-            if partitions.get(&key).is_none_or(|it| it.check().is_err()) {
+            if partitions.get(&key).is_none_or(|partition| partition.check().is_err()) {
                 self.start(key, log, partitions, tasks).remove_session();
             }
         }
@@ -249,7 +267,7 @@ impl ShareLeader {
     pub(crate) fn close_session(&self, id: &SessionId, is_rest_unused: bool) {
         let mut table = self.table.lock();
         if is_rest_unused {
-            table.partitions_of(id).for_each(|it| it.undo_deliveries(&id.holder));
+            table.partitions_of(id).for_each(|partition| partition.undo_deliveries(&id.holder));
         }
         table.close(id);
     }
@@ -264,7 +282,10 @@ impl ShareLeader {
     /// Ends all partitions. Their members continue at the next leaders.
     pub(crate) fn close(&self) {
         let mut table = self.table.lock();
-        table.partitions.values().for_each(|it| it.end(ErrorCode::NotLeaderOrFollower));
+        table
+            .partitions
+            .values()
+            .for_each(|partition| partition.end(ErrorCode::NotLeaderOrFollower));
         let tasks = table.tasks.take();
         drop(table);
         drop(tasks);
@@ -273,22 +294,22 @@ impl ShareLeader {
 
 impl Table {
     fn partitions_of(&self, id: &SessionId) -> impl Iterator<Item = &Arc<SharePartition>> {
-        self.sessions.get(id).into_iter().flat_map(|it| it.partitions.values().flatten())
+        self.sessions.get(id).into_iter().flat_map(|session| session.partitions.values().flatten())
     }
 
     fn close(&mut self, id: &SessionId) {
-        self.partitions_of(id).for_each(|it| it.release_all(&id.holder));
+        self.partitions_of(id).for_each(|partition| partition.release_all(&id.holder));
         self.remove(id);
     }
 
     fn remove(&mut self, id: &SessionId) {
         let Some(session) = self.sessions.remove(id) else { return };
         self.partition_count -= session.partitions.len();
-        session.partitions.into_values().flatten().for_each(|it| it.remove_session());
+        session.partitions.into_values().flatten().for_each(|partition| partition.remove_session());
         if self
             .by_connection
             .get_mut(&session.connection)
-            .is_some_and(|it| it.remove(id) && it.is_empty())
+            .is_some_and(|sessions| sessions.remove(id) && sessions.is_empty())
         {
             self.by_connection.remove(&session.connection);
         }
@@ -299,7 +320,7 @@ async fn run(table: Weak<Mutex<Table>>, key: Key, partition: Arc<SharePartition>
     partition.run().await;
     let Some(table) = table.upgrade() else { return };
     let partitions = &mut table.lock().partitions;
-    if partitions.get(&key).is_some_and(|it| Arc::ptr_eq(it, &partition)) {
+    if partitions.get(&key).is_some_and(|current| Arc::ptr_eq(current, &partition)) {
         partitions.remove(&key);
     }
 }

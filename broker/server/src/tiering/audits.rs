@@ -59,13 +59,15 @@ pub(super) async fn run(broker: &Broker, tier: &Tier) {
             continue;
         }
         audited.retain(|name, manifest| {
-            let now = image.partition(name).map(|it| it.remote);
-            now.is_some_and(|it| {
-                it.lost().is_empty() && (!lists_changed || it.manifest == *manifest)
+            let now = image.partition(name).map(|partition| partition.remote);
+            now.is_some_and(|log| {
+                log.lost().is_empty() && (!lists_changed || log.manifest == *manifest)
             })
         });
-        let tiered =
-            image.topics().filter(|it| it.is_tiered()).flat_map(|it| it.topic_id_partitions());
+        let tiered = image
+            .topics()
+            .filter(|topic| topic.is_tiered())
+            .flat_map(|topic| topic.topic_id_partitions());
         let due: Vec<_> = tiered.filter(|name| !audited.contains_key(name)).collect();
         let audits =
             stream::iter(due).map(|name| async move { (name, audit(broker, tier, name).await) });
@@ -73,7 +75,7 @@ pub(super) async fn run(broker: &Broker, tier: &Tier) {
         let mut result = Ok(());
         while let Some((name, manifest)) = audits.next().await {
             match manifest {
-                Ok(manifest) => audited.extend(manifest.map(|it| (name, it))),
+                Ok(manifest) => audited.extend(manifest.map(|manifest| (name, manifest))),
                 Err(error) => result = Err(error),
             }
         }
@@ -95,11 +97,12 @@ async fn audit(
     name: TopicIdPartition,
 ) -> Result<Option<ObjectId>, String> {
     let image = broker.metadata.committed();
-    let Some(partition) = image.partition(&name).filter(|it| it.remote.has_records()) else {
+    let Some(partition) = image.partition(&name).filter(|partition| partition.remote.has_records())
+    else {
         return Ok(None);
     };
     let at = RemotePartition { name, leader_epoch: partition.leader_epoch, log: partition.remote };
-    let mut missing = tier.store.audit(&at).await.map_err(|it| it.to_string())?;
+    let mut missing = tier.store.audit(&at).await.map_err(|error| error.to_string())?;
     missing.extend(narrow_damage(broker, tier, &at).await?);
     // After so many backups, the objects of this pointer may have become garbage.
     let backups = broker.metadata.committed().bucket().sequence - image.bucket().sequence;
@@ -108,7 +111,7 @@ async fn audit(
     }
     let offsets = missing.iter().map(|(_, offsets)| offsets.clone());
     let lost = offsets
-        .reduce(|all, it| all.start.min(it.start)..all.end.max(it.end))
+        .reduce(|all, range| all.start.min(range.start)..all.end.max(range.end))
         .unwrap_or(Offset(0)..Offset(0));
     if lost != (at.log.lost_start..at.log.lost_end) {
         for (error, offsets) in missing.iter().take(LOGGED_MAX) {
@@ -118,7 +121,7 @@ async fn audit(
             .metadata
             .submit(SetLostOffsets { name, replaced_at: at.log.replaced_at, lost })
             .await
-            .map_err(|it| it.to_string())?;
+            .map_err(|error| error.to_string())?;
     }
     Ok(Some(at.log.manifest))
 }
@@ -133,7 +136,7 @@ async fn narrow_damage(
     let verify = async |offset| {
         // A cache can have an intact copy of a corrupt manifest or index.
         let store = &broker.remote.open_again(&tier.url)?.store;
-        store.verify_segment(at, offset).await.map_err(|it| it.to_string())
+        store.verify_segment(at, offset).await.map_err(|error| error.to_string())
     };
     let mut rest = at.log.lost();
     while !rest.is_empty() {
@@ -169,21 +172,22 @@ pub(crate) async fn verify(
         let verified = tier.store.verify_segment(&at, response.next_offset).await?;
         response.next_offset = verified.end;
         response.verified_bytes += verified.size_bytes;
-        response.damage.extend(verified.damage.map(|it| BackupDamage {
+        response.damage.extend(verified.damage.map(|damage| BackupDamage {
             start,
             end: verified.end,
-            reason: it.to_string(),
+            reason: damage.to_string(),
         }));
     }
     let image = broker.metadata.committed();
     let own = image
         .partition(&at.name)
-        .map(|it| it.remote)
+        .map(|partition| partition.remote)
         .filter(|_| image.bucket().usable_url() == Some(&tier.url));
     if let (Some(own), Some((first, last))) =
         (own, response.damage.first().zip(response.damage.last()))
     {
-        let known = Some(own.lost()).filter(|it| !it.is_empty()).unwrap_or(first.start..last.end);
+        let known =
+            Some(own.lost()).filter(|lost| !lost.is_empty()).unwrap_or(first.start..last.end);
         let lost = known.start.min(first.start)..known.end.max(last.end);
         broker
             .metadata

@@ -48,7 +48,7 @@ pub(crate) async fn check_bucket(broker: &Broker, url: &str) -> Result<(), Strin
         store.probe().await
     });
     let checked = tokio::time::timeout(CHECK_TIMEOUT, checking).await;
-    checked.map_err(|_| "the store does not respond".to_owned())?.map_err(|it| it.to_string())
+    checked.map_err(|_| "the store does not respond".to_owned())?.map_err(|error| error.to_string())
 }
 
 /// Fails if the newest backup is missing, belongs to another cluster, or is ahead of this broker's metadata.
@@ -159,7 +159,7 @@ async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Optio
         if !broker.metadata.is_controller() {
             written_at = None;
             tried_since = now;
-            [BACKUP, COLLECTION].into_iter().for_each(|it| broker.remote.end(it));
+            [BACKUP, COLLECTION].into_iter().for_each(|activity| broker.remote.end(activity));
             broker.remote.backup_age_ms.set(0);
             continue;
         }
@@ -169,7 +169,7 @@ async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Optio
             .set((now.0 - written_at.unwrap_or(tried_since).0).max(0).unsigned_abs());
         let interval_ms = broker.metadata.layers(&image).broker_integer(REMOTE_BACKUP_INTERVAL);
         let [wanted, written] = [&broker.remote.wanted_sequence, &broker.remote.written_sequence]
-            .map(|it| it.load(Ordering::Relaxed));
+            .map(|sequence| sequence.load(Ordering::Relaxed));
         let is_recent = |at: TimestampMs| {
             wanted <= written
                 && (0..interval_ms).contains(&(clock::wall().0 - at.0))
@@ -217,18 +217,18 @@ async fn write_backup(
     let known = broker.metadata.committed();
     let newest = store.newest_own_backup(known.cluster_id()).await?;
     let (number, newest_sequence) = match newest {
-        Some(it) if it.number < known.bucket().newest_backup => {
+        Some(backup) if backup.number < known.bucket().newest_backup => {
             broker.remote.wants_audit.store(true, Ordering::SeqCst);
-            (store.number_after_loss(known.bucket()), it.sequence)
+            (store.number_after_loss(known.bucket()), backup.sequence)
         }
-        Some(it)
-            if is_recent(it.written_at)
-                && it.number == known.bucket().newest_backup
-                && it.sequence <= known.bucket().sequence =>
+        Some(backup)
+            if is_recent(backup.written_at)
+                && backup.number == known.bucket().newest_backup
+                && backup.sequence <= known.bucket().sequence =>
         {
-            return Ok(it.written_at);
+            return Ok(backup.written_at);
         }
-        Some(it) => (it.number + 1, it.sequence),
+        Some(backup) => (backup.number + 1, backup.sequence),
         None if has_used(&known, tier) => return Err(OwnerError::Empty.into()),
         None => {
             store.check_unused().await?;
@@ -286,13 +286,15 @@ async fn collect_garbage(broker: &Broker, tier: &Tier, mut due: watch::Receiver<
             Ok(plan) => (plan, Ok(())),
             Err(error) => (Vec::new(), Err(error)),
         };
-        plan.retain(|it| it.oldest.is_none() || collected.get(&it.name) != Some(it));
-        let collecting =
-            stream::iter(plan).map(|it| async move { (it, tier.store.collect(it).await) });
+        plan.retain(|collection| {
+            collection.oldest.is_none() || collected.get(&collection.name) != Some(collection)
+        });
+        let collecting = stream::iter(plan)
+            .map(|collection| async move { (collection, tier.store.collect(collection).await) });
         let mut collecting = collecting.buffer_unordered(COLLECTIONS_MAX);
-        while let Some((it, outcome)) = collecting.next().await {
+        while let Some((collection, outcome)) = collecting.next().await {
             match outcome {
-                Ok(()) => _ = collected.insert(it.name, it),
+                Ok(()) => _ = collected.insert(collection.name, collection),
                 Err(error) => result = Err(error.into()),
             }
         }

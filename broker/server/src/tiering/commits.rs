@@ -31,7 +31,10 @@ pub(crate) async fn decide_commits(
         Ok(results) => CommitRemoteLogsResponse {
             error_code: 0,
             applied_index: metadata.applied_index(),
-            results: results.into_iter().map(|it| it.err().map_or(0, ErrorCode::code)).collect(),
+            results: results
+                .into_iter()
+                .map(|result| result.err().map_or(0, ErrorCode::code))
+                .collect(),
         },
         Err(code) => CommitRemoteLogsResponse { error_code: code.code(), ..Default::default() },
     }
@@ -44,26 +47,29 @@ pub(super) async fn commit(
 ) -> Vec<Result<(), ErrorCode>> {
     let metadata = &broker.metadata;
     let own = broker.metadata.broker_id();
-    let commit = |it: &RemotePartition| RemoteCommit {
-        topic_id: it.name.topic_id,
-        partition: it.name.partition,
-        leader_epoch: it.leader_epoch,
-        log: it.log,
+    let commit = |pointer: &RemotePartition| RemoteCommit {
+        topic_id: pointer.name.topic_id,
+        partition: pointer.name.partition,
+        leader_epoch: pointer.leader_epoch,
+        log: pointer.log,
     };
     let broker_epoch = match &broker.forwarder {
         Some(forwarder) => forwarder.peers().epoch(),
-        None => metadata.load().broker(own).map(|it| it.epoch),
+        None => metadata.load().broker(own).map(|broker| broker.epoch),
     };
     let request =
         CommitRemoteLogsRequest { broker_epoch, commits: pointers.iter().map(commit).collect() };
     let response = match broker.forwarder.as_ref().filter(|_| !metadata.is_controller()) {
         Some(forwarder) => forwarder
-            .send_until_done(&request, |it| it.error_code != ErrorCode::NotController.code())
+            .send_until_done(&request, |response| {
+                response.error_code != ErrorCode::NotController.code()
+            })
             .await
             .ok(),
         None => Some(decide_commits(metadata, own, request).await),
     };
-    let Some(response) = response.filter(|it| it.results.len() == pointers.len()) else {
+    let Some(response) = response.filter(|response| response.results.len() == pointers.len())
+    else {
         return vec![Err(ErrorCode::RequestTimedOut); pointers.len()];
     };
     if tokio::time::timeout(APPLY_TIMEOUT, metadata.wait_applied(response.applied_index))
@@ -88,8 +94,11 @@ pub(crate) async fn commit_start(
     before: Offset,
 ) -> Result<(), ErrorCode> {
     let at = handle.remote();
-    let is_tiered =
-        broker.metadata.committed().topic_by_id(at.name.topic_id).is_some_and(|it| it.is_tiered());
+    let is_tiered = broker
+        .metadata
+        .committed()
+        .topic_by_id(at.name.topic_id)
+        .is_some_and(|topic| topic.is_tiered());
     if !is_tiered || before <= at.log.log_start {
         return Ok(());
     }

@@ -45,15 +45,20 @@ pub(super) fn waits_for_load(
     let role = handle.role();
     let known = image.partition(&handle.partition());
     role.leader.is_none()
-        && known.is_some_and(|it| it.leader == Some(broker) && it.leader_epoch == role.leader_epoch)
+        && known.is_some_and(|partition| {
+            partition.leader == Some(broker) && partition.leader_epoch == role.leader_epoch
+        })
 }
 
 /// Whether some partition [waits for its load](waits_for_load).
 pub(super) fn is_any_waiting(broker: &Broker) -> bool {
     let image = broker.metadata.image();
-    let names = image.topics().filter(|it| it.is_tiered()).flat_map(|it| it.topic_id_partitions());
+    let names = image
+        .topics()
+        .filter(|topic| topic.is_tiered())
+        .flat_map(|topic| topic.topic_id_partitions());
     let mut handles = names.filter_map(|name| broker.partitions.get(&name));
-    handles.any(|it| waits_for_load(&image, &it, broker.metadata.broker_id()))
+    handles.any(|handle| waits_for_load(&image, &handle, broker.metadata.broker_id()))
 }
 
 /// Replaces the log by one that continues the uploaded records. `is_begun` says whether an earlier call for the
@@ -81,7 +86,7 @@ pub(super) async fn load<'a>(
         Err(error) => skip(error).await.map(|()| Continuation::without_manifest(at))?,
     };
     let is_after_gap =
-        || handle.reader().epochs().last().is_some_and(|it| it.epoch == at.leader_epoch);
+        || handle.reader().epochs().last().is_some_and(|latest| latest.epoch == at.leader_epoch);
     loop {
         let from = if *is_begun { handle.log_end() } else { at.log.first_loaded() };
         let is_last = from >= at.log.end;

@@ -34,7 +34,7 @@ pub(crate) enum BackupError {
          --ignore-damaged-offsets"
     )]
     DamagedOffsets(String),
-    #[error("the backup timed out{}", .0.iter().map(|it| format!("; the controller {it}")).collect::<String>())]
+    #[error("the backup timed out{}", .0.iter().map(|failure| format!("; the controller {failure}")).collect::<String>())]
     NotWritten(Vec<String>),
     /// The result of a restore, which several requests share.
     #[error("{1}")]

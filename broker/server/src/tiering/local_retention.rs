@@ -90,8 +90,11 @@ async fn apply_retention(deleter: &Deleter<'_>) {
         let mut failure = None;
         let is_owner = image.bucket().usable_url() == Some(&tier.url);
         let mut before = std::mem::take(&mut checks);
-        for topic in image.topics().filter(|it| it.is_tiered()) {
-            for handle in topic.topic_id_partitions().filter_map(|it| broker.partitions.get(&it)) {
+        for topic in image.topics().filter(|topic| topic.is_tiered()) {
+            for handle in topic
+                .topic_id_partitions()
+                .filter_map(|partition| broker.partitions.get(&partition))
+            {
                 let name = handle.partition();
                 let log_start = handle.remote().log.log_start;
                 // These records are deleted in both tiers.
@@ -103,14 +106,16 @@ async fn apply_retention(deleter: &Deleter<'_>) {
                 let last = before.remove(&name);
                 let earlier = last.as_ref().and_then(Check::error).cloned();
                 failure = failure.or_else(|| Some(explain(&topic.name, name, earlier.as_ref()?)));
-                let check = last.filter(|it| !it.allows_next(end, now)).unwrap_or_else(|| {
-                    running.push(deleter.check_and_delete(handle, end));
-                    Check::Running { earlier }
-                });
+                let check =
+                    last.filter(|check| !check.allows_next(end, now)).unwrap_or_else(|| {
+                        running.push(deleter.check_and_delete(handle, end));
+                        Check::Running { earlier }
+                    });
                 checks.insert(name, check);
             }
         }
-        checks.extend(before.into_iter().filter(|(_, it)| matches!(it, Check::Running { .. })));
+        checks
+            .extend(before.into_iter().filter(|(_, check)| matches!(check, Check::Running { .. })));
         broker.remote.note(RETENTION, failure.map_or(Ok(()), Err));
     }
 }
@@ -126,10 +131,11 @@ async fn remove_set_aside(deleter: &Deleter<'_>) {
             continue;
         }
         let disk = broker.disk.clone();
-        let items =
-            spawn::blocking(move || find_set_aside(&disk, |it| it == SetAsideReason::Uploaded));
-        let checks =
-            stream::iter(items.await.unwrap_or_default()).map(|it| deleter.check_and_remove(it));
+        let items = spawn::blocking(move || {
+            find_set_aside(&disk, |reason| reason == SetAsideReason::Uploaded)
+        });
+        let checks = stream::iter(items.await.unwrap_or_default())
+            .map(|item| deleter.check_and_remove(item));
         let results: Vec<_> = checks.buffer_unordered(CHECKS_MAX).collect().await;
         broker.remote.note(SET_ASIDE, results.into_iter().collect::<Result<(), _>>());
     }
@@ -139,8 +145,9 @@ async fn remove_set_aside(deleter: &Deleter<'_>) {
 fn intact_pointer(broker: &Broker, item: &SetAsideItem) -> Option<(String, RemotePartition)> {
     let name = item.partition()?;
     let image = broker.metadata.image();
-    let topic = image.topic_by_id(name.topic_id).filter(|it| it.is_tiered())?;
-    let known = topic.partition(name.partition).filter(|it| it.remote.lost().is_empty())?;
+    let topic = image.topic_by_id(name.topic_id).filter(|topic| topic.is_tiered())?;
+    let known =
+        topic.partition(name.partition).filter(|partition| partition.remote.lost().is_empty())?;
     let at = RemotePartition { name, leader_epoch: known.leader_epoch, log: known.remote };
     Some((topic.name.to_string(), at))
 }
@@ -184,7 +191,9 @@ impl Deleter<'_> {
     async fn check_and_remove(&self, item: SetAsideItem) -> Result<(), String> {
         let Some((topic, at)) = intact_pointer(self.broker, &item) else { return Ok(()) };
         let start = item.base_offset().unwrap_or(at.log.log_start);
-        self.check(&at, start..at.log.end).await.map_err(|it| explain(&topic, at.name, &it))?;
+        self.check(&at, start..at.log.end)
+            .await
+            .map_err(|error| explain(&topic, at.name, &error))?;
         // A verification may have found damage in the meantime.
         if intact_pointer(self.broker, &item).is_some() {
             let disk = self.broker.disk.clone();

@@ -36,7 +36,10 @@ async fn put_back(
     image: &MetadataImage,
     visited: &mut BTreeSet<TopicIdPartition>,
 ) -> Result<(), OwnerError> {
-    let tiered = image.topics().filter(|it| it.is_tiered()).flat_map(|it| it.topic_id_partitions());
+    let tiered = image
+        .topics()
+        .filter(|topic| topic.is_tiered())
+        .flat_map(|topic| topic.topic_id_partitions());
     let due: Vec<_> = tiered
         .filter_map(|name| Some((name, image.partition(&name)?.remote)))
         .filter(|(name, log)| !log.lost().is_empty() && !visited.contains(name))

@@ -83,6 +83,6 @@ pub(crate) async fn run(broker: Arc<Broker>) {
             downloads::REPAIR,
         ]
         .into_iter()
-        .for_each(|it| broker.remote.end(it));
+        .for_each(|activity| broker.remote.end(activity));
     }
 }

@@ -38,9 +38,12 @@ pub(super) fn waiting<'a>(
     image: &'a MetadataImage,
 ) -> Vec<(&'a TopicImage, PartitionHandle)> {
     let mut found = Vec::new();
-    for topic in image.topics().filter(|it| it.is_tiered()) {
-        let handles = topic.topic_id_partitions().filter_map(|it| broker.partitions.get(&it));
-        found.extend(handles.filter(PartitionHandle::lacks_producers).map(|it| (&**topic, it)));
+    for topic in image.topics().filter(|topic| topic.is_tiered()) {
+        let handles =
+            topic.topic_id_partitions().filter_map(|partition| broker.partitions.get(&partition));
+        found.extend(
+            handles.filter(PartitionHandle::lacks_producers).map(|handle| (&**topic, handle)),
+        );
     }
     found
 }

@@ -60,11 +60,14 @@ pub(crate) async fn restore(
             let own = Arc::clone(&tier);
             let limits = broker.remote.limits;
             let running = tier.run(async move { run(&metadata, &own, &limits, order).await });
-            running.map(|it| it.map_err(|error| (error.code(), error.to_string()))).boxed().shared()
+            running
+                .map(|result| result.map_err(|error| (error.code(), error.to_string())))
+                .boxed()
+                .shared()
         };
         let running = broker.remote.restoring.lock().get_or_insert_with(start).clone();
         let result = running.clone().await;
-        broker.remote.restoring.lock().take_if(|it| it.ptr_eq(&running));
+        broker.remote.restoring.lock().take_if(|current| current.ptr_eq(&running));
         result.map_err(|(code, message)| BackupError::Failed(code, message))?;
     }
     Ok(())
@@ -83,9 +86,13 @@ async fn run(
     store.probe().await?;
 
     let topic = source.topic(CONSUMER_OFFSETS).into_iter();
-    let partitions = topic.flat_map(|it| it.topic_id_partitions().zip(&it.partitions));
+    let partitions = topic.flat_map(|topic| topic.topic_id_partitions().zip(&topic.partitions));
     let partitions: Vec<_> = partitions
-        .map(|(name, it)| RemotePartition { name, leader_epoch: it.leader_epoch, log: it.remote })
+        .map(|(name, partition)| RemotePartition {
+            name,
+            leader_epoch: partition.leader_epoch,
+            log: partition.remote,
+        })
         .collect();
     let restored = &source;
     let rewrites = stream::iter(partitions).map(|at| async move {
@@ -124,10 +131,11 @@ async fn read_offsets(
         let damage = match store.download(at, from).await {
             Ok((batches, next)) => {
                 from = next;
-                let mut batches = Batches::new(batches).map(|it| it.map_err(|it| it.to_string()));
+                let mut batches =
+                    Batches::new(batches).map(|batch| batch.map_err(|error| error.to_string()));
                 batches
-                    .try_for_each(|it| {
-                        log.apply(&it?, at.log.log_start).map_err(|it| it.to_string())
+                    .try_for_each(|batch| {
+                        log.apply(&batch?, at.log.log_start).map_err(|error| error.to_string())
                     })
                     .err()
             }
@@ -204,7 +212,7 @@ fn fill(
         let new = NewRecord { timestamp, key: Some(&key), value: value.as_deref(), headers: &[] };
         builder.push(new).expect("it was in a batch before");
         count = count + 1;
-        size = size + key.len() + value.map_or(0, |it| it.len());
+        size = size + key.len() + value.map_or(0, |value| value.len());
     }
     count
 }

@@ -172,7 +172,7 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
                 Event::Job(at, Err(error)) => {
                     let since = &mut partitions.entry(at.name).or_default().unreadable_since;
                     if matches!(error, JobError::Unreadable(_)) {
-                        *since = since.filter(|it| it.0 == at.log.end).or(Some((at.log.end, clock::monotonic())));
+                        *since = since.filter(|waiting| waiting.0 == at.log.end).or(Some((at.log.end, clock::monotonic())));
                     }
                     vec![(at.name, Some(error.to_string()))]
                 }
@@ -187,16 +187,16 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
             },
         };
         for (name, error) in ended {
-            let it = partitions.entry(name).or_default();
-            it.failures = if error.is_some() { it.failures.saturating_add(1) } else { 0 };
+            let state = partitions.entry(name).or_default();
+            state.failures = if error.is_some() { state.failures.saturating_add(1) } else { 0 };
             let backoff = if error.is_some() {
-                BACKOFF.delay_after(it.failures, Jitter::NONE)
+                BACKOFF.delay_after(state.failures, Jitter::NONE)
             } else {
                 Duration::ZERO
             };
-            it.is_busy = false;
-            it.error = error;
-            it.retry_at = clock::monotonic().after(backoff.as_millis() as i64);
+            state.is_busy = false;
+            state.error = error;
+            state.retry_at = clock::monotonic().after(backoff.as_millis() as i64);
         }
     }
 }
@@ -225,57 +225,60 @@ impl Uploader {
         let mut load_error = None;
         let mut upload_error = None;
         self.set_rates(&image);
-        for topic in image.topics().filter(|it| it.is_tiered()) {
+        for topic in image.topics().filter(|topic| topic.is_tiered()) {
             let rules = self.rules(&image, topic, is_space_low);
             for handle in
                 topic.topic_id_partitions().filter_map(|name| broker.partitions.get(&name))
             {
                 let at = handle.pointer();
-                let it = partitions
+                let state = partitions
                     .entry(at.name)
                     .or_insert(before.remove(&at.name).unwrap_or_default());
-                let waiting_bytes = it.note_waiting(&handle, &at.log, now);
+                let waiting_bytes = state.note_waiting(&handle, &at.log, now);
                 let named = |error| format!("{}/{}: {error}", topic.name, at.name.partition);
-                let may_start = !it.is_busy && it.retry_at <= now;
+                let may_start = !state.is_busy && state.retry_at <= now;
                 if waits_for_load(&image, &handle, broker.metadata.broker_id()) {
-                    load_error = load_error.or_else(|| it.error.as_ref().map(named));
-                    it.is_busy |= may_start;
+                    load_error = load_error.or_else(|| state.error.as_ref().map(named));
+                    state.is_busy |= may_start;
                     jobs.extend(may_start.then(|| {
-                        self.load(handle, at, it.loading == Some(at.leader_epoch), rules)
+                        self.load(handle, at, state.loading == Some(at.leader_epoch), rules)
                     }));
                     continue;
                 }
                 if !handle.is_leader() {
-                    it.due_since = None;
-                    it.error = None;
+                    state.due_since = None;
+                    state.error = None;
                     continue;
                 }
-                if it.requested.0 != image.bucket().upload_requests {
-                    it.requested = (image.bucket().upload_requests, handle.log_end());
+                if state.requested.0 != image.bucket().upload_requests {
+                    state.requested = (image.bucket().upload_requests, handle.log_end());
                 }
                 lag_bytes += rules.wait_ms_max.map_or(0, |_| waiting_bytes as u64);
                 let is_full = waiting_bytes >= broker.remote.limits.segment_bytes_max;
-                let Some(job) = it.choose_job(&handle, at, rules, is_full, now) else {
-                    it.error = None;
+                let Some(job) = state.choose_job(&handle, at, rules, is_full, now) else {
+                    state.error = None;
                     continue;
                 };
-                upload_error = upload_error.or_else(|| it.error.as_ref().map(named));
+                upload_error = upload_error.or_else(|| state.error.as_ref().map(named));
                 if may_start {
-                    it.is_busy = true;
+                    state.is_busy = true;
                     jobs.push(Box::pin(
                         async move { Event::Job(at, self.run_job(&handle, job).await) },
                     ));
                 }
             }
         }
-        let overdue_ms =
-            partitions.values().filter_map(|it| it.due_since).min().map_or(0, |since| now - since);
+        let overdue_ms = partitions
+            .values()
+            .filter_map(|state| state.due_since)
+            .min()
+            .map_or(0, |since| now - since);
         broker.remote.lag_bytes.set(lag_bytes);
         broker.remote.overdue_ms.set(overdue_ms.unsigned_abs());
         broker.remote.note(ACTIVITY, upload_error.map_or(Ok(()), Err));
         broker.remote.note(LOAD, load_error.map_or(Ok(()), Err));
         // Their topics may become tiered again before their jobs end.
-        partitions.extend(before.into_iter().filter(|(_, it)| it.is_busy));
+        partitions.extend(before.into_iter().filter(|(_, state)| state.is_busy));
         jobs
     }
 
@@ -346,7 +349,7 @@ impl Uploader {
             let error = load(&self.broker, &self.tier.store, &handle, &at, &mut is_begun, may_skip)
                 .await
                 .err()
-                .map(|it| it.to_string());
+                .map(|error| error.to_string());
             Event::Loaded(at.name, (is_begun && error.is_some()).then_some(at.leader_epoch), error)
         })
     }
@@ -516,7 +519,8 @@ impl Uploader {
     async fn check_owner(&self) -> Result<(), JobError> {
         let image = self.broker.metadata.image();
         if image.bucket().usable_url() != Some(&self.tier.url) {
-            let problem = Some(image.bucket().problem.as_str()).filter(|it| !it.is_empty());
+            let problem =
+                Some(image.bucket().problem.as_str()).filter(|problem| !problem.is_empty());
             return Err(JobError::NotOwned(
                 problem.unwrap_or("the controller has not written a backup yet").to_owned(),
             ));
@@ -586,7 +590,11 @@ impl Uploader {
                 };
                 format!("the controller has not confirmed an upload: {reason}")
             };
-            pointers.iter().zip(results).map(|(at, it)| (at.name, it.err().map(explain))).collect()
+            pointers
+                .iter()
+                .zip(results)
+                .map(|(at, result)| (at.name, result.err().map(explain)))
+                .collect()
         })
     }
 }
@@ -603,7 +611,7 @@ impl Progress {
         let end = stable_end(handle);
         self.waiting_since = self
             .waiting_since
-            .filter(|it| it.0 == log.end)
+            .filter(|waiting| waiting.0 == log.end)
             .or(Some((log.end, now)))
             .filter(|_| from < end);
         if handle.is_leader() { bytes_between(handle, from, end) } else { 0 }
@@ -633,9 +641,9 @@ impl Progress {
             .filter(|_| uploads);
         // An estimate could be too high, and would then delete too much.
         let local_bytes = handle.reader().segment_bytes_from(log.end);
-        let retention = rules.retention.map(|it| Retention {
-            remote_bytes_max: it.remote_bytes_max.map(|all| all.saturating_sub(local_bytes)),
-            ..it
+        let retention = rules.retention.map(|retention| Retention {
+            remote_bytes_max: retention.remote_bytes_max.map(|all| all.saturating_sub(local_bytes)),
+            ..retention
         });
         let moves_start = match rules.is_copied {
             true => log.has_records() && retention.is_some() && handle.log_start() > log.log_start,
@@ -655,9 +663,10 @@ impl Progress {
         retention: Option<Retention>,
         local_start: Offset,
     ) -> bool {
-        let first = self.planned.filter(|it| it.log == *log).and_then(|it| it.first);
-        let may_remove = |it: Retention| {
-            local_start > log.end || first.is_none_or(|first| it.removes(&first, log.size_bytes))
+        let first = self.planned.filter(|plan| plan.log == *log).and_then(|plan| plan.first);
+        let may_remove = |retention: Retention| {
+            local_start > log.end
+                || first.is_none_or(|first| retention.removes(&first, log.size_bytes))
         };
         log.has_records() && retention.is_some_and(may_remove)
     }

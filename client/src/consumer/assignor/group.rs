@@ -67,9 +67,9 @@ impl Group {
         let topics = self.partition_counts.values().map(|count| (0..*count).map(|_| 0).collect());
         let shares =
             assign(&assignor::Group { topics: topics.collect(), members: members.collect() });
-        let named = |it: assignor::Partition| TopicPartition {
-            topic: Arc::clone(names[it.topic]),
-            partition: it.index.try_into().expect("the count of partitions has 32 bits"),
+        let named = |partition: assignor::Partition| TopicPartition {
+            topic: Arc::clone(names[partition.topic]),
+            partition: partition.index.try_into().expect("the count of partitions has 32 bits"),
         };
         let shares = shares.into_iter().map(|share| share.into_iter().map(named).collect());
         order.iter().map(|(id, _)| (*id).clone()).zip(shares).collect()

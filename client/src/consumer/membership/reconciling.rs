@@ -117,7 +117,7 @@ impl GroupMember<'_> {
         let knows_all = || {
             assignment
                 .iter()
-                .all(|it| self.shared.cluster.metadata().topic_name(it.topic_id).is_some())
+                .all(|topic| self.shared.cluster.metadata().topic_name(topic.topic_id).is_some())
         };
         if !knows_all() {
             // A topic that is still unknown afterwards is added with a later heartbeat.
@@ -133,11 +133,9 @@ impl GroupMember<'_> {
             let Some(topic) = known.get(topic_id).or(metadata.topic_name(*topic_id)) else {
                 continue;
             };
-            wanted.extend(
-                partitions
-                    .iter()
-                    .map(|it| (TopicPartition { topic: topic.clone(), partition: *it }, *topic_id)),
-            );
+            wanted.extend(partitions.iter().map(|partition| {
+                (TopicPartition { topic: topic.clone(), partition: *partition }, *topic_id)
+            }));
         }
         let without = |all: &Owned, others: &Owned| -> Vec<_> {
             all.iter()

@@ -37,7 +37,7 @@ pub(super) async fn run(shared: Arc<Shared>, broker: i32) {
     let mut backoff = shared.cluster.config().backoff();
     let mut session = Session::new(&shared, broker);
     loop {
-        let closed = session.connection.as_ref().map(|it| it.closed());
+        let closed = session.connection.as_ref().map(|connection| connection.closed());
         let work = tokio::select! {
             biased;
             Some(()) = OptionFuture::from(closed) => {
@@ -56,7 +56,7 @@ pub(super) async fn run(shared: Arc<Shared>, broker: i32) {
         if let Err(error) = &result {
             tracing::debug!(group = shared.group, broker, %error, "share session failed");
             // That makes the broker release the records at once.
-            session.connection.inspect(|it| it.close("the share session failed"));
+            session.connection.inspect(|connection| connection.close("the share session failed"));
             session = Session::new(&shared, broker);
             shared.update(|state| state.ledger.on_lost(broker));
             if !error.is_retriable() {
@@ -144,7 +144,10 @@ impl<'a> Session<'a> {
         let room = state.prefetch.saturating_sub(state.ledger.ready_count());
         if state.end.is_none() && room >= state.prefetch.div_ceil(2) {
             let metadata = self.shared.cluster.metadata();
-            let led = state.assignment.iter().filter(|it| of(&metadata, **it) == Some(self.broker));
+            let led = state
+                .assignment
+                .iter()
+                .filter(|partition| of(&metadata, **partition) == Some(self.broker));
             let partitions: BTreeSet<_> = led.copied().collect();
             if !partitions.is_empty() {
                 return Some(Work { partitions, records_max: room, ..Work::default() });
@@ -189,7 +192,9 @@ impl<'a> Session<'a> {
         self.epoch = self.epoch.checked_add(1).unwrap_or(1);
         let results = results.map_err(Arc::new).inspect_err(|error| {
             let failed = Err(AcknowledgeError::Transport(Arc::clone(error)));
-            std::mem::take(&mut outgoing).into_values().for_each(|it| it.confirm(&failed));
+            std::mem::take(&mut outgoing)
+                .into_values()
+                .for_each(|acknowledgements| acknowledgements.confirm(&failed));
         })?;
         let mut is_current = true;
         let mut failure = None;
@@ -227,10 +232,10 @@ impl<'a> Session<'a> {
             .partitions
             .iter()
             .chain(outgoing.keys())
-            .filter(|it| !work.partitions.contains(it));
-        let forgotten = forgotten.map(|it| ForgottenShareTopic {
-            topic_id: it.topic_id,
-            partitions: vec![it.partition.0],
+            .filter(|partition| !work.partitions.contains(partition));
+        let forgotten = forgotten.map(|partition| ForgottenShareTopic {
+            topic_id: partition.topic_id,
+            partitions: vec![partition.partition.0],
         });
         let max_records = work.records_max.try_into().unwrap_or(i32::MAX);
         let request = ShareFetchRequest {
@@ -257,13 +262,13 @@ impl<'a> Session<'a> {
         self.lock_time =
             Duration::from_millis(response.acquisition_lock_timeout_ms.unsigned_abs().into());
         let results = response.responses.into_iter().flat_map(|topic| {
-            topic.partitions.into_iter().map(move |it| {
+            topic.partitions.into_iter().map(move |partition| {
                 (
                     TopicIdPartition {
                         topic_id: topic.topic_id,
-                        partition: PartitionIndex(it.partition_index),
+                        partition: PartitionIndex(partition.partition_index),
                     },
-                    it,
+                    partition,
                 )
             })
         });
@@ -289,15 +294,15 @@ impl<'a> Session<'a> {
             .await?;
         check(response.error_code)?;
         let results = response.responses.into_iter().flat_map(|topic| {
-            topic.partitions.into_iter().map(move |it| {
+            topic.partitions.into_iter().map(move |partition| {
                 let name = TopicIdPartition {
                     topic_id: topic.topic_id,
-                    partition: PartitionIndex(it.partition_index),
+                    partition: PartitionIndex(partition.partition_index),
                 };
                 (
                     name,
                     ShareFetchedPartition {
-                        acknowledge_error_code: it.error_code,
+                        acknowledge_error_code: partition.error_code,
                         ..Default::default()
                     },
                 )
@@ -381,8 +386,10 @@ fn topics(
 ) -> Vec<ShareTopic> {
     let mut topics: BTreeMap<_, Vec<SharePartition>> = BTreeMap::new();
     for name in names {
-        let acknowledgement_batches =
-            outgoing.get(&name).map(|it| it.batches.clone()).unwrap_or_default();
+        let acknowledgement_batches = outgoing
+            .get(&name)
+            .map(|acknowledgements| acknowledgements.batches.clone())
+            .unwrap_or_default();
         topics
             .entry(name.topic_id)
             .or_default()

@@ -57,8 +57,8 @@ pub(super) struct Outgoing {
 
 impl Outgoing {
     fn push(&mut self, offset: i64, kind: AcknowledgeType) {
-        let continues = |it: &&mut AcknowledgementBatch| {
-            it.last_offset + 1 == offset && it.acknowledge_types == [kind as i8]
+        let continues = |batch: &&mut AcknowledgementBatch| {
+            batch.last_offset + 1 == offset && batch.acknowledge_types == [kind as i8]
         };
         match self.batches.last_mut().filter(continues) {
             Some(batch) => batch.last_offset = offset,
@@ -71,12 +71,14 @@ impl Outgoing {
     }
 
     pub(super) fn renews(&self) -> bool {
-        self.batches.iter().any(|it| it.acknowledge_types == [AcknowledgeType::Renew as i8])
+        self.batches.iter().any(|batch| batch.acknowledge_types == [AcknowledgeType::Renew as i8])
     }
 
     pub(super) fn confirm(self, result: &Result<(), AcknowledgeError>) {
         // The application need not wait for a confirmation.
-        self.confirmations.into_iter().for_each(|it| drop(it.send(result.clone())));
+        self.confirmations
+            .into_iter()
+            .for_each(|confirmation| drop(confirmation.send(result.clone())));
     }
 }
 
@@ -131,8 +133,8 @@ impl Ledger {
 
     /// Releases the records that the application has received and not decided.
     pub(super) fn release_used(&mut self, broker: i32) {
-        let locks = self.locks.iter_mut().filter(|((it, _), _)| *it == broker);
-        for lock in locks.flat_map(|(_, locks)| locks.values_mut()).filter(|it| it.is_used) {
+        let locks = self.locks.iter_mut().filter(|((leader, _), _)| *leader == broker);
+        for lock in locks.flat_map(|(_, locks)| locks.values_mut()).filter(|lock| lock.is_used) {
             lock.decision.get_or_insert((AcknowledgeType::Release, None));
         }
     }
@@ -146,7 +148,7 @@ impl Ledger {
     fn locks_at(&self, broker: i32) -> impl Iterator<Item = &Lock> {
         self.locks
             .iter()
-            .filter(move |((it, _), _)| *it == broker)
+            .filter(move |((leader, _), _)| *leader == broker)
             .flat_map(|(_, locks)| locks.values())
     }
 

@@ -64,9 +64,9 @@ async fn send_heartbeats(shared: &Shared) {
                 backoff.reset();
                 if let Some(assignment) = response.assignment {
                     let partitions = assignment.topic_partitions.iter().flat_map(|topic| {
-                        topic.partitions.iter().map(|it| TopicIdPartition {
+                        topic.partitions.iter().map(|partition| TopicIdPartition {
                             topic_id: topic.topic_id,
-                            partition: PartitionIndex(*it),
+                            partition: PartitionIndex(*partition),
                         })
                     });
                     shared.update(|state| state.assignment = partitions.collect());
@@ -132,7 +132,8 @@ async fn follow_leaders(shared: &Arc<Shared>, tasks: &mut JoinSet<()>) {
         metadata.mark_seen();
         let assignment = shared.state.lock().assignment.clone();
         let known = shared.cluster.metadata();
-        let leaders: BTreeSet<_> = assignment.iter().map(|it| leader::of(&known, *it)).collect();
+        let leaders: BTreeSet<_> =
+            assignment.iter().map(|partition| leader::of(&known, *partition)).collect();
         for broker in leaders.iter().flatten().filter(|broker| started.insert(**broker)) {
             spawn_in(tasks, leader::run(Arc::clone(shared), *broker));
         }

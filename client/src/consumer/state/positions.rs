@@ -92,7 +92,9 @@ impl State {
 
     fn is_recreated(&self, at: &TopicPartition) -> bool {
         let ids = self.first_topic_ids.get(&at.topic).zip(self.partitions.get(at));
-        ids.is_some_and(|(first, it)| it.is_assigned_by_id && *first != it.topic_id)
+        ids.is_some_and(|(first, partition)| {
+            partition.is_assigned_by_id && *first != partition.topic_id
+        })
     }
 
     /// Drops the fetched records of a partition, also those that `recv` is decoding. Returns the partition if it still

@@ -141,7 +141,8 @@ impl Transactions {
     }
 
     fn note_version(&self, connection: &Connection) {
-        let is_2 = connection.version::<EndTxnRequest>().is_ok_and(|it| it >= END_TXN_VERSION_2);
+        let is_2 =
+            connection.version::<EndTxnRequest>().is_ok_and(|version| version >= END_TXN_VERSION_2);
         self.is_version_2.store(is_2, Ordering::Release);
     }
 }

@@ -26,7 +26,9 @@ pub(super) fn assemble<D: Disk>(
         .collect();
     let (producers, epochs, mut rolled) = scanned.finish(&segments);
     // The gap after a file without any readable batch replaces that file.
-    let is_empty = |it: &Arc<Segment<D>>| it.is_sealed() && it.next_offset() == it.base_offset;
+    let is_empty = |segment: &Arc<Segment<D>>| {
+        segment.is_sealed() && segment.next_offset() == segment.base_offset
+    };
     rolled.retain(|rolled| !is_empty(&rolled.segment));
     let with_gap = |(number, segment): (usize, Arc<Segment<D>>)| {
         let is_kept =
@@ -66,8 +68,9 @@ fn segment_of_gap<D: Disk>(
     let segments = files.segments();
     let offsets = expected.gap_before(segments, number)?;
     // The file that repairs the gap must neither be void nor make anything void.
-    let earlier = segments.iter().enumerate().filter(|(at, it)| *at < number || it.header().resets);
-    let generation = earlier.map(|(_, it)| it.generation()).max().unwrap_or(0);
+    let earlier =
+        segments.iter().enumerate().filter(|(at, segment)| *at < number || segment.header().resets);
+    let generation = earlier.map(|(_, segment)| segment.generation()).max().unwrap_or(0);
     let newest_ms = Some(segments[number].header().created_ms.min(dir.now_ms()));
     let start = SegmentStart::missing(dir.partition(), offsets, generation, newest_ms);
     // Nor may it look older than the segments that it replaces.

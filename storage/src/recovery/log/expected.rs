@@ -71,7 +71,9 @@ impl Expected {
                 self.state = None;
             }
         }
-        if let Some(record) = evidence.record().filter(|it| void(it.generation) != VoidRange::All) {
+        if let Some(record) =
+            evidence.record().filter(|record| void(record.generation) != VoidRange::All)
+        {
             let void = void(record.generation);
             let mut record = record.clone();
             record.epochs.retain(|start| !void.contains(start.start_offset.0));
@@ -89,7 +91,9 @@ impl Expected {
             self.is_checkpoint_lost || (self.is_state_corrupt && self.record.is_none());
         let last = segments.last().filter(|_| is_unknown);
         // A truncation has created such a first segment, and the segments before it are lost.
-        let first = segments.first().filter(|it| !it.header().is_rolled && !it.header().resets);
+        let first = segments
+            .first()
+            .filter(|segment| !segment.header().is_rolled && !segment.header().resets);
         // A truncation makes the remaining records durable.
         let truncations =
             segments.windows(2).filter(|pair| pair[1].generation() > pair[0].generation());
@@ -175,9 +179,9 @@ impl Expected {
 
     /// Whether segments are missing between the log's start and the first remaining one.
     pub(super) fn lacks_first(&self, segments: &[SegmentFile]) -> bool {
-        segments
-            .first()
-            .is_some_and(|it| !it.begins_log() && it.base_offset() > self.lowest_start())
+        segments.first().is_some_and(|segment| {
+            !segment.begins_log() && segment.base_offset() > self.lowest_start()
+        })
     }
 
     /// The start of the log. Missing first segments do not change it, because all replicas adopt

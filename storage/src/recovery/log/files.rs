@@ -138,7 +138,8 @@ impl<'a, D: Disk> SegmentFiles<'a, D> {
 
     /// Stops listing a file as headerless, because the caller has replaced its header.
     pub(super) fn forget_headerless(&mut self, base_offset: i64) {
-        if let Some(index) = self.headerless.iter().position(|it| it.base_offset == base_offset) {
+        if let Some(index) = self.headerless.iter().position(|file| file.base_offset == base_offset)
+        {
             self.headerless.remove(index);
         }
     }
@@ -173,7 +174,9 @@ impl<'a, D: Disk> SegmentFiles<'a, D> {
     /// closed may not be reported.
     pub(super) fn close(&mut self) -> io::Result<()> {
         let Some((base_offset, file)) = self.open.take() else { return Ok(()) };
-        if let Some(number) = self.find(base_offset).filter(|it| self.segments[*it].needs_sync) {
+        if let Some(number) =
+            self.find(base_offset).filter(|index| self.segments[*index].needs_sync)
+        {
             file.sync()?;
             self.segments[number].needs_sync = false;
             self.has_synced = true;
@@ -243,8 +246,10 @@ impl<'a, D: Disk> SegmentFiles<'a, D> {
     }
 
     pub(super) fn remove_void(&mut self, identities: &[SegmentIdentity]) -> io::Result<()> {
-        let void: Vec<_> =
-            self.segments.extract_if(.., |it| is_void(identities, &it.identity())).collect();
+        let void: Vec<_> = self
+            .segments
+            .extract_if(.., |segment| is_void(identities, &segment.identity()))
+            .collect();
         if !void.is_empty() {
             // The name of the segment that replaces them may not be durable after a kill.
             self.dir.disk().sync_dir(self.dir.path())?;

@@ -77,7 +77,8 @@ fn infer_header<D: Disk>(
     let generation = earlier.filter(|_| is_truncated).unwrap_or(later).min(later);
     let is_first = previous.is_none() && base_offset <= expected.lowest_start();
     // All segments of a generation have the same flag.
-    let resets = |it: &SegmentFile| it.generation() == generation && it.header().resets;
+    let resets =
+        |segment: &SegmentFile| segment.generation() == generation && segment.header().resets;
     let rewrite = expected.rewrite_min(base_offset, generation);
     SegmentHeader {
         rewrite,

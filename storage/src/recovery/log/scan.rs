@@ -167,7 +167,8 @@ impl ScannedLog {
                 break;
             }
             let is_next = header.base_offset.0 == seal.next_offset;
-            let is_jump = !is_next || least.map_or(epochs.latest().is_none(), |it| epoch > it);
+            let is_jump =
+                !is_next || least.map_or(epochs.latest().is_none(), |least| epoch > least);
             let confirms = jumps.confirms(&batch, seal.next_offset);
             let is_journalled = segment.is_journalled(&batch);
             match confirms {

@@ -118,7 +118,10 @@ impl ScanStart {
         }
         let is_valid = |generation, offset| expected.void(generation).keeps_all_below(offset);
         let snapshot = newest_snapshot(dir.disk(), dir.path(), end, is_valid);
-        let dirty = files.segments().iter().map(|it| (it.base_offset(), it.header().dirty_from()));
+        let dirty = files
+            .segments()
+            .iter()
+            .map(|segment| (segment.base_offset(), segment.header().dirty_from()));
         let offsets = expected.log_start(files.segments())..end;
         let mut replay = Replay::new(snapshot, dirty, offsets, dir.now_ms());
         for (number, base_offset, seal) in self.earlier_parts(files.segments()) {
@@ -168,7 +171,8 @@ impl ScanStart {
             end = seal.next_offset;
         }
         let mut starts = expected.epochs().starts().to_vec();
-        let is_known = |offset: &i64| starts.first().is_some_and(|it| it.start_offset.0 <= *offset);
+        let is_known =
+            |offset: &i64| starts.first().is_some_and(|start| start.start_offset.0 <= *offset);
         if let Some(offset) = cut.filter(|offset| !is_known(offset)) {
             return lost_from(offset);
         }
@@ -184,8 +188,9 @@ impl ScanStart {
 
     /// The number, the base offset and the end of each segment, up to the start.
     fn earlier_parts(&self, segments: &[SegmentFile]) -> Vec<(usize, i64, Seal)> {
-        let closed =
-            segments[..self.number].iter().map(|it| it.seal().expect("`choose` has set it"));
+        let closed = segments[..self.number]
+            .iter()
+            .map(|segment| segment.seal().expect("`choose` has set it"));
         let seals = closed.chain([self.seal]).enumerate();
         seals.map(|(number, seal)| (number, segments[number].base_offset(), seal)).collect()
     }

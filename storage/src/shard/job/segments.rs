@@ -110,7 +110,8 @@ fn merge_snapshots<D: Disk>(disk: &D, dir: &GuardedDir, segment: &Segment<D>) ->
         return Ok(());
     }
     let snapshot = newest_snapshot(disk, dir.path(), end_offset, |_, _| true);
-    let Some(mut producers) = snapshot.and_then(|it| it.into_producers_at(end_offset)) else {
+    let Some(mut producers) = snapshot.and_then(|snapshot| snapshot.into_producers_at(end_offset))
+    else {
         return Ok(());
     };
     producers.set_aborted(base_offset, aborted);

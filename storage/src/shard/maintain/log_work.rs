@@ -110,7 +110,7 @@ pub(super) fn retain<D: Disk>(
     log.set_expired_end(Offset(segments[count].base_offset));
     if config.is_tiered && !config.is_upload_disabled {
         let allowed = log.cleanup_mut().take_allowed_end().unwrap_or_default().max(log.log_start());
-        count = segments[..count].partition_point(|it| it.next_offset() <= allowed.0);
+        count = segments[..count].partition_point(|segment| segment.next_offset() <= allowed.0);
     }
     if count == 0 {
         return waits_for_checkpoint;

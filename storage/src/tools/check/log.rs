@@ -55,7 +55,7 @@ impl SegmentFile {
             return true;
         }
         let least =
-            known.epochs.epoch_at(offset).map_or(previous.epoch, |it| it.max(previous.epoch));
+            known.epochs.epoch_at(offset).map_or(previous.epoch, |epoch| epoch.max(previous.epoch));
         let is_first = least.0 < 0;
         let is_next = offset.0 == previous.next_offset;
         let is_plausible = !self.jumps.is_empty() || (is_next && (is_first || epoch == least));
@@ -139,8 +139,9 @@ impl CheckReport {
             self.note(&segment.path, None, Remedy::NextStart, what);
         }
         for SegmentFile { path, identity, .. } in &live {
-            let least =
-                |it: &PartitionState| it.rewrite_min(identity.base_offset, identity.generation);
+            let least = |state: &PartitionState| {
+                state.rewrite_min(identity.base_offset, identity.generation)
+            };
             if identity.rewrite < state.as_ref().map_or(0, least) {
                 self.note(path, None, Remedy::RestoreLog, "an old copy from before a compaction");
             }
@@ -159,9 +160,10 @@ impl CheckReport {
         // durable, or is void.
         let is_intact = self.is_intact_since(reported);
         // A start keeps the end in the checkpoint, even if records before it are unreadable or deleted.
-        if let Some(end) = walked.as_ref().map(|it| it.next_offset).max(known.jumps_from) {
+        if let Some(end) = walked.as_ref().map(|walked| walked.next_offset).max(known.jumps_from) {
             let known_epoch = known.epochs.epoch_at(Offset(end - 1));
-            let epoch = walked.map(|it| it.epoch).max(known_epoch).unwrap_or(LeaderEpoch(-1));
+            let epoch =
+                walked.map(|walked| walked.epoch).max(known_epoch).unwrap_or(LeaderEpoch(-1));
             let end = Offset(end);
             let confirmed_epoch = evidence.confirmed_epoch();
             let start = Offset(known.log_start.unwrap_or(0));
@@ -457,7 +459,8 @@ fn known(
     let state_epochs = state.iter().map(|state| (&state.epochs, state.generation));
     let record_epochs = of_record.map(|record| (&record.epochs, record.generation));
     for (starts, generation) in state_epochs.chain(record_epochs) {
-        for start in starts.iter().filter(|it| !void(generation).contains(it.start_offset.0)) {
+        for start in starts.iter().filter(|start| !void(generation).contains(start.start_offset.0))
+        {
             epochs.assign(start.epoch, start.start_offset);
         }
     }

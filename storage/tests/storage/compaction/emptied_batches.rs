@@ -43,6 +43,6 @@ fn the_first_batch_of_each_leader_epoch_stays() {
     run.flush().unwrap();
     run.compact();
     let headers = headers_of(&run.reader());
-    let first = headers.iter().take(3).map(|it| (it.base_offset.0, it.record_count));
+    let first = headers.iter().take(3).map(|header| (header.base_offset.0, header.record_count));
     assert_eq!(first.collect::<Vec<_>>(), [(5, 0), (10, 0), (15, 0)]);
 }

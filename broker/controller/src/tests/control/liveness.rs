@@ -18,7 +18,9 @@ fn elected(image: &MetadataImage) -> Liveness {
 /// The brokers that these changes fence, with the reasons.
 fn fences(changes: &[LivenessChange]) -> Vec<(i32, &'static str)> {
     let fence = |change: &LivenessChange| match change {
-        LivenessChange::Fence(fencings) => fencings.iter().map(|it| (it.id.0, it.why)).collect(),
+        LivenessChange::Fence(fencings) => {
+            fencings.iter().map(|fencing| (fencing.id.0, fencing.why)).collect()
+        }
         _ => Vec::new(),
     };
     changes.iter().flat_map(fence).collect()

@@ -124,7 +124,7 @@ impl ClassicGroup {
         id: &str,
         connection: ConnectionId,
     ) {
-        if let Some(member) = self.members.get_mut(id).filter(|it| it.instance_id.is_none())
+        if let Some(member) = self.members.get_mut(id).filter(|member| member.instance_id.is_none())
             && let Some(at) = member.session.on_disconnected(step.now.monotonic, connection)
         {
             step.out.timers.arm(at, Timer::Session(self.id.clone(), member.id.clone()));

@@ -76,9 +76,9 @@ impl Coordinator {
         let handled = match rejection {
             Some(_) => None,
             None if self.is_modern(&id) => {
-                self.with_modern(now, &id, |it, step| it.on_sync(step, &sync, token))
+                self.with_modern(now, &id, |modern, step| modern.on_sync(step, &sync, token))
             }
-            None => self.with_classic(now, &id, |it, step| it.on_sync(step, sync, token)),
+            None => self.with_classic(now, &id, |classic, step| classic.on_sync(step, sync, token)),
         };
         if handled.is_none() {
             let error = rejection.unwrap_or(ErrorCode::UnknownMemberId);
@@ -115,10 +115,12 @@ impl Coordinator {
         member_id: &str,
         connection: ConnectionId,
     ) {
-        self.with_classic(now, group_id, |it, step| {
-            it.on_disconnected(step, member_id, connection)
+        self.with_classic(now, group_id, |classic, step| {
+            classic.on_disconnected(step, member_id, connection)
         });
-        self.with_modern(now, group_id, |it, step| it.on_disconnected(step, member_id, connection));
+        self.with_modern(now, group_id, |modern, step| {
+            modern.on_disconnected(step, member_id, connection)
+        });
     }
 
     /// LeaveGroup: one result for each member.

@@ -124,7 +124,7 @@ impl Coordinator {
     /// The topics that an expression matches now, after [`HeartbeatResponse::stale_regex`].
     pub fn on_regex_matched(&mut self, now: Now, group_id: &str, regex: MatchedRegex) {
         let group = self.groups.get(group_id).and_then(Group::modern);
-        let Some(known) = group.and_then(|it| it.matched_topics(&regex.text)) else { return };
+        let Some(known) = group.and_then(|group| group.matched_topics(&regex.text)) else { return };
         let added = regex.topics.iter().filter(|name| known.binary_search(name).is_err());
         let added: Vec<_> = added.cloned().collect();
         if self.reserve_for_matches(now, group_id, &added).is_ok() {
@@ -151,7 +151,9 @@ impl Coordinator {
     pub fn share_group(&self, group_id: &str) -> Result<&ModernGroup, ErrorCode> {
         self.require_usable(group_id)?;
         let group = self.groups.get(group_id).and_then(Group::modern);
-        group.filter(|it| it.group_type() == GroupType::Share).ok_or(ErrorCode::GroupIdNotFound)
+        group
+            .filter(|group| group.group_type() == GroupType::Share)
+            .ok_or(ErrorCode::GroupIdNotFound)
     }
 
     /// A partition's leader opens or writes the window of a share group.
@@ -172,7 +174,7 @@ impl Coordinator {
         starts: &[(TopicIdPartition, i64)],
         token: Token,
     ) {
-        if starts.is_empty() && self.group(group_id).is_ok_and(|it| it.is_none()) {
+        if starts.is_empty() && self.group(group_id).is_ok_and(|group| group.is_none()) {
             return self.out.respond(token, Response::Commit(ErrorCode::None));
         }
         if let Err(error) = self.admit_reset(now, group_id, starts) {
@@ -203,10 +205,11 @@ impl Coordinator {
         let known = self.share_group(group_id).ok();
         let topics: std::collections::BTreeSet<_> =
             starts.iter().map(|(at, _)| at.topic_id).collect();
-        let topics = topics.into_iter().filter(|id| known.is_none_or(|it| !it.has_windows_in(*id)));
+        let topics =
+            topics.into_iter().filter(|id| known.is_none_or(|group| !group.has_windows_in(*id)));
         let count = topics
             .filter_map(|id| self.context.image.topic_by_id(id))
-            .map(|it| it.partitions.len())
+            .map(|topic| topic.partitions.len())
             .sum();
         self.reserve_for_windows(now, group_id, count)?;
         if is_new {

@@ -31,7 +31,7 @@ const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
 impl Coordinator {
     pub(super) fn reserve_for_join(&mut self, now: Now, join: &Join) -> Result<(), ErrorCode> {
         let group = self.groups.get(join.group_id.as_str());
-        let modern = group.and_then(Group::modern).and_then(|it| it.member(&join.member_id));
+        let modern = group.and_then(Group::modern).and_then(|group| group.member(&join.member_id));
         let group = group.and_then(Group::classic);
         group.map_or(Ok(()), |group| self.check_unwritten(group))?;
         let known = group.and_then(|group| {
@@ -54,19 +54,20 @@ impl Coordinator {
             return Ok(());
         }
         let group = self.groups.get(beat.group_id.as_str()).and_then(Group::modern);
-        let known = group.and_then(|it| it.find(&beat.member_id, beat.instance_id.as_deref()));
+        let known =
+            group.and_then(|group| group.find(&beat.member_id, beat.instance_id.as_deref()));
         let topics = beat.topic_names().filter_map(|name| self.context.image.topic(name));
         let partitions: usize = topics.map(|topic| topic.partitions.len()).sum();
-        let added = partitions.saturating_sub(group.map_or(0, |it| it.partition_count()));
+        let added = partitions.saturating_sub(group.map_or(0, |group| group.partition_count()));
         let names = beat.member_id.len() + beat.client_id.len();
         let bytes = MEMBER_BYTES
             + names
             + beat.text_bytes()
             + NAME_BYTES * beat.topics.as_ref().map_or(0, Vec::len);
-        let is_matched = |text| group.is_some_and(|it| it.matched_topics(text).is_some());
-        let regex = beat.regex.as_ref().filter(|it| !is_matched(&it.text));
+        let is_matched = |text| group.is_some_and(|group| group.matched_topics(text).is_some());
+        let regex = beat.regex.as_ref().filter(|regex| !is_matched(&regex.text));
         let growth = bytes.saturating_sub(known.map_or(0, size_of_modern))
-            + regex.map_or(0, |it| names_bytes(&it.topics))
+            + regex.map_or(0, |regex| names_bytes(&regex.topics))
             + added * PARTITION_BYTES;
         self.reserve(now, &beat.group_id, growth)
     }
@@ -129,8 +130,9 @@ impl Coordinator {
         let growth = commit.offsets.iter().map(|new| {
             let topic = new.topic.as_str();
             let partition = new.partition;
-            let is_replaced =
-                |it: &&Group| !is_transactional || !it.pending_offsets.contains(topic, partition);
+            let is_replaced = |group: &&Group| {
+                !is_transactional || !group.pending_offsets.contains(topic, partition)
+            };
             match group.filter(is_replaced).and_then(|group| group.offsets.get(topic, partition)) {
                 Some(old) => new.metadata.len().saturating_sub(old.metadata.len()),
                 None => offset_bytes(id, topic, &new.metadata),
@@ -173,8 +175,9 @@ impl Group {
             GroupKind::Modern(group) => {
                 let members: usize = group.members().map(size_of_modern).sum();
                 let matched: usize = group.all_matched_topics().map(names_bytes).sum();
-                let windows =
-                    group.windows().map(|(_, it)| WINDOW_BYTES + RANGE_BYTES * it.unfinished.len());
+                let windows = group
+                    .windows()
+                    .map(|(_, window)| WINDOW_BYTES + RANGE_BYTES * window.unfinished.len());
                 members
                     + matched
                     + group.read_topics().map(|name| NAME_BYTES + name.len()).sum::<usize>()
@@ -184,7 +187,7 @@ impl Group {
         };
         let offsets = self.offsets.iter().chain(self.pending_offsets.iter());
         let offsets: usize =
-            offsets.map(|(topic, _, it)| offset_bytes(&self.id, topic, &it.metadata)).sum();
+            offsets.map(|(topic, _, offset)| offset_bytes(&self.id, topic, &offset.metadata)).sum();
         GROUP_BYTES + self.id.len() + self.protocol_type().map_or(0, str::len) + members + offsets
     }
 }
@@ -194,17 +197,20 @@ fn names_bytes(names: &[String]) -> usize {
 }
 
 fn size_of_modern(member: &ModernMember) -> usize {
-    let it = &member.metadata;
-    let texts =
-        [&it.instance_id, &it.rack, &it.regex, &it.assignor].into_iter().flatten().map(String::len);
-    let protocols = it.classic.iter().flat_map(|classic| &classic.protocols);
-    let protocols: usize =
-        protocols.map(|it| PROTOCOL_BYTES + it.name.len() + it.metadata.len()).sum();
+    let metadata = &member.metadata;
+    let texts = [&metadata.instance_id, &metadata.rack, &metadata.regex, &metadata.assignor]
+        .into_iter()
+        .flatten()
+        .map(String::len);
+    let protocols = metadata.classic.iter().flat_map(|classic| &classic.protocols);
+    let protocols: usize = protocols
+        .map(|protocol| PROTOCOL_BYTES + protocol.name.len() + protocol.metadata.len())
+        .sum();
     MEMBER_BYTES
         + member.id.len()
-        + it.client_id.len()
+        + metadata.client_id.len()
         + texts.sum::<usize>()
-        + names_bytes(&it.topics)
+        + names_bytes(&metadata.topics)
         + 2 * protocols
 }
 
@@ -215,7 +221,9 @@ fn size_of_member(member: &Member) -> usize {
 
 /// The ID of a member repeats one of its names, and the group has a copy of its subscription.
 fn member_bytes(names: usize, protocols: &[Protocol]) -> usize {
-    let protocols = protocols.iter().map(|it| PROTOCOL_BYTES + it.name.len() + it.metadata.len());
+    let protocols = protocols
+        .iter()
+        .map(|protocol| PROTOCOL_BYTES + protocol.name.len() + protocol.metadata.len());
     MEMBER_BYTES + 2 * (names + protocols.sum::<usize>())
 }
 

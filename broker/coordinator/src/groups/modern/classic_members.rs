@@ -47,8 +47,8 @@ impl ModernGroup {
         let mut claims = Vec::new();
         for old in classic.members() {
             let assignment = Assignment::decode(old.assignment.clone()).ok();
-            let assignment =
-                assignment.filter(|it| it.user_data.as_ref().is_none_or(Bytes::is_empty));
+            let assignment = assignment
+                .filter(|assignment| assignment.user_data.as_ref().is_none_or(Bytes::is_empty));
             let (metadata, owned) =
                 describe(classic.protocol_type(), &old.protocols, image).ok_or(UNREADABLE)?;
             let mut member = ModernMember::new(old.id.clone());
@@ -60,8 +60,9 @@ impl ModernGroup {
                 ..with_session_timeout(metadata, old.session_timeout_ms)
             };
             member.target = by_id(&assignment.ok_or(UNREADABLE)?.partitions, image);
-            member.target.retain(|it| !group.held.contains(it));
-            member.assigned = member.target.iter().map(|it| (*it, classic.generation)).collect();
+            member.target.retain(|partition| !group.held.contains(partition));
+            member.assigned =
+                member.target.iter().map(|partition| (*partition, classic.generation)).collect();
             member.epoch = classic.generation;
             member.previous_epoch = classic.generation;
             claims.push((old.id.clone(), owned));
@@ -70,8 +71,8 @@ impl ModernGroup {
         // During a rebalance, a cooperative member can still read what it has lost.
         for (id, owned) in claims {
             let member = group.members.get_mut(&id).expect("it was just added");
-            let unassigned = owned.into_iter().filter(|it| group.held.insert(*it));
-            member.revoking.extend(unassigned.map(|it| (it, classic.generation)));
+            let unassigned = owned.into_iter().filter(|partition| group.held.insert(*partition));
+            member.revoking.extend(unassigned.map(|partition| (partition, classic.generation)));
             if !member.revoking.is_empty() {
                 member.state = MemberState::Unrevoked;
             }
@@ -105,18 +106,22 @@ impl ModernGroup {
             return None;
         }
         let offered = self.members().take(1).flat_map(protocols);
-        let protocol = offered.map(|it| it.name.clone()).find(|name| self.all_support(name, ""));
+        let protocol =
+            offered.map(|protocol| protocol.name.clone()).find(|name| self.all_support(name, ""));
         let members = self.members().map(|member| {
-            let it = &member.metadata;
-            let chosen = protocols(member).find(|it| Some(&it.name) == protocol.as_ref());
+            let metadata = &member.metadata;
+            let chosen = protocols(member).find(|offered| Some(&offered.name) == protocol.as_ref());
             MemberMetadata {
                 member_id: member.id.to_string(),
-                group_instance_id: it.instance_id.clone(),
-                client_id: it.client_id.clone(),
-                client_host: it.client_host.clone(),
-                rebalance_timeout_ms: it.rebalance_timeout_ms,
-                session_timeout_ms: it.classic.as_ref().map_or(0, |it| it.session_timeout_ms),
-                subscription: chosen.map(|it| it.metadata.clone()).unwrap_or_default(),
+                group_instance_id: metadata.instance_id.clone(),
+                client_id: metadata.client_id.clone(),
+                client_host: metadata.client_host.clone(),
+                rebalance_timeout_ms: metadata.rebalance_timeout_ms,
+                session_timeout_ms: metadata
+                    .classic
+                    .as_ref()
+                    .map_or(0, |classic| classic.session_timeout_ms),
+                subscription: chosen.map(|protocol| protocol.metadata.clone()).unwrap_or_default(),
                 assignment: classic_assignment(member, &step.context.image),
             }
         });
@@ -136,8 +141,9 @@ impl ModernGroup {
 
     /// Whether all classic members support a protocol, except for one.
     fn all_support(&self, protocol: &str, except: &str) -> bool {
-        let mut others = self.members().filter(|it| it.is_classic() && *it.id != *except);
-        others.all(|member| protocols(member).any(|it| it.name == protocol))
+        let mut others =
+            self.members().filter(|member| member.is_classic() && *member.id != *except);
+        others.all(|member| protocols(member).any(|offered| offered.name == protocol))
     }
 
     pub(crate) fn on_join(&mut self, step: &mut Step<'_>, join: Join, token: Token) {
@@ -157,7 +163,7 @@ impl ModernGroup {
                 let response = JoinResponse {
                     generation: self.members[&id].epoch,
                     protocol_type: Some(join.protocol_type),
-                    protocol_name: join.protocols.first().map(|it| it.name.clone()),
+                    protocol_name: join.protocols.first().map(|protocol| protocol.name.clone()),
                     ..JoinResponse::error(ErrorCode::None, &id)
                 };
                 self.unwritten.respond_after(
@@ -175,10 +181,9 @@ impl ModernGroup {
         let instance_id = join.instance_id.as_deref();
         let id = MemberId::from(if is_unknown { &*join.new_member_id } else { &join.member_id });
         let known = self.find(&id, instance_id);
-        let has_common = join
-            .protocols
-            .iter()
-            .any(|it| self.all_support(&it.name, known.map_or("", |it| &it.id)));
+        let has_common = join.protocols.iter().any(|protocol| {
+            self.all_support(&protocol.name, known.map_or("", |member| &member.id))
+        });
         let described = describe(Some(&join.protocol_type), &join.protocols, &step.context.image);
         let described = described.filter(|_| has_common && self.group_type == GroupType::Consumer);
         let (metadata, owned) = described.ok_or(ErrorCode::InconsistentGroupProtocol)?;
@@ -238,8 +243,9 @@ impl ModernGroup {
             Ok(member) => member,
             Err(error) => return step.sync(token, SyncResponse::error(error)),
         };
-        let is_other_type = sync.protocol_type.as_ref().is_some_and(|it| it != PROTOCOL_TYPE);
-        let is_offered = |name: &String| protocols(member).any(|it| it.name == *name);
+        let is_other_type =
+            sync.protocol_type.as_ref().is_some_and(|protocol_type| protocol_type != PROTOCOL_TYPE);
+        let is_offered = |name: &String| protocols(member).any(|protocol| protocol.name == *name);
         if is_other_type || !sync.protocol_name.as_ref().is_none_or(is_offered) {
             return step.sync(token, SyncResponse::error(ErrorCode::InconsistentGroupProtocol));
         }
@@ -281,7 +287,9 @@ impl ModernGroup {
             _ if member.epoch != self.target_epoch => true,
             MemberState::Stable => false,
             MemberState::Unrevoked => true,
-            MemberState::Unreleased => member.target.iter().any(|it| !self.held.contains(it)),
+            MemberState::Unreleased => {
+                member.target.iter().any(|partition| !self.held.contains(partition))
+            }
         };
         if !must_join {
             return ErrorCode::None;
@@ -307,7 +315,7 @@ impl ModernGroup {
                 false => self.validate_member(member_id, instance_id.as_deref()),
             };
             let removed = found
-                .map(|it| it.id.clone())
+                .map(|member| member.id.clone())
                 .map(|id| self.remove_member(step, &id, RebalanceCause::Left));
             removed.err().unwrap_or(ErrorCode::None)
         };
@@ -316,7 +324,7 @@ impl ModernGroup {
 }
 
 fn protocols(member: &ModernMember) -> impl Iterator<Item = &ClassicProtocol> {
-    member.metadata.classic.iter().flat_map(|it| &it.protocols)
+    member.metadata.classic.iter().flat_map(|classic| &classic.protocols)
 }
 
 /// The subscription of a classic consumer, and the partitions that it reads.
@@ -331,23 +339,24 @@ fn describe(
     topics.sort_unstable();
     topics.dedup();
     fits_cluster(&topics, image).then_some(())?;
-    let protocols = protocols
-        .iter()
-        .map(|it| ClassicProtocol { name: it.name.clone(), metadata: it.metadata.clone() });
+    let protocols = protocols.iter().map(|protocol| ClassicProtocol {
+        name: protocol.name.clone(),
+        metadata: protocol.metadata.clone(),
+    });
     let classic = Some(ClassicValue { protocols: protocols.collect(), session_timeout_ms: 0 });
-    let rack = rack.filter(|it| !it.is_empty());
+    let rack = rack.filter(|rack| !rack.is_empty());
     Some((MemberValue { topics, rack, classic, ..MemberValue::default() }, by_id(&owned, image)))
 }
 
 fn with_session_timeout(mut metadata: MemberValue, session_timeout_ms: i32) -> MemberValue {
-    metadata.classic.iter_mut().for_each(|it| it.session_timeout_ms = session_timeout_ms);
+    metadata.classic.iter_mut().for_each(|classic| classic.session_timeout_ms = session_timeout_ms);
     metadata
 }
 
 fn by_id(partitions: &[TopicPartition], image: &MetadataImage) -> Partitions {
-    let found = partitions.iter().filter_map(|it| {
-        let topic = image.topic(&it.topic)?;
-        let partition = PartitionIndex(it.partition);
+    let found = partitions.iter().filter_map(|named| {
+        let topic = image.topic(&named.topic)?;
+        let partition = PartitionIndex(named.partition);
         topic.partition(partition).map(|_| TopicIdPartition { topic_id: topic.id, partition })
     });
     found.collect()
@@ -355,11 +364,12 @@ fn by_id(partitions: &[TopicPartition], image: &MetadataImage) -> Partitions {
 
 /// The assigned partitions, in the version of the member's subscription.
 fn classic_assignment(member: &ModernMember, image: &MetadataImage) -> Bytes {
-    let version = protocols(member).next().and_then(|it| it.metadata.first_chunk().copied());
-    let partitions = member.assigned.keys().filter_map(|it| {
+    let version =
+        protocols(member).next().and_then(|protocol| protocol.metadata.first_chunk().copied());
+    let partitions = member.assigned.keys().filter_map(|partition| {
         Some(TopicPartition {
-            topic: Arc::clone(&image.topic_by_id(it.topic_id)?.name),
-            partition: it.partition.0,
+            topic: Arc::clone(&image.topic_by_id(partition.topic_id)?.name),
+            partition: partition.partition.0,
         })
     });
     let assignment = Assignment { partitions: partitions.collect(), user_data: None };

@@ -113,7 +113,7 @@ impl ModernGroup {
             _ if self.members.is_empty() => StateName::Empty,
             GroupType::Share => StateName::Stable,
             _ if self.epoch != self.target_epoch => StateName::Assigning,
-            _ if self.members().all(|it| it.is_settled(self.epoch)) => StateName::Stable,
+            _ if self.members().all(|member| member.is_settled(self.epoch)) => StateName::Stable,
             _ => StateName::Reconciling,
         }
     }
@@ -122,7 +122,9 @@ impl ModernGroup {
     #[must_use]
     pub fn assignor(&self) -> &'static str {
         let votes = |name: &&str| {
-            self.members().filter(|it| it.metadata.assignor.as_deref() == Some(name)).count()
+            self.members()
+                .filter(|member| member.metadata.assignor.as_deref() == Some(name))
+                .count()
         };
         match self.group_type {
             GroupType::Share => "simple",
@@ -141,13 +143,16 @@ impl ModernGroup {
 
     /// The member that has this instance ID, or else this ID.
     pub(crate) fn find(&self, id: &str, instance_id: Option<&str>) -> Option<&ModernMember> {
-        self.member(instance_id.and_then(|it| self.instances.get(it)).map_or(id, |id| id))
+        self.member(
+            instance_id.and_then(|instance_id| self.instances.get(instance_id)).map_or(id, |id| id),
+        )
     }
 
     /// The members that hold partitions outside their targets.
     pub(crate) fn awaited_members(&self) -> impl Iterator<Item = &ModernMember> {
         let is_exclusive = self.group_type == GroupType::Consumer;
-        self.members().filter(move |it| is_exclusive && !it.held().is_subset(&it.target))
+        self.members()
+            .filter(move |member| is_exclusive && !member.held().is_subset(&member.target))
     }
 
     pub(crate) fn rebalances(&self) -> &BTreeMap<RebalanceCause, u64> {
@@ -168,32 +173,32 @@ impl ModernGroup {
     }
 
     pub(crate) fn matched_topics(&self, regex: &str) -> Option<&[String]> {
-        self.regexes.get(regex).map(|it| &*it.topics)
+        self.regexes.get(regex).map(|regex| &*regex.topics)
     }
 
     /// The regular expressions of the members that match no topic.
     pub fn unmatched_expressions(&self) -> impl Iterator<Item = &str> {
-        self.regexes.iter().filter(|(_, it)| it.topics.is_empty()).map(|(text, _)| &**text)
+        self.regexes.iter().filter(|(_, regex)| regex.topics.is_empty()).map(|(text, _)| &**text)
     }
 
     pub(crate) fn all_matched_topics(&self) -> impl Iterator<Item = &[String]> {
-        self.regexes.values().map(|it| &*it.topics)
+        self.regexes.values().map(|regex| &*regex.topics)
     }
 
     /// The sorted lists of the topics that a member names, and of those that it matches.
     pub(super) fn topics_of<'a>(&'a self, member: &'a ModernMember) -> [&'a [String]; 2] {
-        let matched = member.metadata.regex.as_deref().and_then(|it| self.matched_topics(it));
+        let matched = member.metadata.regex.as_deref().and_then(|regex| self.matched_topics(regex));
         [&member.metadata.topics, matched.unwrap_or_default()]
     }
 
     fn subscribes(&self, member: &ModernMember, topic: &str) -> bool {
         self.topics_of(member)
             .iter()
-            .any(|list| list.binary_search_by(|it| it.as_str().cmp(topic)).is_ok())
+            .any(|list| list.binary_search_by(|name| name.as_str().cmp(topic)).is_ok())
     }
 
     pub(crate) fn subscribed_topics(&self) -> BTreeSet<&str> {
-        let named = self.members().map(|it| &*it.metadata.topics);
+        let named = self.members().map(|member| &*member.metadata.topics);
         let mut topics = BTreeSet::new();
         topics.extend(named.chain(self.all_matched_topics()).flatten().map(String::as_str));
         topics
@@ -209,7 +214,7 @@ impl ModernGroup {
         id: &str,
         instance_id: Option<&str>,
     ) -> Result<&ModernMember, ErrorCode> {
-        match instance_id.map(|it| self.instances.get(it)) {
+        match instance_id.map(|instance_id| self.instances.get(instance_id)) {
             Some(None) => Err(ErrorCode::UnknownMemberId),
             Some(Some(owner)) if **owner != *id => Err(ErrorCode::FencedInstanceId),
             _ => self.member(id).ok_or(ErrorCode::UnknownMemberId),
@@ -236,8 +241,8 @@ impl ModernGroup {
         if !uses_generations && !commit.knows_member_epochs {
             return Err(ErrorCode::UnsupportedVersion);
         }
-        let is_held = |it: &CommitOffset| {
-            member.epoch_of(&partition_of(it)).is_some_and(|since| since <= commit.generation)
+        let is_held = |offset: &CommitOffset| {
+            member.epoch_of(&partition_of(offset)).is_some_and(|since| since <= commit.generation)
                 || sabotage::is_on(Sabotage::CommitWithOldEpochs)
         };
         match commit.generation {
@@ -254,11 +259,11 @@ impl ModernGroup {
         let Some(member) = self.member(&commit.member_id) else { return };
         let held = member.assigned.keys().chain(member.revoking.keys());
         let deleted: BTreeSet<i32> = held
-            .filter(|it| image.topic_by_id(it.topic_id).is_none())
-            .map(|it| it.partition.0)
+            .filter(|partition| image.topic_by_id(partition.topic_id).is_none())
+            .map(|partition| partition.partition.0)
             .collect();
-        commit.offsets.retain(|it| {
-            !deleted.contains(&it.partition) || member.epoch_of(&partition_of(it)).is_some()
+        commit.offsets.retain(|offset| {
+            !deleted.contains(&offset.partition) || member.epoch_of(&partition_of(offset)).is_some()
         });
     }
 
@@ -300,8 +305,9 @@ impl ModernGroup {
         if self.group_type == GroupType::Consumer {
             self.held.extend(member.held());
         }
-        self.instances
-            .extend(member.metadata.instance_id.clone().map(|it| (it, member.id.clone())));
+        self.instances.extend(
+            member.metadata.instance_id.clone().map(|instance_id| (instance_id, member.id.clone())),
+        );
         self.touch_member(&member.id);
         let earlier = self.members.insert(member.id.clone(), member);
         assert!(earlier.is_none(), "a member joins once");
@@ -329,7 +335,8 @@ impl ModernGroup {
     pub(super) fn remove_member(&mut self, step: &mut Step<'_>, id: &str, cause: RebalanceCause) {
         let Some(member) = self.take_member(id) else { return };
         // The expression may have been matched with the rights of this member.
-        if let Some(regex) = member.metadata.regex.as_ref().and_then(|it| self.regexes.get_mut(it))
+        if let Some(regex) =
+            member.metadata.regex.as_ref().and_then(|regex| self.regexes.get_mut(regex))
         {
             regex.version = -1;
         }
@@ -351,7 +358,7 @@ impl ModernGroup {
     }
 
     fn forget_if_unused(&mut self, regex: Option<String>) {
-        if !self.members().any(|it| it.metadata.regex == regex)
+        if !self.members().any(|member| member.metadata.regex == regex)
             && let Some(regex) = regex
         {
             self.regexes.remove(&regex);
@@ -361,7 +368,7 @@ impl ModernGroup {
 
     /// Adds a member, or gives a static one its new ID. Returns whether it is new to the group.
     pub(super) fn admit_member(&mut self, id: &MemberId, instance_id: Option<&str>) -> bool {
-        let earlier = self.find(id, instance_id).map(|it| it.id.clone());
+        let earlier = self.find(id, instance_id).map(|member| member.id.clone());
         match earlier {
             Some(earlier) if earlier == *id => return false,
             Some(earlier) => {
@@ -396,7 +403,7 @@ impl ModernGroup {
         if let Some(instance_id) = &old.instance_id {
             self.instances.remove(instance_id);
         }
-        self.instances.extend(new.instance_id.clone().map(|it| (it, id.clone())));
+        self.instances.extend(new.instance_id.clone().map(|instance_id| (instance_id, id.clone())));
         self.forget_if_unused(old.regex);
         self.touch_member(id);
         affects_target
@@ -417,10 +424,10 @@ impl ModernGroup {
         if is_current && member.is_settled(self.epoch) {
             return false;
         }
-        let is_wanted = |it: &&TopicIdPartition| {
+        let is_wanted = |partition: &&TopicIdPartition| {
             is_current
                 || image
-                    .topic_by_id(it.topic_id)
+                    .topic_by_id(partition.topic_id)
                     .is_some_and(|topic| self.subscribes(member, &topic.name))
         };
         let partitions = member.target.iter().filter(is_wanted).copied().collect();
@@ -459,8 +466,11 @@ impl ModernGroup {
         let timeout_ms =
             self.setting(step, ["consumer.session.timeout.ms", "share.session.timeout.ms"]);
         let member = self.members.get_mut(id).expect("the caller has found it");
-        let timeout_ms =
-            member.metadata.classic.as_ref().map_or(timeout_ms, |it| it.session_timeout_ms.into());
+        let timeout_ms = member
+            .metadata
+            .classic
+            .as_ref()
+            .map_or(timeout_ms, |classic| classic.session_timeout_ms.into());
         if let Some(at) = member.session.extend(step.now.monotonic, timeout_ms) {
             step.out.timers.arm(at, Timer::Session(self.id.clone(), id.clone()));
         }
@@ -485,7 +495,7 @@ impl ModernGroup {
         connection: ConnectionId,
     ) {
         if let Some(member) =
-            self.members.get_mut(id).filter(|it| it.metadata.instance_id.is_none())
+            self.members.get_mut(id).filter(|member| member.metadata.instance_id.is_none())
             && let Some(at) = member.session.on_disconnected(step.now.monotonic, connection)
         {
             step.out.timers.arm(at, Timer::Session(self.id.clone(), member.id.clone()));
@@ -527,17 +537,18 @@ impl ModernGroup {
             match self.group_type {
                 GroupType::Share => assert!(member.revoking.is_empty(), "nothing is exclusive"),
                 _ => assert!(
-                    member.held().into_iter().all(|it| held.insert(it)),
+                    member.held().into_iter().all(|partition| held.insert(partition)),
                     "a partition has one holder"
                 ),
             }
         }
         assert_eq!(held, self.held);
-        let instances =
-            self.members().filter_map(|it| Some((it.metadata.instance_id.clone()?, it.id.clone())));
+        let instances = self
+            .members()
+            .filter_map(|member| Some((member.metadata.instance_id.clone()?, member.id.clone())));
         assert_eq!(instances.collect::<BTreeMap<_, _>>(), self.instances);
         let regexes: BTreeSet<_> =
-            self.members().filter_map(|it| it.metadata.regex.as_ref()).collect();
+            self.members().filter_map(|member| member.metadata.regex.as_ref()).collect();
         assert!(self.regexes.keys().eq(regexes), "each expression has a member, and is matched");
     }
 }

@@ -77,7 +77,7 @@ impl ModernGroup {
         }
         // After a lost response, a member reads nothing that it was not given.
         let reads_only_its_own = match &beat.owned {
-            Some(owned) => owned.iter().all(|it| member.epoch_of(it).is_some()),
+            Some(owned) => owned.iter().all(|partition| member.epoch_of(partition).is_some()),
             None => self.group_type == GroupType::Share,
         };
         let is_repeated =
@@ -120,7 +120,7 @@ impl ModernGroup {
         let is_new = known_epoch == 0 && self.admit_member(id, beat.instance_id.as_deref());
         let is_behind = known_epoch != self.members[id].epoch;
         let owned: Option<Partitions> = beat.owned.take();
-        let regex = beat.regex.clone().filter(|it| !it.text.is_empty());
+        let regex = beat.regex.clone().filter(|regex| !regex.text.is_empty());
         let has_changed = updated(&self.members[id].metadata, beat)
             .is_some_and(|new| self.update_member(id, new));
         let has_new_matches = regex.is_some_and(|regex| self.store_matches(step, regex));
@@ -224,9 +224,10 @@ fn updated(old: &MemberValue, beat: MemberHeartbeat) -> Option<MemberValue> {
         client_id: beat.client_id,
         client_host: beat.client_host,
         topics: beat.topics.map_or_else(|| kept.topics.clone(), sorted),
-        regex: beat
-            .regex
-            .map_or_else(|| kept.regex.clone(), |it| Some(it.text).filter(|text| !text.is_empty())),
+        regex: beat.regex.map_or_else(
+            || kept.regex.clone(),
+            |regex| Some(regex.text).filter(|text| !text.is_empty()),
+        ),
         rebalance_timeout_ms: beat.rebalance_timeout_ms.unwrap_or(kept.rebalance_timeout_ms),
         assignor: beat.assignor.or_else(|| kept.assignor.clone()),
         classic: None,

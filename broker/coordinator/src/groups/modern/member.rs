@@ -118,9 +118,12 @@ impl ModernMember {
         held: &mut HashSet<TopicIdPartition>,
     ) -> bool {
         let count_before = self.assigned.len();
-        self.revoking.extend(self.assigned.extract_if(.., |it, _| !goal.partitions.contains(it)));
+        self.revoking.extend(
+            self.assigned.extract_if(.., |partition, _| !goal.partitions.contains(partition)),
+        );
         let kept_count = self.assigned.len();
-        let is_confirmed = |owned: &Partitions| !self.revoking.keys().any(|it| owned.contains(it));
+        let is_confirmed =
+            |owned: &Partitions| !self.revoking.keys().any(|partition| owned.contains(partition));
         if goal.owned.is_some_and(is_confirmed) || sabotage::is_on(Sabotage::ReleaseUnconfirmed) {
             self.release_revoked(held);
         }
@@ -148,7 +151,7 @@ impl ModernMember {
     /// Members of a share group may hold the same partition, so they take their goal at once.
     pub(super) fn adopt(&mut self, goal: &Goal<'_>) -> bool {
         let has_changed = !self.assigned.keys().eq(&goal.partitions);
-        self.assigned = goal.partitions.iter().map(|it| (*it, goal.epoch)).collect();
+        self.assigned = goal.partitions.iter().map(|partition| (*partition, goal.epoch)).collect();
         self.epoch = goal.epoch;
         has_changed
     }

@@ -92,7 +92,8 @@ impl MemberHeartbeat {
         let is_blank = |text: &str| text.trim().is_empty();
         let is_consumer = self.group_type == GroupType::Consumer;
         let joins = self.epoch == 0;
-        let has_topics = self.topics.as_ref().is_some_and(|it| is_consumer || !it.is_empty());
+        let has_topics =
+            self.topics.as_ref().is_some_and(|topics| is_consumer || !topics.is_empty());
         let mut texts = self.texts().chain([&self.group_id, &self.member_id, &self.client_id]);
         let faults = [
             (is_blank(&self.member_id), "MemberId can't be empty."),
@@ -124,7 +125,7 @@ impl MemberHeartbeat {
             ),
             (self.text_bytes() > bytes_max, "The subscription is too large."),
             (
-                !self.topics.as_deref().is_none_or(|it| fits_cluster(it, image)),
+                !self.topics.as_deref().is_none_or(|topics| fits_cluster(topics, image)),
                 "The subscription has too many missing topics.",
             ),
         ];
@@ -152,7 +153,7 @@ impl MemberHeartbeat {
 
     /// The named and the matched topics.
     pub(crate) fn topic_names(&self) -> impl Iterator<Item = &String> {
-        self.topics.iter().flatten().chain(self.regex.iter().flat_map(|it| &it.topics))
+        self.topics.iter().flatten().chain(self.regex.iter().flat_map(|regex| &regex.topics))
     }
 
     /// The size of the texts that the member changes.
@@ -162,6 +163,8 @@ impl MemberHeartbeat {
 
     fn texts(&self) -> impl Iterator<Item = &String> {
         let texts = [&self.instance_id, &self.rack, &self.assignor].into_iter().flatten();
-        texts.chain(self.regex.as_ref().map(|it| &it.text)).chain(self.topics.iter().flatten())
+        texts
+            .chain(self.regex.as_ref().map(|regex| &regex.text))
+            .chain(self.topics.iter().flatten())
     }
 }

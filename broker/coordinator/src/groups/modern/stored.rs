@@ -119,14 +119,16 @@ impl ModernGroup {
                 ModernValue::Member(Box::new(self.member(id)?.metadata.clone()))
             }
             ModernKey::Target(id) => {
-                let topics = by_topic(self.member(id)?.target.iter().map(|it| (it, None)));
+                let topics =
+                    by_topic(self.member(id)?.target.iter().map(|partition| (partition, None)));
                 ModernValue::Target(TargetValue { topics })
             }
             ModernKey::Assignment(id) => {
                 let ModernMember { epoch, previous_epoch, state, assigned, revoking, .. } =
                     self.member(id)?;
-                let [assigned, revoking] = [assigned, revoking]
-                    .map(|held| by_topic(held.iter().map(|(it, since)| (it, Some(*since)))));
+                let [assigned, revoking] = [assigned, revoking].map(|held| {
+                    by_topic(held.iter().map(|(partition, since)| (partition, Some(*since))))
+                });
                 let epoch = *epoch;
                 let previous_epoch = *previous_epoch;
                 let state = *state as i8;
@@ -158,15 +160,17 @@ impl ModernGroup {
         let mut group = Self::new(id.clone(), group_type, step.now);
         let mut members: BTreeMap<MemberId, ModernMember> = BTreeMap::new();
         // A member's own key comes before its other ones.
-        for ((_, key), value) in values.into_iter().filter(|((it, _), _)| *it == group_type) {
+        for ((_, key), value) in
+            values.into_iter().filter(|((stored_type, _), _)| *stored_type == group_type)
+        {
             match (key, value) {
-                (_, ModernValue::Group(it)) => {
-                    group.epoch = it.epoch;
-                    group.metadata_hash = it.metadata_hash;
+                (_, ModernValue::Group(stored)) => {
+                    group.epoch = stored.epoch;
+                    group.metadata_hash = stored.metadata_hash;
                 }
-                (_, ModernValue::TargetEpoch(it)) => {
-                    group.target_epoch = it.epoch;
-                    group.assigned_at = it.assigned_at;
+                (_, ModernValue::TargetEpoch(target)) => {
+                    group.target_epoch = target.epoch;
+                    group.assigned_at = target.assigned_at;
                 }
                 (ModernKey::Member(id), ModernValue::Member(metadata)) => {
                     members.insert(
@@ -174,22 +178,22 @@ impl ModernGroup {
                         ModernMember { metadata: *metadata, ..ModernMember::new(id) },
                     );
                 }
-                (ModernKey::Target(id), ModernValue::Target(it)) => {
+                (ModernKey::Target(id), ModernValue::Target(target)) => {
                     members.entry(id).and_modify(|member| {
-                        member.target = held(&it.topics).into_keys().collect()
+                        member.target = held(&target.topics).into_keys().collect()
                     });
                 }
-                (ModernKey::Assignment(id), ModernValue::Assignment(it)) => {
-                    members.entry(id).and_modify(|member| restore_assignment(member, &it));
+                (ModernKey::Assignment(id), ModernValue::Assignment(assignment)) => {
+                    members.entry(id).and_modify(|member| restore_assignment(member, &assignment));
                 }
-                (ModernKey::Regex(text), ModernValue::Regex(it)) => {
-                    drop(group.regexes.insert(text, it))
+                (ModernKey::Regex(text), ModernValue::Regex(regex)) => {
+                    drop(group.regexes.insert(text, regex))
                 }
-                (ModernKey::Window(partition), ModernValue::Window(it)) => {
-                    drop(group.windows.insert(partition, it))
+                (ModernKey::Window(partition), ModernValue::Window(window)) => {
+                    drop(group.windows.insert(partition, window))
                 }
-                (ModernKey::ReadTopic(name), ModernValue::ReadTopic(it)) => {
-                    group.read_topics.insert(name, it);
+                (ModernKey::ReadTopic(name), ModernValue::ReadTopic(topic)) => {
+                    group.read_topics.insert(name, topic);
                 }
                 (key, _) => unreachable!("the value of {key:?} was decoded by its key"),
             }

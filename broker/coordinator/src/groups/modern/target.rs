@@ -76,19 +76,22 @@ impl ModernGroup {
     ) -> Vec<(MemberId, Partitions)> {
         // `range` gives a static member the same partitions after a restart.
         let mut members: Vec<&ModernMember> = self.members().collect();
-        members.sort_by_key(|it| (it.metadata.instance_id.is_none(), &it.metadata.instance_id));
+        members.sort_by_key(|member| {
+            (member.metadata.instance_id.is_none(), &member.metadata.instance_id)
+        });
         let racks = RackBits::new(image, &members);
-        let indexes: BTreeMap<TopicId, usize> = topics.iter().map(|it| it.id).zip(0..).collect();
-        let indexed = |it: &TopicIdPartition| {
+        let indexes: BTreeMap<TopicId, usize> =
+            topics.iter().map(|topic| topic.id).zip(0..).collect();
+        let indexed = |partition: &TopicIdPartition| {
             Some(assignor::Partition {
-                topic: *indexes.get(&it.topic_id)?,
-                index: it.partition.0.try_into().ok()?,
+                topic: *indexes.get(&partition.topic_id)?,
+                index: partition.partition.0.try_into().ok()?,
             })
         };
         let describe = |member: &&ModernMember| {
             let names = self.topics_of(member).into_iter().flatten();
-            let found =
-                names.filter_map(|name| topics.binary_search_by(|it| (*it.name).cmp(name)).ok());
+            let found = names
+                .filter_map(|name| topics.binary_search_by(|topic| (*topic.name).cmp(name)).ok());
             assignor::Member {
                 topics: found.collect::<BTreeSet<_>>().into_iter().collect(),
                 rack: racks.of_member(member),
@@ -98,7 +101,9 @@ impl ModernGroup {
         let group = assignor::Group {
             topics: topics
                 .iter()
-                .map(|it| it.partitions.iter().map(|it| racks.of_replicas(it)).collect())
+                .map(|topic| {
+                    topic.partitions.iter().map(|partition| racks.of_replicas(partition)).collect()
+                })
                 .collect(),
             members: members.iter().map(describe).collect(),
         };
@@ -107,14 +112,14 @@ impl ModernGroup {
             "range" => group.range(),
             _ => group.uniform(),
         };
-        let named = |it: assignor::Partition| TopicIdPartition {
-            topic_id: topics[it.topic].id,
+        let named = |partition: assignor::Partition| TopicIdPartition {
+            topic_id: topics[partition.topic].id,
             partition: PartitionIndex(
-                it.index.try_into().expect("the planner bounds a topic's partitions"),
+                partition.index.try_into().expect("the planner bounds a topic's partitions"),
             ),
         };
         let shares = shares.into_iter().map(|share| share.into_iter().map(named).collect());
-        members.iter().map(|it| it.id.clone()).zip(shares).collect()
+        members.iter().map(|member| member.id.clone()).zip(shares).collect()
     }
 }
 
@@ -127,8 +132,9 @@ struct RackBits<'a> {
 impl<'a> RackBits<'a> {
     fn new(image: &'a MetadataImage, members: &[&'a ModernMember]) -> Self {
         let of_members: BTreeSet<_> =
-            members.iter().filter_map(|it| it.metadata.rack.as_deref()).collect();
-        let brokers = || image.brokers().filter_map(|it| Some((it.id, it.rack.as_deref()?)));
+            members.iter().filter_map(|member| member.metadata.rack.as_deref()).collect();
+        let brokers =
+            || image.brokers().filter_map(|broker| Some((broker.id, broker.rack.as_deref()?)));
         let of_brokers: BTreeSet<_> = brokers().map(|(_, rack)| rack).collect();
         let bits = (0..Racks::BITS).map(|bit| 1 << bit);
         let by_name: BTreeMap<_, _> =
@@ -159,9 +165,9 @@ impl<'a> RackBits<'a> {
 
 /// FNV-1a, because the result is stored. Racks are left out: they never move an assigned partition.
 fn hash_of(topics: &[&Arc<TopicImage>]) -> i64 {
-    let bytes = topics
-        .iter()
-        .flat_map(|it| it.id.0.to_be_bytes().into_iter().chain(it.partition_count().to_be_bytes()));
+    let bytes = topics.iter().flat_map(|topic| {
+        topic.id.0.to_be_bytes().into_iter().chain(topic.partition_count().to_be_bytes())
+    });
     let add = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
     bytes.fold(0xcbf2_9ce4_8422_2325, add).cast_signed()
 }

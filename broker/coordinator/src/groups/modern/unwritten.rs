@@ -36,7 +36,7 @@ impl Unwritten {
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &ModernKey> {
-        self.next.keys.iter().chain(self.running.iter().flat_map(|it| &it.keys))
+        self.next.keys.iter().chain(self.running.iter().flat_map(|write| &write.keys))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -52,7 +52,9 @@ impl Unwritten {
         response: Response,
     ) {
         let mut newest_first = std::iter::once(&mut self.next).chain(&mut self.running);
-        match newest_first.find(|it| key.map_or(!it.keys.is_empty(), |key| it.keys.contains(key))) {
+        match newest_first
+            .find(|write| key.map_or(!write.keys.is_empty(), |key| write.keys.contains(key)))
+        {
             Some(changes) => changes.responses.push((token, response)),
             None => out.respond(token, response),
         }
@@ -69,7 +71,7 @@ impl Unwritten {
     }
 
     pub(super) fn on_written(&mut self, out: &mut Outbox) {
-        for (token, response) in self.running.take().into_iter().flat_map(|it| it.responses) {
+        for (token, response) in self.running.take().into_iter().flat_map(|write| write.responses) {
             out.respond(token, response);
         }
     }

@@ -18,7 +18,7 @@ use crate::state_machine::Token;
 impl ModernGroup {
     /// The last window that each leader has written, in the order of the partitions.
     pub fn windows(&self) -> impl Iterator<Item = (TopicIdPartition, &StoredWindow)> {
-        self.windows.iter().map(|(partition, it)| (*partition, &it.window))
+        self.windows.iter().map(|(partition, stored)| (*partition, &stored.window))
     }
 
     /// The topics that the group has read. Their partitions without a window start at the first record.
@@ -85,7 +85,9 @@ impl ModernGroup {
     }
 
     pub(crate) fn remove_windows(&mut self, is_removed: impl Fn(TopicId) -> bool) {
-        for (partition, _) in self.windows.extract_if(.., |it, _| is_removed(it.topic_id)) {
+        for (partition, _) in
+            self.windows.extract_if(.., |partition, _| is_removed(partition.topic_id))
+        {
             self.unwritten.add(ModernKey::Window(partition));
         }
     }

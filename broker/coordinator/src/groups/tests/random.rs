@@ -393,7 +393,9 @@ impl GroupModel {
                 if error == ErrorCode::None {
                     assert!(!is_stale, "a commit of an old generation is rejected");
                     self.committed.insert(group, offset);
-                    self.producers.iter_mut().for_each(|it| it.on_replaced(group, token));
+                    self.producers
+                        .iter_mut()
+                        .for_each(|producer| producer.on_replaced(group, token));
                 }
             }
             (Asked::TransactionalCommit { producer, group, offset }, Response::Commit(error)) => {
@@ -405,7 +407,9 @@ impl GroupModel {
             (Asked::Delete(group), Response::Delete(error)) => {
                 if error == ErrorCode::None {
                     self.committed.remove(&group);
-                    self.producers.iter_mut().for_each(|it| it.on_replaced(group, token));
+                    self.producers
+                        .iter_mut()
+                        .for_each(|producer| producer.on_replaced(group, token));
                 }
             }
             (asked, response) => panic!("{asked:?} received {response:?}"),
@@ -449,7 +453,9 @@ impl GroupModel {
     fn check_offsets(&self) {
         for (index, group) in GROUPS.iter().enumerate() {
             let group = self.core.group(group).expect("the coordinator is active");
-            let is = group.and_then(|group| group.offsets().get("t", 0)).map(|it| it.offset.0);
+            let is = group
+                .and_then(|group| group.offsets().get("t", 0))
+                .map(|committed| committed.offset.0);
             assert_eq!(is, self.committed.get(&index).copied());
         }
     }

@@ -78,7 +78,8 @@ fn person(cluster: &mut ShardCluster, id: i32) -> Vec<&'static str> {
     let batches = Batches::new(node.bytes(node.core.reader(&TIP).unwrap().log_start()));
     let records =
         batches.flat_map(|batch| batch.unwrap().records(&DecompressLimits::STORED).unwrap());
-    let found = records.map(Result::unwrap).filter(|it| it.key.as_deref() == Some(b"person"));
+    let found =
+        records.map(Result::unwrap).filter(|record| record.key.as_deref() == Some(b"person"));
     found.map(|record| if record.value.is_some() { "value" } else { "tombstone" }).collect()
 }
 

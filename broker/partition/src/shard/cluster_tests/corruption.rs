@@ -42,7 +42,11 @@ impl ShardCluster {
             for id in running.iter().copied() {
                 let now_ms = self.now_ms;
                 self.node(id).maintain(now_ms);
-                if self.node(id).position.is_some_and(|it| running.contains(&it.leader.0)) {
+                if self
+                    .node(id)
+                    .position
+                    .is_some_and(|position| running.contains(&position.leader.0))
+                {
                     self.fetch(id);
                 }
                 self.node(id).flush();
@@ -62,7 +66,7 @@ impl ShardCluster {
     /// The members of the ISRs that a replica has proposed since the last call.
     fn proposed(&mut self, id: i32) -> Vec<Vec<i32>> {
         let proposals = std::mem::take(&mut self.node(id).proposals);
-        proposals.iter().map(|it| it.isr.keys().map(|id| id.0).collect()).collect()
+        proposals.iter().map(|proposal| proposal.isr.keys().map(|id| id.0).collect()).collect()
     }
 }
 

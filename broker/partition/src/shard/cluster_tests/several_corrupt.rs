@@ -38,24 +38,29 @@ impl Cluster {
     /// All replicas have all records, in segments of four batches. Two leaders wrote them.
     fn new(seed: u64) -> Self {
         let random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        let mut it = Self {
+        let mut fixture = Self {
             cluster: ShardCluster::new(),
             isr: vec![1, 2, 3],
             expected: Bytes::new(),
             random,
         };
-        it.configure();
+        fixture.configure();
         for number in 0..RECORDS {
             let leader = if number < 10 { 1 } else { 2 };
             if number == 10 {
-                it.cluster.elect(leader, &[1, 2, 3]);
+                fixture.cluster.elect(leader, &[1, 2, 3]);
             }
-            it.cluster.produce(leader, NOBODY, Acks::Leader, &format!("{number:05}").repeat(1_000));
-            it.cluster.node(leader).flush();
-            (1..=3).filter(|id| *id != leader).for_each(|id| it.cluster.catch_up(id));
+            fixture.cluster.produce(
+                leader,
+                NOBODY,
+                Acks::Leader,
+                &format!("{number:05}").repeat(1_000),
+            );
+            fixture.cluster.node(leader).flush();
+            (1..=3).filter(|id| *id != leader).for_each(|id| fixture.cluster.catch_up(id));
         }
-        it.expected = it.cluster.node(1).bytes(Offset(0));
-        it
+        fixture.expected = fixture.cluster.node(1).bytes(Offset(0));
+        fixture
     }
 
     fn below(&mut self, limit: usize) -> usize {
@@ -166,9 +171,11 @@ impl Cluster {
         let leader = self.cluster.leader;
         let partition_epoch = self.cluster.partition_epoch;
         let proposals = std::mem::take(&mut self.cluster.node(id).proposals);
-        let can_lead = |it: &&ProposedIsr| !it.isr.is_empty();
-        let Some(proposal) =
-            proposals.iter().filter(can_lead).find(|it| it.partition_epoch == partition_epoch)
+        let can_lead = |proposal: &&ProposedIsr| !proposal.isr.is_empty();
+        let Some(proposal) = proposals
+            .iter()
+            .filter(can_lead)
+            .find(|proposal| proposal.partition_epoch == partition_epoch)
         else {
             return;
         };

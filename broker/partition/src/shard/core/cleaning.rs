@@ -26,9 +26,10 @@ impl<D: Disk, A> ShardCore<D, A> {
     pub(super) fn advance_cleaned_end(&mut self, tp: &TopicIdPartition) {
         let leader = self.partitions.get(tp).and_then(Partition::leader);
         let (Some(leader), Some(log)) = (leader, self.logs.log(tp)) else { return };
-        let is_copied = log.config().is_some_and(|it| it.is_copied)
+        let is_copied = log.config().is_some_and(|config| config.is_copied)
             && !sabotage::is_on(Sabotage::CopyWithoutTombstones);
-        let copied_end = self.partitions.get(tp).filter(|_| is_copied).map(|it| it.remote().end);
+        let copied_end =
+            self.partitions.get(tp).filter(|_| is_copied).map(|partition| partition.remote().end);
         let cleaned_end = leader
             .compacted_end_of_all(log.compacted_end())
             .min(copied_end.unwrap_or(Offset(i64::MAX)));

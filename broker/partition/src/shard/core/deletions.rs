@@ -47,7 +47,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let log_start = log.advance_log_start(offset)?;
         partition.on_log_start(log_start);
         // Each replica of a tiered log has its own start.
-        let is_tiered = log.config().is_some_and(|it| it.is_tiered);
+        let is_tiered = log.config().is_some_and(|config| config.is_tiered);
         Ok((epoch, if is_tiered { offset } else { log_start }))
     }
 

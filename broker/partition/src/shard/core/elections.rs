@@ -22,7 +22,9 @@ impl<D: Disk, A> ShardCore<D, A> {
         let (Some(report), Some(view)) = (self.log_report(tp, now), self.role(tp)) else {
             return false;
         };
-        if let Some(repair) = self.partitions.get_mut(tp).and_then(|it| it.repair.as_mut()) {
+        if let Some(repair) =
+            self.partitions.get_mut(tp).and_then(|partition| partition.repair.as_mut())
+        {
             repair.reported_end = Some(report.end.offset);
         }
         self.effects.push(Effect::ProposeIsr(ProposedIsr {
@@ -36,7 +38,8 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     fn log_report(&self, tp: &TopicIdPartition, now: Now) -> Option<LogReport> {
-        let partition = self.partitions.get(tp).filter(|it| it.candidacy.is_election_due())?;
+        let partition =
+            self.partitions.get(tp).filter(|partition| partition.candidacy.is_election_due())?;
         let log = self.logs.log(tp)?;
         // No other replica may have the uncommitted records that this one cannot read.
         let unreadable = log.first_unreadable(partition.high_watermark());
@@ -57,7 +60,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         tp: &TopicIdPartition,
         committed_end: Offset,
     ) -> Result<(), ReplicaAppendError> {
-        if self.partitions.get(tp).is_some_and(|it| it.candidacy.is_unverified())
+        if self.partitions.get(tp).is_some_and(|partition| partition.candidacy.is_unverified())
             && let Some(log) = self.logs.log(tp)
             && log.log_end() < committed_end
             && log.doubt() < Some(Doubt::Damaged)
@@ -81,7 +84,10 @@ impl<D: Disk, A> ShardCore<D, A> {
 
     /// Lets a leader commit records once it has stored its epoch as confirmed.
     pub(super) fn confirm_leader_epoch(&mut self, tp: &TopicIdPartition) {
-        let partition = self.partitions.get_mut(tp).filter(|it| it.candidacy.undecided().is_none());
+        let partition = self
+            .partitions
+            .get_mut(tp)
+            .filter(|partition| partition.candidacy.undecided().is_none());
         let leader = partition.and_then(Partition::leader_mut);
         if let Some(leader) = leader.filter(|leader| leader.is_epoch_unconfirmed())
             && self.logs.confirm_epoch(tp, leader.epoch(), leader.epoch_start())
@@ -141,7 +147,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let Some(log) = self.logs.log(tp) else { return Ok(()) };
         let start = log.log_start();
         let end = log.log_end();
-        let followed = log.confirmed_epoch().max(log.latest_epoch().map(|it| it.epoch));
+        let followed = log.confirmed_epoch().max(log.latest_epoch().map(|latest| latest.epoch));
         if has_uploaded_records(log, remote) {
             self.logs.set_aside_records(tp, SetAsideReason::Uploaded, now.wall)?;
         }

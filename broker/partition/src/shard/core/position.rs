@@ -13,7 +13,9 @@ pub(super) fn fetch_position<D: Disk>(
 ) -> Option<FetchPosition> {
     let (leader, leader_epoch, fetch_offset) = match partition.copy_request() {
         Some(request) => (request.source, REPAIR_EPOCH, request.offset),
-        None => partition.follower().map(|it| (it.leader(), it.epoch(), log.log_end()))?,
+        None => partition
+            .follower()
+            .map(|follower| (follower.leader(), follower.epoch(), log.log_end()))?,
     };
     // The epoch of the last record. The leader could not compare an epoch without records.
     let last_epoch = log.reader().epoch_at(Offset(fetch_offset.0 - 1));

@@ -34,7 +34,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             return;
         };
         tracing::error!(
-            partition = %tp, %corruption, next_readable_offset = corruption.next_offset.map(|it| it.0),
+            partition = %tp, %corruption, next_readable_offset = corruption.next_offset.map(|offset| offset.0),
             "corrupt records found; the broker copies them from any running replica that has them, \
              and serves all other records. If no replica has them, see \"Recover from corrupt \
              data\" in docs/operations.md. Replace the disk if this happens again"
@@ -51,13 +51,14 @@ impl<D: Disk, A> ShardCore<D, A> {
 
     pub(super) fn wanted_copies(&self) -> Vec<(TopicIdPartition, Offset)> {
         let logs = self.logs.damaged_logs().filter_map(|tp| self.logs.log(tp));
-        logs.flat_map(|log| log.wanted_copies().into_iter().map(|it| (log.partition(), it)))
+        logs.flat_map(|log| log.wanted_copies().into_iter().map(|offset| (log.partition(), offset)))
             .collect()
     }
 
     pub(super) fn repair_all(&mut self, unsettled: &[TopicIdPartition], now: Now) {
-        let is_repairing =
-            |tp: &&TopicIdPartition| self.partitions.get(tp).is_some_and(|it| it.repair.is_some());
+        let is_repairing = |tp: &&TopicIdPartition| {
+            self.partitions.get(tp).is_some_and(|partition| partition.repair.is_some())
+        };
         let repairing = unsettled.iter().filter(is_repairing);
         let tps: BTreeSet<_> = repairing.chain(self.logs.damaged_logs()).copied().collect();
         for tp in &tps {
@@ -80,7 +81,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             let high_watermark = partition.high_watermark();
             let unstable = first_unstable(partition, log, high_watermark);
             if partition.positions().last_stable
-                < unstable.map_or(high_watermark, |it| it.min(high_watermark))
+                < unstable.map_or(high_watermark, |offset| offset.min(high_watermark))
             {
                 self.on_high_watermark(tp, high_watermark);
             }
@@ -102,22 +103,22 @@ impl<D: Disk, A> ShardCore<D, A> {
         &mut self,
         tp: &TopicIdPartition,
         offset: Offset,
-        it: Fetched,
+        fetched: Fetched,
         now: Now,
     ) {
         let replica = self.partitions.get(tp).zip(self.logs.log(tp));
-        let is_accepted = matches!((&it, replica), (Fetched::Records { cleaned_end, .. }, Some((partition, log)))
+        let is_accepted = matches!((&fetched, replica), (Fetched::Records { cleaned_end, .. }, Some((partition, log)))
             if accepts_copies(partition, log, self.settings.broker, *cleaned_end));
         let repair = self.partitions.get_mut(tp).and_then(|partition| partition.repair.as_mut());
         let (Some(repair), Some(log)) = (repair, self.logs.log_mut(tp)) else { return };
         // Without records, the response has only the replica's positions, and another one follows.
-        let is_early = matches!(&it, Fetched::Records { records, .. } if records.is_empty());
+        let is_early = matches!(&fetched, Fetched::Records { records, .. } if records.is_empty());
         if is_early || repair.request().is_none_or(|request| request.offset != offset) {
             return;
         }
         let is_usable = is_accepted
-            && !it.has_changed_offsets()
-            && matches!(&it, Fetched::Records { records, .. } if log.add_copies(offset, records));
+            && !fetched.has_changed_offsets()
+            && matches!(&fetched, Fetched::Records { records, .. } if log.add_copies(offset, records));
         repair.on_response(is_usable, now.monotonic);
         self.update_fetcher(tp);
     }
@@ -141,8 +142,10 @@ impl<D: Disk, A> ShardCore<D, A> {
         let view = partition.view();
         let blocked = log.first_unreadable(partition.high_watermark()).zip(partition.leader());
         let is_blocking = blocked.is_some_and(|(offset, leader)| {
-            let reported_end = partition.repair.as_ref().and_then(|it| it.reported_end);
-            leader.followers().any(|(_, it)| reported_end != Some(offset) || it.log_end() >= offset)
+            let reported_end = partition.repair.as_ref().and_then(|repair| repair.reported_end);
+            leader
+                .followers()
+                .any(|(_, follower)| reported_end != Some(offset) || follower.log_end() >= offset)
         });
         let may_leave = view.isr.len() > 1 || is_blocking;
         if !is_damaged(partition, log) || !view.isr.contains(&broker) || !may_leave {

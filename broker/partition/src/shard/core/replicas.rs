@@ -121,8 +121,10 @@ impl<D: Disk, A> ShardCore<D, A> {
 
     /// The only replica of a partition is about to lead. No other one has what a start has cut.
     fn skip_lost_offsets(&mut self, tp: &TopicIdPartition, epoch: LeaderEpoch, now: Now) {
-        let is_waiting = |it: &Partition| {
-            it.leader().is_none() && !it.has_followers() && it.view().leader_epoch <= epoch
+        let is_waiting = |partition: &Partition| {
+            partition.leader().is_none()
+                && !partition.has_followers()
+                && partition.view().leader_epoch <= epoch
         };
         let is_waiting = self.partitions.get(tp).is_some_and(is_waiting);
         let log = self.logs.log_mut(tp).filter(|_| is_waiting);
@@ -172,7 +174,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         if !producers.is_empty() && follower.epoch() == leader_epoch {
             log.install_producers(&producers, now.wall)?;
         }
-        let is_tiered = log.config().is_some_and(|it| it.is_tiered);
+        let is_tiered = log.config().is_some_and(|config| config.is_tiered);
         let (mut response, records, cleaned_end) = parse(fetched);
         if let LeaderResponse::Records { log_start, .. } = &mut response
             && *log_start == log.log_end()

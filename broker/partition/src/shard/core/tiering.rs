@@ -16,8 +16,10 @@ impl<D: Disk, A> ShardCore<D, A> {
     /// Retention and compaction must not touch this offset and later ones.
     pub(super) fn cleanup_limit(partition: &Partition, log: &Log<D>) -> Offset {
         // Without uploads, retention continues on the disk once it has emptied the bucket.
-        let has_ended = |it: &LogConfig| it.is_upload_disabled && !partition.remote().has_records();
-        let waits_for_uploads = log.config().is_some_and(|it| it.is_tiered && !has_ended(it));
+        let has_ended =
+            |config: &LogConfig| config.is_upload_disabled && !partition.remote().has_records();
+        let waits_for_uploads =
+            log.config().is_some_and(|config| config.is_tiered && !has_ended(config));
         match waits_for_uploads && !sabotage::is_on(Sabotage::DeleteBeforeUpload) {
             true => partition.high_watermark().min(
                 partition.remote().served().deletable_end(log.log_start()).max(log.log_start()),
@@ -69,7 +71,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let end = role.remote.end;
         let epoch = role.remote.end_epoch;
         let is_new = partition.view().leader_epoch <= role.leader_epoch
-            && partition.leader().is_none_or(|it| it.epoch() < role.leader_epoch);
+            && partition.leader().is_none_or(|leader| leader.epoch() < role.leader_epoch);
         let has_diverged = || match log.reader().epoch_at(Offset(end.0 - 1)) {
             _ if log.log_start() == end || epoch.0 < 0 => false,
             Some(own) => own != epoch,
@@ -127,7 +129,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let role = self
             .postponed_roles
             .get(&uploaded.partition)
-            .filter(|it| it.leader_epoch == uploaded.leader_epoch);
+            .filter(|role| role.leader_epoch == uploaded.leader_epoch);
         let role = role.cloned().ok_or(ReplicaAppendError::NotFollower)?;
         let result = self.append_uploaded(uploaded, &role.remote, now);
         self.renew_partition(&role.partition);
@@ -145,7 +147,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let start = remote.first_loaded();
         if let Some(cleaned_end) = cleaned_end {
             // DeleteRecords can move the start into a batch.
-            let first = BatchHeader::parse(batches).map_or(start, |it| it.base_offset);
+            let first = BatchHeader::parse(batches).map_or(start, |header| header.base_offset);
             self.reset_log(tp, start.min(first), now)?;
             self.logs
                 .log_mut(tp)

@@ -125,11 +125,12 @@ impl Candidacy {
     /// election, so later epochs do not count. They would only make its winner look better.
     fn end_of(&self, log: &StoredLog) -> LogEnd {
         let is_later = |epoch| self.undecided().is_some_and(|recovery| epoch >= recovery.epoch);
-        let later = log.epochs.iter().find(|it| is_later(it.epoch));
-        let offset = later.map_or(log.end, |it| it.start_offset.min(log.end));
-        let last = log.epochs.iter().rfind(|it| it.start_offset.max(log.start) < offset);
+        let later = log.epochs.iter().find(|entry| is_later(entry.epoch));
+        let offset = later.map_or(log.end, |entry| entry.start_offset.min(log.end));
+        let last = log.epochs.iter().rfind(|entry| entry.start_offset.max(log.start) < offset);
         // If all records are deleted, the epoch of the last one is still known.
-        let is_deleted = |it: &&EpochStart| it.start_offset <= log.start && !is_later(it.epoch);
+        let is_deleted =
+            |entry: &&EpochStart| entry.start_offset <= log.start && !is_later(entry.epoch);
         let last = last.or_else(|| log.epochs.iter().rfind(is_deleted));
         // A damaged log may have lost the records that it had when it confirmed the epoch.
         let confirmed = log.confirmed_epoch.filter(|_| log.doubt != Some(Doubt::Damaged));

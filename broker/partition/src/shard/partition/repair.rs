@@ -97,11 +97,12 @@ mod tests {
                 ["unusable"] => repair.on_response(false, now),
                 wanted => {
                     let wanted: Vec<_> =
-                        wanted.iter().map(|it| Offset(it.parse().unwrap())).collect();
+                        wanted.iter().map(|offset| Offset(offset.parse().unwrap())).collect();
                     repair.on_tick(&wanted, &[BrokerId(2), BrokerId(3)], now);
                 }
             }
-            let request = repair.request().map(|it| format!("{}@{}", it.source, it.offset));
+            let request =
+                repair.request().map(|request| format!("{}@{}", request.source, request.offset));
             assert_eq!(request.unwrap_or_default(), expected.trim(), "{line}");
         }
     }

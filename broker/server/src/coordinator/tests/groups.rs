@@ -395,7 +395,9 @@ impl GroupsOnDisk {
     fn check(&mut self) {
         for (group, register) in &mut self.registers {
             let found = self.core.group(&name(*group)).unwrap();
-            let offset = found.and_then(|group| group.offsets().get("t", 0)).map(|it| it.offset.0);
+            let offset = found
+                .and_then(|group| group.offsets().get("t", 0))
+                .map(|committed| committed.offset.0);
             let is_allowed =
                 offset == register.acknowledged || register.under_way.contains(&offset);
             assert!(is_allowed, "group {group}: found {offset:?}, expected {register:?}");
@@ -409,7 +411,7 @@ impl GroupsOnDisk {
         let pending = self.pending.iter().filter(|_| !self.is_sabotaged);
         for (group, offset) in pending {
             let found = self.core.group(&name(*group)).unwrap().expect("it has offsets");
-            let committed = found.offsets().get("t", 0).map(|it| it.offset.0);
+            let committed = found.offsets().get("t", 0).map(|committed| committed.offset.0);
             let is_pending = found.pending_offsets().contains("t", 0);
             assert!(is_pending || committed == Some(*offset), "{group}: {offset} is lost");
         }

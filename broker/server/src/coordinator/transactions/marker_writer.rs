@@ -66,7 +66,7 @@ pub(crate) async fn until_moved(
 
 /// The epoch of the coordinator of a transactional ID; −1 if there is none.
 pub(crate) fn coordinator_epoch(image: &MetadataImage, transactional_id: &str) -> i32 {
-    coordinator_partition(image, transactional_id).map_or(-1, |it| it.leader_epoch.0)
+    coordinator_partition(image, transactional_id).map_or(-1, |partition| partition.leader_epoch.0)
 }
 
 /// Rejects the marker of a coordinator that has been replaced. It could end the producer's next

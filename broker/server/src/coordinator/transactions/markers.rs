@@ -191,8 +191,10 @@ async fn write_markers(
         }
         let delay = backoff.next(Jitter::NONE);
         if backoff.failures() == WARNING_ATTEMPTS {
-            let names: Vec<_> =
-                partitions.iter().map(|(topic, it)| format!("{topic}/{it}")).collect();
+            let names: Vec<_> = partitions
+                .iter()
+                .map(|(topic, partition)| format!("{topic}/{partition}"))
+                .collect();
             tracing::warn!(
                 transactional_id = %work.id, partitions = names.join(" "),
                 "failed to write transaction markers, retrying; consumers with read_committed \

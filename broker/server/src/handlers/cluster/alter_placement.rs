@@ -93,7 +93,8 @@ async fn respond(
 /// Without the sizes, a plan could overlook that a disk is too small.
 async fn wait_for_sizes(metadata: &MetadataHandle) {
     for _ in 0..SIZE_CHECKS_MAX {
-        if with_situation(metadata, |it| it.loads.is_complete(it.image)).await {
+        if with_situation(metadata, |situation| situation.loads.is_complete(situation.image)).await
+        {
             return;
         }
         tokio::time::sleep(SIZE_CHECK_INTERVAL).await;
@@ -107,7 +108,8 @@ async fn set_intent(
 ) -> Result<Plan, Rejection> {
     let record = BrokerIntentRecord { id: BrokerId(request.broker_id), intent };
     let allows = request.allow_fewer_racks;
-    let plan = with_situation(metadata, move |it| plan_intent(it, record, allows)).await?;
+    let plan =
+        with_situation(metadata, move |situation| plan_intent(situation, record, allows)).await?;
     if !request.validate_only {
         metadata.submit(record).await?;
     }
@@ -120,8 +122,10 @@ async fn set_replication_factor(
 ) -> Result<Plan, Rejection> {
     let topic = request.topic;
     let factor = usize::try_from(request.replication_factor).unwrap_or(0);
-    let plan =
-        with_situation(metadata, move |it| plan_replication_factor(it, &topic, factor)).await?;
+    let plan = with_situation(metadata, move |situation| {
+        plan_replication_factor(situation, &topic, factor)
+    })
+    .await?;
     if !request.validate_only {
         metadata.submit(StartMoves(plan.moves.clone())).await?;
     }

@@ -49,11 +49,16 @@ async fn decide(
         return Err(ChangeError::NotController);
     }
     let permit = request.is_wanted.then(|| StopPermit { granted_at: clock::wall() });
-    let decided = with_situation(metadata, move |it| {
+    let decided = with_situation(metadata, move |situation| {
         let id = BrokerId(request.broker_id);
-        let change = SetStopPermit::new(it.image, id, permit, "requested by a client")?;
-        let voters = it.voters.iter().map(|voter| voter.0).collect();
-        let overview = ClusterOverview::of(it.image, it.fixed, Some(it.controller.0), voters);
+        let change = SetStopPermit::new(situation.image, id, permit, "requested by a client")?;
+        let voters = situation.voters.iter().map(|voter| voter.0).collect();
+        let overview = ClusterOverview::of(
+            situation.image,
+            situation.fixed,
+            Some(situation.controller.0),
+            voters,
+        );
         let reasons =
             if permit.is_some() { overview.safe_to_stop(id.0)?.reasons } else { Vec::new() };
         Some((change, reasons))

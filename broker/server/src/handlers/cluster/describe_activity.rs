@@ -74,8 +74,8 @@ fn describe_topics(broker: &Broker, window_ms: u64) -> (Vec<TopicActivity>, u64)
                 topic: topic.name.to_string(),
                 stored_bytes: sizes.iter().map(|(bytes, _)| bytes).sum(),
                 led_bytes: sizes.iter().filter(|(_, is_led)| *is_led).map(|(bytes, _)| bytes).sum(),
-                bytes_in_per_second: traffic.map_or(0, |it| rate(it.bytes_in)),
-                bytes_out_per_second: traffic.map_or(0, |it| rate(it.bytes_out)),
+                bytes_in_per_second: traffic.map_or(0, |traffic| rate(traffic.bytes_in)),
+                bytes_out_per_second: traffic.map_or(0, |traffic| rate(traffic.bytes_out)),
             });
         }
     }

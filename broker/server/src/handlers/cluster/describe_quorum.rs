@@ -91,8 +91,8 @@ fn describe_log(
                 .broker(*id)
                 .map_or(DirectoryId::ZERO, |broker| broker.directory),
             log_end_offset: last.map_or(-1, end_after),
-            last_fetch_timestamp: time(contact.map(|it| it.at)),
-            last_caught_up_timestamp: time(contact.and_then(|it| it.caught_up_at)),
+            last_fetch_timestamp: time(contact.map(|contact| contact.at)),
+            last_caught_up_timestamp: time(contact.and_then(|contact| contact.caught_up_at)),
         }
     };
     DescribedPartition {

@@ -19,9 +19,13 @@ impl Handler for DescribeTieringRequest {
             Some(url) => context.remotely(check_bucket(broker, url)).await.err(),
             None => None,
         };
-        let topic = self.topic.and_then(|name| image.topic(&name)).filter(|it| it.is_tiered());
-        let partitions =
-            topic.into_iter().flat_map(|it| &it.partitions).map(|it| it.remote).collect();
+        let topic =
+            self.topic.and_then(|name| image.topic(&name)).filter(|topic| topic.is_tiered());
+        let partitions = topic
+            .into_iter()
+            .flat_map(|topic| &topic.partitions)
+            .map(|partition| partition.remote)
+            .collect();
         let failures = broker.remote.failures();
         DescribeTieringResponse { url, test_failure, failures, partitions, ..Default::default() }
     }

@@ -63,7 +63,8 @@ async fn perform(
         .or_else(|| broker.remote.url())
         .ok_or(BackupError::NoBucket)?;
     let definition = broker_config(REMOTE_URL).expect("it is a setting");
-    let url = definition.normalise(&url).map_err(|it| BackupError::Refused(it.to_string()))?;
+    let url =
+        definition.normalise(&url).map_err(|error| BackupError::Refused(error.to_string()))?;
     if writes {
         check_usable(broker).await?;
     }
@@ -73,7 +74,7 @@ async fn perform(
         broker
             .remote
             .open_again(&url)
-            .map_err(|it| BackupError::Refused(format!("cannot use the URL: {it}")))
+            .map_err(|error| BackupError::Refused(format!("cannot use the URL: {error}")))
     };
     let backup = match request.action {
         action::PREVIEW => describe_image(broker, &image),
@@ -166,14 +167,14 @@ async fn describe(
 fn describe_image(broker: &Broker, image: &MetadataImage) -> BackupDescription {
     let layers = broker.metadata.layers(image);
     let own = broker.metadata.committed();
-    let topic = |it: &Arc<TopicImage>| BackupTopic {
-        name: it.name.to_string(),
-        topic_id: it.id,
-        is_internal: it.is_internal,
-        is_tiered: it.is_tiered(),
-        is_upload_disabled: layers.topic_values(&it.configs).boolean(REMOTE_COPY_DISABLE),
-        replication_factor: i16::try_from(it.replication_factor()).unwrap_or(i16::MAX),
-        partitions: it.partitions.iter().map(|it| it.remote).collect(),
+    let topic = |topic: &Arc<TopicImage>| BackupTopic {
+        name: topic.name.to_string(),
+        topic_id: topic.id,
+        is_internal: topic.is_internal,
+        is_tiered: topic.is_tiered(),
+        is_upload_disabled: layers.topic_values(&topic.configs).boolean(REMOTE_COPY_DISABLE),
+        replication_factor: i16::try_from(topic.replication_factor()).unwrap_or(i16::MAX),
+        partitions: topic.partitions.iter().map(|partition| partition.remote).collect(),
     };
     let count = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     BackupDescription {
@@ -182,7 +183,9 @@ fn describe_image(broker: &Broker, image: &MetadataImage) -> BackupDescription {
         backup_interval_ms: layers.broker_integer(REMOTE_BACKUP_INTERVAL),
         user_count: count(image.security().users.len()),
         acl_count: count(image.security().acls.len()),
-        broker_count: count(own.brokers().filter(|it| it.intent == BrokerIntent::Serve).count()),
+        broker_count: count(
+            own.brokers().filter(|broker| broker.intent == BrokerIntent::Serve).count(),
+        ),
         topics: image.topics_by_name().into_iter().map(topic).collect(),
         ..BackupDescription::default()
     }

@@ -32,7 +32,7 @@ impl Handler for DescribeConfigsRequest {
                 let configs = broker.self_report().into_configs();
                 result.configs.extend(
                     configs
-                        .filter(|it| keys.contains(&it.0))
+                        .filter(|config| keys.contains(&config.0))
                         .map(|(name, value)| read_only(name, value)),
                 );
             }

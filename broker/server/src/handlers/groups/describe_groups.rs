@@ -65,27 +65,27 @@ fn describe_modern(
 ) -> DescribedGroup {
     let is_shown = |topic: &str| context.gate.shows(Operation::Describe, Resource::topic(topic));
     let describe = |member: &ModernMember| {
-        let mut it = member.metadata.clone();
-        it.topics.retain(|topic| is_shown(topic));
-        let partitions = member.held().into_iter().filter_map(|it| {
+        let mut metadata = member.metadata.clone();
+        metadata.topics.retain(|topic| is_shown(topic));
+        let partitions = member.held().into_iter().filter_map(|partition| {
             Some(TopicPartition {
-                topic: Arc::clone(&image.topic_by_id(it.topic_id)?.name),
-                partition: it.partition.0,
+                topic: Arc::clone(&image.topic_by_id(partition.topic_id)?.name),
+                partition: partition.partition.0,
             })
         });
         let subscription = Subscription {
-            topics: it.topics,
+            topics: metadata.topics,
             generation: member.epoch(),
             ..Subscription::default()
         };
         DescribedGroupMember {
             member_id: member.id.to_string(),
-            group_instance_id: it.instance_id,
-            client_id: it.client_id,
-            client_host: it.client_host,
+            group_instance_id: metadata.instance_id,
+            client_id: metadata.client_id,
+            client_host: metadata.client_host,
             member_metadata: subscription.encode(),
             member_assignment: Assignment {
-                partitions: partitions.filter(|it| is_shown(&it.topic)).collect(),
+                partitions: partitions.filter(|partition| is_shown(&partition.topic)).collect(),
                 user_data: None,
             }
             .encode(VERSION),

@@ -34,7 +34,11 @@ impl Handler for DescribeLagRequest {
 }
 
 fn without_partitions(group: &GroupLag) -> GroupLag {
-    let sum = |it: &TopicLag| TopicLag { topic: it.topic.clone(), partitions: Vec::new(), ..*it };
+    let sum = |topic: &TopicLag| TopicLag {
+        topic: topic.topic.clone(),
+        partitions: Vec::new(),
+        ..*topic
+    };
     GroupLag {
         group: group.group.clone(),
         group_type: group.group_type.clone(),

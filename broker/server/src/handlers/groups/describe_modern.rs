@@ -37,25 +37,25 @@ impl Handler for ShareGroupDescribeRequest {
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let Self { group_ids, include_authorized_operations } = self;
         let request = ConsumerGroupDescribeRequest { group_ids, include_authorized_operations };
-        let member = |it: DescribedConsumerMember| DescribedShareMember {
-            member_id: it.member_id,
-            rack_id: it.rack_id,
-            member_epoch: it.member_epoch,
-            client_id: it.client_id,
-            client_host: it.client_host,
-            subscribed_topic_names: it.subscribed_topic_names,
-            assignment: it.assignment,
+        let member = |member: DescribedConsumerMember| DescribedShareMember {
+            member_id: member.member_id,
+            rack_id: member.rack_id,
+            member_epoch: member.member_epoch,
+            client_id: member.client_id,
+            client_host: member.client_host,
+            subscribed_topic_names: member.subscribed_topic_names,
+            assignment: member.assignment,
         };
-        let group = |it: DescribedConsumerGroup| DescribedShareGroup {
-            error_code: it.error_code,
-            error_message: it.error_message,
-            group_id: it.group_id,
-            group_state: it.group_state,
-            group_epoch: it.group_epoch,
-            assignment_epoch: it.assignment_epoch,
-            assignor_name: it.assignor_name,
-            members: it.members.into_iter().map(member).collect(),
-            authorized_operations: it.authorized_operations,
+        let group = |group: DescribedConsumerGroup| DescribedShareGroup {
+            error_code: group.error_code,
+            error_message: group.error_message,
+            group_id: group.group_id,
+            group_state: group.group_state,
+            group_epoch: group.group_epoch,
+            assignment_epoch: group.assignment_epoch,
+            assignor_name: group.assignor_name,
+            members: group.members.into_iter().map(member).collect(),
+            authorized_operations: group.authorized_operations,
         };
         let groups = describe_all(broker, context, GroupType::Share, request).await;
         ShareGroupDescribeResponse {
@@ -76,12 +76,12 @@ async fn describe_all(
     let mut groups = Vec::new();
     for group_id in request.group_ids {
         let read = |core: &Coordinator| {
-            let group = core
-                .group(&group_id)?
-                .filter(|it| it.group_type() == group_type && it.state() != StateName::Dead);
+            let group = core.group(&group_id)?.filter(|group| {
+                group.group_type() == group_type && group.state() != StateName::Dead
+            });
             group
-                .and_then(|it| it.modern())
-                .map(|it| describe(it, &image))
+                .and_then(|group| group.modern())
+                .map(|group| describe(group, &image))
                 .ok_or(ErrorCode::GroupIdNotFound)
         };
         let found = match group_id.is_empty() {
@@ -120,17 +120,20 @@ fn check_topics(
     context: &RequestContext,
     group: DescribedConsumerGroup,
 ) -> Result<DescribedConsumerGroup, ErrorCode> {
-    let assignments = group.members.iter().flat_map(|it| [&it.assignment, &it.target_assignment]);
-    let mut topics = assignments.flat_map(|it| &it.topic_partitions);
-    let shows_all =
-        topics.all(|it| context.gate.shows(Operation::Describe, Resource::topic(&it.topic_name)));
+    let assignments =
+        group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
+    let mut topics = assignments.flat_map(|assignment| &assignment.topic_partitions);
+    let shows_all = topics
+        .all(|topic| context.gate.shows(Operation::Describe, Resource::topic(&topic.topic_name)));
     drop(topics);
     if shows_all { Ok(group) } else { Err(ErrorCode::TopicAuthorizationFailed) }
 }
 
 fn describe(group: &ModernGroup, image: &MetadataImage) -> DescribedConsumerGroup {
     let assignment = |partitions: &Partitions| {
-        let topics = super::grouped(partitions.iter().map(|it| (it.topic_id, it.partition.0)));
+        let topics = super::grouped(
+            partitions.iter().map(|partition| (partition.topic_id, partition.partition.0)),
+        );
         let topics = topics.filter_map(|(topic_id, partitions)| {
             Some(DescribedTopicPartitions {
                 topic_id,
@@ -141,16 +144,16 @@ fn describe(group: &ModernGroup, image: &MetadataImage) -> DescribedConsumerGrou
         DescribedAssignment { topic_partitions: topics.collect() }
     };
     let member = |member: &ModernMember| {
-        let it = member.metadata.clone();
+        let metadata = member.metadata.clone();
         DescribedConsumerMember {
             member_id: member.id.to_string(),
-            instance_id: it.instance_id,
-            rack_id: it.rack,
+            instance_id: metadata.instance_id,
+            rack_id: metadata.rack,
             member_epoch: member.epoch(),
-            client_id: it.client_id,
-            client_host: it.client_host,
-            subscribed_topic_names: it.topics,
-            subscribed_topic_regex: Some(it.regex.unwrap_or_default()),
+            client_id: metadata.client_id,
+            client_host: metadata.client_host,
+            subscribed_topic_names: metadata.topics,
+            subscribed_topic_regex: Some(metadata.regex.unwrap_or_default()),
             assignment: assignment(&member.held()),
             target_assignment: assignment(member.target()),
             member_type: (!member.is_classic()).into(),

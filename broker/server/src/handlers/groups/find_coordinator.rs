@@ -42,7 +42,7 @@ impl Handler for FindCoordinatorRequest {
         let settled = crate::handlers::leader_wait::wait_for_new_leader(
             broker,
             |image, recently_disconnected| {
-                let partitions = image.topic(topic).into_iter().flat_map(|it| &it.partitions);
+                let partitions = image.topic(topic).into_iter().flat_map(|topic| &topic.partitions);
                 partitions
                     .filter_map(|found| found.leader)
                     .any(|leader| recently_disconnected.contains(&leader))

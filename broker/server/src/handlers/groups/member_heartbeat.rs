@@ -31,9 +31,10 @@ impl Handler for ConsumerGroupHeartbeatRequest {
         let owned = self.topic_partitions.map(|topics| {
             let partitions =
                 topics.into_iter().flat_map(|ConsumerTopicPartitions { topic_id, partitions }| {
-                    partitions
-                        .into_iter()
-                        .map(move |it| TopicIdPartition { topic_id, partition: PartitionIndex(it) })
+                    partitions.into_iter().map(move |index| TopicIdPartition {
+                        topic_id,
+                        partition: PartitionIndex(index),
+                    })
                 });
             partitions.collect()
         });
@@ -68,8 +69,8 @@ impl Handler for ConsumerGroupHeartbeatRequest {
             member_id: (response.error == ErrorCode::None).then_some(self.member_id),
             member_epoch: response.member_epoch,
             heartbeat_interval_ms: response.interval_ms,
-            assignment: response.assignment.map(|it| ConsumerAssignment {
-                topic_partitions: by_topic(it).map(topic).collect(),
+            assignment: response.assignment.map(|partitions| ConsumerAssignment {
+                topic_partitions: by_topic(partitions).map(topic).collect(),
             }),
             ..Default::default()
         }
@@ -97,9 +98,9 @@ impl Handler for ShareGroupHeartbeatRequest {
             member_id: (response.error == ErrorCode::None).then_some(self.member_id),
             member_epoch: response.member_epoch,
             heartbeat_interval_ms: response.interval_ms,
-            assignment: response
-                .assignment
-                .map(|it| ShareAssignment { topic_partitions: by_topic(it).map(topic).collect() }),
+            assignment: response.assignment.map(|partitions| ShareAssignment {
+                topic_partitions: by_topic(partitions).map(topic).collect(),
+            }),
             ..Default::default()
         }
     }
@@ -167,5 +168,7 @@ async fn match_topics(
 }
 
 fn by_topic(partitions: Vec<TopicIdPartition>) -> impl Iterator<Item = (TopicId, Vec<i32>)> {
-    super::grouped(partitions.into_iter().map(|it| (it.topic_id, it.partition.0)))
+    super::grouped(
+        partitions.into_iter().map(|partition| (partition.topic_id, partition.partition.0)),
+    )
 }

@@ -131,8 +131,8 @@ async fn check_member(
     }
     let checked = broker.groups.step(group_id, |core, _| {
         core.group(group_id)?
-            .and_then(|it| it.modern())
-            .map_or(Ok(()), |it| it.validate_fetch(member_id, epoch))
+            .and_then(|group| group.modern())
+            .map_or(Ok(()), |group| group.validate_fetch(member_id, epoch))
     });
     // The fetch itself reports a missing coordinator.
     checked.await.unwrap_or(Ok(()))
@@ -225,7 +225,7 @@ fn pick(
     let mut seen = HashSet::new();
     let topics = wanted.iter().map(|(topic, partitions)| {
         let partitions = partitions.iter().filter_map(|index| {
-            match offsets.get(topic, *index).filter(|it| is_live(topic, it)) {
+            match offsets.get(topic, *index).filter(|offset| is_live(topic, offset)) {
                 Some(committed) => {
                     seen.insert((topic, *index)).then(|| (*index, Position::of(committed)))
                 }

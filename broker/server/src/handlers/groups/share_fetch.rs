@@ -43,8 +43,8 @@ impl Handler for ShareFetchRequest {
         let has_acknowledgements = self
             .topics
             .iter()
-            .flat_map(|it| &it.partitions)
-            .any(|it| !it.acknowledgement_batches.is_empty());
+            .flat_map(|topic| &topic.partitions)
+            .any(|partition| !partition.acknowledgement_batches.is_empty());
         let limits = [self.max_wait_ms, self.min_bytes, self.max_bytes, self.max_records];
         let is_invalid = (self.share_session_epoch == OPEN && has_acknowledgements)
             || (self.is_renew_ack && limits != [0; 4])
@@ -77,15 +77,15 @@ impl Handler for ShareAcknowledgeRequest {
             _ => exchange(broker, context, request, Api::Acknowledge { is_rest_unused }).await,
         };
         let response = exchanged.unwrap_or_else(|error| rejected(context, error));
-        let partition = |it: ShareFetchedPartition| AcknowledgedPartition {
-            partition_index: it.partition_index,
-            error_code: it.acknowledge_error_code,
+        let partition = |partition: ShareFetchedPartition| AcknowledgedPartition {
+            partition_index: partition.partition_index,
+            error_code: partition.acknowledge_error_code,
             error_message: None,
-            current_leader: it.current_leader,
+            current_leader: partition.current_leader,
         };
-        let topic = |it: ShareFetchedTopic| AcknowledgedTopic {
-            topic_id: it.topic_id,
-            partitions: it.partitions.into_iter().map(partition).collect(),
+        let topic = |topic: ShareFetchedTopic| AcknowledgedTopic {
+            topic_id: topic.topic_id,
+            partitions: topic.partitions.into_iter().map(partition).collect(),
         };
         ShareAcknowledgeResponse {
             error_code: response.error_code,
@@ -134,13 +134,13 @@ async fn exchange(
         .topics
         .iter()
         .flat_map(|topic| {
-            topic.partitions.iter().map(|it| name(topic.topic_id, it.partition_index))
+            topic.partitions.iter().map(|partition| name(topic.topic_id, partition.partition_index))
         })
         .collect();
     let forgotten: Vec<_> = request
         .forgotten_topics_data
         .iter()
-        .flat_map(|topic| topic.partitions.iter().map(|it| name(topic.topic_id, *it)))
+        .flat_map(|topic| topic.partitions.iter().map(|partition| name(topic.topic_id, *partition)))
         .collect();
     let change = SessionRequest {
         connection: connection.id,
@@ -201,8 +201,10 @@ impl Exchange<'_> {
         let may_renew = self.context.api_version >= RENEW_VERSION_MIN && request.is_renew_ack;
         let mut pending = Vec::new();
         for topic in &request.topics {
-            for partition in
-                topic.partitions.iter().filter(|it| !it.acknowledgement_batches.is_empty())
+            for partition in topic
+                .partitions
+                .iter()
+                .filter(|partition| !partition.acknowledgement_batches.is_empty())
             {
                 let name = name(topic.topic_id, partition.partition_index);
                 let applied = parse(&partition.acknowledgement_batches, may_renew).and_then(
@@ -294,7 +296,7 @@ impl Exchange<'_> {
         };
         log.known_metrics(&self.broker.metrics, name)
             .into_iter()
-            .for_each(|it| it.bytes_out.add(bytes as u64));
+            .for_each(|metrics| metrics.bytes_out.add(bytes as u64));
     }
 
     fn into_response(self) -> ShareFetchResponse {
@@ -356,7 +358,7 @@ fn parse(
         end = *first_offset;
         for equal in codes.chunk_by(|left, right| left == right) {
             let kind = AcknowledgeType::from_code(equal[0])
-                .filter(|it| may_renew || *it != AcknowledgeType::Renew);
+                .filter(|kind| may_renew || *kind != AcknowledgeType::Renew);
             let start = end;
             end = if codes.len() == 1 { last_offset + 1 } else { start + equal.len() as i64 };
             parsed.push((start..end, kind.ok_or(ErrorCode::InvalidRequest)?));

@@ -69,10 +69,10 @@ fn describe(
         let shown = lag
             .topics
             .iter()
-            .filter(|it| context.gate.shows(Operation::Describe, Resource::topic(&it.topic)));
-        let topics = shown.map(|it| RequestedShareTopic {
-            topic_name: it.topic.clone(),
-            partitions: it.partitions.iter().map(|it| it.partition).collect(),
+            .filter(|topic| context.gate.shows(Operation::Describe, Resource::topic(&topic.topic)));
+        let topics = shown.map(|topic| RequestedShareTopic {
+            topic_name: topic.topic.clone(),
+            partitions: topic.partitions.iter().map(|partition| partition.partition).collect(),
         });
         topics.collect()
     };
@@ -81,24 +81,26 @@ fn describe(
             .gate
             .check(Operation::Describe, Resource::topic(&topic_name))
             .err()
-            .map(|it| it.code);
+            .map(|denial| denial.code);
         let topic = image.topic(&topic_name).filter(|_| denial.is_none());
         let partition = |partition_index| {
             let found = topic
                 .and(lag.partition(&topic_name, partition_index))
-                .filter(|it| it.committed >= 0);
-            let known = found.filter(|it| it.unread.high_watermark >= 0);
+                .filter(|partition| partition.committed >= 0);
+            let known = found.filter(|partition| partition.unread.high_watermark >= 0);
             SharePartitionOffset {
                 partition_index,
-                start_offset: found.map_or(-1, |it| it.committed),
+                start_offset: found.map_or(-1, |partition| partition.committed),
                 leader_epoch: topic
-                    .and_then(|it| it.partition(PartitionIndex(partition_index)))
-                    .map_or(0, |it| it.leader_epoch.0),
-                lag: known.map_or(-1, |it| {
+                    .and_then(|topic| topic.partition(PartitionIndex(partition_index)))
+                    .map_or(0, |partition| partition.leader_epoch.0),
+                lag: known.map_or(-1, |partition| {
                     // The leader finishes deleted records only when a member fetches.
-                    let stored =
-                        it.unread.high_watermark - it.unread.log_start + i64::from(it.failed);
-                    (it.unread.high_watermark - it.committed - it.finished).min(stored).max(0)
+                    let stored = partition.unread.high_watermark - partition.unread.log_start
+                        + i64::from(partition.failed);
+                    (partition.unread.high_watermark - partition.committed - partition.finished)
+                        .min(stored)
+                        .max(0)
                 }),
                 error_code: denial.map_or(0, ErrorCode::code),
                 error_message: None,
@@ -106,7 +108,7 @@ fn describe(
         };
         let partitions = partitions.into_iter().map(partition).collect();
         ShareTopicOffsets {
-            topic_id: topic.map_or(TopicId::ZERO, |it| it.id),
+            topic_id: topic.map_or(TopicId::ZERO, |topic| topic.id),
             topic_name,
             partitions,
         }
@@ -125,7 +127,7 @@ impl Handler for AlterShareGroupOffsetsRequest {
             let topic = context
                 .gate
                 .topic(&image, Operation::Read, &requested.topic_name)
-                .map_err(|it| it.code);
+                .map_err(|error| error.code);
             let partitions = requested.partitions.into_iter().map(
                 |NewShareOffset { partition_index, start_offset }| {
                     let partition = PartitionIndex(partition_index);
@@ -151,7 +153,7 @@ impl Handler for AlterShareGroupOffsetsRequest {
                 },
             );
             let partitions = partitions.collect();
-            let topic_id = topic.map_or(TopicId::ZERO, |it| it.id);
+            let topic_id = topic.map_or(TopicId::ZERO, |topic| topic.id);
             responses.push(AlteredShareTopic {
                 topic_name: requested.topic_name,
                 topic_id,
@@ -178,22 +180,25 @@ impl Handler for DeleteShareGroupOffsetsRequest {
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let image = broker.metadata.committed();
-        let responses = self.topics.into_iter().map(|it| {
+        let responses = self.topics.into_iter().map(|requested| {
             let (topic_id, error) =
-                match context.gate.topic(&image, Operation::Read, &it.topic_name) {
+                match context.gate.topic(&image, Operation::Read, &requested.topic_name) {
                     Ok(topic) => (topic.id, ErrorCode::None),
                     Err(denial) => (TopicId::ZERO, denial.code),
                 };
             DeletedShareTopic {
-                topic_name: it.topic_name,
+                topic_name: requested.topic_name,
                 topic_id,
                 error_code: error.code(),
                 error_message: None,
             }
         });
         let responses: Vec<_> = responses.collect();
-        let mut topics: Vec<_> =
-            responses.iter().filter(|it| it.error_code == 0).map(|it| it.topic_id).collect();
+        let mut topics: Vec<_> = responses
+            .iter()
+            .filter(|response| response.error_code == 0)
+            .map(|response| response.topic_id)
+            .collect();
         topics.sort_unstable();
         match context.remotely(broker.groups.delete_windows(&self.group_id, &topics)).await {
             Ok(()) => DeleteShareGroupOffsetsResponse { responses, ..Default::default() },

@@ -44,7 +44,9 @@ async fn sync(
         generation: request.generation_id,
         protocol_type: request.protocol_type,
         protocol_name: request.protocol_name,
-        assignments: assignments.map(|it| (it.member_id, it.assignment)).collect(),
+        assignments: assignments
+            .map(|assignment| (assignment.member_id, assignment.assignment))
+            .collect(),
     };
     context.remotely(broker.groups.sync(sync)).await.unwrap_or_else(SyncResponse::error)
 }

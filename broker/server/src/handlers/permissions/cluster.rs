@@ -63,7 +63,7 @@ fn on_config(
 fn on_value(context: &RequestContext, key: &str, value: Option<&str>) -> Result<(), Denial> {
     match value
         .map(str::trim)
-        .filter(|it| key == "errors.deadletterqueue.topic.name" && !it.is_empty())
+        .filter(|topic| key == "errors.deadletterqueue.topic.name" && !topic.is_empty())
     {
         Some(topic) => context.gate.check(Operation::Write, Resource::topic(topic)),
         None => Ok(()),
@@ -80,14 +80,14 @@ macro_rules! config_requests {
             fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
                 let denied = take_denied(
                     &mut self.resources,
-                    |it| {
-                        on_config(context, $operation, it.resource_type, &it.resource_name)?;
-                        $(it.$values.iter().try_for_each(|it| on_value(context, &it.name, it.value.as_deref()))?;)?
+                    |resource| {
+                        on_config(context, $operation, resource.resource_type, &resource.resource_name)?;
+                        $(resource.$values.iter().try_for_each(|config| on_value(context, &config.name, config.value.as_deref()))?;)?
                         Ok(())
                     },
-                    |it, error_code, error_message| {
-                        let resource_type = it.resource_type;
-                        let resource_name = it.resource_name.clone();
+                    |resource, error_code, error_message| {
+                        let resource_type = resource.resource_type;
+                        let resource_name = resource.resource_name.clone();
                         $module::$result { error_code, error_message, resource_type, resource_name, ..Default::default() }
                     },
                 );
@@ -116,11 +116,11 @@ impl Permissions for DescribeActivityRequest {
         verdict.filtered(&context.gate, |response, gate| {
             let shows = |topic: &str| gate.shows(Describe, Resource::topic(topic));
             let activity = &mut response.broker;
-            activity.topics.retain(|it| shows(&it.topic));
-            activity.followers.retain(|it| shows(&it.topic));
-            activity
-                .incidents
-                .retain(|it| it.kind != describe_activity::REJECTED_BATCH || shows(&it.subject));
+            activity.topics.retain(|topic| shows(&topic.topic));
+            activity.followers.retain(|follower| shows(&follower.topic));
+            activity.incidents.retain(|incident| {
+                incident.kind != describe_activity::REJECTED_BATCH || shows(&incident.subject)
+            });
         })
     }
 }
@@ -137,10 +137,10 @@ impl Permissions for DescribeLagRequest {
             ..Default::default()
         });
         verdict.filtered(&context.gate, |response, gate| {
-            response.groups.retain(|it| gate.shows(Describe, Resource::group(&it.group)));
+            response.groups.retain(|group| gate.shows(Describe, Resource::group(&group.group)));
             let shows = |topic: &str| gate.shows(Describe, Resource::topic(topic));
             for group in &mut response.groups {
-                if group.topics.extract_if(.., |it| !shows(&it.topic)).count() > 0 {
+                if group.topics.extract_if(.., |topic| !shows(&topic.topic)).count() > 0 {
                     group.history.clear();
                 }
                 group.missing_topics.retain(|topic| shows(topic));
@@ -196,11 +196,12 @@ impl Permissions for AlterPartitionReassignmentsRequest {
         };
         Verdict::of(on_cluster(context, Alter), |error_code, error_message| {
             let topics = self.topics.iter().map(|topic| {
-                let partitions = topic.partitions.iter().map(|it| ReassignablePartitionResponse {
-                    partition_index: it.partition_index,
-                    error_code,
-                    error_message: None,
-                });
+                let partitions =
+                    topic.partitions.iter().map(|partition| ReassignablePartitionResponse {
+                        partition_index: partition.partition_index,
+                        error_code,
+                        error_message: None,
+                    });
                 ReassignableTopicResponse {
                     name: topic.name.clone(),
                     partitions: partitions.collect(),
@@ -266,8 +267,8 @@ impl Permissions for AlterUserScramCredentialsRequest {
             let users = self
                 .deletions
                 .iter()
-                .map(|it| &it.name)
-                .chain(self.upsertions.iter().map(|it| &it.name));
+                .map(|deletion| &deletion.name)
+                .chain(self.upsertions.iter().map(|upsertion| &upsertion.name));
             let users = std::collections::BTreeSet::from_iter(users).into_iter().cloned();
             let results = users.map(|user| AlterUserScramCredentialsResult {
                 user,

@@ -16,13 +16,13 @@ use crate::handlers::context::RequestContext;
 use crate::security::{Denial, Gate};
 
 whole_requests! {
-    SyncGroupRequest: "Read Group", Read, |it| Resource::group(&it.group_id);
-    HeartbeatRequest: "Read Group", Read, |it| Resource::group(&it.group_id);
-    LeaveGroupRequest: "Read Group", Read, |it| Resource::group(&it.group_id);
-    ShareFetchRequest: "Read Group, Read Topic", Read, |it| Resource::group(it.group_id.as_deref().unwrap_or_default()), error_message;
-    ShareAcknowledgeRequest: "Read Group, Read Topic", Read, |it| Resource::group(it.group_id.as_deref().unwrap_or_default()), error_message;
-    AlterShareGroupOffsetsRequest: "Read Group, Read Topic", Read, |it| Resource::group(&it.group_id), error_message;
-    DeleteShareGroupOffsetsRequest: "Delete Group, Read Topic", Delete, |it| Resource::group(&it.group_id), error_message;
+    SyncGroupRequest: "Read Group", Read, |request| Resource::group(&request.group_id);
+    HeartbeatRequest: "Read Group", Read, |request| Resource::group(&request.group_id);
+    LeaveGroupRequest: "Read Group", Read, |request| Resource::group(&request.group_id);
+    ShareFetchRequest: "Read Group, Read Topic", Read, |request| Resource::group(request.group_id.as_deref().unwrap_or_default()), error_message;
+    ShareAcknowledgeRequest: "Read Group, Read Topic", Read, |request| Resource::group(request.group_id.as_deref().unwrap_or_default()), error_message;
+    AlterShareGroupOffsetsRequest: "Read Group, Read Topic", Read, |request| Resource::group(&request.group_id), error_message;
+    DeleteShareGroupOffsetsRequest: "Delete Group, Read Topic", Delete, |request| Resource::group(&request.group_id), error_message;
 }
 
 fn check_heartbeat(
@@ -85,11 +85,12 @@ impl Permissions for DescribeShareGroupOffsetsRequest {
 
     fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
         use describe_share_group_offsets::{RequestedShareGroup, ShareGroupOffsets};
-        let check =
-            |it: &RequestedShareGroup| context.gate.check(Describe, Resource::group(&it.group_id));
-        let denied = take_denied(&mut self.groups, check, |it, error_code, error_message| {
+        let check = |group: &RequestedShareGroup| {
+            context.gate.check(Describe, Resource::group(&group.group_id))
+        };
+        let denied = take_denied(&mut self.groups, check, |group, error_code, error_message| {
             ShareGroupOffsets {
-                group_id: it.group_id.clone(),
+                group_id: group.group_id.clone(),
                 topics: Vec::new(),
                 error_code,
                 error_message,
@@ -222,15 +223,16 @@ impl Permissions for OffsetCommitRequest {
         use offset_commit::{
             OffsetCommitRequestTopic, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
         };
-        let group = context.gate.check(Read, Resource::group(&self.group_id)).map_err(|it| it.code);
+        let group =
+            context.gate.check(Read, Resource::group(&self.group_id)).map_err(|denial| denial.code);
         let check = |topic: &OffsetCommitRequestTopic| {
             group?;
             context.gate.check(Read, Resource::topic(&topic.name))
         };
         let denied = take_denied(&mut self.topics, check, |topic, error_code, _| {
             let partitions = topic.partitions.iter();
-            let partitions = partitions.map(|it| OffsetCommitResponsePartition {
-                partition_index: it.partition_index,
+            let partitions = partitions.map(|partition| OffsetCommitResponsePartition {
+                partition_index: partition.partition_index,
                 error_code,
             });
             OffsetCommitResponseTopic {
@@ -257,11 +259,11 @@ impl Permissions for OffsetDeleteRequest {
         }
         let denied = take_denied(
             &mut self.topics,
-            |it| gate.check(Read, Resource::topic(&it.name)),
+            |topic| gate.check(Read, Resource::topic(&topic.name)),
             |topic, error_code, _| {
                 let partitions = topic.partitions.iter();
-                let partitions = partitions.map(|it| OffsetDeleteResponsePartition {
-                    partition_index: it.partition_index,
+                let partitions = partitions.map(|partition| OffsetDeleteResponsePartition {
+                    partition_index: partition.partition_index,
                     error_code,
                 });
                 OffsetDeleteResponseTopic {
@@ -330,7 +332,7 @@ fn authorize_groups(
 ) -> Verdict<OffsetFetchResponse> {
     let denied_groups = take_denied(
         groups,
-        |it| gate.check(Describe, Resource::group(&it.group_id)),
+        |group| gate.check(Describe, Resource::group(&group.group_id)),
         |group, error_code, _| OffsetFetchResponseGroup {
             group_id: group.group_id.clone(),
             topics: Vec::new(),

@@ -45,13 +45,14 @@ impl Permissions for ListOffsetsRequest {
         use list_offsets::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
         let denied = take_denied(
             &mut self.topics,
-            |it| on_topic(context, Describe)(&it.name),
+            |topic| on_topic(context, Describe)(&topic.name),
             |topic, error_code, _| {
-                let partitions = topic.partitions.iter().map(|it| ListOffsetsPartitionResponse {
-                    partition_index: it.partition_index,
-                    error_code,
-                    ..Default::default()
-                });
+                let partitions =
+                    topic.partitions.iter().map(|partition| ListOffsetsPartitionResponse {
+                        partition_index: partition.partition_index,
+                        error_code,
+                        ..Default::default()
+                    });
                 ListOffsetsTopicResponse {
                     name: topic.name.clone(),
                     partitions: partitions.collect(),
@@ -72,11 +73,11 @@ impl Permissions for OffsetForLeaderEpochRequest {
         };
         let denied = take_denied(
             &mut self.topics,
-            |it| check(&it.topic),
+            |topic| check(&topic.topic),
             |topic, error_code, _| {
                 let partitions = topic.partitions.iter();
-                let partitions = partitions.map(|it| EpochEndOffset {
-                    partition: it.partition,
+                let partitions = partitions.map(|partition| EpochEndOffset {
+                    partition: partition.partition,
                     error_code,
                     ..Default::default()
                 });
@@ -97,7 +98,7 @@ impl Permissions for DescribeProducersRequest {
         use describe_producers::{PartitionResponse, TopicResponse};
         let denied = take_denied(
             &mut self.topics,
-            |it| on_topic(context, Read)(&it.name),
+            |topic| on_topic(context, Read)(&topic.name),
             |topic, error_code, mut message| {
                 let partitions = topic.partition_indexes.iter().map(|index| PartitionResponse {
                     partition_index: *index,
@@ -119,13 +120,14 @@ impl Permissions for DeleteRecordsRequest {
         use delete_records::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult};
         let denied = take_denied(
             &mut self.topics,
-            |it| on_topic(context, Delete)(&it.name),
+            |topic| on_topic(context, Delete)(&topic.name),
             |topic, error_code, _| {
-                let partitions = topic.partitions.iter().map(|it| DeleteRecordsPartitionResult {
-                    partition_index: it.partition_index,
-                    low_watermark: -1,
-                    error_code,
-                });
+                let partitions =
+                    topic.partitions.iter().map(|partition| DeleteRecordsPartitionResult {
+                        partition_index: partition.partition_index,
+                        low_watermark: -1,
+                        error_code,
+                    });
                 DeleteRecordsTopicResult {
                     name: topic.name.clone(),
                     partitions: partitions.collect(),

@@ -13,7 +13,7 @@ use crate::handlers::context::RequestContext;
 use crate::security::{Denial, Gate};
 
 whole_requests! {
-    EndTxnRequest: "Write TransactionalId", Write, |it| Resource::transactional_id(&it.transactional_id);
+    EndTxnRequest: "Write TransactionalId", Write, |request| Resource::transactional_id(&request.transactional_id);
 }
 
 impl Permissions for InitProducerIdRequest {
@@ -45,8 +45,9 @@ impl Permissions for AddPartitionsToTxnRequest {
         let topics = &self.v3_and_below_topics;
         let id = gate.check(Write, Resource::transactional_id(&self.v3_and_below_transactional_id));
         let id = id.map_err(|denial| denial.code);
-        let check =
-            |name| id.and_then(|()| gate.check(Write, Resource::topic(name)).map_err(|it| it.code));
+        let check = |name| {
+            id.and_then(|()| gate.check(Write, Resource::topic(name)).map_err(|denial| denial.code))
+        };
         let checked: Vec<_> = topics.iter().map(|topic| check(&topic.name)).collect();
         if id.is_ok() && checked.iter().all(Result::is_ok) {
             return Verdict::Allowed;
@@ -54,8 +55,9 @@ impl Permissions for AddPartitionsToTxnRequest {
         let image = gate.caller.security.metadata.load();
         let results = topics.iter().zip(checked).map(|(topic, checked)| {
             let partitions = topic.partitions.iter().map(|index| {
-                let found =
-                    image.topic(&topic.name).and_then(|it| it.partition(PartitionIndex(*index)));
+                let found = image
+                    .topic(&topic.name)
+                    .and_then(|topic| topic.partition(PartitionIndex(*index)));
                 let other = found.map_or(ErrorCode::UnknownTopicOrPartition, |_| {
                     ErrorCode::OperationNotAttempted
                 });
@@ -102,15 +104,15 @@ impl Permissions for TxnOffsetCommitRequest {
             TxnOffsetCommitResponseTopic,
         };
         let both = check_id_and_group(&context.gate, &self.transactional_id, &self.group_id)
-            .map_err(|it| it.code);
+            .map_err(|denial| denial.code);
         let check = |topic: &TxnOffsetCommitRequestTopic| {
             both?;
             context.gate.check(Read, Resource::topic(&topic.name))
         };
         let denied = take_denied(&mut self.topics, check, |topic, error_code, _| {
             let partitions = topic.partitions.iter();
-            let partitions = partitions.map(|it| TxnOffsetCommitResponsePartition {
-                partition_index: it.partition_index,
+            let partitions = partitions.map(|partition| TxnOffsetCommitResponsePartition {
+                partition_index: partition.partition_index,
                 error_code,
             });
             TxnOffsetCommitResponseTopic {

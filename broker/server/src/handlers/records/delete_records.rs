@@ -85,7 +85,9 @@ async fn finish(
             .unwrap_or(Err(ErrorCode::RequestTimedOut))
     };
     // The followers of a tiered log take its start from the metadata.
-    if let Some(before) = before.filter(|it| is_tiered(&handle) && *it <= handle.high_watermark()) {
+    if let Some(before) =
+        before.filter(|offset| is_tiered(&handle) && *offset <= handle.high_watermark())
+    {
         commit(before).await?;
     }
     let local_start = started.wait().await.map_err(|error| {
@@ -97,7 +99,7 @@ async fn finish(
 }
 
 fn is_tiered(handle: &PartitionHandle) -> bool {
-    handle.config().is_some_and(|it| it.is_tiered)
+    handle.config().is_some_and(|config| config.is_tiered)
 }
 
 async fn begin(

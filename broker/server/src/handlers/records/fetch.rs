@@ -164,7 +164,7 @@ fn find_targets(
         let nearest = partition.as_ref().ok().and_then(|handle| nearest(&image, handle, rack));
         let is_tiered = partition
             .as_ref()
-            .is_ok_and(|it| it.remote().log.contains(marked.requested.fetch_offset));
+            .is_ok_and(|partition| partition.remote().log.contains(marked.requested.fetch_offset));
         let remote = is_tiered.then(|| broker.remote.reader()).flatten();
         Target { marked, partition, nearest, remote }
     };

@@ -187,7 +187,7 @@ fn batches(request: &ProduceRequest) -> impl Iterator<Item = &Bytes> {
 /// The limits for each batch that keep the work for the whole request linear in its size.
 fn shared_limits(request: &ProduceRequest, free_bytes: usize) -> DecompressLimits {
     let (count, size) =
-        batches(request).fold((0, 0), |(count, size), it| (count + 1, size + it.len()));
+        batches(request).fold((0, 0), |(count, size), batch| (count + 1, size + batch.len()));
     let own = DecompressLimits::default();
     DecompressLimits {
         ratio_max: own.ratio_max.min(DECOMPRESSED_BYTES_MAX / size.max(1)),
@@ -201,8 +201,9 @@ fn check_transactional_id(
     context: &RequestContext,
     request: &ProduceRequest,
 ) -> Result<(), Denial> {
-    let is_transactional =
-        |it: &Bytes| BatchHeader::parse(it).is_ok_and(|it| it.attributes.is_transactional());
+    let is_transactional = |batch: &Bytes| {
+        BatchHeader::parse(batch).is_ok_and(|header| header.attributes.is_transactional())
+    };
     match request.transactional_id.as_deref().filter(|_| batches(request).any(is_transactional)) {
         Some(id) => context.gate.check(Operation::Write, Resource::transactional_id(id)),
         None => Ok(()),
@@ -238,7 +239,7 @@ fn start(validator: &ProduceValidator<'_>, request: &ProduceRequest) -> Option<S
                 validator.check(request, topic, index, records.clone())
             });
             if validator.effort != Effort::Full
-                && checked.as_ref().is_err_and(|it| it.is_too_costly)
+                && checked.as_ref().is_err_and(|error| error.is_too_costly)
             {
                 return None;
             }

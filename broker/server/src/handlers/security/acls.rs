@@ -85,7 +85,7 @@ impl Handler for CreateAclsRequest {
         let results = outcomes.into_iter().zip(acls).map(|(outcome, acl)| {
             let change = acl.ok().map(|acl| format!("created ACL {acl}"));
             let (error_code, error_message) =
-                finish(context, outcome.and_then(|it| it.map_err(rejected)), change);
+                finish(context, outcome.and_then(|result| result.map_err(rejected)), change);
             AclCreationResult { error_code, error_message }
         });
         CreateAclsResponse { results: results.collect(), ..Default::default() }

@@ -142,7 +142,7 @@ impl Handler for AlterClientQuotasRequest {
                     format!("set the quotas of {entity}: {}", values.collect::<Vec<_>>().join(", "))
                 });
                 let (error_code, error_message) =
-                    finish(context, outcome.and_then(|it| it.map_err(rejected)), change);
+                    finish(context, outcome.and_then(|result| result.map_err(rejected)), change);
                 EntryResult { error_code, error_message, entity: entry.entity }
             });
         AlterClientQuotasResponse {

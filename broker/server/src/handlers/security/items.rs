@@ -68,8 +68,8 @@ pub(super) async fn submit_each<I, O, C: Change<Outcome = Vec<O>>>(
     let mut next = || {
         outcomes
             .as_mut()
-            .map(|it| it.next().expect("each item has an outcome"))
-            .map_err(|it| it.clone())
+            .map(|outcomes| outcomes.next().expect("each item has an outcome"))
+            .map_err(|error| error.clone())
     };
     checked.into_iter().map(|checked| checked.and_then(|()| next())).collect()
 }

@@ -54,9 +54,9 @@ impl Handler for DescribeUserScramCredentialsRequest {
             (name, user)
         });
         let results = once_each(found).into_iter().map(|(user, found)| {
-            let info = |it: &Credential| CredentialInfo {
-                mechanism: it.mechanism as i8,
-                iterations: it.iterations,
+            let info = |credential: &Credential| CredentialInfo {
+                mechanism: credential.mechanism as i8,
+                iterations: credential.iterations,
             };
             let credential_infos =
                 found.iter().flat_map(|user| &user.credentials).map(info).collect();
@@ -74,24 +74,34 @@ impl Handler for AlterUserScramCredentialsRequest {
         let mechanism = |code| {
             ScramMechanism::from_code(code).ok_or(Denial::from(ErrorCode::UnsupportedSaslMechanism))
         };
-        let deletions = self.deletions.into_iter().map(|it| {
-            let mechanism = require_other(context, &it.name).and_then(|()| mechanism(it.mechanism));
-            (it.name, mechanism.map(CredentialChange::Delete))
+        let deletions = self.deletions.into_iter().map(|deletion| {
+            let mechanism =
+                require_other(context, &deletion.name).and_then(|()| mechanism(deletion.mechanism));
+            (deletion.name, mechanism.map(CredentialChange::Delete))
         });
-        let upsertions = self.upsertions.into_iter().map(|it| {
-            let credential =
-                |mechanism| Credential::new(mechanism, it.salt, it.iterations, &it.salted_password);
-            (it.name, mechanism(it.mechanism).map(credential).map(CredentialChange::Set))
+        let upsertions = self.upsertions.into_iter().map(|upsertion| {
+            let credential = |mechanism| {
+                Credential::new(
+                    mechanism,
+                    upsertion.salt,
+                    upsertion.iterations,
+                    &upsertion.salted_password,
+                )
+            };
+            (
+                upsertion.name,
+                mechanism(upsertion.mechanism).map(credential).map(CredentialChange::Set),
+            )
         });
         let mut described = Vec::new();
         let mut changes = Vec::new();
         for (user, change) in once_each(deletions.chain(upsertions)) {
             let text = change.as_ref().ok().map(|change| match change {
-                CredentialChange::Set(it) => {
-                    format!("set the password of {user} for {}", it.mechanism.name())
+                CredentialChange::Set(credential) => {
+                    format!("set the password of {user} for {}", credential.mechanism.name())
                 }
-                CredentialChange::Delete(it) => {
-                    format!("deleted the password of {user} for {}", it.name())
+                CredentialChange::Delete(mechanism) => {
+                    format!("deleted the password of {user} for {}", mechanism.name())
                 }
             });
             changes.push(change.map(|change| (user.clone(), change)));
@@ -100,7 +110,7 @@ impl Handler for AlterUserScramCredentialsRequest {
         let outcomes = submit_each(broker, context, changes, AlterCredentials).await;
         let results = described.into_iter().zip(outcomes).map(|((user, change), outcome)| {
             let (error_code, error_message) =
-                finish(context, outcome.and_then(|it| it.map_err(rejected)), change);
+                finish(context, outcome.and_then(|result| result.map_err(rejected)), change);
             AlterUserScramCredentialsResult { user, error_code, error_message }
         });
         AlterUserScramCredentialsResponse { results: results.collect(), ..Default::default() }

@@ -31,7 +31,8 @@ impl Handler<EncodedResponse> for MetadataRequest {
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> EncodedResponse {
         if context.is_repeated {
             let image = broker.metadata.image();
-            let leaders = named_partitions(&image, &self).filter_map(|it| it.leader).collect();
+            let leaders =
+                named_partitions(&image, &self).filter_map(|partition| partition.leader).collect();
             context.remotely(ping_leaders(broker, leaders)).await;
         }
         let settled = wait_for_new_leader(broker, |image, recently_disconnected| {
@@ -181,19 +182,21 @@ fn describe_topics(
         let operations = match gate {
             _ if !has_operations => i32::MIN,
             Some(gate) => gate.operations(Resource::topic(&topic.name)),
-            None => ResourceType::Topic.operations().iter().map(|it| 1 << *it as i8).sum(),
+            None => {
+                ResourceType::Topic.operations().iter().map(|operation| 1 << *operation as i8).sum()
+            }
         };
         describe_topic(image, topic, operations)
     };
     if wants_all(version, &request) {
-        let is_shown = |it: &&Arc<TopicImage>| {
-            gate.is_none_or(|gate| gate.shows(Operation::Describe, Resource::topic(&it.name)))
+        let is_shown = |topic: &&Arc<TopicImage>| {
+            gate.is_none_or(|gate| gate.shows(Operation::Describe, Resource::topic(&topic.name)))
         };
         return image.topics_by_name().into_iter().filter(is_shown).map(describe).collect();
     }
     let mut wanted = request.topics.unwrap_or_default();
-    retain_first(&mut wanted, |it| {
-        (it.topic_id, it.name.clone().filter(|_| it.topic_id == TopicId::ZERO))
+    retain_first(&mut wanted, |topic| {
+        (topic.topic_id, topic.name.clone().filter(|_| topic.topic_id == TopicId::ZERO))
     });
     let respond = |wanted: MetadataRequestTopic| match find_topic(gate, image, version, &wanted) {
         Ok(topic) => describe(topic),
@@ -225,7 +228,7 @@ async fn create_missing(
             context
                 .gate
                 .check_or_cluster(Operation::Create, resource, Operation::Create)
-                .map_err(|it| it.code)?;
+                .map_err(|denial| denial.code)?;
             context.admit_mutations(count, true).map_err(|_| ErrorCode::UnknownTopicOrPartition)
         };
         context.gate.shows(Operation::Describe, resource)

@@ -77,7 +77,7 @@ fn is_wanted(
     let duration_ms =
         listing.started_at.map_or(i64::MAX, |started_at| now.0.saturating_sub(started_at.0));
     (states.is_empty()
-        || states.binary_search_by(|it| it.as_str().cmp(listing.state.name())).is_ok())
+        || states.binary_search_by(|state| state.as_str().cmp(listing.state.name())).is_ok())
         && (producers.is_empty() || producers.binary_search(&listing.producer_id.0).is_ok())
         && (request.duration_filter < 0 || duration_ms > request.duration_filter)
 }

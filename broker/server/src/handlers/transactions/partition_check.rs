@@ -63,7 +63,8 @@ impl TransactionalProducer {
             topic_ids: topic_ids.to_vec(),
         };
         let leader_in = |image: &MetadataImage| {
-            coordinator_partition(image, &self.transactional_id).and_then(|it| it.leader)
+            coordinator_partition(image, &self.transactional_id)
+                .and_then(|partition| partition.leader)
         };
         let leader = leader_in(&broker.metadata.load());
         let found = match leader.ok_or(ErrorCode::CoordinatorNotAvailable) {

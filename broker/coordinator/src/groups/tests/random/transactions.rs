@@ -99,7 +99,7 @@ impl GroupModel {
         if ended.ending == Some(true) {
             for (group, (token, offset)) in ended.offsets {
                 self.committed.insert(group, offset);
-                self.producers.iter_mut().for_each(|it| it.on_replaced(group, token));
+                self.producers.iter_mut().for_each(|producer| producer.on_replaced(group, token));
             }
         }
     }
