@@ -3,7 +3,7 @@
 use super::Admin;
 use crate::clock;
 use crate::error::{AdminError, ErrorContext, RequestError};
-use crate::net::{Connection, Target};
+use crate::net::{Connection, ErasedRequest, ErasedResponse, Target};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use varve_protocol::error_code::ErrorCode;
@@ -53,17 +53,20 @@ pub(super) enum Repetition {
     Forbidden,
 }
 
+type OnResponse<'a> =
+    dyn FnMut(ErasedResponse, &Attempt) -> Result<ResponseOutcome<()>, AdminError> + Send + 'a;
+
 impl Admin {
     /// Sends a request to `target` until `on_response` accepts the response, or `api_timeout` has
     /// passed. A request that changes something must not have the target [`Target::Any`], and
     /// `on_response` must expect that an earlier attempt has made the change: see
     /// [`Attempt::change_result`].
-    pub(crate) async fn call<R, T>(
+    pub(crate) async fn call<R, T: Send>(
         &self,
         what: &'static str,
         target: Target<'_>,
-        build: impl Fn(i16) -> R,
-        on_response: impl FnMut(R::Response, &Attempt) -> Result<ResponseOutcome<T>, AdminError>,
+        build: impl Fn(i16) -> R + Sync,
+        on_response: impl FnMut(R::Response, &Attempt) -> Result<ResponseOutcome<T>, AdminError> + Send,
     ) -> Result<T, AdminError>
     where
         R: Request,
@@ -72,17 +75,38 @@ impl Admin {
     }
 
     /// As [`call`](Self::call).
-    pub(super) async fn call_with<R, T>(
+    pub(super) async fn call_with<R, T: Send>(
         &self,
         repetition: Repetition,
         what: &'static str,
         target: Target<'_>,
-        build: impl Fn(i16) -> R,
-        mut on_response: impl FnMut(R::Response, &Attempt) -> Result<ResponseOutcome<T>, AdminError>,
+        build: impl Fn(i16) -> R + Sync,
+        mut on_response: impl FnMut(R::Response, &Attempt) -> Result<ResponseOutcome<T>, AdminError>
+        + Send,
     ) -> Result<T, AdminError>
     where
         R: Request,
     {
+        let mut result = None;
+        let mut on_erased = |response: ErasedResponse, attempt: &Attempt| {
+            match on_response(response.downcast::<R>(), attempt)? {
+                ResponseOutcome::Done(done) => result = Some(done),
+                ResponseOutcome::Retry(error) => return Ok(ResponseOutcome::Retry(error)),
+            }
+            Ok(ResponseOutcome::Done(()))
+        };
+        self.call_erased(repetition, what, target, &build, &mut on_erased).await?;
+        Ok(result.expect("a call succeeds only with an accepted response"))
+    }
+
+    async fn call_erased(
+        &self,
+        repetition: Repetition,
+        what: &'static str,
+        target: Target<'_>,
+        request: &dyn ErasedRequest,
+        on_response: &mut OnResponse<'_>,
+    ) -> Result<(), AdminError> {
         let cluster = self.client.cluster();
         let config = cluster.config();
         let start = clock::now();
@@ -92,11 +116,11 @@ impl Admin {
         let mut is_repeated = false;
         loop {
             attempts += 1;
-            let error = match cluster.ask(target, &build, deadline).await {
+            let error = match cluster.ask_erased(target, request, deadline).await {
                 Ok((response, connection, version)) => {
                     let attempt = Attempt { connection, version, is_repeated };
                     match on_response(response, &attempt)? {
-                        ResponseOutcome::Done(result) => return Ok(result),
+                        ResponseOutcome::Done(()) => return Ok(()),
                         ResponseOutcome::Retry(error) => {
                             if let (Target::Any, Some(broker)) =
                                 (target, attempt.connection.broker())

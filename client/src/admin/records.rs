@@ -62,12 +62,12 @@ impl Admin {
     }
 
     /// Sends a request about one partition to its leader, following it when it moves.
-    pub(super) async fn call_leader<R, T>(
+    pub(super) async fn call_leader<R, T: Send>(
         &self,
         what: &'static str,
         at: &TopicPartition,
-        build: impl Fn(i16) -> R,
-        mut on_response: impl FnMut(R::Response) -> Result<ResponseOutcome<T>, AdminError>,
+        build: impl Fn(i16) -> R + Sync,
+        mut on_response: impl FnMut(R::Response) -> Result<ResponseOutcome<T>, AdminError> + Send,
     ) -> Result<T, AdminError>
     where
         R: varve_protocol::wire::Request,

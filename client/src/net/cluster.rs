@@ -11,11 +11,13 @@ use super::address::Address;
 use super::connection::Connection;
 use super::connector::Connector;
 use super::environment::Environment;
+use super::erased::{ErasedRequest, ErasedResponse};
 use super::metadata::{LeaderHint, MetadataCache};
 use crate::clock::{self, Instant};
 use crate::config::{ClientConfig, Transport};
 use crate::error::{ConnectError, RequestError};
 use crate::watch;
+use futures_core::future::BoxFuture;
 use parking_lot::Mutex;
 use slot::Slot;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -66,7 +68,7 @@ impl fmt::Display for Target<'_> {
 }
 
 /// A response, the connection that it came over, and its version.
-type Answer<R> = (<R as Request>::Response, Arc<Connection>, i16);
+type Answer<T = ErasedResponse> = (T, Arc<Connection>, i16);
 
 /// Brokers respond in order on each connection, so requests that may wait have a connection of
 /// their own.
@@ -230,12 +232,23 @@ impl Cluster {
     pub(crate) async fn ask<R: Request>(
         &self,
         target: Target<'_>,
-        build: impl Fn(i16) -> R,
+        build: impl Fn(i16) -> R + Sync,
         deadline: Instant,
-    ) -> Result<Answer<R>, RequestError> {
-        let asking = async {
+    ) -> Result<Answer<R::Response>, RequestError> {
+        let (response, connection, version) = self.ask_erased(target, &build, deadline).await?;
+        Ok((response.downcast::<R>(), connection, version))
+    }
+
+    /// As [`Self::ask`]. Without the box, each crate that awaits the future would compile it again.
+    pub(crate) fn ask_erased<'a>(
+        &'a self,
+        target: Target<'a>,
+        request: &'a dyn ErasedRequest,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Answer, RequestError>> {
+        let asking = async move {
             if matches!(target, Target::Any) {
-                return self.ask_any(&build, deadline).await;
+                return self.ask_any(request, deadline).await;
             }
             let located = self.locate(target).await?;
             let is_sent = AtomicBool::new(false);
@@ -246,7 +259,7 @@ impl Cluster {
                     None => self.any_connection().await?,
                 };
                 is_sent.store(true, Ordering::Relaxed);
-                request_over(connection, &build, deadline).await
+                request_over(connection, request, deadline).await
             };
             let broker = located.unwrap_or(NO_BROKER);
             let mut result = self.response_unless_moved(target, broker, requesting).await;
@@ -255,11 +268,13 @@ impl Cluster {
             }
             result
         };
-        tokio::time::timeout_at(deadline, asking).await.unwrap_or_else(|_| {
-            Err(RequestError::TimedOut {
-                address: target.to_string(),
-                api: R::API.name().to_owned(),
-                timeout: self.config.api_timeout,
+        Box::pin(async move {
+            tokio::time::timeout_at(deadline, asking).await.unwrap_or_else(|_| {
+                Err(RequestError::TimedOut {
+                    address: target.to_string(),
+                    api: request.api().name().to_owned(),
+                    timeout: self.config.api_timeout,
+                })
             })
         })
     }
@@ -297,13 +312,14 @@ impl Cluster {
 }
 
 /// Sends a request in the highest version that both sides support.
-async fn request_over<R: Request>(
+async fn request_over(
     connection: Arc<Connection>,
-    build: impl Fn(i16) -> R,
+    request: &dyn ErasedRequest,
     deadline: Instant,
-) -> Result<Answer<R>, RequestError> {
-    let version = connection.version::<R>()?;
+) -> Result<Answer, RequestError> {
+    let version = request.version(&connection)?;
     let timeout = connection.timeout(clock::now(), deadline);
-    let response = connection.request(version, &build(version), timeout).await?;
-    Ok((response, connection, version))
+    let submit = || request.submit(&connection, version);
+    let bytes = connection.exchange(request.api(), &submit, timeout).await?;
+    Ok((request.decode(&connection, version, bytes)?, connection, version))
 }

@@ -20,12 +20,14 @@ use frames::{Outgoing, read_frames, write_frames};
 use parking_lot::Mutex;
 use shared::{SharedConnection, State, Waiting};
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use varve_protocol::wire::{
-    ApiKey, FramePiece, Message, Reader, Request, RequestHeader, ResponseHeader, encode_request,
+    ApiKey, DecodeError, EncodeError, EncodedFrame, FramePiece, Message, Reader, Request,
+    RequestHeader, ResponseHeader, encode_request,
 };
 
 /// The least time for a response before the connection is closed, also if the caller has less.
@@ -140,15 +142,23 @@ impl Connection {
 
     /// The highest version of `R` that both sides support, up to `version_max`.
     pub(crate) fn version_up_to<R: Request>(&self, version_max: i16) -> Result<i16, RequestError> {
-        let client = R::VERSIONS;
-        let client_max = version_max.min(highest_version(R::API)).min(*client.end());
-        self.versions.choose(R::API, *client.start(), client_max).ok_or_else(|| {
+        self.choose_version(R::API, R::VERSIONS, version_max)
+    }
+
+    fn choose_version(
+        &self,
+        api: ApiKey,
+        client: RangeInclusive<i16>,
+        version_max: i16,
+    ) -> Result<i16, RequestError> {
+        let client_max = version_max.min(highest_version(api)).min(*client.end());
+        self.versions.choose(api, *client.start(), client_max).ok_or_else(|| {
             RequestError::Unsupported {
                 address: self.address().to_string(),
-                api: R::API.name().to_owned(),
+                api: api.name().to_owned(),
                 client_min: *client.start(),
                 client_max,
-                broker: self.versions.describe(R::API),
+                broker: self.versions.describe(api),
             }
         })
     }
@@ -161,9 +171,19 @@ impl Connection {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, RequestError> {
+        let bytes = self.exchange(R::API, &|| self.submit(version, request), timeout).await?;
+        self.decode::<R>(version, bytes)
+    }
+
+    /// Calls `submit` when another request may be in flight, and waits for the response.
+    pub(super) async fn exchange(
+        &self,
+        api: ApiKey,
+        submit: &(dyn Fn() -> Result<PendingResponse, RequestError> + Sync),
+        timeout: Duration,
+    ) -> Result<Bytes, RequestError> {
         let _permit = self.permits.acquire().await.map_err(|_| RequestError::Closed)?;
-        let pending = self.submit(version, request)?;
-        self.answer::<R>(version, pending, timeout).await
+        self.response_bytes(api, submit()?, timeout).await
     }
 
     /// The timeout for one response.
@@ -178,6 +198,14 @@ impl Connection {
         request: &R,
     ) -> Result<PendingResponse, RequestError> {
         let (correlation_id, pieces) = self.encode(version, request)?;
+        self.submit_encoded(correlation_id, pieces)
+    }
+
+    fn submit_encoded(
+        &self,
+        correlation_id: i32,
+        pieces: Vec<Bytes>,
+    ) -> Result<PendingResponse, RequestError> {
         let (answer, receiver) = oneshot::channel();
         let mut state = self.shared.state.lock();
         if let Some(reason) = &state.closed {
@@ -293,12 +321,28 @@ impl Connection {
         timeout: Duration,
     ) -> Result<R::Response, RequestError> {
         let bytes = self.response_bytes(R::API, pending, timeout).await?;
-        decode_response::<R>(bytes, version).map_err(|reason| RequestError::Malformed {
+        self.decode::<R>(version, bytes)
+    }
+
+    /// Decodes a response: its header, then its body.
+    pub(super) fn decode<R: Request>(
+        &self,
+        version: i16,
+        bytes: Bytes,
+    ) -> Result<R::Response, RequestError> {
+        let mut reader = Reader::new(bytes);
+        ResponseHeader::decode(&mut reader, R::API, version)
+            .and_then(|_| Message::decode(&mut reader, version))
+            .map_err(|error| self.malformed(R::API, version, &error))
+    }
+
+    fn malformed(&self, api: ApiKey, version: i16, error: &DecodeError) -> RequestError {
+        RequestError::Malformed {
             address: self.address().to_string(),
-            api: R::API.name().to_owned(),
+            api: api.name().to_owned(),
             version,
-            reason,
-        })
+            reason: error.to_string(),
+        }
     }
 
     /// Waits for the bytes of an answer, from the correlation id on.
@@ -346,24 +390,32 @@ impl Connection {
         version: i16,
         request: &R,
     ) -> Result<(i32, Vec<Bytes>), RequestError> {
+        self.encode_with(R::API, version, &|header| encode_request(header, request))
+    }
+
+    fn encode_with(
+        &self,
+        api: ApiKey,
+        version: i16,
+        encode: &dyn Fn(&RequestHeader) -> Result<EncodedFrame, EncodeError>,
+    ) -> Result<(i32, Vec<Bytes>), RequestError> {
         let correlation_id = self.correlation.fetch_add(1, Ordering::Relaxed) & i32::MAX;
         tracing::trace!(
-            address = %self.shared.address, api = R::API.name(), version, correlation_id,
+            address = %self.shared.address, api = api.name(), version, correlation_id,
             "sending request"
         );
         let header = RequestHeader {
-            api_key: R::API.code(),
+            api_key: api.code(),
             api_version: version,
             correlation_id,
             client_id: Some(self.client_id.clone()),
         };
         let unwritable = |reason: String| RequestError::Unwritable {
-            api: R::API.name().to_owned(),
+            api: api.name().to_owned(),
             version,
             reason,
         };
-        let frame =
-            encode_request(&header, request).map_err(|error| unwritable(error.to_string()))?;
+        let frame = encode(&header).map_err(|error| unwritable(error.to_string()))?;
         let slices = frame.pieces.iter().map(FramePiece::to_bytes).collect::<io::Result<_>>();
         Ok((correlation_id, slices.map_err(|error| unwritable(error.to_string()))?))
     }
@@ -395,11 +447,4 @@ impl Drop for ResponseWait<'_> {
             self.shared.abandoned.notify_one();
         }
     }
-}
-
-/// Decodes an answer: header, then body.
-fn decode_response<R: Request>(bytes: Bytes, version: i16) -> Result<R::Response, String> {
-    let mut reader = Reader::new(bytes);
-    ResponseHeader::decode(&mut reader, R::API, version).map_err(|error| error.to_string())?;
-    <R::Response as Message>::decode(&mut reader, version).map_err(|error| error.to_string())
 }

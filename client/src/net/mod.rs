@@ -27,6 +27,7 @@ mod connection;
 mod connector;
 mod dial;
 mod environment;
+mod erased;
 mod handshake;
 mod metadata;
 #[cfg(feature = "oidc")]
@@ -46,6 +47,7 @@ pub(crate) use cluster::{Cluster, Lane, MISSING_TOPIC_TIMEOUT, Target};
 pub(crate) use connection::{Connection, PendingResponse, PendingWrite};
 pub use dial::{Dial, Dialing, Stream};
 pub(crate) use environment::Environment;
+pub(crate) use erased::{ErasedRequest, ErasedResponse};
 #[cfg(test)]
 pub(crate) use metadata::test_topic;
 pub(crate) use metadata::{LeaderHint, MetadataCache, TopicMetadata};

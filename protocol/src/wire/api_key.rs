@@ -6,11 +6,11 @@ use crate::codec::Message;
 use crate::messages;
 
 /// A request and the type of its response.
-pub trait Request: Message {
+pub trait Request: Message + Send + Sync + 'static {
     /// The API of the request.
     const API: ApiKey;
     /// The type of the response.
-    type Response: Message;
+    type Response: Message + Send + 'static;
 }
 
 /// The versions of an API that varve announces.

@@ -2,13 +2,14 @@
 
 use super::super::address::Address;
 use super::super::connection::Connection;
+use super::super::erased::ErasedRequest;
 use super::super::race::{ATTEMPT_DELAY, race};
 use super::{Answer, Cluster, Lane, Peer, cluster_id, request_over};
 use crate::clock::{self, Instant};
 use crate::error::{ConnectError, RequestError};
+use futures_core::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
-use varve_protocol::wire::Request;
 
 /// How long other brokers are preferred after one did not respond. A stopped or partitioned broker
 /// costs at most one short delay in this time, and a broker that responds again is used again soon.
@@ -36,20 +37,21 @@ impl Cluster {
 
     /// Sends a request to any broker, and to further ones while there is no response. Returns the
     /// first response. The request must be idempotent.
-    pub(super) async fn ask_any<R: Request>(
-        &self,
-        build: impl Fn(i16) -> R,
+    pub(super) fn ask_any<'a>(
+        &'a self,
+        request: &'a dyn ErasedRequest,
         deadline: Instant,
-    ) -> Result<Answer<R>, RequestError> {
-        let build = &build;
-        let asking = |connection| async move {
+    ) -> BoxFuture<'a, Result<Answer, RequestError>> {
+        let asking = move |connection| async move {
             let start = clock::now();
-            let answer = request_over(connection, build, deadline).await;
+            let answer = request_over(connection, request, deadline).await;
             answer.map(|answer| (answer, clock::now() - start))
         };
-        let (answer, response_time) = self.first_success(asking).await?;
-        *self.response_time.lock() = response_time;
-        Ok(answer)
+        Box::pin(async move {
+            let (answer, response_time) = self.first_success(asking).await?;
+            *self.response_time.lock() = response_time;
+            Ok(answer)
+        })
     }
 
     /// Connects to brokers one after the other, without waiting for those that are late, until

@@ -61,7 +61,8 @@ impl Cluster {
                     FindCoordinatorRequest { key_type, key: key.to_owned(), ..Default::default() }
                 }
             };
-            let (response, connection, version) = self.ask_any(build, deadline).await?;
+            let (response, connection, version) = self.ask_any(&build, deadline).await?;
+            let response = response.downcast::<FindCoordinatorRequest>();
             let (code, node, host, port) = if version >= 4 {
                 match response.coordinators.into_iter().next() {
                     Some(found) => (found.error_code, found.node_id, found.host, found.port),
@@ -155,7 +156,8 @@ impl Cluster {
             allow_auto_topic_creation: allow_auto_create,
             ..Default::default()
         };
-        let (response, connection, _) = self.ask_any(build, self.request_deadline()).await?;
+        let (response, connection, _) = self.ask_any(&build, self.request_deadline()).await?;
+        let response = response.downcast::<MetadataRequest>();
         if let Some(expected) = &metadata.cluster_id {
             // The connection may be older than the first cluster ID.
             let compared = cluster_id::compare(&connection, expected, &response);

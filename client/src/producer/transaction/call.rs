@@ -28,7 +28,7 @@ impl Call<'_> {
     /// Sends the request. `read` returns the error code of a response, if it has one.
     pub(super) async fn send<R: Request, T>(
         &self,
-        build: impl Fn(i16) -> R,
+        build: impl Fn(i16) -> R + Sync,
         read: impl Fn(R::Response, &Connection) -> Result<T, ErrorCode>,
     ) -> Result<T, CallError> {
         let config = self.cluster.config();
