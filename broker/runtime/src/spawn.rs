@@ -10,7 +10,7 @@ use tokio::runtime::RuntimeFlavor;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::current::with_environment;
-use crate::environment::{Executor, ThreadKind};
+use crate::environment::{BoxFuture, Executor, ThreadKind};
 
 /// The executor of the calling task.
 #[must_use]
@@ -98,22 +98,24 @@ pub fn critical_on(
     name: &'static str,
     task: impl Future<Output = ()> + Send + 'static,
 ) {
-    executor.spawn(name, Box::pin(guarded(task, move || AbortOnPanic(name))));
+    executor.spawn(name, guarded(name, Box::pin(task), AbortOnPanic));
 }
 
 /// Starts a task that the broker can run without. A panic in it is logged.
 pub fn noncritical(name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-    executor().spawn(name, Box::pin(guarded(task, move || ReportPanic(name))));
+    executor().spawn(name, guarded(name, Box::pin(task), ReportPanic));
 }
 
 /// Runs `task` with a guard for each poll. If its owner panics and drops the task, no guard exists.
-async fn guarded<G>(task: impl Future<Output = ()>, guard: impl Fn() -> G) {
-    let mut task = std::pin::pin!(task);
-    std::future::poll_fn(move |context| {
-        let _guard = guard();
+fn guarded<G: 'static>(
+    name: &'static str,
+    mut task: BoxFuture<()>,
+    guard: fn(&'static str) -> G,
+) -> BoxFuture<()> {
+    Box::pin(std::future::poll_fn(move |context| {
+        let _guard = guard(name);
         task.as_mut().poll(context)
-    })
-    .await;
+    }))
 }
 
 /// Starts a task at once. The returned future resolves to its result, or to `None` if it panicked.
@@ -173,12 +175,12 @@ impl Tasks {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        critical(name, self.own(task));
+        executor().spawn(name, guarded(name, self.own(Box::pin(task)), AbortOnPanic));
     }
 
     /// Starts a [`noncritical`] task.
     pub fn spawn(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        noncritical(name, self.own(task));
+        self.spawn_on(&*executor(), name, task);
     }
 
     /// Like [`Self::spawn`], on another executor than that of the caller.
@@ -188,10 +190,10 @@ impl Tasks {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        executor.spawn(name, Box::pin(guarded(self.own(task), move || ReportPanic(name))));
+        executor.spawn(name, guarded(name, self.own(Box::pin(task)), ReportPanic));
     }
 
-    fn own<F: Future<Output = ()>>(&mut self, task: F) -> impl Future<Output = ()> + use<F> {
+    fn own(&mut self, task: BoxFuture<()>) -> BoxFuture<()> {
         struct Finish(mpsc::UnboundedSender<u64>, u64);
         impl Drop for Finish {
             fn drop(&mut self) {
@@ -204,12 +206,11 @@ impl Tasks {
         self.next_number += 1;
         self.running.insert(self.next_number, handle);
         let finish = Finish(self.finishing.clone(), self.next_number);
-        // Without the box, each enclosing future would have room for another copy of the task.
-        let task = Abortable::new(Box::pin(task), registration);
-        async move {
+        let task = Abortable::new(task, registration);
+        Box::pin(async move {
             let _finish = finish;
             let _ = task.await;
-        }
+        })
     }
 
     /// The number of tasks that have not finished.

@@ -238,7 +238,7 @@ pub(super) async fn run_plain<S: Service>(
                 run_session(&shared, &mut incoming, &mut outgoing, &mut client, stop.clone());
             let Some(executor) = next.await else { return };
             moved.spawn_on(&*executor, "connection", async move {
-                run_session(&shared, incoming, outgoing, &mut client, stop).await;
+                run_session(&shared, &mut incoming, &mut outgoing, &mut client, stop).await;
             });
         }
     }

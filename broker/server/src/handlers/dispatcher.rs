@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use varve_config::KafkaListenerConfig;
 use varve_controller::check_security_version;
 use varve_net::listener::{
@@ -19,7 +20,9 @@ use varve_protocol::messages::{
     self, ApiVersionsRequest, ForwardRequest, ForwardResponse, ProduceRequest,
 };
 use varve_protocol::quota::QuotaKey;
-use varve_protocol::wire::{ApiKey, EncodedFrame, Message, Reader, RequestHeader, encode_response};
+use varve_protocol::wire::{
+    ApiKey, DecodeError, EncodeError, EncodedFrame, Message, Reader, RequestHeader, encode_response,
+};
 use varve_runtime::clock;
 use varve_runtime::memory::{MemoryPermit, Share};
 use varve_runtime::metrics::{Phase, RejectReason, UserMetrics};
@@ -403,12 +406,20 @@ fn is_cheap(api: ApiKey) -> bool {
 
 impl IncomingRequest {
     fn decode<R: Message>(&mut self) -> Result<R, String> {
+        match Message::decode(&mut self.body, self.context.api_version) {
+            Ok(request) => self.check_items().map(|()| request),
+            Err(error) => Err(self.describe(&error)),
+        }
+    }
+
+    fn describe(&self, error: &DecodeError) -> String {
+        format!("{} v{}: {error}", self.api.name(), self.context.api_version)
+    }
+
+    fn check_items(&self) -> Result<(), String> {
         let api = self.api.name();
-        let version = self.context.api_version;
-        let request = Message::decode(&mut self.body, version)
-            .map_err(|error| format!("{api} v{version}: {error}"))?;
         match self.body.item_bytes() <= ITEM_BYTES_MAX {
-            true => Ok(request),
+            true => Ok(()),
             false => Err(format!(
                 "{api} has too many items for the length of their names; split the request"
             )),
@@ -423,6 +434,14 @@ impl Dispatcher {
         M: Message + 'static,
     {
         let request: R = incoming.decode()?;
+        Ok(self.start(
+            incoming,
+            Box::new(|broker, context| Box::pin(authorize_and_handle(request, broker, context))),
+        ))
+    }
+
+    /// The part of [`Self::serve`] that is compiled once for all requests.
+    fn start(&self, incoming: IncomingRequest, handle: ErasedHandler) -> Handled {
         let broker = Arc::clone(&self.broker);
         let mut decoded = self.hold_decoded(&incoming);
         let IncomingRequest { api, correlation_id, context, began, body } = incoming;
@@ -438,7 +457,7 @@ impl Dispatcher {
             // queue.
             context.note_queued(clock::since(began));
             let mut response = {
-                let mut handling = std::pin::pin!(authorize_and_handle(request, &broker, &context));
+                let mut handling = handle(&broker, &context);
                 let step = poll_fn(|task| {
                     let step_began = busy.map(|_| clock::now());
                     let polled = handling.as_mut().poll(task);
@@ -453,11 +472,11 @@ impl Dispatcher {
                 context.charge(QuotaKey::RequestPercentage, 100.0 * busy.as_secs_f64())
             });
             let request = CompletedRequest { api, correlation_id, context: &context, began };
-            request.encode(&broker, context.api_version, &mut response)
+            request.encode(&broker, context.api_version, &mut *response)
         };
         let work: ResponseFuture = Box::pin(work);
         let work = if is_costly { self.in_turns(tenant, work) } else { work };
-        Ok(if may_wait_long(api) { Handled::Waiting(work) } else { Handled::Later(work) })
+        if may_wait_long(api) { Handled::Waiting(work) } else { Handled::Later(work) }
     }
 
     /// Lets each step of a costly request wait for its turn.
@@ -560,11 +579,11 @@ impl Dispatcher {
         Ok(if is_blocked { Handled::Blocking(handled) } else { Handled::Later(handled) })
     }
 
-    fn respond_now<M: Message>(
+    fn respond_now(
         &self,
         incoming: IncomingRequest,
         version: i16,
-        response: &M,
+        response: &dyn ErasedResponse,
     ) -> Served {
         let IncomingRequest { api, correlation_id, context, began, .. } = incoming;
         let request = CompletedRequest { api, correlation_id, context: &context, began };
@@ -577,13 +596,13 @@ impl Dispatcher {
 }
 
 /// This is the only call of a handler.
-async fn authorize_and_handle<R: Handler<M>, M>(
+async fn authorize_and_handle<R: Handler<M>, M: Message + 'static>(
     mut request: R,
     broker: &Arc<Broker>,
     context: &RequestContext,
-) -> M {
+) -> Box<dyn ErasedResponse> {
     let correction = match request.authorize(context) {
-        Verdict::Denied(response) => return response,
+        Verdict::Denied(response) => return Box::new(response),
         Verdict::Allowed => None,
         Verdict::Partly(correction) => Some(correction),
     };
@@ -591,7 +610,41 @@ async fn authorize_and_handle<R: Handler<M>, M>(
     if let Some(correct) = correction {
         correct(&mut response, &context.gate);
     }
-    response
+    Box::new(response)
+}
+
+/// A decoded request of any API, with its handler.
+type ErasedHandler = Box<
+    dyn for<'a> FnOnce(
+            &'a Arc<Broker>,
+            &'a RequestContext,
+        ) -> BoxFuture<'a, Box<dyn ErasedResponse>>
+        + Send,
+>;
+
+/// A response of any API.
+trait ErasedResponse {
+    fn set_throttle_time(&mut self, time_ms: i32);
+
+    fn to_frame(
+        &self,
+        request: &CompletedRequest<'_>,
+        version: i16,
+    ) -> Result<EncodedFrame, EncodeError>;
+}
+
+impl<M: Message> ErasedResponse for M {
+    fn set_throttle_time(&mut self, time_ms: i32) {
+        self.set_throttle_time_ms(time_ms);
+    }
+
+    fn to_frame(
+        &self,
+        request: &CompletedRequest<'_>,
+        version: i16,
+    ) -> Result<EncodedFrame, EncodeError> {
+        encode_response(request.api, version, request.correlation_id, self)
+    }
 }
 
 /// A request whose response is ready.
@@ -623,11 +676,11 @@ impl CompletedRequest<'_> {
     }
 
     /// Encodes the response. None closes the connection.
-    fn encode<M: Message>(
+    fn encode(
         &self,
         broker: &Broker,
         version: i16,
-        response: &mut M,
+        response: &mut dyn ErasedResponse,
     ) -> Option<Response> {
         self.observe(broker);
         if self.context.closes_connection() {
@@ -635,15 +688,15 @@ impl CompletedRequest<'_> {
         }
         let mute = self.context.throttle_time();
         if !mute.is_zero() {
-            response.set_throttle_time_ms(i32::try_from(mute.as_millis()).unwrap_or(i32::MAX));
+            response.set_throttle_time(i32::try_from(mute.as_millis()).unwrap_or(i32::MAX));
         }
         let frame = self.encode_frame(version, response)?;
         Some(Response { frame, mute })
     }
 
-    fn encode_frame<M: Message>(&self, version: i16, response: &M) -> Option<EncodedFrame> {
+    fn encode_frame(&self, version: i16, response: &dyn ErasedResponse) -> Option<EncodedFrame> {
         let api = self.api.name();
-        let encoded = encode_response(self.api, version, self.correlation_id, response);
+        let encoded = response.to_frame(self, version);
         encoded
             .inspect(|frame| {
                 self.user().iter().for_each(|user| user.sent_bytes.add(frame.len as u64))
