@@ -63,7 +63,7 @@ macro_rules! declare_message {
                     message.$field = $crate::codec::Field::decode(reader, version, flexible)?;
                 })*
                 if flexible {
-                    reader.tagged_fields(|tag, reader| {
+                    reader.tagged_fields(&mut |tag, reader| {
                         $($(if tag == $tag && ($tagged_range).contains(&version) {
                             message.$tagged = $crate::codec::Field::decode(reader, version, flexible)?;
                             return Ok(true);
@@ -74,7 +74,7 @@ macro_rules! declare_message {
                 Ok(message)
             }
 
-            #[allow(unused_mut, unused_variables, reason = "some structs have no tagged field")]
+            #[allow(unused_variables, reason = "some structs are empty")]
             fn encode(
                 &self,
                 writer: &mut $crate::codec::Writer,
@@ -86,19 +86,18 @@ macro_rules! declare_message {
                     $crate::codec::Field::encode(value, writer, version, flexible)?;
                 })*
                 if flexible {
-                    let mut count = 0;
-                    let mut tagged = $crate::codec::Writer::new();
+                    let count = 0 $($(+ u32::from(
+                        ($tagged_range).contains(&version) && self.$tagged != $tagged_default
+                    ))*)?;
+                    writer.unsigned_varint(count);
                     $($(if ($tagged_range).contains(&version) && self.$tagged != $tagged_default {
                         let mut content = $crate::codec::Writer::new();
                         let value = $crate::codec::message!(@encoded $tagged, &self.$tagged);
                         $crate::codec::Field::encode(value, &mut content, version, flexible)?;
-                        tagged.unsigned_varint($tag);
-                        tagged.unsigned_varint(content.len() as u32);
-                        tagged.append(content);
-                        count += 1;
+                        writer.unsigned_varint($tag);
+                        writer.unsigned_varint(content.len() as u32);
+                        writer.append(content);
                     })*)?
-                    writer.unsigned_varint(count);
-                    writer.append(tagged);
                 }
                 Ok(())
             }

@@ -266,8 +266,13 @@ impl<T: Field> Nullable for Vec<T> {
         version: i16,
         flexible: bool,
     ) -> Result<(), EncodeError> {
-        writer.length("an array", value.map(Vec::len), flexible, false)?;
-        value.into_iter().flatten().try_for_each(|e| e.encode(writer, version, flexible))
+        // Hundreds of types have a copy of this, so it uses no iterator adapters.
+        let Some(elements) = value else { return writer.length("an array", None, flexible, false) };
+        writer.length("an array", Some(elements.len()), flexible, false)?;
+        for element in elements {
+            element.encode(writer, version, flexible)?;
+        }
+        Ok(())
     }
 }
 

@@ -213,7 +213,7 @@ impl Reader {
     /// What is wrong with the bytes, and where.
     pub fn tagged_fields(
         &mut self,
-        mut field: impl FnMut(u32, &mut Reader) -> Result<bool, DecodeError>,
+        field: &mut dyn FnMut(u32, &mut Reader) -> Result<bool, DecodeError>,
     ) -> Result<(), DecodeError> {
         let count = self.unsigned_varint()? as usize;
         let left = self.tags_left.checked_sub(count);

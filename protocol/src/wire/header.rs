@@ -35,7 +35,7 @@ impl RequestHeader {
         };
         let known = ApiKey::from_code(api_key);
         if known.is_some_and(|api| api.request_header_version(api_version) >= 2) {
-            reader.tagged_fields(|_, _| Ok(false))?;
+            reader.tagged_fields(&mut |_, _| Ok(false))?;
         }
         Ok(RequestHeader { api_key, api_version, correlation_id, client_id })
     }
@@ -76,7 +76,7 @@ impl ResponseHeader {
     ) -> Result<ResponseHeader, DecodeError> {
         let correlation_id = i32::decode(reader, 0, false)?;
         if api.response_header_version(version) >= 1 {
-            reader.tagged_fields(|_, _| Ok(false))?;
+            reader.tagged_fields(&mut |_, _| Ok(false))?;
         }
         Ok(ResponseHeader { correlation_id })
     }

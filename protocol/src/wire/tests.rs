@@ -41,7 +41,7 @@ fn unknown_tagged_fields_are_skipped() {
 #[test]
 fn the_limit_for_tagged_fields_covers_the_whole_frame() {
     let mut reader = Reader::new(Bytes::from_static(&[1, 7, 0, 2, 7, 0, 8, 0])).with_tags_max(2);
-    let mut skip = || reader.tagged_fields(|_, _| Ok(false));
+    let mut skip = || reader.tagged_fields(&mut |_, _| Ok(false));
     assert_eq!((skip(), skip()), (Ok(()), Err(DecodeError::TooManyTags { position: 4 })));
 }
 
