@@ -16,7 +16,6 @@ mod kcat;
 mod load;
 mod memory;
 mod metrics;
-mod module_cycles;
 mod odd;
 mod producer_state;
 mod quorum;
