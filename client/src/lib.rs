@@ -140,16 +140,11 @@ mod murmur2;
 mod net;
 mod producer;
 mod record;
-mod sabotage;
 mod spawn;
 mod stats;
 #[cfg(feature = "opentelemetry")]
 mod trace_context;
 mod watch;
-
-#[cfg(feature = "sabotage")]
-#[doc(hidden)]
-pub use sabotage::{Sabotage, set as set_sabotage};
 
 pub use admin::{
     Admin, BackupSource, BrokerDescription, ClusterDescription, ClusterEvent, CommittedOffset,

@@ -12,8 +12,7 @@
 
 use varve_protocol::codec::{NEVER, message};
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
-
-use crate::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// What a replica reports about its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use thiserror::Error;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Offset};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::assignment::Assignment;
 use crate::high_watermark::choose_high_watermark;
 use crate::isr::{InSyncReplicas, StaleIsr};
 use crate::positions::Positions;
 use crate::progress::Progress;
-use crate::sabotage::{self, Sabotage};
 
 /// The backoff after a rejected proposal. The cause of a rejection rarely disappears sooner.
 const PROPOSAL_BACKOFF_MS: i64 = 200;

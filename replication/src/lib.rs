@@ -22,7 +22,6 @@ mod positions;
 mod progress;
 pub mod quorum;
 mod replica;
-pub mod sabotage;
 
 #[cfg(test)]
 mod model;

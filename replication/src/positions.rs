@@ -1,8 +1,7 @@
 //! The log positions of one replica, and their order.
 
 use varve_protocol::vocabulary::Offset;
-
-use crate::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// The log positions of one replica. All ends are exclusive.
 ///

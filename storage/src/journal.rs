@@ -36,6 +36,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_protocol::vocabulary::TopicIdPartition;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 pub(crate) use durable_mark::{
     DurableMark, MARK_BYTES, decode_durable_marks, encode_durable_marks,
@@ -46,7 +47,6 @@ use crate::config::ShardId;
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, is_unreadable, parent, with_reserve};
 use crate::format::fields::FieldWriter;
 use crate::format::layout::journal_file;
-use crate::sabotage::{self, Sabotage};
 
 /// The position of the first entry. The file header is before it.
 pub(crate) const JOURNAL_START: u64 = 4096;

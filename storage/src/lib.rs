@@ -17,7 +17,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `config`, `sabotage`, `spawn` | settings, deliberate bugs, threads |
+//! | `config`, `spawn` | settings, threads |
 //! | `disk` | the disk interface, the real and the simulated disk, free space |
 //! | `format` | file names, and the encoding of segments and small files |
 //! | `set_aside` | data that the broker removed without a user's order |
@@ -46,7 +46,6 @@ mod producers;
 mod reader;
 mod recovery;
 mod reshard;
-pub mod sabotage;
 mod segment;
 mod set_aside;
 mod shard;

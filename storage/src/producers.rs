@@ -23,11 +23,11 @@ use std::ops::Range;
 
 use varve_protocol::records::{BatchHeader, EndTransactionMarker};
 use varve_protocol::vocabulary::{Offset, ProducerEpoch, ProducerId, TopicIdPartition};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::disk::DiskFile;
 use crate::format::scan::{ScanError, ScannedBatch};
 use crate::format::segment_header::HEADER_PAGE_BYTES;
-use crate::sabotage::{self, Sabotage};
 use transactions::{
     ABORTED_IN_SEGMENT_MAX, UnknownTransactions, UnstableTransactions, read_marker,
 };

@@ -11,6 +11,7 @@
 use std::io;
 
 use varve_protocol::vocabulary::TimestampMs;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::config::{ShardId, ShardOptions};
 use crate::data_dir::set_shard_count;
@@ -22,7 +23,6 @@ use crate::journal::checkpoint::{
 };
 use crate::journal::{Journal, JournalContent};
 use crate::recovery::{OpenError, RecoveryReport};
-use crate::sabotage::{self, Sabotage};
 use crate::set_aside::renew_dir;
 use crate::shard::LogShard;
 

@@ -9,6 +9,7 @@ use std::io;
 use std::ops::Range;
 
 use varve_protocol::vocabulary::{Offset, TimestampMs, TopicIdPartition};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::disk::{
     Disk, DiskFile, OpenMode, SECTOR_BYTES, is_full, is_unreadable, parent, read_lossy,
@@ -18,7 +19,6 @@ use crate::format::layout::{
     PARTITIONS_DIR, SET_ASIDE_DIR, parse_offset_name, parse_partition_dir, partition_of_dir,
 };
 use crate::format::segment_header::HEADER_PAGE_BYTES;
-use crate::sabotage::{self, Sabotage};
 
 /// The size of the buffer of a copy.
 const COPY_BYTES: u64 = 256 << 10;

@@ -16,7 +16,7 @@ use varve_metadata::topic_config::{EJECTION_ENABLE, EJECTION_SYNC, StaticConfig}
 use varve_metadata::{BrokerFault, BrokerImage, MetadataImage};
 use varve_protocol::messages::broker_heartbeat::HealthReport;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::diagnosis::diagnose;
 use crate::liveness::{Heartbeat, HeartbeatOutcome, SILENCE_MS_MAX};

@@ -24,7 +24,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::share_fetch::{AcknowledgeType, AcquiredRecords};
 use varve_protocol::messages::store_windows::{StoredWindow, UnfinishedRecords};
 use varve_protocol::vocabulary::MonotonicMs;
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// Who holds a lock: one member of one user.
 pub type Holder = Arc<str>;

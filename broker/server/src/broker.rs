@@ -14,11 +14,11 @@ use varve_partition::replica_fetch::ReplicationThrottle;
 use varve_partition::shard::{FollowerLag, Partitions};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::broker_heartbeat::HealthReport;
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::turns::Turns;
 use varve_runtime::{Executor, clock};
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{AnyDisk, AppendOrigin, Disk};
 
 use crate::connections::{ClosedConnection, Connections};

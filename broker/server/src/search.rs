@@ -7,8 +7,8 @@ use varve_partition::shard::PartitionHandle;
 use varve_partition::shard::error_codes::read_error;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Offset, TimestampMs};
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::spawn;
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::TimestampOffset;
 use varve_tier::RemotePartition;
 

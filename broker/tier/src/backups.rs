@@ -13,8 +13,8 @@ use varve_metadata::record::BucketRecord;
 use varve_metadata::{MetadataImage, decode_batch};
 use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::random;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::bucket::{BucketError, PutMode};
 use crate::format::{

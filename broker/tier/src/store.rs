@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::metrics::Counter;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::bucket::{Bucket, BucketError, BucketFuture, OBJECT_BYTES_MAX, PutMode};
 use crate::format::{

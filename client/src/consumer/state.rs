@@ -32,9 +32,9 @@ use crate::config::{ConsumerConfig, OffsetReset};
 use crate::error::{ConsumeError, ErrorContext};
 use crate::net::MetadataCache;
 use crate::record::{ConsumerRecord, TopicPartition};
-use crate::sabotage::{self, Sabotage};
 use crate::stats::ConsumerStats;
 use table::PartitionTable;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// The maximum number of errors that wait for `recv`. The oldest ones are dropped.
 const ERRORS_MAX: usize = 64;

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 use raft::{INVALID_ID, StateRole};
 use varve_protocol::vocabulary::BrokerId;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::catch_up::{Bound, CatchUp, OwnLog};
 use super::entry::QuorumDoubt;
@@ -12,7 +13,6 @@ use super::guard::{contradicts_committed, position};
 use super::node::Quorum;
 use super::raft_ids::{broker_id, raft_id};
 use super::report::{LogMessage, Position, Query, Report};
-use crate::sabotage::{self, Sabotage};
 
 /// The context of a pre-vote from a voter whose log may be an old copy.
 const MAY_BE_OLD: &[u8] = b"old";

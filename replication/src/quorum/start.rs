@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft::{Config, INVALID_ID, RawNode, eraftpb};
 use varve_protocol::vocabulary::BrokerId;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::backoff::ElectionBackoff;
 use super::catch_up::CatchUp;
@@ -14,7 +15,6 @@ use super::raft_ids::{broker_id, raft_id};
 use super::store::Store;
 use super::timeouts::ElectionTimeouts;
 use super::vocabulary::{QuorumOptions, RecoveredQuorum};
-use crate::sabotage::{self, Sabotage};
 
 /// The maximum bytes of entries in one message. A larger entry is sent alone.
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::{BuildHasher, RandomState};
 
-use crate::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// The size of a slot in the hash table: hash, offset, and the table's control byte.
 const SLOT_BYTES: u64 = 16 + 8 + 1;

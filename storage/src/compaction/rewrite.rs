@@ -9,6 +9,7 @@ use varve_protocol::records::{
     RecordBatch, TimestampType,
 };
 use varve_protocol::vocabulary::TimestampMs;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::aborted::AbortedBatches;
 use super::key_map::KeyMap;
@@ -21,7 +22,6 @@ use crate::format::segment_header::{SEAL_POSITION, Seal, SegmentHeader, written_
 use crate::log::{Log, Rewritten, ShardContext};
 use crate::producers::marker_in;
 use crate::reader::LogReader;
-use crate::sabotage::{self, Sabotage};
 use crate::segment::{Segment, SegmentStart, create_segment_file};
 
 /// The size of the write buffer.

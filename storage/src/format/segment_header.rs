@@ -6,13 +6,13 @@
 //! it is either complete or missing. Readers never receive slices of this page.
 
 use varve_protocol::vocabulary::TopicIdPartition;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use varve_protocol::records::BatchHeader;
 
 use crate::format::fields::{FieldReader, FieldWriter};
 use crate::format::max_timestamp::MaxTimestamp;
 use crate::format::scan::{ScannedBatch, headers_crc_append};
-use crate::sabotage::{self, Sabotage};
 
 /// The size of the header page. The first batch follows it.
 pub(crate) const HEADER_PAGE_BYTES: u32 = 4096;

@@ -4,6 +4,7 @@ use varve_protocol::records::{
     BatchHeader, EndTransactionMarker, HEADER_BYTES, TimestampType, ValidatedBatch,
 };
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::files::WriteError;
 use crate::config::LogConfig;
@@ -12,7 +13,6 @@ use crate::producers::{
     ProducerStates, SequenceError, SequenceOutcome, TransactionCheck, TransactionError,
 };
 use crate::reader::LogShared;
-use crate::sabotage::{self, Sabotage};
 
 /// The result of an append. The batch is not durable yet: see `LogShard::finish_flush`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::Offset;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::files::{LogFiles, LogId, Rewritten};
 use super::shard_context::ShardContext;
@@ -20,7 +21,6 @@ use crate::disk::{Disk, DiskFile, OpenMode, PacedWriteBack};
 use crate::format::scan::{ScannedBatch, check_batch};
 use crate::format::segment_header::{SECTOR, Seal, SegmentHeader};
 use crate::reader::{LogReader, ReadError};
-use crate::sabotage::{self, Sabotage};
 use crate::segment::{Segment, SegmentStart};
 
 /// The size of a read from the old file, and of a write to the new one.

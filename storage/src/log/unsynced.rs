@@ -10,8 +10,8 @@ use super::files::LogFiles;
 use crate::disk::{Disk, DiskFile};
 use crate::format::layout::PARTITIONS_DIR;
 use crate::journal::{EntryKind, EntryTarget, OutgoingEntry};
-use crate::sabotage::{self, Sabotage};
 use crate::segment::Segment;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// The segments of a log that have unsynced bytes, and the appends that wait for a group commit.
 #[derive(Debug)]

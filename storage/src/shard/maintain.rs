@@ -11,6 +11,7 @@ mod log_work;
 use std::collections::BTreeSet;
 
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use self::log_work::{active_rules, next_visit_ms, prepare, retain, roll_if_late};
 use super::LogShard;
@@ -19,7 +20,6 @@ use super::job::{
 };
 use crate::disk::{AppendOrigin, DirectoryFailed, Disk};
 use crate::journal::checkpoint::Checkpoint;
-use crate::sabotage::{self, Sabotage};
 
 impl<D: Disk> LogShard<D> {
     /// Whether [`Self::maintain`] should be called now rather than at its next regular turn: the

@@ -1,9 +1,7 @@
 //! Deliberate bugs. The simulator must find each of them within a given number of seeds.
 
-use varve_client::Sabotage as ClientSabotage;
-use varve_replication::sabotage::Sabotage;
+use varve_sabotage::Sabotage;
 use varve_storage::SimDisk;
-use varve_storage::sabotage::Sabotage as StorageSabotage;
 
 use super::profile::{Fault, Profile, Scenario, Timestamps};
 
@@ -26,11 +24,8 @@ pub struct Bug {
 /// The part of the code with the bug.
 #[derive(Clone, Copy, Debug)]
 enum Component {
-    /// Replication, the controller, groups, transactions.
-    Core(Sabotage),
-    Storage(StorageSabotage),
-    /// The client crate's producer and consumer.
-    Client(ClientSabotage),
+    /// The broker or the client.
+    Code(Sabotage),
     /// Skips the syncs of files whose path contains this text.
     Syncs(&'static str),
     /// Skips the syncs of directories.
@@ -41,34 +36,26 @@ const fn bug(name: &'static str, component: Component, seeds_max: u64) -> Bug {
     Bug { name, seeds_max, is_slow: false, scenario: None, component, is_relevant: |_| true }
 }
 
-const fn core(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
-    bug(name, Component::Core(sabotage), seeds_max)
+const fn code(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
+    bug(name, Component::Code(sabotage), seeds_max)
 }
 
 /// For bugs that only transactional producers reveal.
 const fn in_transactions(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
-    core(name, sabotage, seeds_max).only_if(|run| run.transactions)
+    code(name, sabotage, seeds_max).only_if(|run| run.transactions)
 }
 
 /// For bugs that only a damaged disk reveals, in runs that excuse no loss because of their topics.
 const fn with_damage(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
-    core(name, sabotage, seeds_max).only_if(Profile::tests_one_disk)
+    code(name, sabotage, seeds_max).only_if(Profile::tests_one_disk)
 }
 
 const fn in_groups(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
-    Bug { scenario: Some(Scenario::Groups), ..core(name, sabotage, seeds_max) }
+    Bug { scenario: Some(Scenario::Groups), ..code(name, sabotage, seeds_max) }
 }
 
 const fn in_tiering(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
-    Bug { scenario: Some(Scenario::Tiering), ..core(name, sabotage, seeds_max) }
-}
-
-const fn storage(name: &'static str, sabotage: StorageSabotage, seeds_max: u64) -> Bug {
-    bug(name, Component::Storage(sabotage), seeds_max)
-}
-
-const fn client(name: &'static str, sabotage: ClientSabotage, seeds_max: u64) -> Bug {
-    bug(name, Component::Client(sabotage), seeds_max)
+    Bug { scenario: Some(Scenario::Tiering), ..code(name, sabotage, seeds_max) }
 }
 
 /// Whether faults last long enough for records to reach their delivery timeout.
@@ -85,117 +72,103 @@ impl Bug {
     /// contains this. `CountBeforeCatchingUp` and `ReuseTerms` are rare too, so scripted tests of
     /// the quorum find them.
     pub const ALL: &[Bug] = &[
-        core("acknowledge before replicating", Sabotage::AcknowledgeBeforeReplicating, 50),
-        core("truncate to the high watermark", Sabotage::TruncateToHighWatermark, 50),
+        code("acknowledge before replicating", Sabotage::AcknowledgeBeforeReplicating, 50),
+        code("truncate to the high watermark", Sabotage::TruncateToHighWatermark, 50),
         bug("skip an fsync", Component::Syncs("/journal-"), 50),
-        core("forget the vote", Sabotage::ForgetVote, 50),
-        core("ISR change without epoch check", Sabotage::IsrWithoutEpochs, 3_000).slow(),
-        core("high watermark ahead of durable", Sabotage::HighWatermarkAheadOfDurable, 50),
+        code("forget the vote", Sabotage::ForgetVote, 50),
+        code("ISR change without epoch check", Sabotage::IsrWithoutEpochs, 3_000).slow(),
+        code("high watermark ahead of durable", Sabotage::HighWatermarkAheadOfDurable, 50),
         bug("skip a directory's sync", Component::DirectorySyncs, 50),
         bug("skip the quorum's fsync", Component::Syncs("metadata"), 50),
-        core("high watermark without the pending ISR", Sabotage::IgnorePendingIsr, 50),
-        core("progress before the logs are compared", Sabotage::CountUnreconciled, 1_000).slow(),
-        core("fetch without epochs", Sabotage::FetchWithoutEpochs, 100),
-        core("join the ISR without catching up", Sabotage::JoinFromAnywhere, 100),
-        core("ignore min.insync.replicas", Sabotage::IgnoreMinInsync, 100)
+        code("high watermark without the pending ISR", Sabotage::IgnorePendingIsr, 50),
+        code("progress before the logs are compared", Sabotage::CountUnreconciled, 1_000).slow(),
+        code("fetch without epochs", Sabotage::FetchWithoutEpochs, 100),
+        code("join the ISR without catching up", Sabotage::JoinFromAnywhere, 100),
+        code("ignore min.insync.replicas", Sabotage::IgnoreMinInsync, 100)
             .only_if(|run| run.min_insync > 1),
-        core("elect any live replica", Sabotage::ElectAnybody, 200),
-        core("stay in sync after a restart", Sabotage::StayInSyncOnRestart, 50),
-        core("assign producer IDs twice", Sabotage::GiveProducerIdsTwice, 50),
-        core("serve above the high watermark", Sabotage::ServeAboveHighWatermark, 50),
-        core("commit with a stale generation", Sabotage::CommitWithoutFencing, 100)
+        code("elect any live replica", Sabotage::ElectAnybody, 200),
+        code("stay in sync after a restart", Sabotage::StayInSyncOnRestart, 50),
+        code("assign producer IDs twice", Sabotage::GiveProducerIdsTwice, 50),
+        code("serve above the high watermark", Sabotage::ServeAboveHighWatermark, 50),
+        code("commit with a stale generation", Sabotage::CommitWithoutFencing, 100)
             .only_if(|run| run.groups > 0),
-        core("load groups too early", Sabotage::LoadGroupsEarly, 200),
-        core("forget generations", Sabotage::ForgetGenerations, 100).only_if(|run| run.groups > 0),
-        storage("dedup window of one", StorageSabotage::DedupWindowOfOne, 50),
-        storage("no dedup", StorageSabotage::NoDedup, 50),
-        core("confirm DeleteRecords without the followers", Sabotage::DeleteAlone, 100)
+        code("load groups too early", Sabotage::LoadGroupsEarly, 200),
+        code("forget generations", Sabotage::ForgetGenerations, 100).only_if(|run| run.groups > 0),
+        code("dedup window of one", Sabotage::DedupWindowOfOne, 50),
+        code("no dedup", Sabotage::NoDedup, 50),
+        code("confirm DeleteRecords without the followers", Sabotage::DeleteAlone, 100)
             .only_if(|run| run.deletes),
         // A batch must expire, and a later one must arrive late on a connection that was closed.
-        client(
-            "renumber batches that may be written",
-            ClientSabotage::RenumberWhatMayBeWritten,
-            600,
-        )
-        .only_if(|run| {
-            let is_calm = run.fault_every_us >= 1_500_000 && !run.repeats_damage;
-            run.delays_retries && run.in_flight_max > 1 && is_calm && has_long_faults(run)
-        })
-        .slow(),
-        client(
-            "report rejected batches as not written",
-            ClientSabotage::TakeRefusalsForUnwritten,
-            1_000,
-        )
-        .only_if(has_long_faults),
-        client("forget attempts", ClientSabotage::ForgetAttempts, 1_000),
-        client("commit unprocessed records", ClientSabotage::CommitUnprocessed, 50)
+        code("renumber batches that may be written", Sabotage::RenumberWhatMayBeWritten, 600)
+            .only_if(|run| {
+                let is_calm = run.fault_every_us >= 1_500_000 && !run.repeats_damage;
+                run.delays_retries && run.in_flight_max > 1 && is_calm && has_long_faults(run)
+            })
+            .slow(),
+        code("report rejected batches as not written", Sabotage::TakeRefusalsForUnwritten, 1_000)
+            .only_if(has_long_faults),
+        code("forget attempts", Sabotage::ForgetAttempts, 1_000),
+        code("commit unprocessed records", Sabotage::CommitUnprocessed, 50)
             .only_if(|run| run.groups > 0),
-        client("deliver records of an outdated fetch", ClientSabotage::DeliverFromBefore, 1_000)
+        code("deliver records of an outdated fetch", Sabotage::DeliverFromBefore, 1_000)
             .only_if(|run| run.groups > 0)
             .slow(),
-        storage("no timestamp is 1970", StorageSabotage::MissingTimestampIsZero, 500)
+        code("no timestamp is 1970", Sabotage::MissingTimestampIsZero, 500)
             .only_if(|run| matches!(run.timestamps, Timestamps::Missing | Timestamps::Odd))
             .slow(),
-        storage("replace the journal early", StorageSabotage::ReplaceJournalEarly, 1_500)
+        code("replace the journal early", Sabotage::ReplaceJournalEarly, 1_500)
             .only_if(|run| run.resizes && run.has(Fault::PowerCutAtSync))
             .slow(),
         // A record must follow the change of `write.caching` before the next sync.
-        storage("journal behind the cache", StorageSabotage::JournalBehindCache, 1_000)
+        code("journal behind the cache", Sabotage::JournalBehindCache, 1_000)
             .only_if(|run| run.caches && run.produce_every_us <= 10_000)
             .slow(),
-        storage("forget the log start", StorageSabotage::ForgetLogStart, 2_000)
+        code("forget the log start", Sabotage::ForgetLogStart, 2_000)
             .only_if(Profile::loses_records)
             .slow(),
-        storage("drop the latest record", StorageSabotage::DropLatestRecord, 50)
-            .only_if(|run| run.compacts),
-        storage("remove tombstones alone", StorageSabotage::RemoveTombstonesAlone, 500)
+        code("drop the latest record", Sabotage::DropLatestRecord, 50).only_if(|run| run.compacts),
+        code("remove tombstones alone", Sabotage::RemoveTombstonesAlone, 500)
             .only_if(|run| run.compacts && has_long_faults(run))
             .slow(),
-        storage("retention on followers", StorageSabotage::RetainOnFollowers, 50)
-            .only_if(|run| run.retains),
-        storage("trust the own clock", StorageSabotage::TrustOwnClock, 1_000)
+        code("retention on followers", Sabotage::RetainOnFollowers, 50).only_if(|run| run.retains),
+        code("trust the own clock", Sabotage::TrustOwnClock, 1_000)
             .only_if(|run| run.retains && run.has(Fault::ClockJump))
             .slow(),
-        core("no lease", Sabotage::NoLease, 200),
-        storage("any first sequence", StorageSabotage::AnyFirstSequence, 500)
+        code("no lease", Sabotage::NoLease, 200),
+        code("any first sequence", Sabotage::AnyFirstSequence, 500)
             .only_if(|run| run.in_flight_max > 1 && !run.loses_records()),
-        core("eject below the minimum", Sabotage::EjectBelowMinimum, 100)
+        code("eject below the minimum", Sabotage::EjectBelowMinimum, 100)
             .only_if(|run| run.has(Fault::HungDisk) && run.min_insync > 1),
-        core("eject a broker that has a lease", Sabotage::EjectWithLease, 200)
+        code("eject a broker that has a lease", Sabotage::EjectWithLease, 200)
             .only_if(|run| run.has(Fault::SickDisk)),
-        core("never let an ejected broker return", Sabotage::NeverReadmit, 50)
+        code("never let an ejected broker return", Sabotage::NeverReadmit, 50)
             .only_if(|run| run.has(Fault::HungDisk)),
-        core("finalize an upgrade early", Sabotage::FinalizeEarly, 50).only_if(|run| run.upgrades),
-        core("keep the version of the directory", Sabotage::KeepDirectoryVersion, 100)
+        code("finalize an upgrade early", Sabotage::FinalizeEarly, 50).only_if(|run| run.upgrades),
+        code("keep the version of the directory", Sabotage::KeepDirectoryVersion, 100)
             .only_if(|run| run.upgrades),
-        core("accept any release", Sabotage::AcceptAnyRelease, 400).only_if(|run| run.upgrades),
-        core("finish moves early", Sabotage::FinishMovesEarly, 50)
+        code("accept any release", Sabotage::AcceptAnyRelease, 400).only_if(|run| run.upgrades),
+        code("finish moves early", Sabotage::FinishMovesEarly, 50)
             .only_if(|run| run.balances && run.brokers > 3),
-        core("move pinned partitions", Sabotage::MovePinned, 50).only_if(|run| run.balances),
-        core("balance for ever", Sabotage::BalanceForEver, 50).only_if(|run| run.balances),
-        core("never move replicas off a drained broker", Sabotage::NeverEvacuate, 50)
+        code("move pinned partitions", Sabotage::MovePinned, 50).only_if(|run| run.balances),
+        code("balance for ever", Sabotage::BalanceForEver, 50).only_if(|run| run.balances),
+        code("never move replicas off a drained broker", Sabotage::NeverEvacuate, 50)
             .only_if(|run| run.balances && run.brokers > 3),
-        core("keep voters in one rack", Sabotage::KeepVoters, 50)
+        code("keep voters in one rack", Sabotage::KeepVoters, 50)
             .only_if(|run| run.replaces_voters() && run.shares_racks && run.brokers >= 5),
-        storage(
-            "change the shards without their journals",
-            StorageSabotage::ReshardWithoutJournals,
-            200,
-        )
-        .only_if(|run| run.resizes && !run.has_damage()),
-        core("promise that a recovery loses nothing", Sabotage::PromiseNoLoss, 100)
+        code("change the shards without their journals", Sabotage::ReshardWithoutJournals, 200)
+            .only_if(|run| run.resizes && !run.has_damage()),
+        code("promise that a recovery loses nothing", Sabotage::PromiseNoLoss, 100)
             .only_if(|run| run.has_disaster)
             .slow(),
-        core("let any survivor lead", Sabotage::TrustAnySurvivor, 300)
+        code("let any survivor lead", Sabotage::TrustAnySurvivor, 300)
             .only_if(|run| run.has_disaster)
             .slow(),
-        core("let lost voters return", Sabotage::AcceptLostDirectories, 50)
+        code("let lost voters return", Sabotage::AcceptLostDirectories, 50)
             .only_if(|run| run.has_disaster),
-        core("trust the IDs of topics", Sabotage::TrustTopicIds, 10).only_if(|run| run.has_logins),
-        core("keep the connections of deleted users", Sabotage::KeepDeletedUsers, 20)
+        code("trust the IDs of topics", Sabotage::TrustTopicIds, 10).only_if(|run| run.has_logins),
+        code("keep the connections of deleted users", Sabotage::KeepDeletedUsers, 20)
             .only_if(|run| run.has_logins),
-        core("trust forwarded requests", Sabotage::TrustForwarded, 10)
+        code("trust forwarded requests", Sabotage::TrustForwarded, 10)
             .only_if(|run| run.has_logins),
         in_groups("move partitions before their revocation", Sabotage::ReleaseUnconfirmed, 50),
         in_groups("assign before storing", Sabotage::AssignBeforeStoring, 300),
@@ -228,16 +201,16 @@ impl Bug {
         in_tiering("upload no producers", Sabotage::UploadWithoutProducers, 100),
         in_tiering("trust downloaded blocks", Sabotage::TrustBlocks, 50),
         in_tiering("search only the local log", Sabotage::SearchOnlyLocally, 50),
-        core("describe default settings", Sabotage::DescribeDefaults, 50),
-        core("ignore acks", Sabotage::IgnoreAcks, 50),
+        code("describe default settings", Sabotage::DescribeDefaults, 50),
+        code("ignore acks", Sabotage::IgnoreAcks, 50),
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),
-        core("wake no readers", Sabotage::WakeNoReaders, 200).only_if(|run| run.groups > 0),
+        code("wake no readers", Sabotage::WakeNoReaders, 200).only_if(|run| run.groups > 0),
         with_damage("elect the first report", Sabotage::ElectFirstReport, 200),
         with_damage("trust any directory", Sabotage::TrustAnyDirectory, 1_000).slow(),
         with_damage("trust damaged metadata", Sabotage::TrustDamagedMetadata, 500).slow(),
         with_damage("trust old metadata", Sabotage::TrustOldMetadata, 500).slow(),
         with_damage("vote before catching up", Sabotage::VoteBeforeCatchingUp, 500),
-        core("try one address of a broker", Sabotage::TryOneAddress, 100)
+        code("try one address of a broker", Sabotage::TryOneAddress, 100)
             .only_if(|run| run.changes_addresses),
         in_transactions("keep the epoch when a transaction ends", Sabotage::KeepEpochAtEnd, 300),
         in_transactions("do not fence the former producer", Sabotage::KeepEpochAtInit, 50),
@@ -252,18 +225,14 @@ impl Bug {
             100,
         ),
         in_transactions("ignore open transactions", Sabotage::IgnoreOpenTransactions, 50),
-        storage("forget aborted transactions", StorageSabotage::ForgetAbortedTransactions, 50)
+        code("forget aborted transactions", Sabotage::ForgetAbortedTransactions, 50)
             .only_if(|run| run.transactions),
-        storage(
-            "trust offsets and epochs after the checkpoint",
-            StorageSabotage::TrustJumps,
-            1_500,
-        )
-        .only_if(Profile::tests_one_disk)
-        .slow(),
-        storage("repair without copies", StorageSabotage::RepairWithoutCopies, 200)
+        code("trust offsets and epochs after the checkpoint", Sabotage::TrustJumps, 1_500)
+            .only_if(Profile::tests_one_disk)
+            .slow(),
+        code("repair without copies", Sabotage::RepairWithoutCopies, 200)
             .only_if(Profile::tests_one_disk),
-        storage("delete instead of setting aside", StorageSabotage::SkipSetAside, 1_000)
+        code("delete instead of setting aside", Sabotage::SkipSetAside, 1_000)
             .only_if(Profile::may_outvote_last_copy)
             .slow(),
     ];
@@ -286,7 +255,7 @@ impl Bug {
         match self.component {
             Component::Syncs(part) => disk.skip_syncs_of(part),
             Component::DirectorySyncs => disk.skip_syncs_of_directories(),
-            Component::Core(_) | Component::Storage(_) | Component::Client(_) => {}
+            Component::Code(_) => {}
         }
     }
 }
@@ -297,28 +266,15 @@ pub(super) struct Armed(());
 
 impl Armed {
     pub(super) fn new(bug: Option<Bug>) -> Self {
-        use varve_replication::sabotage as core;
-        use varve_storage::sabotage as storage;
-        core::set(match bug.map(|bug| bug.component) {
-            Some(Component::Core(sabotage)) => Some(sabotage),
-            _ => None,
-        });
-        storage::set(match bug.map(|bug| bug.component) {
-            Some(Component::Storage(sabotage)) => Some(sabotage),
-            _ => None,
-        });
-        varve_client::set_sabotage(match bug.map(|bug| bug.component) {
-            Some(Component::Client(sabotage)) => Some(sabotage),
-            _ => None,
-        });
+        if let Some(Bug { component: Component::Code(sabotage), .. }) = bug {
+            varve_sabotage::set(Some(sabotage));
+        }
         Self(())
     }
 }
 
 impl Drop for Armed {
     fn drop(&mut self) {
-        varve_replication::sabotage::set(None);
-        varve_storage::sabotage::set(None);
-        varve_client::set_sabotage(None);
+        varve_sabotage::set(None);
     }
 }

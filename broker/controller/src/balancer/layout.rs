@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use varve_metadata::{PartitionImage, TopicImage};
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::moves::{Blocked, Move, MoveReason, Obstacle, Plan};
 use super::situation::{Availability, Situation};

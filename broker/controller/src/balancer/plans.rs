@@ -4,7 +4,7 @@ use varve_metadata::record::BrokerIntentRecord;
 use varve_metadata::{BrokerIntent, TopicImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::layout::Layout;
 use super::moves::{Blocked, MoveReason, Plan};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use varve_metadata::topic_config::{BALANCER_DELAY, BALANCER_ENABLE};
 use varve_metadata::{BrokerImage, BrokerIntent, StopPermit};
 use varve_protocol::vocabulary::{BrokerId, MonotonicMs};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::moves::{Move, Plan};
 use super::plans::plan_moves;

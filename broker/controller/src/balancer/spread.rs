@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use varve_protocol::vocabulary::TopicId;
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::layout::{GAP_MIN, Layout, Weight, add, cost_factors};
 use super::moves::MoveReason;

@@ -3,7 +3,7 @@
 use varve_metadata::BrokerIntent;
 use varve_metadata::record::{EjectionRecord, MetadataRecord};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::change::{Change, ChangeError};
 use crate::plan::{

@@ -6,7 +6,7 @@ use varve_metadata::record::{
 };
 use varve_metadata::{BrokerIntent, MetadataImage, StopPermit};
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::balancer::{Move, PlacementError};
 use crate::change::{Change, ChangeError};

@@ -12,7 +12,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::commit_remote_logs::{RemoteCommit, RemoteLog};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, Offset, TimestampMs, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::change::{Change, ChangeError};
 use crate::planning::Planning;

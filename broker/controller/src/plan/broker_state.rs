@@ -7,7 +7,7 @@ use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{BrokerFault, BrokerImage, MetadataImage};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_replication::choose_leader;
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::partition_changes::{
     BrokerState, BrokerStates, PartitionChangePlanner, change, for_each_partition,

@@ -12,7 +12,7 @@ use varve_protocol::release::{NewerVersion, Release};
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, DirectoryId, IncarnationId, PartitionIndex,
 };
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::partition_changes::{BrokerState, PartitionChangePlanner, change, for_each_partition};
 

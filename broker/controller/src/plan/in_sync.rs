@@ -5,7 +5,7 @@ use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::partition_changes::{
     BrokerState, PartitionChangePlanner, TopicRule, change, effective_min_isr, finish_reassignment,

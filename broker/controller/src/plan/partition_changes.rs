@@ -12,8 +12,8 @@ use varve_metadata::record::{MetadataRecord, PartitionChangeRecord};
 use varve_metadata::topic_config::{ConfigLayers, MinInSync, StaticConfig};
 use varve_metadata::{BrokerImage, MetadataImage, PartitionImage, TopicImage};
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{ElectionRule, choose_leader, eligible_after};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::remaining_copies::may_finish;
 

@@ -3,7 +3,7 @@
 use varve_metadata::MetadataImage;
 use varve_metadata::record::{MetadataRecord, ProducerIdBlockRecord};
 use varve_protocol::vocabulary::{BrokerId, ProducerId};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// How many ids a block holds, as in Kafka.
 pub const PRODUCER_ID_BLOCK_SIZE: i64 = 1_000;

@@ -8,7 +8,7 @@ use varve_metadata::record::{
 use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_ENABLE, StaticConfig};
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::vocabulary::{BrokerId, Offset, PartitionIndex, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::broker_state::plan_fence;
 use super::labels::add_labelled;

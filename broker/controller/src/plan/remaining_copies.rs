@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use varve_metadata::topic_config::MinInSync;
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::vocabulary::BrokerId;
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// Whether the reassignment of a partition can end. The added replicas must be in sync. As in
 /// Kafka, a lower replication factor needs all target replicas in sync.

@@ -4,7 +4,7 @@ use varve_metadata::MetadataImage;
 use varve_metadata::record::{ClusterVersionRecord, MetadataRecord};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::BrokerId;
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// Why the cluster version cannot be changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

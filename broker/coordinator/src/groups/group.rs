@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use varve_protocol::consumer_protocol::PROTOCOL_TYPE;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Now, TimestampMs};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::classic::group::ClassicGroup;
 use super::commit::Commit;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::vocabulary::{Offset, PartitionIndex, ProducerId, TimestampMs};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::names::GroupType;
 use super::offsets::{Committed, Offsets};

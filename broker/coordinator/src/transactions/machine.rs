@@ -10,7 +10,7 @@ use std::sync::Arc;
 use varve_metadata::topic_config::ConfigLayers;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Now, TimestampMs, TopicId};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::entry::{Entry, Pending};
 use super::event::{MarkerWork, TransactionEvent, TransactionalId};

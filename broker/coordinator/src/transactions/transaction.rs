@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::producer_identity::ProducerIdentity;
 use super::request::{AddPartitions, End, Init, Request};

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use varve_config::Voter;
 use varve_metadata::{Endpoint, MetadataImage};
 use varve_protocol::vocabulary::BrokerId;
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::INTERNAL_LISTENER;
 

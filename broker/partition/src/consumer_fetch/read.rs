@@ -10,8 +10,8 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::{AbortedTransaction, EpochEndOffset, PartitionData};
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
 use varve_protocol::wire::{RecordPiece, RecordSet};
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::spawn;
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{AnyDisk, Disk, LogReader, ReadError, ReadSlices};
 use varve_tier::{RemoteError, RemoteReader, RemoteRecords};
 

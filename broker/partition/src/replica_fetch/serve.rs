@@ -12,8 +12,8 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::replica_fetch::{Divergence, ReplicaFetchedPartition};
 use varve_protocol::messages::{ReplicaFetchRequest, ReplicaFetchResponse};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::{clock, spawn};
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{AnyDisk, Disk, LogReader, ReadError, ReadSlices};
 
 use super::outbox::SessionOutbox;

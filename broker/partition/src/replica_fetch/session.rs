@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::shard::{REPAIR_EPOCH, ReplicaRole};
 

@@ -29,8 +29,8 @@ use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{
     Acks, BrokerId, LeaderEpoch, MonotonicMs, Now, Offset, TopicIdPartition,
 };
-use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{IsrProposal, LeaderReplica};
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::config::LogConfig;
 use varve_storage::{
     AppendError, AppendOrigin, DirectoryFailed, Disk, FlushDone, FlushJob, Log, LogReader,

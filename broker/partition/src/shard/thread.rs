@@ -22,9 +22,9 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use varve_protocol::vocabulary::{MonotonicMs, Now, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::metrics::{CrcSource, Metrics};
 use varve_runtime::{Executor, clock, spawn};
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{
     AnyDisk, DirectoryFailed, FlushDone, FlushJob, MaintenanceDone, MaintenanceJob,
     MaintenanceTally,

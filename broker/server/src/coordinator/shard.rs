@@ -22,9 +22,9 @@ use varve_partition::shard::error_codes::produce_error;
 use varve_partition::shard::{PartitionHandle, Partitions, Waiter};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Acks, LeaderEpoch, MonotonicMs, Now, TopicId, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::clock;
 use varve_runtime::spawn::AbortOnPanic;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::kind::{CoordinatorKind, LogEvent};
 use super::load::{LoadError, LoadedLog, load};

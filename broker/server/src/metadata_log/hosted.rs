@@ -6,7 +6,7 @@ use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, PartitionImage, TopicImage};
 use varve_partition::shard::{HostError, HostedLog, PartitionHost, RemovedReplica};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::LogConfig;
 
 /// The logs of those partitions of which `broker` has a replica.

@@ -26,7 +26,7 @@ use varve_replication::quorum::{
     HardState, LogEntry, MalformedBytes, MembershipChange, Payload, Persist, QuorumDoubt,
     QuorumSnapshot, RecoveredQuorum,
 };
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{
     Disk, Entry, EntryLog, EntryLogError, RESTORED_FILE, RecoveredEntries, SetAside,
     SetAsideReason, is_full, raise_directory_version, renew_dir, set_aside_shards,

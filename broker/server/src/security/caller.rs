@@ -10,8 +10,8 @@ use varve_protocol::messages::ForwardRequest;
 use varve_protocol::messages::describe_activity::THROTTLED;
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_protocol::release::ClusterVersion;
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::clock;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::audit::{Event, Outcome};
 use super::authority::{AclMode, Proof, Refusal, Security};

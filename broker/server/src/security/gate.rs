@@ -7,7 +7,7 @@ use varve_metadata::{Decision, MetadataImage, TopicImage};
 use varve_protocol::acl::{Operation, Resource, ResourceType};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::TopicId;
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::audit::{Event, Outcome};
 use super::authority::AclMode;

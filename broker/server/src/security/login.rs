@@ -8,8 +8,8 @@ use varve_config::KafkaListenerConfig;
 use varve_net::listener::{LOGIN_FRAME_BYTES_MAX, PeerCertificate};
 use varve_protocol::codec::Secret;
 use varve_protocol::error_code::ErrorCode;
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::clock;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::authority::{Proof, Refusal};
 use super::caller::Caller;

@@ -25,9 +25,9 @@ use varve_protocol::messages::share_fetch::{AcknowledgeType, AcquiredRecords};
 use varve_protocol::messages::store_windows::{StoredWindow, WindowUpdate, WindowVersion};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_protocol::wire::RecordSet;
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::metrics::Counter;
 use varve_runtime::{clock, random, spawn};
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::ReadError;
 
 use super::context::ShareContext;

@@ -25,8 +25,8 @@ use varve_protocol::ErrorCode;
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::{clock, spawn};
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::ReadError;
 use varve_tier::backups::OwnerError;
 use varve_tier::{

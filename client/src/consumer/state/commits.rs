@@ -3,7 +3,7 @@
 use super::State;
 use crate::config::CommitPolicy;
 use crate::record::TopicPartition;
-use crate::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// An offset to commit.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,13 +6,13 @@ use super::super::schedule::QueueKey;
 use super::{Accumulator, BatchReference};
 use crate::clock::Instant;
 use crate::error::{ProduceError, RequestError};
-use crate::sabotage::{self, Sabotage};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// The first wait before a retry if the cause ends soon: the leader may have changed, or another
 /// transaction is completing. Once a new leader is known, the batch is sent immediately.

@@ -463,10 +463,10 @@ fn random_damage_to_one_disk_at_a_time_loses_no_committed_entry() {
     assert!(committed > 500, "{committed}");
 }
 
-#[cfg(feature = "sabotage")]
+#[cfg(debug_assertions)]
 #[test]
 fn the_deliberate_bugs_are_found() {
-    use crate::sabotage::{self, Sabotage};
+    use varve_sabotage::{self as sabotage, Sabotage};
     let scripts: [(Sabotage, fn()); 5] = [
         (
             Sabotage::VoteBeforeCatchingUp,

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use varve_protocol::vocabulary::Offset;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::damaged_end::{DamagedEnd, RecoverError};
 use super::expected::Expected;
@@ -16,7 +17,6 @@ use crate::format::scan::{CheckedScan, ScanError, ScannedBatch, is_damage};
 use crate::format::segment_header::{JUMP_POSITION, Jumps, SECTOR, Seal};
 use crate::log::RolledSegment;
 use crate::producers::ProducerStates;
-use crate::sabotage::{self, Sabotage};
 use crate::segment::Segment;
 
 /// The state of the log up to the last valid batch.

@@ -9,8 +9,8 @@ use crate::format::layout::parse_offset_name;
 use crate::format::partition_state::StateWrite;
 use crate::format::segment_header::SegmentHeader;
 use crate::log::{Discarded, GuardedDir, InstalledSegment, Log};
-use crate::sabotage::{self, Sabotage};
 use crate::segment::{Segment, newest_snapshot};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// Removes the oldest segments of a log, after the log's new start is durable. Otherwise a restart
 /// that finds them missing would take the log for corrupt, or for empty.

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use varve_protocol::vocabulary::Offset;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::config::LogConfig;
 use crate::disk::Disk;
 use crate::format::segment_header::FIRST_POSITION;
 use crate::log::{Log, PreparationStep};
-use crate::sabotage::{self, Sabotage};
 use crate::shard::job::{RetainJob, Work};
 use crate::shard::retention::{RetentionInput, SegmentSummary, choose_retention};
 

@@ -1,6 +1,6 @@
 //! Restores a classic group from its record.
 
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::group::{ClassicGroup, GENERATION_STRIDE, State, SyncPhase};
 use super::member::{Member, Protocol};

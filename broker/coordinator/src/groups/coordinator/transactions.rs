@@ -10,7 +10,7 @@
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Now, ProducerId};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::TransactionCheck;
 
 use super::super::commit::{Commit, TransactionalCommit};

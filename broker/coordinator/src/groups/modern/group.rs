@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Now, PartitionIndex, TimestampMs, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::member::{Goal, MemberState, ModernMember, Partitions};
 use super::records::{MemberValue, ModernKey, ReadTopicValue, RegexValue, WindowValue};

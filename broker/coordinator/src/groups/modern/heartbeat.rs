@@ -1,7 +1,7 @@
 //! ConsumerGroupHeartbeat and ShareGroupHeartbeat.
 
 use varve_protocol::error_code::ErrorCode;
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::group::ModernGroup;
 use super::member::{MemberState, Partitions};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use varve_protocol::vocabulary::{MonotonicMs, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::records::MemberValue;
 use crate::groups::ids::MemberId;

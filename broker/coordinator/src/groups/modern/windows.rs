@@ -7,7 +7,7 @@ use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::store_windows::{StoredWindow, WindowUpdate, WindowVersion};
 use varve_protocol::vocabulary::{PartitionIndex, TopicId, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::group::ModernGroup;
 use super::records::{ModernKey, ReadTopicValue, WindowValue};

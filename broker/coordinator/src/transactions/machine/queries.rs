@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::TimestampMs;
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::{TransactionMachine, validate_id};
 use crate::transactions::description::{

@@ -13,7 +13,7 @@
 
 use varve_protocol::vocabulary::{BrokerId, Now, Offset, TopicIdPartition};
 use varve_replication::FollowerReplica;
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{Disk, Doubt, Log, SetAsideReason};
 
 use super::ShardCore;

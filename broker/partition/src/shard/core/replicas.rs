@@ -6,10 +6,10 @@ use varve_protocol::records::{BatchError, BatchHeader};
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, LeaderEpoch, Now, Offset, TopicIdPartition,
 };
-use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{
     FollowerFetch, FollowerStep, LeaderReplica, LeaderResponse, LeaderResponseError, RoleChange,
 };
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, SetAsideReason, TruncateError};
 
 use super::ShardCore;

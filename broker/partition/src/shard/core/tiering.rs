@@ -4,7 +4,7 @@
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{Disk, Log, LogConfig, SetAsideReason, TruncateError, UploadedProducers};
 
 use super::{ShardCore, lacks_producers};

@@ -18,8 +18,8 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::WriteTxnMarkersRequest;
 use varve_protocol::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic};
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::spawn::{self, Tasks};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::kind::Transactions;
 use crate::coordinator::runtime::CoordinatorRuntime;

@@ -12,7 +12,7 @@ use varve_protocol::messages::describe_configs::{
     DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
     DescribeConfigsSynonym,
 };
-use varve_replication::sabotage::{self, Sabotage};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::config_resource::{ResourceError, is_without_keys, parse_own_resource};
 use crate::broker::Broker;

@@ -25,9 +25,9 @@ use varve_protocol::vocabulary::{
     BrokerId, IsolationLevel, Offset, PartitionIndex, TopicId, TopicIdPartition,
 };
 use varve_protocol::wire::RecordSet;
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::{clock, random};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};

@@ -30,9 +30,9 @@ use varve_protocol::records::{
 use varve_protocol::vocabulary::{
     Acks, LeaderEpoch, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
 };
-use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::metrics::CrcSource;
 use varve_runtime::{clock, spawn};
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::AppendError;
 use varve_storage::config::LogConfig;
 

@@ -1,11 +1,40 @@
-//! Deliberate bugs that the simulator must find. They prove that its checks can fail.
+//! Switches for the deliberate bugs that varve's simulator must find. They prove that its checks
+//! can fail.
 //!
-//! At most one is enabled at a time. Without the feature `sabotage` none can be enabled, and the
-//! checks for them cost nothing.
+//! At most one bug is on, for one thread. The switches exist only if this crate is compiled with
+//! debug assertions, so a release build has no deliberate bugs and pays nothing for them. With a
+//! Cargo feature instead, the program and the tests could not share their builds.
+#![forbid(unsafe_code)]
+
+use std::cell::Cell;
+
+/// Whether this build has the deliberate bugs.
+pub const IS_AVAILABLE: bool = cfg!(debug_assertions);
+
+thread_local! {
+    static ACTIVE: Cell<Option<Sabotage>> = const { Cell::new(None) };
+}
+
+/// Switches a bug on for this thread, or all of them off.
+///
+/// # Panics
+/// For a bug, unless [`IS_AVAILABLE`].
+pub fn set(sabotage: Option<Sabotage>) {
+    assert!(IS_AVAILABLE || sabotage.is_none(), "a release build has no deliberate bugs");
+    ACTIVE.set(sabotage);
+}
+
+/// Whether a bug is on for this thread.
+#[inline]
+#[must_use]
+pub fn is_on(sabotage: Sabotage) -> bool {
+    IS_AVAILABLE && ACTIVE.get() == Some(sabotage)
+}
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sabotage {
+    // Replication, the controller, coordinators and handlers.
     /// The leader responds to `acks=all` as soon as it has appended the records itself.
     AcknowledgeBeforeReplicating,
     /// A follower truncates its log to its high watermark, as Kafka did before KIP-101.
@@ -170,20 +199,53 @@ pub enum Sabotage {
     TrustAnySurvivor,
     /// A recovery does not exclude the data directories of the lost brokers.
     AcceptLostDirectories,
-}
 
-thread_local! {
-    static ACTIVE: std::cell::Cell<Option<Sabotage>> = const { std::cell::Cell::new(None) };
-}
+    // Storage. The simulated disk has the switches for missing syncs.
+    /// Only a producer's last batch is detected as a duplicate.
+    DedupWindowOfOne,
+    /// Duplicate batches are not detected.
+    NoDedup,
+    /// A missing timestamp is treated as the year 1970.
+    MissingTimestampIsZero,
+    /// A start replaces journal files of another size before their entries were written to the
+    /// segments.
+    ReplaceJournalEarly,
+    /// After `write.caching` was turned off, records go to the journal although earlier ones are
+    /// not synced.
+    JournalBehindCache,
+    /// Retention removes segments without storing the new log start.
+    ForgetLogStart,
+    /// Compaction also removes the newest record of each key.
+    DropLatestRecord,
+    /// Aborted transactions are missing in the list for `read_committed` consumers.
+    ForgetAbortedTransactions,
+    /// Compaction removes old tombstones and markers without regard to other replicas.
+    RemoveTombstonesAlone,
+    /// Followers apply `retention.ms` and `retention.bytes` themselves.
+    RetainOnFollowers,
+    /// Records expire by a clock that disagrees with the majority of the brokers.
+    TrustOwnClock,
+    /// A start accepts any higher offset or epoch after the checkpoint.
+    TrustJumps,
+    /// A repair ends the new segment at the first unreadable batch.
+    RepairWithoutCopies,
+    /// Records that should be set aside are deleted.
+    SkipSetAside,
+    /// A change of the number of shards drops the records that only the journals have.
+    ReshardWithoutJournals,
+    /// A log that knows all its producers accepts any first sequence of a new one.
+    AnyFirstSequence,
 
-/// Enables a bug on this thread, or disables all of them.
-#[cfg(feature = "sabotage")]
-pub fn set(sabotage: Option<Sabotage>) {
-    ACTIVE.set(sabotage);
-}
-
-/// Whether a bug is enabled: never without the feature `sabotage`.
-#[must_use]
-pub fn is_on(sabotage: Sabotage) -> bool {
-    cfg!(feature = "sabotage") && ACTIVE.get() == Some(sabotage)
+    // The client crate.
+    /// A batch that may be written is sent again with another epoch.
+    RenumberWhatMayBeWritten,
+    /// An error that can follow an append counts as "not written", so the sequence numbers are used
+    /// again.
+    TakeRefusalsForUnwritten,
+    /// After a connection breaks, the batches in flight on it do not count as possibly written.
+    ForgetAttempts,
+    /// The consumer commits offsets of records that the application has not processed yet.
+    CommitUnprocessed,
+    /// The consumer returns records that it fetched during an earlier assignment of the partition.
+    DeliverFromBefore,
 }
