@@ -13,7 +13,7 @@ fn seeds_pass() {
         threads: 2,
         failures_max: 1,
     };
-    let summary = seeds::run(&options, &seeds::unobserved());
+    let summary = seeds::run(&options, |_, _, _| {});
     if let Some((seed, outcome)) = summary.failed.first() {
         let replay = format!("just simulate 1 --seed {seed} --trace");
         panic!("seed {seed}: {:?}; replay: {replay}", outcome.violation);

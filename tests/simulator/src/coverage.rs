@@ -27,13 +27,13 @@ branches! {
     Kill => "process killed",
     /// A process completed an orderly shutdown.
     Shutdown => "orderly shutdown",
-/// A voter was added or removed.
+    /// A voter was added or removed.
     VotersChanged => "voters changed",
-/// A record with `acks=1` was acknowledged.
+    /// A record with `acks=1` was acknowledged.
     LeaderAcknowledged => "produce: acks=1",
-/// A broker reported the end of a partition.
+    /// A broker reported the end of a partition.
     EndListed => "end offset listed",
-/// A machine lost its power.
+    /// A machine lost its power.
     PowerCut => "power cut",
     /// A machine lost its power in place of a sync.
     PowerCutAtSync => "power cut at a sync",
@@ -283,6 +283,14 @@ branches! {
     Healed => "healed and live",
 }
 
+impl Branch {
+    /// These occur in only a few of 1,000 seeds. Each has a [stored seed](crate::stored_seeds).
+    pub const RARE: [Self; 3] =
+        [Self::LastCopySetAside, Self::UnrecognisedCopy, Self::LossBeyondPromise];
+    /// This many seeds must reach the rare branches too.
+    pub const RARE_SEEDS: u64 = 8_000;
+}
+
 /// Counts how often each branch occurred.
 #[derive(Clone, Debug)]
 pub struct Coverage {
@@ -316,14 +324,8 @@ impl Coverage {
 
     /// The branches that never occurred, although this many seeds should reach them.
     pub fn missing(&self, seeds: u64) -> impl Iterator<Item = Branch> + '_ {
-        // These occur in only a few of 1,000 seeds.
-        const RARE: [Branch; 4] = [
-            Branch::LastCopySetAside,
-            Branch::UnrecognisedCopy,
-            Branch::LossBeyondPromise,
-            Branch::VotersChanged,
-        ];
-        let is_expected = move |it: &Branch| !RARE.contains(it) || seeds >= 8_000;
+        let is_expected =
+            move |branch: &Branch| !Branch::RARE.contains(branch) || seeds >= Branch::RARE_SEEDS;
         Branch::ALL.iter().copied().filter(is_expected).filter(|branch| self.count(*branch) == 0)
     }
 }

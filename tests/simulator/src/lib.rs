@@ -10,7 +10,7 @@
 //!
 //! | modules | content |
 //! |---|---|
-//! | `seeds` | many runs, and the search for deliberate bugs |
+//! | `seeds`, `stored_seeds` | many runs; the seeds that show deliberate bugs and rare branches |
 //! | `world` | one run: its faults, its workloads and the order of its events |
 //! | `invariants`, `machine`, `sabotage` | what must hold; the settings of a broker; deliberate bugs |
 //! | `process`, `durable_log`, `group_messages` | what is observed of brokers and group members |
@@ -25,10 +25,11 @@ pub mod process;
 pub mod profile;
 pub mod sabotage;
 pub mod seeds;
+pub mod spawn;
+pub mod stored_seeds;
 
 mod group_messages;
 mod machine;
-mod spawn;
 mod world;
 
 pub use profile::Length;

@@ -2,8 +2,7 @@
 //! must find.
 
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
@@ -13,8 +12,11 @@ use varve_simulator::clock;
 use varve_simulator::coverage::Branch;
 use varve_simulator::profile::Profile;
 use varve_simulator::sabotage::Bug;
-use varve_simulator::seeds::{BugSearch, BugSearchObserver, Observer, SeedsOptions, Summary};
-use varve_simulator::{Length, RunOptions, seeds, simulate};
+use varve_simulator::seeds::{SeedsOptions, Summary};
+use varve_simulator::stored_seeds::{FailedSeed, Finding, StoredSeeds, Target};
+use varve_simulator::{Length, Outcome, RunOptions, seeds, simulate, spawn};
+
+const SEEDS_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/seeds.txt");
 
 /// With the system's allocator, a run spends an eighth of its time on allocation.
 #[global_allocator]
@@ -52,18 +54,22 @@ struct Arguments {
     /// Prints the events of the seed, and the logs of its brokers and clients.
     #[arg(long, requires = "seed")]
     trace: bool,
-    /// Searches for the deliberate bugs.
-    #[arg(long)]
-    sabotages: bool,
-    /// Leaves out the bugs whose search takes minutes.
-    #[arg(long)]
-    skip_slow: bool,
-    /// The number of searches for each bug.
-    #[arg(long, default_value_t = 1)]
-    rounds: u64,
-    /// Enables a deliberate bug. With --sabotages, searches only for it.
+    /// Checks that seeds show each deliberate bug and each rare branch.
+    #[arg(long, value_name = "MODE", conflicts_with_all = ["seed", "seeds", "long", "only", "brokers"])]
+    sabotages: Option<SabotageMode>,
+    /// Enables a deliberate bug for --seed. With --sabotages, checks only this one.
     #[arg(long, value_name = "NAME", value_parser = find_bug)]
     bug: Option<Bug>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum SabotageMode {
+    /// Runs the stored seeds.
+    Replay,
+    /// Runs the stored seeds, and replaces those that no longer show their bug or branch.
+    Update,
+    /// Ignores the stored seeds, and searches for each within its number of seeds.
+    Search,
 }
 
 impl Arguments {
@@ -74,10 +80,14 @@ impl Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if !varve_sabotage::IS_AVAILABLE && (arguments.sabotages.is_some() || arguments.bug.is_some()) {
+        eprintln!("error: a release build has no deliberate bugs; use `--profile simulate`");
+        return ExitCode::FAILURE;
+    }
     // A panic is a verdict here, and its message is part of that verdict.
     std::panic::set_hook(Box::new(|_| {}));
-    if arguments.sabotages {
-        return search(&arguments);
+    if let Some(mode) = arguments.sabotages {
+        return check_targets(mode, &arguments);
     }
     match arguments.seed {
         Some(seed) => run_one(seed, &arguments),
@@ -132,7 +142,7 @@ fn run_many(arguments: &Arguments) -> ExitCode {
         failures_max: arguments.failures,
     };
     let began = clock::now();
-    let summary = seeds::run(&options, &reporter(arguments, began));
+    let summary = seeds::run(&options, reporter(arguments, began));
     let took = began.elapsed();
     for branch in Branch::ALL {
         println!("{:>10}  {}", summary.coverage.count(*branch), branch.name());
@@ -155,27 +165,31 @@ fn run_many(arguments: &Arguments) -> ExitCode {
 
 /// Reports each failure at once, and the progress from time to time. If a long run is interrupted,
 /// the reports so far remain.
-fn reporter(arguments: &Arguments, began: Instant) -> Observer {
+fn reporter(arguments: &Arguments, began: Instant) -> impl Fn(&Summary, u64, &Outcome) + Sync {
     let (from, length) = (arguments.from, arguments.length());
     let every = arguments.report.map(Duration::from_secs);
-    let only =
-        arguments.only.map(|it| format!(" --only {it:?}").to_lowercase()).unwrap_or_default();
+    let only = arguments.only;
     let reported = Mutex::new(began);
-    Arc::new(move |summary, seed, outcome| {
+    move |summary, seed, outcome| {
         if let Some(violation) = &outcome.violation {
             let (invariant, what) = (violation.invariant, &violation.what);
-            let length = if length == Length::Long { " --long" } else { "" };
-            println!(
-                "seed {seed} VIOLATED: {invariant}: {what}\n\
-                 replay: cargo run --profile simulate -p varve-simulator -- --seed {seed}{length}{only} --trace"
-            );
+            let replay = replay_command(seed, length, only);
+            println!("seed {seed} VIOLATED: {invariant}: {what}\nreplay: {replay}");
         }
         let mut reported = reported.lock();
         if every.is_some_and(|every| reported.elapsed() >= every) {
             *reported = clock::now();
             println!("{}", totals(summary, from, began.elapsed()));
         }
-    })
+    }
+}
+
+fn replay_command(seed: u64, length: Length, only: Option<Scenario>) -> String {
+    let length = if length == Length::Long { " --long" } else { "" };
+    let only = only.map(|only| format!(" --only {only:?}").to_lowercase()).unwrap_or_default();
+    format!(
+        "cargo run --profile simulate -p varve-simulator -- --seed {seed}{length}{only} --trace"
+    )
 }
 
 fn totals(summary: &Summary, from: u64, took: Duration) -> String {
@@ -192,41 +206,71 @@ fn totals(summary: &Summary, from: u64, took: Duration) -> String {
     )
 }
 
-fn search(arguments: &Arguments) -> ExitCode {
-    let rounds = arguments.rounds;
-    let threads = arguments.threads;
-    let is_wanted = |bug: &&Bug| arguments.bug.is_none_or(|only| only.name == bug.name);
-    let is_fast_enough = |bug: &&Bug| !(arguments.skip_slow && bug.is_slow);
-    let bugs: Vec<Bug> =
-        Bug::ALL.iter().filter(is_wanted).filter(is_fast_enough).copied().collect();
-    let has_missed = Arc::new(AtomicBool::new(false));
-    let missed = Arc::clone(&has_missed);
-    let observer: BugSearchObserver = Arc::new(move |bug, search| {
-        println!("{}", reported(bug, search));
-        missed.fetch_or(search.mean().is_none(), Ordering::Relaxed);
+fn check_targets(mode: SabotageMode, arguments: &Arguments) -> ExitCode {
+    let text = std::fs::read_to_string(SEEDS_FILE).map_err(|error| error.to_string());
+    let stored = match text.and_then(|text| text.parse()) {
+        Ok(stored) => Mutex::new(stored),
+        Err(error) => {
+            eprintln!("error: failed to read {SEEDS_FILE}: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let is_wanted = |target: &Target| arguments.bug.is_none_or(|bug| bug.name == target.name());
+    let targets: Vec<_> = Target::all().filter(is_wanted).collect();
+    let failures = AtomicUsize::new(0);
+    spawn::for_each(arguments.threads, targets.iter(), |&target| {
+        let began = clock::now();
+        let name = target.name();
+        match check_target(target, mode, arguments.from, &stored) {
+            Ok(Finding { seed, invariant }) => {
+                let by = invariant.map(|name| format!(" violates \"{name}\"")).unwrap_or_default();
+                println!(
+                    "found   {name}: seed {seed}{by} ({:.1} s)",
+                    began.elapsed().as_secs_f64()
+                );
+            }
+            Err(error) => {
+                println!("error: {name}: {error}");
+                failures.fetch_add(1, Ordering::Relaxed);
+            }
+        }
     });
-    seeds::search_all(&bugs, arguments.from, rounds, threads, &observer);
-    match has_missed.load(Ordering::Relaxed) {
-        true => ExitCode::FAILURE,
-        false => ExitCode::SUCCESS,
-    }
+    let failures = failures.into_inner();
+    println!("sabotages: {} passed, {failures} failed", targets.len() - failures);
+    if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn reported(bug: Bug, search: &BugSearch) -> String {
-    let mut invariants: Vec<_> =
-        search.violations.iter().map(|(_, invariant)| *invariant).collect();
-    invariants.sort_unstable();
-    invariants.dedup();
-    let (name, seeds_max, by) = (bug.name, bug.seeds_max, invariants.join("; "));
-    match search.mean() {
-        Some(mean) => {
-            let counts: Vec<_> = search.seeds.iter().flatten().collect();
-            let seeds: Vec<_> = search.violations.iter().map(|(seed, _)| seed).collect();
-            format!(
-                "found   {name}: after {mean:.1} seeds on average ({counts:?}, {seeds_max} allowed) by {by}; \
-                 seeds {seeds:?}"
-            )
-        }
-        None => format!("MISSED  {name}: {:?}, {seeds_max} allowed; by {by}", search.seeds),
+fn check_target(
+    target: Target,
+    mode: SabotageMode,
+    from: u64,
+    stored: &Mutex<StoredSeeds>,
+) -> Result<Finding, String> {
+    let describe = |FailedSeed { seed, invariant }| {
+        let replay = replay_command(seed, Length::Short, Some(target.scenario()));
+        format!("seed {seed} violates \"{invariant}\" without a deliberate bug\nreplay: {replay}")
+    };
+    let seed = stored.lock().get(target).filter(|_| mode != SabotageMode::Search);
+    if let Some(seed) = seed
+        && let Some(finding) = target.replay(seed).map_err(describe)?
+    {
+        return Ok(finding);
     }
+    if mode == SabotageMode::Replay {
+        return Err("no stored seed shows it; run `just update-seeds`".to_owned());
+    }
+    let finding = target.search(from).map_err(describe)?.ok_or_else(|| {
+        format!(
+            "none of {} seeds shows it; a fault or an invariant may have become weaker",
+            target.seeds_max()
+        )
+    })?;
+    if mode == SabotageMode::Update {
+        // Each seed is written at once, so that an interrupted search can continue.
+        let mut stored = stored.lock();
+        stored.set(target, finding.seed);
+        std::fs::write(SEEDS_FILE, stored.to_string())
+            .map_err(|error| format!("failed to write {SEEDS_FILE}: {error}"))?;
+    }
+    Ok(finding)
 }

@@ -4,13 +4,19 @@
 
 use varve_test::simulation::Random;
 
-/// A cluster that some seeds run after the main one.
+/// A cluster of a run. Each seed runs the main one, and some run others after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Scenario {
+    /// All kinds of clients and faults, with invariants after each step.
+    Main,
     /// A consumer group and a share group.
     Groups,
     /// Tiered topics and a faulty bucket.
     Tiering,
+    /// A recovery from the loss of the quorum.
+    Disaster,
+    /// Logins and ACLs.
+    Access,
 }
 
 /// The length of a run.

@@ -12,10 +12,8 @@ pub struct Bug {
     /// The bug must be found within this number of relevant seeds, regardless of the first
     /// seed.
     pub seeds_max: u64,
-    /// Whether the search takes minutes.
-    pub is_slow: bool,
-    /// The only cluster that the search runs, unless it is the main one.
-    pub scenario: Option<Scenario>,
+    /// The cluster that reveals the bug.
+    pub scenario: Scenario,
     component: Component,
     /// Whether a run with this profile is likely to reveal the bug. The search skips other seeds.
     is_relevant: fn(&Profile) -> bool,
@@ -33,7 +31,7 @@ enum Component {
 }
 
 const fn bug(name: &'static str, component: Component, seeds_max: u64) -> Bug {
-    Bug { name, seeds_max, is_slow: false, scenario: None, component, is_relevant: |_| true }
+    Bug { name, seeds_max, scenario: Scenario::Main, component, is_relevant: |_| true }
 }
 
 const fn code(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
@@ -51,11 +49,11 @@ const fn with_damage(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> 
 }
 
 const fn in_groups(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
-    Bug { scenario: Some(Scenario::Groups), ..code(name, sabotage, seeds_max) }
+    code(name, sabotage, seeds_max).in_scenario(Scenario::Groups)
 }
 
 const fn in_tiering(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
-    Bug { scenario: Some(Scenario::Tiering), ..code(name, sabotage, seeds_max) }
+    code(name, sabotage, seeds_max).in_scenario(Scenario::Tiering)
 }
 
 /// Whether faults last long enough for records to reach their delivery timeout.
@@ -76,12 +74,12 @@ impl Bug {
         code("truncate to the high watermark", Sabotage::TruncateToHighWatermark, 50),
         bug("skip an fsync", Component::Syncs("/journal-"), 50),
         code("forget the vote", Sabotage::ForgetVote, 50),
-        code("ISR change without epoch check", Sabotage::IsrWithoutEpochs, 3_000).slow(),
+        code("ISR change without epoch check", Sabotage::IsrWithoutEpochs, 3_000),
         code("high watermark ahead of durable", Sabotage::HighWatermarkAheadOfDurable, 50),
         bug("skip a directory's sync", Component::DirectorySyncs, 50),
         bug("skip the quorum's fsync", Component::Syncs("metadata"), 50),
         code("high watermark without the pending ISR", Sabotage::IgnorePendingIsr, 50),
-        code("progress before the logs are compared", Sabotage::CountUnreconciled, 1_000).slow(),
+        code("progress before the logs are compared", Sabotage::CountUnreconciled, 1_000),
         code("fetch without epochs", Sabotage::FetchWithoutEpochs, 100),
         code("join the ISR without catching up", Sabotage::JoinFromAnywhere, 100),
         code("ignore min.insync.replicas", Sabotage::IgnoreMinInsync, 100)
@@ -103,37 +101,29 @@ impl Bug {
             .only_if(|run| {
                 let is_calm = run.fault_every_us >= 1_500_000 && !run.repeats_damage;
                 run.delays_retries && run.in_flight_max > 1 && is_calm && has_long_faults(run)
-            })
-            .slow(),
+            }),
         code("report rejected batches as not written", Sabotage::TakeRefusalsForUnwritten, 1_000)
             .only_if(has_long_faults),
         code("forget attempts", Sabotage::ForgetAttempts, 1_000),
         code("commit unprocessed records", Sabotage::CommitUnprocessed, 50)
             .only_if(|run| run.groups > 0),
         code("deliver records of an outdated fetch", Sabotage::DeliverFromBefore, 1_000)
-            .only_if(|run| run.groups > 0)
-            .slow(),
+            .only_if(|run| run.groups > 0),
         code("no timestamp is 1970", Sabotage::MissingTimestampIsZero, 500)
-            .only_if(|run| matches!(run.timestamps, Timestamps::Missing | Timestamps::Odd))
-            .slow(),
+            .only_if(|run| matches!(run.timestamps, Timestamps::Missing | Timestamps::Odd)),
         code("replace the journal early", Sabotage::ReplaceJournalEarly, 1_500)
-            .only_if(|run| run.resizes && run.has(Fault::PowerCutAtSync))
-            .slow(),
+            .only_if(|run| run.resizes && run.has(Fault::PowerCutAtSync)),
         // A record must follow the change of `write.caching` before the next sync.
         code("journal behind the cache", Sabotage::JournalBehindCache, 1_000)
-            .only_if(|run| run.caches && run.produce_every_us <= 10_000)
-            .slow(),
+            .only_if(|run| run.caches && run.produce_every_us <= 10_000),
         code("forget the log start", Sabotage::ForgetLogStart, 2_000)
-            .only_if(Profile::loses_records)
-            .slow(),
+            .only_if(Profile::loses_records),
         code("drop the latest record", Sabotage::DropLatestRecord, 50).only_if(|run| run.compacts),
         code("remove tombstones alone", Sabotage::RemoveTombstonesAlone, 500)
-            .only_if(|run| run.compacts && has_long_faults(run))
-            .slow(),
+            .only_if(|run| run.compacts && has_long_faults(run)),
         code("retention on followers", Sabotage::RetainOnFollowers, 50).only_if(|run| run.retains),
         code("trust the own clock", Sabotage::TrustOwnClock, 1_000)
-            .only_if(|run| run.retains && run.has(Fault::ClockJump))
-            .slow(),
+            .only_if(|run| run.retains && run.has(Fault::ClockJump)),
         code("no lease", Sabotage::NoLease, 200),
         code("any first sequence", Sabotage::AnyFirstSequence, 500)
             .only_if(|run| run.in_flight_max > 1 && !run.loses_records()),
@@ -158,18 +148,16 @@ impl Bug {
         code("change the shards without their journals", Sabotage::ReshardWithoutJournals, 200)
             .only_if(|run| run.resizes && !run.has_damage()),
         code("promise that a recovery loses nothing", Sabotage::PromiseNoLoss, 100)
-            .only_if(|run| run.has_disaster)
-            .slow(),
+            .in_scenario(Scenario::Disaster),
         code("let any survivor lead", Sabotage::TrustAnySurvivor, 300)
-            .only_if(|run| run.has_disaster)
-            .slow(),
+            .in_scenario(Scenario::Disaster),
         code("let lost voters return", Sabotage::AcceptLostDirectories, 50)
-            .only_if(|run| run.has_disaster),
-        code("trust the IDs of topics", Sabotage::TrustTopicIds, 10).only_if(|run| run.has_logins),
+            .in_scenario(Scenario::Disaster),
+        code("trust the IDs of topics", Sabotage::TrustTopicIds, 10).in_scenario(Scenario::Access),
         code("keep the connections of deleted users", Sabotage::KeepDeletedUsers, 20)
-            .only_if(|run| run.has_logins),
+            .in_scenario(Scenario::Access),
         code("trust forwarded requests", Sabotage::TrustForwarded, 10)
-            .only_if(|run| run.has_logins),
+            .in_scenario(Scenario::Access),
         in_groups("move partitions before their revocation", Sabotage::ReleaseUnconfirmed, 50),
         in_groups("assign before storing", Sabotage::AssignBeforeStoring, 300),
         in_groups("forget the previous epoch", Sabotage::ForgetPreviousEpoch, 50),
@@ -206,9 +194,9 @@ impl Bug {
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),
         code("wake no readers", Sabotage::WakeNoReaders, 200).only_if(|run| run.groups > 0),
         with_damage("elect the first report", Sabotage::ElectFirstReport, 200),
-        with_damage("trust any directory", Sabotage::TrustAnyDirectory, 1_000).slow(),
-        with_damage("trust damaged metadata", Sabotage::TrustDamagedMetadata, 500).slow(),
-        with_damage("trust old metadata", Sabotage::TrustOldMetadata, 500).slow(),
+        with_damage("trust any directory", Sabotage::TrustAnyDirectory, 1_000),
+        with_damage("trust damaged metadata", Sabotage::TrustDamagedMetadata, 500),
+        with_damage("trust old metadata", Sabotage::TrustOldMetadata, 500),
         with_damage("vote before catching up", Sabotage::VoteBeforeCatchingUp, 500),
         code("try one address of a broker", Sabotage::TryOneAddress, 100)
             .only_if(|run| run.changes_addresses),
@@ -216,7 +204,7 @@ impl Bug {
         in_transactions("do not fence the former producer", Sabotage::KeepEpochAtInit, 50),
         in_transactions("apply offsets before the commit", Sabotage::ApplyPendingOffsets, 50),
         in_transactions("keep markers of offsets in memory", Sabotage::KeepMarkersInMemory, 50),
-        in_transactions("confirm any partition", Sabotage::ConfirmAnyPartition, 400).slow(),
+        in_transactions("confirm any partition", Sabotage::ConfirmAnyPartition, 400),
         in_transactions("forget markers after a failover", Sabotage::ForgetMarkers, 200),
         in_transactions("count failed markers", Sabotage::CountFailedMarkers, 200),
         in_transactions(
@@ -228,21 +216,19 @@ impl Bug {
         code("forget aborted transactions", Sabotage::ForgetAbortedTransactions, 50)
             .only_if(|run| run.transactions),
         code("trust offsets and epochs after the checkpoint", Sabotage::TrustJumps, 1_500)
-            .only_if(Profile::tests_one_disk)
-            .slow(),
+            .only_if(Profile::tests_one_disk),
         code("repair without copies", Sabotage::RepairWithoutCopies, 200)
             .only_if(Profile::tests_one_disk),
         code("delete instead of setting aside", Sabotage::SkipSetAside, 1_000)
-            .only_if(Profile::may_outvote_last_copy)
-            .slow(),
+            .only_if(Profile::may_outvote_last_copy),
     ];
 
     const fn only_if(self, is_relevant: fn(&Profile) -> bool) -> Self {
         Self { is_relevant, ..self }
     }
 
-    const fn slow(self) -> Self {
-        Self { is_slow: true, ..self }
+    const fn in_scenario(self, scenario: Scenario) -> Self {
+        Self { scenario, ..self }
     }
 
     /// Whether the search for this bug runs seeds with this profile.

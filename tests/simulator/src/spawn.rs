@@ -1,16 +1,15 @@
 //! The only file of this crate that starts threads and tasks.
 
-use std::thread::JoinHandle;
+use parking_lot::Mutex;
 
-/// Starts a thread. Panic messages contain its name.
-///
-/// # Panics
-/// If the system cannot create a thread.
-pub(crate) fn thread<T: Send + 'static>(
-    name: String,
-    body: impl FnOnce() -> T + Send + 'static,
-) -> JoinHandle<T> {
-    std::thread::Builder::new().name(name).spawn(body).expect("the system can start a thread")
+/// Calls `body` for each item, on several threads.
+pub fn for_each<T>(threads: usize, items: impl Iterator<Item = T> + Send, body: impl Fn(T) + Sync) {
+    let items = Mutex::new(items);
+    std::thread::scope(|scope| {
+        for _ in 0..threads.max(1) {
+            scope.spawn(|| std::iter::from_fn(|| items.lock().next()).for_each(&body));
+        }
+    });
 }
 
 /// Starts a task of a client. It ends with the run.

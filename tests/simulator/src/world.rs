@@ -167,7 +167,8 @@ pub struct RunOptions {
 pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
     let _armed = Armed::new(options.bug);
     let mut outcome = Outcome::default();
-    if options.only.is_none() {
+    let runs = |scenario, by_default| options.only.map_or(by_default, |only| only == scenario);
+    if runs(Scenario::Main, true) {
         outcome = varve_test::run(tokio::task::unconstrained(async {
             let mut world = World::new(seed, options);
             let ran = world.run().await;
@@ -178,7 +179,6 @@ pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
     let builder = |random: &mut Random| {
         TestCluster::builder().seed(seed).brokers(if random.one_in(2) { 3 } else { 5 })
     };
-    let runs = |scenario, by_default| options.only.map_or(by_default, |only| only == scenario);
     if outcome.violation.is_none() && runs(Scenario::Tiering, profile.has_tiering) {
         add_cluster(&mut outcome, options.keeps_lines, async {
             let cluster = TestCluster::builder()
@@ -202,17 +202,14 @@ pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
                 .map(|()| (Branch::QueueFinished, totals(&cluster)))
         });
     }
-    if options.only.is_some() {
-        return outcome;
-    }
-    if outcome.violation.is_none() && profile.has_disaster {
+    if outcome.violation.is_none() && runs(Scenario::Disaster, profile.has_disaster) {
         add_cluster(&mut outcome, options.keeps_lines, async {
             let mut random = Random::new(!seed);
             let cluster = builder(&mut random).start().await;
             disaster::run(&cluster, random).await.map(|kind| (kind, totals(&cluster)))
         });
     }
-    if outcome.violation.is_none() && profile.has_logins {
+    if outcome.violation.is_none() && runs(Scenario::Access, profile.has_logins) {
         add_cluster(&mut outcome, options.keeps_lines, async {
             let mut random = Random::new(seed.rotate_left(32));
             let cluster = builder(&mut random).configure(access::configure).start().await;
