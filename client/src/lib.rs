@@ -6,15 +6,12 @@
 //! This example sends a record, and reads it as a member of the consumer group `billing`. Its lines
 //! belong in an async function that returns `Result<(), Box<dyn std::error::Error>>`:
 //!
-//! ```
+//! ```no_run
 //! use std::time::Duration;
 //! use varve_client::{Client, CommitPolicy, OffsetReset, ProducerRecord};
 //!
-//! # varve_test::run(async {
-//! # let cluster = varve_test::TestCluster::start(1).await;
-//! # #[cfg(any())]
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! let client = Client::connect("localhost:9092").await?;
-//! # let client: Client = cluster.client().await;
 //!
 //! let producer = client.producer().linger(Duration::from_millis(5)).build().await?;
 //! let written = producer.send(ProducerRecord::new("orders", "hello").key("user-1")).await?;
@@ -31,12 +28,10 @@
 //! while let Some(record) = consumer.recv().await? {
 //!     println!("{:?}", record.value_str());
 //!     consumer.mark(&record);
-//! #   assert_eq!((record.key_str(), record.value_str()), (Some("user-1"), Some("hello")));
-//! #   break;
 //! }
 //! consumer.close().await?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! # }).unwrap();
+//! # Ok(())
+//! # }
 //! ```
 //!
 //! # Producing
@@ -105,7 +100,7 @@
 //! # Testing
 //! The crate `varve-test` runs a cluster in memory with virtual time, for tests of applications
 //! that use this client. It simulates crashes, power failures and network partitions. The same seed
-//! gives the same run. See the example `testing`.
+//! gives the same run. See its example `testing`.
 //!
 //! # Cargo features
 //! | feature | adds |

@@ -2,8 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod blocking;
 mod commits;
 mod consumer_groups;
+mod exactly_once;
 mod faults;
 mod lag;
 mod lost_rack;

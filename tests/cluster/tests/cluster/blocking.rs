@@ -1,6 +1,4 @@
 //! The client without async code, with a simulated cluster in real time.
-#![cfg(feature = "blocking")]
-#![forbid(unsafe_code)]
 
 use std::collections::BTreeSet;
 use std::time::Duration;

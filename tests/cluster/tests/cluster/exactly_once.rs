@@ -1,6 +1,4 @@
 //! Processing records exactly once: long outages, and the end of a run.
-#![forbid(unsafe_code)]
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::time::Duration;
 
