@@ -30,6 +30,10 @@ reference:
     BLESS=1 cargo test -p varve-config
     BLESS=1 cargo test --workspace --test it every_required_series_exists
 
+# Builds target/release/varve
+release:
+    cargo build --release
+
 # Builds a static binary, a Debian package and an OCI image in target/dist
 dist:
     config/dist
@@ -44,13 +48,11 @@ bench *filter:
 
 # --short: two tests in a few minutes; --nodes 3: three brokers; needs Java 17, Maven, a C compiler and the headers of OpenSSL
 # Measures varve and Apache Kafka in turn: prints a table, and writes target/compare.html with the latencies
-compare *options:
-    cargo build --release -p varve-cli
+compare *options: release
     cargo run --release -p varve-benches --features compare -- compare {{options}}
 
 # varve-client beside rdkafka and the Java client (--short: three rows; needs a JDK 17, Maven and a C compiler)
-compare-clients *options:
-    cargo build --release -p varve-cli
+compare-clients *options: release
     cargo run --release -p varve-benches --features compare-clients -- compare-clients {{options}}
 
 # The responses of varve and of Apache Kafka to the same requests, of transactions, groups and denied users, in every version (needs Java 17 and Maven)
@@ -90,7 +92,7 @@ sabotages *options:
     cargo run --profile simulate -p varve-simulator -- --sabotages {{options}}
 
 # 200 rounds of produce and consume while the broker is killed with SIGKILL
-crash-rounds *options:
+crash-rounds *options: release
     cargo run --release -p varve-harness -- crash-rounds {{options}}
 
 # --list, --short; needs root, and installs faketime and nftables from the distribution where it can
@@ -107,50 +109,49 @@ mixed *options:
     tests/suites/mixed {{options}}
 
 # Three brokers and 10,000 partitions: creation, failover and restart under load, memory, idle cost
-many-partitions *options:
+many-partitions *options: release
     cargo run --release -p varve-benches -- many-partitions {{options}}
 
 # Tiered topics with MinIO and 30 ms for each request: producers, consumers, new replicas, requests, memory
-tiering *options:
-    cargo build --release -p varve-cli
+tiering *options: release
     cargo run --release -p varve-benches -- tiering {{options}}
 
 # Three brokers with 5,000 idle connections, 1,000 groups, and 1,000 members of one group: the cost of each client
-many-clients *options:
+many-clients *options: release
     cargo run --release -p varve-benches -- many-clients {{options}}
 
 # --fault kill|pause|terminate|kill-all; --client crate|crate-quic|librdkafka|java|franz-go
 # Three brokers, 30 leader failures: measures pauses of the producer, checks for lost records, compares all replicas
-failover-rounds *options:
+failover-rounds *options: release
     cargo run --release -p varve-harness -- failover-rounds {{options}}
 
 # --kills 200; --client crate|librdkafka
 # Three brokers and an application that copies records exactly once; one of their processes is killed every 4 s
-exactly-once-rounds *options:
+exactly-once-rounds *options: release
     cargo run --release -p varve-harness -- exactly-once-rounds {{options}}
 
 # --kills 200
 # Three brokers and the workers of a queue are killed in turn; checks that each record is accepted or is a dead letter
-queue-rounds *options:
+queue-rounds *options: release
     cargo run --release -p varve-harness -- queue-rounds {{options}}
 
 # Three brokers with 10,000 partitions and 10,000 groups: the time for each page of the console, and for a scrape
-monitoring *options:
+monitoring *options: release
     cargo run --release -p varve-benches -- monitoring {{options}}
 
 # Restart after SIGKILL with 2,000 partitions and 5 GB stored (needs 6 GB of disk)
-restart-time *options:
+restart-time *options: release
     cargo run --release -p varve-benches -- restart-time {{options}}
 
 # TCP, TLS and QUIC on loopback, QUIC also with lost datagrams: rates, processor time, latencies
-transports *options:
+transports *options: release
     cargo run --release -p varve-benches -- transports {{options}}
 
 # One broker with logins: a tenant above its quota, 1,000 logins at once, and the cost of 10,000 ACLs
-tenants *options:
+tenants *options: release
     cargo run --release -p varve-benches -- tenants {{options}}
 
 # --requests 1000000
 # Hostile requests of every API, before and after a login, beside an ordinary producer
-hostile-requests *options:
+hostile-requests *options: release
     cargo run --release -p varve-harness -- hostile-requests {{options}}

@@ -449,51 +449,30 @@ fn spawn_broker(folder: &Path, settings: &[(String, String)], ports: Ports) -> S
     Spawned { child: Some(child), log, log_begins_at, begun }
 }
 
-/// The broker's binary: `VARVE_BIN`, or that of the target folder in which this test lies, built
-/// once by cargo so that it is never older than the source.
+/// The program `varve`: `VARVE_BIN`, or the one that was built with the running program.
 ///
 /// # Panics
-/// When it cannot be built.
+/// If it does not exist.
 pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("VARVE_BIN") {
         Some(named) => PathBuf::from(named),
-        None => build(&["-p", "varve-cli"]).join("varve"),
+        None => built("varve", "run `cargo build` with the same profile, or set VARVE_BIN"),
     })
 }
 
-/// The folder with the compiled examples of the client. Cargo builds them first, unless `VARVE_BIN`
-/// is set: then `cargo test --workspace` has to have built them.
+/// A compiled example. `cargo test` builds the examples only if it has no filter.
 ///
 /// # Panics
-/// When they cannot be built.
-pub fn client_examples() -> PathBuf {
-    let profile = match std::env::var_os("VARVE_BIN") {
-        Some(_) => profile_folder(),
-        // Some examples need features that only the whole workspace enables.
-        None => build(&["--workspace", "--examples"]),
-    };
-    profile.join("examples")
+/// If it does not exist.
+pub fn example(name: &str) -> PathBuf {
+    built(&format!("examples/{name}"), "run `cargo test --workspace --no-run`")
 }
 
-/// Runs `cargo build` with these arguments. Returns the folder that contains the programs.
-fn build(arguments: &[&str]) -> PathBuf {
-    let profile = profile_folder();
-    let mut build = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    build.args(["build", "-q"]).args(arguments).current_dir(env!("CARGO_MANIFEST_DIR"));
-    if profile.ends_with("release") {
-        build.arg("--release");
-    }
-    build.env("CARGO_TARGET_DIR", profile.parent().expect("profiles lie in the target folder"));
-    // Cargo sets these for a test. The build script of `ring` watches them, so most crates would compile again.
-    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
-        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
-            build.env_remove(name);
-        }
-    }
-    let status = build.status().expect("cargo runs");
-    assert!(status.success(), "{build:?} failed");
-    profile
+fn built(name: &str, remedy: &str) -> PathBuf {
+    let program = profile_folder().join(name);
+    assert!(program.exists(), "{} does not exist; {remedy}", program.display());
+    program
 }
 
 /// The folder of this build in the target folder, such as `target/debug`.

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use varve_harness::clock::wait_for;
-use varve_harness::process::client_examples;
+use varve_harness::process;
 
 use crate::transports::{PLAINTEXT, start};
 
-const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../client/examples");
+const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../client/examples");
 const CLIENT_GUIDE: &str = include_str!("../../../docs/client.md");
 /// The time limit for each step of an example.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -56,12 +56,11 @@ fn all_examples_of_the_client_run() {
         assert!(is_tested, "no test runs {}", source.display());
     }
 
-    let programs = client_examples();
     let mut running = Vec::new();
     for (name, arguments, ..) in examples {
         assert!(CLIENT_GUIDE.contains(&format!("| `{name}` |")), "the guide does not list {name}");
         let log = folder.path().join(format!("{name}.log"));
-        running.push(Example::start(&programs.join(name), arguments, log));
+        running.push(Example::start(&process::example(name), arguments, log));
     }
     for (example, (name, _, output, exit)) in running.iter_mut().zip(examples) {
         if exit != Exit::ByItself {

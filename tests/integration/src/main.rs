@@ -5,6 +5,7 @@
 mod addresses;
 mod bench;
 mod cluster;
+mod command_line;
 mod console;
 mod control;
 mod crash;

@@ -225,7 +225,7 @@ fn every_required_series_exists() {
         sum(&text, "varve_peer_transmit_bytes_total", &[]),
     );
     assert!(sent > 0.0 && (received / sent - 1.0).abs() < 0.5, "{received} {sent}");
-    let page = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/metrics.md");
+    let page = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/metrics.md");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(&page, reference(&cluster)).unwrap();
     }

@@ -16,7 +16,10 @@ const LIMIT: Duration = Duration::from_secs(30);
 
 fn unpack(version: ClusterVersion) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
-    let archive = format!("{}/fixtures/version-{version}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let archive = format!(
+        "{}/../tests/integration/fixtures/version-{version}.tar.gz",
+        env!("CARGO_MANIFEST_DIR")
+    );
     run_ok(Command::new("tar").args(["-xzf", &archive]).current_dir(&folder), b"", LIMIT);
     folder
 }

@@ -41,7 +41,7 @@ fn each_section_has_a_test() {
     let text = include_str!("../../../../docs/operations.md");
     let sections = Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("## ")));
     assert_eq!(sections, SECTIONS.map(|(section, _)| section));
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests");
     SECTIONS.iter().for_each(|(_, file)| assert!(tests.join(file).exists(), "{file}"));
 }
 

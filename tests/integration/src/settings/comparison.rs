@@ -61,7 +61,7 @@ pub(super) fn check_seen(
 /// Checks that the given file reads each setting that has no observation.
 pub(super) fn check_used(unseen: &[(&str, &str, &str)]) {
     for (key, _, file) in unseen {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file);
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file);
         let text = std::fs::read_to_string(&path).unwrap();
         assert!(text.contains(key), "{file} does not use {key}");
     }
