@@ -16,6 +16,14 @@ const COMMAND_MAX: Duration = Duration::from_secs(60);
 fn command(arguments: &[&str], home: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_varve"));
     command.args(arguments).env_clear().env("HOME", home);
+    // The test runner does not capture the output of other processes. This thread prints it for them.
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    command.stderr(writer);
+    varve_harness::spawn::thread("standard error", || {
+        for line in std::io::BufReader::new(reader).lines().map_while(Result::ok) {
+            eprintln!("{line}");
+        }
+    });
     if let Some(options) = std::env::var_os("TSAN_OPTIONS") {
         command.env("TSAN_OPTIONS", options);
     }
