@@ -30,7 +30,8 @@ impl Marks {
 
     /// A record was delivered. Each offset is higher than the one before.
     pub(super) fn on_delivered(&mut self, offset: i64) {
-        debug_assert!(offset >= self.end, "offsets rise");
+        // Offsets come from a broker, so only test builds may panic.
+        assert!(!varve_sabotage::IS_AVAILABLE || offset >= self.end, "offsets rise");
         match self.delivered.back_mut() {
             Some((_, end)) if *end == offset => *end = offset + 1,
             _ => self.delivered.push_back((offset, offset + 1)),

@@ -36,7 +36,7 @@ impl PublishedEnd {
 
     /// Publishes a written batch that ends at `position`. Only the appending thread may call this.
     pub(crate) fn publish(&self, position: u64, next_offset: i64, max_timestamp: i64) {
-        debug_assert!(position > self.position.load(Ordering::Relaxed));
+        assert!(position > self.position.load(Ordering::Relaxed));
         self.max_timestamp.fetch_max(max_timestamp, Ordering::AcqRel);
         self.next_offset.store(next_offset, Ordering::Release);
         self.position.store(position, Ordering::Release);

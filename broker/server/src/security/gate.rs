@@ -231,10 +231,12 @@ impl Gate {
         self.caller.security.metadata.load()
     }
 
-    /// Keeps the table of permissions true. It is too slow for release builds.
+    /// Keeps the table of permissions true. It is too slow for release builds, so it runs only in
+    /// those with deliberate bugs.
     fn assert_documented(&self, operation: Operation, kind: ResourceType) {
-        debug_assert!(
-            self.caller.mode() == AclMode::Off
+        assert!(
+            !sabotage::IS_AVAILABLE
+                || self.caller.mode() == AclMode::Off
                 || self.needs.contains(&format!("{operation} {kind}")),
             "{} does not document {operation} {kind}",
             self.api

@@ -463,10 +463,12 @@ fn random_damage_to_one_disk_at_a_time_loses_no_committed_entry() {
     assert!(committed > 500, "{committed}");
 }
 
-#[cfg(debug_assertions)]
 #[test]
 fn the_deliberate_bugs_are_found() {
     use varve_sabotage::{self as sabotage, Sabotage};
+    if !sabotage::IS_AVAILABLE {
+        return;
+    }
     let scripts: [(Sabotage, fn()); 5] = [
         (
             Sabotage::VoteBeforeCatchingUp,
