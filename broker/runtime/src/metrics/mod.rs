@@ -427,7 +427,7 @@ impl Metrics {
             "varve_unfinished_sync_seconds",
             Kind::Gauge,
             "Age of the oldest sync that is running.",
-            storage.syncs.unfinished().as_secs_f64(),
+            storage.syncs.unfinished_with_pauses().as_secs_f64(),
         );
         out.one(
             "varve_log_recovery_seconds",

@@ -58,7 +58,7 @@ impl Health {
         let recovery = &metrics.recovery;
         let failed = metrics.storage.failed_directories.value();
         let lagging = self.lagging_replicas.load(Ordering::Acquire);
-        let unfinished = metrics.storage.syncs.unfinished();
+        let unfinished = metrics.storage.syncs.unfinished_with_pauses();
         let check = |name, passed: bool, good: &str, bad: String| Check {
             name,
             passed,

@@ -8,6 +8,7 @@ use tokio::sync::{oneshot, watch};
 use varve_net::listener::{self, ServeOptions, ServerLimits, ServerMemory};
 use varve_partition::shard::Shards;
 use varve_runtime::clock;
+use varve_runtime::metrics::Syncs;
 use varve_runtime::spawn::Tasks;
 use varve_storage::DataDir;
 
@@ -24,7 +25,7 @@ use crate::membership::{Membership, until_true};
 /// The interval of attempts to create logs that could not be created before.
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 /// The interval at which a task on the network workers records that they are running.
-const RUNTIME_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+const RUNTIME_HEARTBEAT_INTERVAL: Duration = Syncs::HEARTBEAT_INTERVAL;
 /// How long a shutdown waits for the metadata publisher before it closes the logs.
 const PUBLISHER_WAIT_MAX: Duration = Duration::from_secs(2);
 
@@ -150,6 +151,7 @@ async fn record_runtime_heartbeats(broker: Arc<Broker>, mut stopped: watch::Rece
             _ = beats.tick() => {}
         }
         let now = clock::monotonic();
+        broker.metrics.storage.syncs.on_heartbeat();
         let runtime = &broker.metrics.runtime;
         runtime.runtime_heartbeat_ms.set(u64::try_from(now.0).unwrap_or(0).max(1));
         let beat_ms = i64::try_from(RUNTIME_HEARTBEAT_INTERVAL.as_millis()).unwrap_or(i64::MAX);
