@@ -2,7 +2,6 @@
 //! replaced. It must not return an outdated end offset for them. Meanwhile, the other brokers have
 //! no controller, but must still respond to requests with the data that they have.
 
-use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,82 +27,64 @@ const LONGER_THAN_AN_ELECTION: Duration = Duration::from_secs(3);
 
 /// The number of requests that wait for the broker.
 const REQUESTS: usize = 40;
-const ATTEMPTS_MAX: usize = 4;
-
-/// A broker that was paused during a sync can take its disk for hung, and disconnect its clients.
-/// That is safe, but leaves no response to check.
-fn repeat_if_disconnected(test: fn() -> io::Result<()>) {
-    for _ in 0..ATTEMPTS_MAX {
-        let Err(error) = test() else { return };
-        let closed = [ErrorKind::UnexpectedEof, ErrorKind::ConnectionReset];
-        assert!(closed.contains(&error.kind()), "{error}");
-    }
-    panic!("the broker has closed the connection in all {ATTEMPTS_MAX} attempts");
-}
 
 #[test]
 fn a_paused_controller_returns_no_stale_log_end() {
-    repeat_if_disconnected(|| {
-        let mut cluster = Cluster::temporary(3, &[]);
-        let (controller, topic) = topic_of_controller(&cluster);
-        produce(&cluster, &topic, None, 0);
-        let mut asking: Vec<_> = (0..REQUESTS).map(|_| connect_to(&cluster, controller)).collect();
-        cluster.broker(controller).pause();
-        // The requests are in its socket buffers, and are the first thing that it reads after the
-        // pause.
-        let ask = |connection: &mut Connection| {
-            connection.send(OFFSETS_VERSION, &offset_request(&topic, 0, -1)).unwrap()
-        };
-        let asked: Vec<i32> = asking.iter_mut().map(ask).collect();
-        let last = produce_beside(&cluster, &topic, controller);
-        cluster.broker(controller).resume();
-        for (mut connection, id) in asking.into_iter().zip(asked) {
-            let response = connection.receive::<ListOffsetsRequest>(OFFSETS_VERSION, id)?;
-            if let Ok(end) = offset_found(response) {
-                assert!(end > last, "the end is {end}, but {last} was acknowledged before");
-            }
+    let mut cluster = Cluster::temporary(3, &[]);
+    let (controller, topic) = topic_of_controller(&cluster);
+    produce(&cluster, &topic, None, 0);
+    let mut asking: Vec<_> = (0..REQUESTS).map(|_| connect_to(&cluster, controller)).collect();
+    cluster.broker(controller).pause();
+    // The requests are in its socket buffers, and are the first thing that it reads after the
+    // pause.
+    let ask = |connection: &mut Connection| {
+        connection.send(OFFSETS_VERSION, &offset_request(&topic, 0, -1)).unwrap()
+    };
+    let asked: Vec<i32> = asking.iter_mut().map(ask).collect();
+    let last = produce_beside(&cluster, &topic, controller);
+    cluster.broker(controller).resume();
+    for (mut connection, id) in asking.into_iter().zip(asked) {
+        let response = connection.receive::<ListOffsetsRequest>(OFFSETS_VERSION, id).unwrap();
+        if let Ok(end) = offset_found(response) {
+            assert!(end > last, "the end is {end}, but {last} was acknowledged before");
         }
-        cluster.wait_for_isr(&topic, 0, 3);
-        Ok(())
-    });
+    }
+    cluster.wait_for_isr(&topic, 0, 3);
 }
 
 /// A consumer has read what the next leader wrote. If it now received OFFSET_OUT_OF_RANGE, it would
 /// reset its position.
 #[test]
 fn a_paused_controller_returns_no_false_out_of_range() {
-    repeat_if_disconnected(|| {
-        let mut cluster = Cluster::temporary(3, &[]);
-        let (controller, topic) = topic_of_controller(&cluster);
-        let position = produce(&cluster, &topic, None, 0) + 2;
-        let mut asking: Vec<_> = (0..REQUESTS).map(|_| connect_to(&cluster, controller)).collect();
-        cluster.broker(controller).pause();
-        let ask = |connection: &mut Connection| {
-            let request = fetch_request(&topic, &[(0, position)], 0);
-            connection.send(FETCH_VERSION, &request).unwrap()
-        };
-        let asked: Vec<i32> = asking.iter_mut().map(ask).collect();
-        let last = produce_beside(&cluster, &topic, controller);
-        assert_eq!(last, position - 1, "all of it is read");
-        cluster.broker(controller).resume();
-        for (mut connection, id) in asking.into_iter().zip(asked) {
-            let response = connection.receive::<FetchRequest>(FETCH_VERSION, id)?;
-            let code = response.responses[0].partitions[0].error_code;
-            assert_ne!(code, ErrorCode::OffsetOutOfRange.code());
-        }
-        cluster.wait_for_isr(&topic, 0, 3);
-        // Only a leader that knows the end offset returns this error. Meanwhile, the leader may change,
-        // and a new one may still wait for its lease.
-        let code = wait_for("a leader that knows the end", PATIENCE, || {
-            let mut connection = connect_to(&cluster, cluster.leader(&topic, 0));
-            let request = fetch_request(&topic, &[(0, position + 1)], 0);
-            let response = connection.call::<FetchRequest>(FETCH_VERSION, &request).unwrap();
-            let code = response.responses[0].partitions[0].error_code;
-            (code != ErrorCode::NotLeaderOrFollower.code()).then_some(code)
-        });
-        assert_eq!(code, ErrorCode::OffsetOutOfRange.code());
-        Ok(())
+    let mut cluster = Cluster::temporary(3, &[]);
+    let (controller, topic) = topic_of_controller(&cluster);
+    let position = produce(&cluster, &topic, None, 0) + 2;
+    let mut asking: Vec<_> = (0..REQUESTS).map(|_| connect_to(&cluster, controller)).collect();
+    cluster.broker(controller).pause();
+    let ask = |connection: &mut Connection| {
+        let request = fetch_request(&topic, &[(0, position)], 0);
+        connection.send(FETCH_VERSION, &request).unwrap()
+    };
+    let asked: Vec<i32> = asking.iter_mut().map(ask).collect();
+    let last = produce_beside(&cluster, &topic, controller);
+    assert_eq!(last, position - 1, "all of it is read");
+    cluster.broker(controller).resume();
+    for (mut connection, id) in asking.into_iter().zip(asked) {
+        let response = connection.receive::<FetchRequest>(FETCH_VERSION, id).unwrap();
+        let code = response.responses[0].partitions[0].error_code;
+        assert_ne!(code, ErrorCode::OffsetOutOfRange.code());
+    }
+    cluster.wait_for_isr(&topic, 0, 3);
+    // Only a leader that knows the end offset returns this error. Meanwhile, the leader may change,
+    // and a new one may still wait for its lease.
+    let code = wait_for("a leader that knows the end", PATIENCE, || {
+        let mut connection = connect_to(&cluster, cluster.leader(&topic, 0));
+        let request = fetch_request(&topic, &[(0, position + 1)], 0);
+        let response = connection.call::<FetchRequest>(FETCH_VERSION, &request).unwrap();
+        let code = response.responses[0].partitions[0].error_code;
+        (code != ErrorCode::NotLeaderOrFollower.code()).then_some(code)
     });
+    assert_eq!(code, ErrorCode::OffsetOutOfRange.code());
 }
 
 /// The controller, and a topic that it leads.
@@ -185,7 +166,7 @@ fn an_isolated_coordinator_closes_connections() {
         }
         sleep(Duration::from_millis(5));
     };
-    assert_eq!(ended.kind(), ErrorKind::UnexpectedEof, "{ended}");
+    assert_eq!(ended.kind(), std::io::ErrorKind::UnexpectedEof, "{ended}");
     for other in &others {
         cluster.broker(*other).resume();
     }
@@ -251,39 +232,35 @@ fn an_isolated_leader_reports_no_gap_in_sequences_and_acknowledges_nothing() {
 /// lease again, as a follower, and reported the gap.
 #[test]
 fn a_replaced_leader_reports_no_gap_that_it_found_earlier() {
-    repeat_if_disconnected(|| {
-        let mut cluster = start(TOPIC, 3, &[]);
-        let replaced = cluster.leader(TOPIC, 0);
-        let is_followed = |topic: &String| {
-            create(&cluster, topic, 3, &[]);
-            cluster.leader(topic, 0) != replaced
-        };
-        let followed =
-            (0..10).map(|number| format!("followed-{number}")).find(is_followed).unwrap();
-        let mut connection = connect_to(&cluster, replaced);
-        // A follower serves only clients that have a rack.
-        let fetch = |max_wait_ms| FetchRequest {
-            rack_id: "any".to_owned(),
-            ..fetch_request(&followed, &[(0, 0)], max_wait_ms)
-        };
-        wait_for("the follower's log", PATIENCE, || {
-            let response = connection.call(FETCH_VERSION, &fetch(0)).unwrap();
-            (response.responses[0].partitions[0].error_code == 0).then_some(())
-        });
-        let fetch = connection.send(FETCH_VERSION, &fetch(30_000));
-        let gap = connection.send(PRODUCE_VERSION, &produce_request(TOPIC, 0, batch_after_gap()));
-        produce(&cluster, TOPIC, None, 0);
-        cluster.broker(replaced).pause();
-        produce_beside(&cluster, TOPIC, replaced);
-        cluster.broker(replaced).resume();
-        cluster.wait_for_isr(TOPIC, 0, 3);
-        produce(&cluster, &followed, None, 0);
-        connection.receive::<FetchRequest>(FETCH_VERSION, fetch.unwrap())?;
-        let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION, gap.unwrap())?;
-        let code = only_partition(response).unwrap().error_code;
-        assert_eq!(ErrorCode::from_code(code), ErrorCode::NotLeaderOrFollower);
-        Ok(())
+    let mut cluster = start(TOPIC, 3, &[]);
+    let replaced = cluster.leader(TOPIC, 0);
+    let is_followed = |topic: &String| {
+        create(&cluster, topic, 3, &[]);
+        cluster.leader(topic, 0) != replaced
+    };
+    let followed = (0..10).map(|number| format!("followed-{number}")).find(is_followed).unwrap();
+    let mut connection = connect_to(&cluster, replaced);
+    // A follower serves only clients that have a rack.
+    let fetch = |max_wait_ms| FetchRequest {
+        rack_id: "any".to_owned(),
+        ..fetch_request(&followed, &[(0, 0)], max_wait_ms)
+    };
+    wait_for("the follower's log", PATIENCE, || {
+        let response = connection.call(FETCH_VERSION, &fetch(0)).unwrap();
+        (response.responses[0].partitions[0].error_code == 0).then_some(())
     });
+    let fetch = connection.send(FETCH_VERSION, &fetch(30_000));
+    let gap = connection.send(PRODUCE_VERSION, &produce_request(TOPIC, 0, batch_after_gap()));
+    produce(&cluster, TOPIC, None, 0);
+    cluster.broker(replaced).pause();
+    produce_beside(&cluster, TOPIC, replaced);
+    cluster.broker(replaced).resume();
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    produce(&cluster, &followed, None, 0);
+    connection.receive::<FetchRequest>(FETCH_VERSION, fetch.unwrap()).unwrap();
+    let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION, gap.unwrap()).unwrap();
+    let code = only_partition(response).unwrap().error_code;
+    assert_eq!(ErrorCode::from_code(code), ErrorCode::NotLeaderOrFollower);
 }
 
 /// A batch of a producer whose first five records are missing.
