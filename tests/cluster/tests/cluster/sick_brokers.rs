@@ -118,6 +118,20 @@ fn a_slow_link() {
 }
 
 #[test]
+fn a_crashed_broker_is_fenced_for_its_closed_connections() {
+    for crashed in (1..=3).map(BrokerId) {
+        varve_test::run(async {
+            let mut load = Load::start(1).await;
+            load.cluster.crash(crashed);
+            load.produce(2 * SECOND).await;
+            let events = load.client.admin().describe_events(None, 0, 100).await.unwrap();
+            let is_exit = events.iter().any(|event| event.reason.contains("process exited"));
+            assert!(is_exit, "broker {crashed}: {events:?}");
+        });
+    }
+}
+
+#[test]
 fn nothing_moves_if_all_brokers_are_slow() {
     type Delay = fn(&TestCluster, BrokerId, Duration, Duration);
     for delay in [TestCluster::delay_syncs as Delay, TestCluster::delay_links] {

@@ -2,23 +2,27 @@
 //! of a killed leader are detected, and a broker with a wrong certificate is rejected with a
 //! message that names it.
 
+use std::time::Duration;
+
 use varve_harness::certificates::Certificates;
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE, PeerTransport};
-use varve_harness::process::BrokerProcess;
 
 use super::{compare_replicas, create, produce};
 
 const TOPIC: &str = "replicated";
 const CONFIGS: [(&str, &str); 1] = [("min.insync.replicas", "2")];
-/// On a busy machine, the timeout for heartbeats may come first. One of these attempts must succeed.
-const ATTEMPTS: usize = 3;
+/// Less than the idle timeout of QUIC, which would also reveal an exit.
+const DETECTION_MAX: Duration = Duration::from_millis(2_500);
 
-/// Whether a controller has fenced this broker because its connections were closed.
-fn is_fenced_for_exit(cluster: &Cluster, id: i32) -> bool {
-    let parts = ["broker fenced", &format!(r#""broker":"{id}""#), r#""reason":"process exited""#];
-    let logs: Vec<String> = cluster.brokers().iter().map(BrokerProcess::log_tail).collect();
-    logs.iter().flat_map(|log| log.lines()).any(|line| parts.iter().all(|part| line.contains(part)))
+/// Whether a broker has detected the exit of this one from its closed connections. Unlike the
+/// fencing that follows, this needs no election and no sync.
+fn is_exit_detected(cluster: &Cluster, id: i32) -> bool {
+    let parts = ["broker process has exited", &format!(r#""broker":"{id}""#)];
+    cluster.brokers().iter().any(|broker| {
+        let log = std::fs::read_to_string(broker.folder().join("broker.log")).unwrap();
+        log.lines().any(|line| parts.iter().all(|part| line.contains(part)))
+    })
 }
 
 fn check(transport: PeerTransport) {
@@ -33,17 +37,15 @@ fn check(transport: PeerTransport) {
     for _ in 0..10 {
         write(&cluster, None);
     }
-    let is_exit_detected = (0..ATTEMPTS).any(|_| {
-        let leader = cluster.leader(TOPIC, 0);
-        cluster.broker(leader).kill();
-        write(&cluster, Some(leader));
-        let is_exit_detected = is_fenced_for_exit(&cluster, leader);
-        cluster.broker(leader).restart();
-        cluster.wait_for_isr(TOPIC, 0, 3);
-        write(&cluster, None);
-        is_exit_detected
+    let leader = cluster.leader(TOPIC, 0);
+    cluster.broker(leader).kill();
+    wait_for("the detection of the exit", DETECTION_MAX, || {
+        is_exit_detected(&cluster, leader).then_some(())
     });
-    assert!(is_exit_detected, "{transport:?}: each failover waited for missing heartbeats");
+    write(&cluster, Some(leader));
+    cluster.broker(leader).restart();
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    write(&cluster, None);
     // A record that was sent twice is in the log twice.
     let batches = compare_replicas(cluster, TOPIC, i64::try_from(number).unwrap());
     assert!(batches >= number, "{number} records in {batches} batches");
