@@ -1,22 +1,24 @@
 //! Free ports for brokers.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::net::{SocketAddr, TcpListener};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self as unix, UnixDatagram};
 use std::sync::LazyLock;
 
 use parking_lot::Mutex;
+use tokio::net::TcpSocket;
 
 const PORTS: Range<u16> = 10_000..32_000;
-const PORT_TRIES_MAX: usize = 1_000;
 /// A process reserves this many ports at a time.
 const BLOCK_PORTS: u16 = 20;
 
 /// Guards the next port to try. Each process starts at a different one.
 static NEXT_PORT: LazyLock<Mutex<u16>> = LazyLock::new(|| Mutex::new(rand::random_range(PORTS)));
+/// Guards the ports after the next one that already belong to a caller.
+static SKIPPED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 /// Guards the blocks of ports that this process has reserved, by their number.
 static RESERVED: Mutex<BTreeMap<u16, UnixDatagram>> = Mutex::new(BTreeMap::new());
 
@@ -27,12 +29,37 @@ static RESERVED: Mutex<BTreeMap<u16, UnixDatagram>> = Mutex::new(BTreeMap::new()
 /// # Panics
 /// If there are not enough free ports.
 pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    let candidates = std::iter::repeat_with(next_address).take(PORT_TRIES_MAX);
-    let is_free =
-        |address: &SocketAddr| reserve(address.port()) && TcpListener::bind(address).is_ok();
-    let free: Vec<_> = candidates.filter(is_free).take(count).collect();
-    assert!(free.len() == count, "loopback has no {count} free ports among {PORTS:?}");
-    free
+    (0..count).map(|_| loopback(free_port_with(&[]))).collect()
+}
+
+/// Returns a free port as [`free_addresses`] does. The ports at these distances above it are free
+/// too, and also belong to the caller.
+///
+/// # Panics
+/// If there are no such ports.
+pub fn free_port_with(distances: &[u16]) -> u16 {
+    let mut candidates = std::iter::repeat_with(next_port).take(PORTS.len());
+    let first = candidates.find(|first| {
+        let mut ports = distances.iter().map(|distance| first + distance);
+        ports.clone().all(|port| PORTS.contains(&port))
+            && !SKIPPED.lock().remove(first)
+            && is_free(*first)
+            && ports.all(|port| is_free(port) && SKIPPED.lock().insert(port))
+    });
+    first.unwrap_or_else(|| panic!("loopback has no free port among {PORTS:?}"))
+}
+
+fn is_free(port: u16) -> bool {
+    reserve(port) && probe(port).is_ok()
+}
+
+/// Fails if a broker could not listen on this port. A child that another thread starts has a copy
+/// of the socket until its `exec`. The socket does not listen, so that copy blocks no broker.
+fn probe(port: u16) -> std::io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(loopback(port))?;
+    Ok(socket)
 }
 
 /// Keeps other test processes away from a port, also while its broker is not running. Returns false
@@ -46,18 +73,31 @@ fn reserve(port: u16) -> bool {
         .is_ok()
 }
 
-fn next_address() -> SocketAddr {
+fn next_port() -> u16 {
     let mut next = NEXT_PORT.lock();
     let port = *next;
     *next = if port + 1 == PORTS.end { PORTS.start } else { port + 1 };
+    port
+}
+
+fn loopback(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use std::net::TcpListener;
 
     use super::*;
+
+    /// Regression: the probe listened, and its copy in a new child process blocked the port.
+    #[test]
+    fn an_open_probe_does_not_block_its_port() {
+        let address = free_addresses(1)[0];
+        let _inherited = probe(address.port()).unwrap();
+        let _listener = TcpListener::bind(address).unwrap();
+        assert!(!is_free(address.port()));
+    }
 
     /// Regression: each call chose random ports, so two brokers that had not started yet could get
     /// the same one.

@@ -1,7 +1,7 @@
 //! The two brokers, with the same settings.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -12,6 +12,7 @@ use varve_protocol::messages::{FindCoordinatorRequest, OffsetFetchRequest};
 use super::requests::init_producer_id;
 use crate::clock::wait_for;
 use crate::connection::Connection;
+use crate::ports::free_port_with;
 use crate::process::BrokerProcess;
 
 /// The settings of varve that differ from its defaults. `tests/peers/kafka` sets the same numbers of
@@ -33,7 +34,7 @@ const KAFKA_SETTINGS: [&str; 5] = [
 const COORDINATOR_LIMIT: Duration = Duration::from_secs(60);
 /// With this many ids, each partition of the coordinators has at least one of them.
 const COORDINATED_IDS: usize = 10;
-/// `tests/peers/kafka` uses the port that is this much higher or lower for the controller.
+/// `tests/peers/kafka` uses the port that is this much higher for the controller.
 const CONTROLLER_PORT_DISTANCE: u16 = 5_000;
 
 pub(super) fn start_varve(folder: &Path, further: &[(&str, &str)]) -> BrokerProcess {
@@ -60,7 +61,8 @@ impl Kafka {
         }
         let folder = folder.join("kafka");
         fs::create_dir_all(&folder).expect("the folder of Kafka can be created");
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+        let address =
+            SocketAddr::from((Ipv4Addr::LOCALHOST, free_port_with(&[CONTROLLER_PORT_DISTANCE])));
         let broker = Self { folder, address };
         let mut start = script();
         start.arg("start").arg(&broker.folder).arg(address.port().to_string());
@@ -78,20 +80,6 @@ impl Drop for Kafka {
 
 fn script() -> Command {
     Command::new(crate::peers::script("kafka"))
-}
-
-/// A port that is free, and whose controller port is free too.
-fn free_port() -> u16 {
-    let listen = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-    wait_for("two free ports", COORDINATOR_LIMIT, || {
-        let port = listen(0).and_then(|listener| listener.local_addr()).ok()?.port();
-        let controller = if port < 60_000 {
-            port + CONTROLLER_PORT_DISTANCE
-        } else {
-            port - CONTROLLER_PORT_DISTANCE
-        };
-        listen(controller).is_ok().then_some(port)
-    })
 }
 
 /// Coordinators create their topics when they are first used. Until they are ready, they reject all
