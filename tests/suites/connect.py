@@ -9,8 +9,8 @@ import time
 import urllib.error
 import urllib.request
 
-from engine import LOGGING, artefacts, free_ports, tail
-from suite import say
+from engine import LOGGING, artefacts, tail
+from suite import free_ports, say
 
 VERSION = "4.3.1"
 SECONDS_PER_KILL = 10

@@ -19,16 +19,14 @@ import contextlib
 import json
 import os
 import pathlib
-import random
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
 import time
 
-from suite import CACHE, HERE, ROOT, Missing, need, run, say, varve_binary
+from suite import CACHE, HERE, ROOT, Missing, free_ports, need, run, say, varve_binary
 
 KAFKA = ROOT / "tests" / "peers" / "kafka"
 BROKERS = (1, 2, 3)
@@ -281,19 +279,6 @@ class Kafka(Cluster):
         for id in BROKERS:
             if (self.folder / f"kafka-{id}" / "pid").exists():
                 subprocess.run([KAFKA, "stop", self.folder / f"kafka-{id}"], check=True)
-
-
-def free_ports():
-    """The first of three free ports that the kernel does not give to outgoing connections."""
-    while True:
-        first = random.randrange(15000, 27000)
-        with contextlib.ExitStack() as probes:
-            try:
-                for port in (first, first + 1, first + 2):
-                    probes.enter_context(socket.create_server(("127.0.0.1", port)))
-                return first
-            except OSError:
-                continue
 
 
 @contextlib.contextmanager

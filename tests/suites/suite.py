@@ -28,6 +28,9 @@ import time
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
+BLOCK_PORTS = 20
+# tests/peers/kafka gives the controller the port that is this much higher.
+KAFKA_CONTROLLER_DISTANCE = 5000
 CACHE = pathlib.Path(
     os.environ.get("VARVE_TEST_CACHE") or pathlib.Path.home() / ".cache" / "varve-tests"
 )
@@ -160,15 +163,40 @@ def start_kafka(folder, settings, port):
     return Broker(f"127.0.0.1:{port}", lambda: subprocess.run([script, "stop", folder], check=True))
 
 
-def free_port(wanted=0):
-    """The requested port, or another one if it is in use."""
+def is_free(port):
+    # The probe does not listen, so its copy in a new child process blocks no server.
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            probe.bind(("127.0.0.1", wanted))
+            probe.bind(("127.0.0.1", port))
         except OSError:
-            return free_port()
-        return probe.getsockname()[1]
+            return False
+        return True
+
+
+def reserve_block(port):
+    """Locks the block of this port until the process ends, as tests/harness/src/ports.rs does. False if it is locked."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as lock:
+        try:
+            lock.bind(f"\0varve-test-ports-{port // BLOCK_PORTS}")
+        except OSError:
+            return False
+        lock.detach()
+        return True
+
+
+def free_ports():
+    """The first of three free ports that no other caller gets, and no outgoing connection."""
+    for first in range(15000, 27000, BLOCK_PORTS):
+        starts = (first, first + KAFKA_CONTROLLER_DISTANCE)
+        if all(reserve_block(start) and all(map(is_free, range(start, start + 3))) for start in starts):
+            return first
+    raise RuntimeError("loopback has no free ports")
+
+
+def free_port(wanted=0):
+    """The requested port, or another one if it is in use."""
+    return wanted if wanted and is_free(wanted) else free_ports()
 
 
 @contextlib.contextmanager
