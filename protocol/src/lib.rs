@@ -14,6 +14,7 @@ pub mod records;
 pub mod release;
 #[cfg(feature = "scram")]
 pub mod scram;
+pub mod units;
 pub mod url;
 pub mod vocabulary;
 pub mod wire;

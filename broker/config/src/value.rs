@@ -3,6 +3,9 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
+
+use varve_protocol::units;
 
 /// A value as written in its source, before it is converted to the type of the key.
 #[derive(Clone, Debug, PartialEq)]
@@ -77,20 +80,7 @@ impl ByteSize {
     /// Parses a text such as `64MiB`, `1.5GB` or `512`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let (number, unit) = split_unit(text)?;
-        let factor: u64 = match unit.to_ascii_lowercase().as_str() {
-            "" | "b" => 1,
-            "k" | "ki" | "kib" => 1 << 10,
-            "m" | "mi" | "mib" => 1 << 20,
-            "g" | "gi" | "gib" => 1 << 30,
-            "t" | "ti" | "tib" => 1 << 40,
-            "kb" => 1_000,
-            "mb" => 1_000_000,
-            "gb" => 1_000_000_000,
-            "tb" => 1_000_000_000_000,
-            _ => return None,
-        };
-        scaled(number, factor).map(Self)
+        units::parse_size(text).map(Self)
     }
 }
 
@@ -127,17 +117,17 @@ impl DurationMs {
     /// Parses a text such as `7d`, `1.5h`, `500ms` or `604800000`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let (number, unit) = split_unit(text)?;
-        let factor = match unit.to_ascii_lowercase().as_str() {
-            "" | "ms" => 1,
-            "s" | "sec" => 1_000,
-            "m" | "min" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            "w" => 7 * 86_400_000,
-            _ => return None,
-        };
-        scaled(number, factor).map(Self)
+        units::parse_duration(text).and_then(Self::rounded_down)
+    }
+
+    /// As [`Self::parse`], but rejects a number without a unit.
+    #[must_use]
+    pub fn parse_with_unit(text: &str) -> Option<Self> {
+        units::parse_duration_with_unit(text).and_then(Self::rounded_down)
+    }
+
+    fn rounded_down(duration: Duration) -> Option<Self> {
+        u64::try_from(duration.as_millis()).ok().map(Self)
     }
 }
 
@@ -150,31 +140,6 @@ impl fmt::Display for DurationMs {
         }
         write!(f, "{}ms", self.0)
     }
-}
-
-fn split_unit(text: &str) -> Option<(&str, &str)> {
-    let text = text.trim();
-    let end =
-        text.find(|c: char| !c.is_ascii_digit() && c != '.' && c != '_').unwrap_or(text.len());
-    let (number, unit) = text.split_at(end);
-    (!number.is_empty()).then(|| (number, unit.trim()))
-}
-
-/// Returns `number * factor` without rounding errors. `number` may have up to nine decimal places.
-fn scaled(number: &str, factor: u64) -> Option<u64> {
-    let number = number.replace('_', "");
-    let (whole, fraction) = number.split_once('.').unwrap_or((&number, ""));
-    let whole: u64 = whole.parse().ok()?;
-    let mut value = u128::from(whole) * u128::from(factor);
-    if !fraction.is_empty() {
-        if fraction.len() > 9 {
-            return None;
-        }
-        let digits: u64 = fraction.parse().ok()?;
-        let divisor = 10u128.pow(u32::try_from(fraction.len()).ok()?);
-        value += u128::from(digits) * u128::from(factor) / divisor;
-    }
-    u64::try_from(value).ok()
 }
 
 fn text_of(raw: &Raw) -> Option<&str> {

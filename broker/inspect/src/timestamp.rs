@@ -1,9 +1,10 @@
 //! Timestamps as text: milliseconds of Unix time, in UTC.
 
+use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::fmt::strtime;
 use jiff::tz::TimeZone;
-use jiff::{Span, SpanRelativeTo, Timestamp};
+use varve_config::DurationMs;
 
 /// Formats a timestamp with the conversions of `strftime`. As in rpk, `%L` prints milliseconds and
 /// `%f` microseconds.
@@ -30,10 +31,11 @@ pub fn parse(text: &str, now_ms: i64) -> Option<i64> {
     if text == "now" {
         return Some(now_ms);
     }
-    if text.starts_with(['-', '+']) {
-        let span: Span = text.parse().ok()?;
-        let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
-        return i64::try_from(duration.as_millis()).ok()?.checked_add(now_ms);
+    if let Some(duration) = text.strip_prefix('-') {
+        return now_ms.checked_sub_unsigned(DurationMs::parse_with_unit(duration)?.0);
+    }
+    if let Some(duration) = text.strip_prefix('+') {
+        return now_ms.checked_add_unsigned(DurationMs::parse_with_unit(duration)?.0);
     }
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         let number: i64 = text.parse().ok()?;

@@ -85,7 +85,8 @@ pub fn setting_value(name: &str, text: &str) -> String {
         _ if text.parse::<i64>().is_ok() => None,
         Some("ms" | "bytes") if text == "unlimited" && name.starts_with("retention") => Some(-1),
         Some("ms") if text == "unlimited" => Some(i64::MAX),
-        Some("ms") => crate::timestamp::parse(&format!("+{compact}"), 0),
+        Some("ms") => varve_config::DurationMs::parse_with_unit(&compact)
+            .and_then(|duration| duration.0.try_into().ok()),
         Some("bytes") => {
             varve_config::ByteSize::parse(&compact).and_then(|size| size.0.try_into().ok())
         }

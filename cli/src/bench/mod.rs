@@ -16,7 +16,7 @@ use varve_client::{
     Client, Consumer, ErrorCode, NewTopic, OffsetReset, Producer, ProducerRecord, Topic,
     TopicPartition,
 };
-use varve_config::ByteSize;
+use varve_config::{ByteSize, DurationMs};
 use varve_inspect::units::plural;
 
 use self::payload::{HEADER_BYTES, Stamp, Values, Verifier};
@@ -82,9 +82,8 @@ pub(crate) struct LoadArgs {
 }
 
 fn parse_duration(text: &str) -> Result<Duration, &'static str> {
-    let milliseconds = varve_inspect::timestamp::parse(&format!("+{text}"), 0);
-    milliseconds
-        .map(|ms| Duration::from_millis(ms.unsigned_abs()))
+    DurationMs::parse_with_unit(text)
+        .map(|duration| Duration::from_millis(duration.0))
         .ok_or("expected a time such as 30s")
 }
 

@@ -4,6 +4,8 @@
 
 use super::table;
 use std::time::Duration;
+pub(super) use varve_protocol::units::parse_duration;
+use varve_protocol::units::parse_size;
 
 /// Stands for "no limit". Adding it to an instant cannot overflow.
 pub(super) const NO_LIMIT: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -72,39 +74,9 @@ pub(super) fn parse_flag(text: &str) -> Option<bool> {
     }
 }
 
-/// `250`, `250ms`, `5s`, `2m`, `1h`, `7d`; a plain number is milliseconds.
-pub(super) fn parse_duration(text: &str) -> Option<Duration> {
-    let text = text.trim();
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let number: u64 = text[..split].parse().ok()?;
-    let millis_each = match text[split..].trim() {
-        "" | "ms" => 1,
-        "s" => 1_000,
-        "m" | "min" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return None,
-    };
-    number.checked_mul(millis_each).map(Duration::from_millis)
-}
-
-/// `16384`, `64KiB`, `1MiB`, `2GiB`; `k`, `M` and `G` alone mean the same powers of two. `kB`, `MB`
-/// and `GB` are powers of ten, as in the configuration of the broker.
+/// A size that fits into memory.
 pub(super) fn parse_bytes(text: &str) -> Option<usize> {
-    let text = text.trim();
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let number: usize = text[..split].parse().ok()?;
-    let each = match text[split..].trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "kib" => 1 << 10,
-        "m" | "mib" => 1 << 20,
-        "g" | "gib" => 1 << 30,
-        "kb" => 1_000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        _ => return None,
-    };
-    number.checked_mul(each)
+    usize::try_from(parse_size(text)?).ok()
 }
 
 /// The known name that is most similar to `name`, by Levenshtein distance. Case is ignored, and
@@ -156,38 +128,6 @@ pub(crate) mod duration_serde {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_take_units() {
-        for (text, millis) in [
-            ("5", 5),
-            ("5ms", 5),
-            ("2s", 2_000),
-            ("3m", 180_000),
-            ("1h", 3_600_000),
-            ("1d", 86_400_000),
-        ] {
-            assert_eq!(parse_duration(text), Some(Duration::from_millis(millis)), "{text}");
-        }
-        for text in ["", "ms", "5 parsecs", "-1", "99999999999999999999", "18446744073709551615d"] {
-            assert_eq!(parse_duration(text), None, "{text}");
-        }
-    }
-
-    #[test]
-    fn bytes_take_units() {
-        for (text, bytes) in [
-            ("16384", 16_384),
-            ("64KiB", 65_536),
-            ("1 MiB", 1 << 20),
-            ("2g", 2 << 30),
-            ("64kB", 64_000),
-            ("1MB", 1_000_000),
-        ] {
-            assert_eq!(parse_bytes(text), Some(bytes), "{text}");
-        }
-        assert_eq!(parse_bytes("many"), None);
-    }
 
     #[test]
     fn the_nearest_name_is_found() {
