@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,7 @@ use super::child::BrokerChild;
 use super::clock;
 use super::exit::CliError;
 use super::progress::Progress;
+use super::reserved_ports::ReservedPorts;
 use super::style::Style;
 
 const TOPIC: &str = "varves";
@@ -42,6 +43,9 @@ pub(crate) async fn run(arguments: &DemoArgs) -> Result<(), CliError> {
     let folder = tempfile::Builder::new().prefix("varve-demo-").tempdir().map_err(|error| {
         CliError::failed(format!("failed to create a temporary directory: {error}"))
     })?;
+    // The broker keeps its port after a restart, so that clients can reconnect.
+    let mut reserved = ReservedPorts::default();
+    write_config(folder.path(), reserved.address(0)?)?;
     let mut demo = Demo::start(folder.path())?;
     let outcome = demo.play(arguments).await;
     match &outcome {
@@ -62,11 +66,8 @@ struct Demo {
 impl Demo {
     fn start(folder: &Path) -> Result<Self, CliError> {
         let began = clock::now();
-        write_config(folder, 0)?;
         let mut broker = spawn(folder)?;
         let ports = broker.begin()?;
-        // Uses the same port after a restart, so that clients can reconnect.
-        write_config(folder, ports.kafka.port())?;
         let demo = Self {
             began,
             style: Style::of_stdout(),
@@ -323,9 +324,9 @@ impl Demo {
     }
 }
 
-fn write_config(folder: &Path, port: u16) -> Result<(), CliError> {
+fn write_config(folder: &Path, address: SocketAddr) -> Result<(), CliError> {
     let mut config = BrokerConfig { data_dir: folder.join("data"), ..BrokerConfig::default() };
-    config.listeners.kafka.bind = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    config.listeners.kafka.bind = address;
     config.http.bind = None;
     config.groups.initial_rebalance_delay_ms.0 = 0;
     Ok(std::fs::write(folder.join("broker.toml"), config.to_text())?)

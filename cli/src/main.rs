@@ -33,6 +33,7 @@ mod progress;
 mod receipt;
 mod recover;
 mod reload;
+mod reserved_ports;
 mod security;
 mod spawn;
 mod storage;

@@ -16,6 +16,7 @@ use super::internal_transport::{CERTIFICATES, InternalTransport};
 use crate::child::{BrokerChild, Ports};
 use crate::exit::CliError;
 use crate::profile::Profile;
+use crate::reserved_ports::ReservedPorts;
 use crate::security::init;
 
 /// The default port of the first broker for clients.
@@ -46,6 +47,7 @@ pub(super) struct DevCluster {
     started: mpsc::Sender<Started>,
     /// The credentials of the administrator, if clients must log in.
     pub(super) admin: Option<Profile>,
+    _reserved: ReservedPorts,
 }
 
 /// How the brokers protect their listeners.
@@ -87,7 +89,8 @@ impl DevCluster {
         protection: Protection,
         sets: &[String],
     ) -> Result<(Self, mpsc::Receiver<Started>), CliError> {
-        let voters = voters(nodes)?;
+        let mut reserved = ReservedPorts::default();
+        let voters = voters(nodes, &mut reserved)?;
         if protection.transport != InternalTransport::Tcp || protection.is_secure {
             protection.transport.make_certificates(folder, nodes)?;
         }
@@ -97,9 +100,10 @@ impl DevCluster {
             .transpose()?;
         let mut members = Vec::new();
         for id in 1..=nodes {
-            let kafka = SocketAddr::from((Ipv4Addr::LOCALHOST, nth_port(port, id)?));
+            let kafka = reserved.address(nth_port(port, id)?)?;
+            let http = Some(reserved.address(http_port(kafka, id))?);
             let config = folder.join(format!("broker-{id}.toml"));
-            let text = config_text(folder, id, kafka, &voters, protection);
+            let text = config_text(folder, id, Ports { kafka, http }, &voters, protection);
             std::fs::write(&config, text)
                 .map_err(|error| CliError::failed(format!("{}: {error}", config.display())))?;
             let log = folder.join(format!("broker-{id}.log"));
@@ -108,7 +112,10 @@ impl DevCluster {
             members.push(Member { id, config, sets, log, child: None, is_serving: false, ports });
         }
         let (started, receiver) = mpsc::channel(usize::from(nodes));
-        Ok((Self { folder: folder.to_owned(), members, started, admin }, receiver))
+        Ok((
+            Self { folder: folder.to_owned(), members, started, admin, _reserved: reserved },
+            receiver,
+        ))
     }
 
     /// Starts all brokers without waiting until they serve clients.
@@ -262,37 +269,35 @@ fn nth_port(first: u16, id: u16) -> Result<u16, CliError> {
 }
 
 /// All brokers are voters. A single broker needs no internal listener, so it has no voters.
-fn voters(nodes: u16) -> Result<Vec<Voter>, CliError> {
+fn voters(nodes: u16, reserved: &mut ReservedPorts) -> Result<Vec<Voter>, CliError> {
     if nodes == 1 {
         return Ok(Vec::new());
     }
-    // Keeps all listeners open until every port is known, so that no port is assigned twice.
-    let bind = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
-    let listeners: Vec<_> = (0..nodes).map(bind).collect::<Result<_, _>>()?;
-    let mut voters = Vec::new();
-    for (id, listener) in (1..).zip(&listeners) {
-        voters.push(Voter { id, address: listener.local_addr()?.to_string() });
-    }
-    Ok(voters)
+    let voter = |id| Ok(Voter { id, address: reserved.address(0)?.to_string() });
+    (1..=i32::from(nodes)).map(voter).collect()
+}
+
+/// Returns 0 for any free port.
+fn http_port(kafka: SocketAddr, id: u16) -> u16 {
+    let wanted = HTTP_PORT + (id - 1);
+    // With other ports, several clusters may start at the same time. They use any free HTTP ports.
+    let has_default_port = kafka.port() == KAFKA_PORT + (id - 1);
+    let is_free = || TcpListener::bind((Ipv4Addr::LOCALHOST, wanted)).is_ok();
+    if has_default_port && is_free() { wanted } else { 0 }
 }
 
 fn config_text(
     folder: &Path,
     id: u16,
-    kafka: SocketAddr,
+    ports: Ports,
     voters: &[Voter],
     protection: Protection,
 ) -> String {
     let data_dir = folder.join(format!("broker-{id}"));
     let mut config = BrokerConfig { data_dir, ..BrokerConfig::default() };
     config.node.id = i32::from(id);
-    config.listeners.kafka.bind = kafka;
-    let wanted = HTTP_PORT + (id - 1);
-    // With other ports, several clusters may start at the same time. They use any free HTTP ports.
-    let has_default_port = kafka.port() == KAFKA_PORT + (id - 1);
-    let is_free = || TcpListener::bind((Ipv4Addr::LOCALHOST, wanted)).is_ok();
-    let http = if has_default_port && is_free() { wanted } else { 0 };
-    config.http.bind = Some(SocketAddr::from((Ipv4Addr::LOCALHOST, http)));
+    config.listeners.kafka.bind = ports.kafka;
+    config.http.bind = ports.http;
     if let Some(voter) = voters.iter().find(|voter| voter.id == i32::from(id)) {
         config.rack = Some(format!("rack-{id}"));
         config.cluster.voters = voters.to_vec();
