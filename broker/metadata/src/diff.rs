@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use varve_protocol::vocabulary::{BrokerId, TopicId};
 
 use super::broker_image::BrokerImage;
 use super::delta::Delta;
 use super::image::MetadataImage;
-use super::shared_map::SharedMap;
 use super::topic_image::TopicImage;
 use crate::topic_config::ConfigMap;
 
@@ -74,8 +74,8 @@ fn configs_of_registered<'a>(
 }
 
 fn diff_topics(
-    old: &SharedMap<TopicId, Arc<TopicImage>>,
-    new: &SharedMap<TopicId, Arc<TopicImage>>,
+    old: &OrdMap<TopicId, Arc<TopicImage>>,
+    new: &OrdMap<TopicId, Arc<TopicImage>>,
     delta: &mut Delta,
 ) {
     let is_gone = |topic: &&Arc<TopicImage>| !new.contains_key(&topic.id);

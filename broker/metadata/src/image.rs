@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, TopicId, TopicIdPartition};
 
@@ -18,7 +19,6 @@ use super::topic_image::{PartitionImage, TopicImage};
 use crate::bucket::BucketRecord;
 use crate::security_image::SecurityImage;
 use crate::shared_list::SharedList;
-use crate::shared_map::SharedMap;
 use crate::topic_config::{
     AlterError, ConfigLayers, ConfigMap, GroupValues, SETTING_BYTES_MAX, StaticConfig,
 };
@@ -35,11 +35,11 @@ pub struct MetadataImage {
     pub(crate) cluster_version: ClusterVersion,
     pub(crate) brokers: BTreeMap<BrokerId, Arc<BrokerImage>>,
     pub(crate) lost_directories: BTreeSet<DirectoryId>,
-    pub(crate) topics: Arc<SharedMap<TopicId, Arc<TopicImage>>>,
+    pub(crate) topics: OrdMap<TopicId, Arc<TopicImage>>,
     /// Invariant: exactly the names of `topics`.
-    pub(crate) ids_by_name: Arc<SharedMap<Arc<str>, TopicId>>,
+    pub(crate) ids_by_name: OrdMap<Arc<str>, TopicId>,
     /// The names with `.` read as `_`, which must not collide in metric names.
-    pub(crate) ids_by_folded_name: Arc<SharedMap<Arc<str>, TopicId>>,
+    pub(crate) ids_by_folded_name: OrdMap<Arc<str>, TopicId>,
     /// Invariant: the sum of the partitions of `topics`.
     pub(crate) partition_count: usize,
     /// Invariant: the sum of [`setting_size`] for all settings of topics and groups.
@@ -331,20 +331,20 @@ impl MetadataImage {
             partitions: SharedList::default(),
             configs: ConfigMap::new(),
         };
-        Arc::make_mut(&mut self.ids_by_folded_name).insert(fold_name(&name), id);
-        Arc::make_mut(&mut self.ids_by_name).insert(name, id);
-        Arc::make_mut(&mut self.topics).insert(id, Arc::new(topic));
+        self.ids_by_folded_name.insert(fold_name(&name), id);
+        self.ids_by_name.insert(name, id);
+        self.topics.insert(id, Arc::new(topic));
         Ok(())
     }
 
     /// Removes a topic with its partitions and its configuration. Returns none if it does not
     /// exist.
     pub(crate) fn remove_topic(&mut self, id: TopicId) -> Option<Arc<TopicImage>> {
-        let topic = Arc::make_mut(&mut self.topics).remove(&id)?;
-        Arc::make_mut(&mut self.ids_by_name).remove(&topic.name);
+        let topic = self.topics.remove(&id)?;
+        self.ids_by_name.remove(&topic.name);
         let folded = fold_name(&topic.name);
         if self.ids_by_folded_name.get(&folded) == Some(&id) {
-            Arc::make_mut(&mut self.ids_by_folded_name).remove(&folded);
+            self.ids_by_folded_name.remove(&folded);
         }
         self.partition_count -= topic.partitions.len();
         let sizes = topic.configs.iter().map(|(name, value)| setting_size("", name, Some(value)));
@@ -372,7 +372,7 @@ impl MetadataImage {
         record: &'static str,
     ) -> Result<&mut TopicImage, ApplyError> {
         // Copies a part of the map and of the topic when an older image shares them.
-        let topic = Arc::make_mut(&mut self.topics).get_mut(&topic_id).map(Arc::make_mut);
+        let topic = self.topics.get_mut(&topic_id).map(Arc::make_mut);
         topic.ok_or(ApplyError::UnknownTopic { record, topic_id })
     }
 }

@@ -25,7 +25,6 @@ mod image;
 pub mod record;
 mod security_image;
 mod shared_list;
-mod shared_map;
 mod snapshot;
 pub mod topic_config;
 mod topic_image;
@@ -44,7 +43,7 @@ pub use diff::diff;
 pub use fenced_since::FencedSince;
 pub use image::{ApplyError, MetadataImage};
 pub use security_image::{Decision, Requester, SecurityImage, User};
-pub use shared_list::{SharedList, SharedListIter};
+pub use shared_list::SharedList;
 pub use topic_image::{PartitionImage, TopicImage};
 pub use topic_name::{
     CLUSTER_METADATA, CONSUMER_OFFSETS, InvalidTopicName, TRANSACTION_STATE, check_topic_name,

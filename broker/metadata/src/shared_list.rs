@@ -1,21 +1,22 @@
 //! A list whose copies share their unchanged parts.
 
+use std::iter::Map;
 use std::sync::Arc;
 
-/// How many items a change copies, at most.
-const CHUNK_LEN: usize = 64;
+use imbl::Vector;
 
-/// A list that can be copied at the cost of one pointer for every 64 items. A change then copies 64
-/// items, and not the whole list.
+/// A [`Vector`] that keeps each item behind a pointer, and hides that pointer.
+///
+/// A `Vector` allocates room for 64 items at once. Without the pointers, a topic of one partition
+/// would need 15 kB.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SharedList<T> {
-    /// Invariant: all but the last one have `CHUNK_LEN` items, and none is empty.
-    chunks: Vec<Arc<Vec<T>>>,
-}
+pub struct SharedList<T>(Vector<Arc<T>>);
+
+type Iter<'a, T> = Map<<&'a Vector<Arc<T>> as IntoIterator>::IntoIter, fn(&'a Arc<T>) -> &'a T>;
 
 impl<T> Default for SharedList<T> {
     fn default() -> Self {
-        Self { chunks: Vec::new() }
+        Self(Vector::new())
     }
 }
 
@@ -23,19 +24,18 @@ impl<T> SharedList<T> {
     /// The number of items.
     #[must_use]
     pub fn len(&self) -> usize {
-        let full = self.chunks.len().saturating_sub(1) * CHUNK_LEN;
-        full + self.chunks.last().map_or(0, |last| last.len())
+        self.0.len()
     }
 
     /// Whether there are no items.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.chunks.is_empty()
+        self.0.is_empty()
     }
 
     #[must_use]
     pub fn get(&self, index: usize) -> Option<&T> {
-        self.chunks.get(index / CHUNK_LEN)?.get(index % CHUNK_LEN)
+        self.0.get(index).map(Arc::as_ref)
     }
 
     #[must_use]
@@ -44,55 +44,29 @@ impl<T> SharedList<T> {
     }
 
     /// All items, in order.
-    #[must_use]
-    pub fn iter(&self) -> SharedListIter<'_, T> {
-        SharedListIter { chunks: self.chunks.iter(), items: Default::default() }
+    pub fn iter(&self) -> Iter<'_, T> {
+        self.0.iter().map(Arc::as_ref)
     }
 }
 
 impl<T: Clone> SharedList<T> {
     /// One item, to change it.
     pub(crate) fn get_mut(&mut self, index: usize) -> Option<&mut T> {
-        let chunk = self.chunks.get_mut(index / CHUNK_LEN)?;
-        Arc::make_mut(chunk).get_mut(index % CHUNK_LEN)
+        self.0.get_mut(index).map(Arc::make_mut)
     }
 
     /// Adds an item at the end.
     pub(crate) fn push(&mut self, item: T) {
-        if self.chunks.last().is_none_or(|last| last.len() == CHUNK_LEN) {
-            self.chunks.push(Arc::new(Vec::new()));
-        }
-        let last = self.chunks.last_mut().expect("there is a chunk with room");
-        Arc::make_mut(last).push(item);
+        self.0.push_back(Arc::new(item));
     }
 }
 
 impl<'a, T> IntoIterator for &'a SharedList<T> {
     type Item = &'a T;
-    type IntoIter = SharedListIter<'a, T>;
+    type IntoIter = Iter<'a, T>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.iter()
-    }
-}
-
-/// The items of a [`SharedList`].
-#[derive(Debug, Clone)]
-pub struct SharedListIter<'a, T> {
-    chunks: std::slice::Iter<'a, Arc<Vec<T>>>,
-    items: std::slice::Iter<'a, T>,
-}
-
-impl<'a, T> Iterator for SharedListIter<'a, T> {
-    type Item = &'a T;
-
-    fn next(&mut self) -> Option<&'a T> {
-        loop {
-            if let Some(item) = self.items.next() {
-                return Some(item);
-            }
-            self.items = self.chunks.next()?.iter();
-        }
     }
 }
 
@@ -113,21 +87,21 @@ mod tests {
 
     #[test]
     fn items_are_found_by_their_index() {
-        for len in [0, 1, CHUNK_LEN - 1, CHUNK_LEN, CHUNK_LEN + 1, 3 * CHUNK_LEN] {
+        for len in [0, 1, 63, 64, 65, 192] {
             check(len);
         }
     }
 
     #[test]
-    fn a_change_copies_one_chunk() {
+    fn a_change_copies_one_item() {
         let mut list = SharedList::default();
-        (0..3 * CHUNK_LEN).for_each(|number| list.push(number));
+        (0..3).for_each(|number| list.push(number));
         let before = list.clone();
-        *list.get_mut(CHUNK_LEN).unwrap() = 0;
+        *list.get_mut(1).unwrap() = 0;
         list.push(7);
-        assert_eq!(before.get(CHUNK_LEN), Some(&CHUNK_LEN));
-        assert_eq!((before.len(), list.len()), (3 * CHUNK_LEN, 3 * CHUNK_LEN + 1));
+        assert!(before.iter().eq(&[0, 1, 2]));
+        assert!(list.iter().eq(&[0, 0, 2, 7]));
         let is_shared = |index| std::ptr::eq(before.get(index).unwrap(), list.get(index).unwrap());
-        assert_eq!([0, 1, 2].map(|chunk| is_shared(chunk * CHUNK_LEN)), [true, false, true]);
+        assert_eq!([0, 1, 2].map(is_shared), [true, false, true]);
     }
 }
