@@ -46,7 +46,7 @@ run_steps() {
         # Not a pipe: a program that outlives its step would keep that open.
         : >"$logs/$step"
         tail -n +1 -f -s 0.1 --pid $$ "$logs/$step" &
-        CI_STEP=$step CI_STEPS=$* timeout --kill-after=20 "${minutes_max[$step]:-10}m" "$script" >>"$logs/$step" 2>&1
+        CI_STEP=$step timeout --kill-after=20 "${minutes_max[$step]:-10}m" "$script" >>"$logs/$step" 2>&1
         code=$?
         sleep 0.3
         kill $!
@@ -61,7 +61,7 @@ run_steps() {
     done
     for step in "${failures[@]}"; do
         printf '\n== why %s has failed\n' "$step"
-        { grep -E -A2 '^(NEW FAILURE|SKIPPED|error)|^ +(FAIL|TIMEOUT) |panicked at' "$logs/$step" | tail -n 30
+        { grep -E -A2 '^(NEW FAILURE|SKIPPED|error)|^test .* (FAILED|has been running)|panicked at' "$logs/$step" | tail -n 30
           grep '^fail ' "$logs/$step" | grep -v ' known: '; tail -n 8 "$logs/$step"; } | cut -c1-600
     done
     rm -r "$logs"

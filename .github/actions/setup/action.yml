@@ -13,4 +13,4 @@ runs:
         java-version: "17"
     - uses: taiki-e/install-action@v2
       with:
-        tool: cargo-deny,cargo-nextest
+        tool: cargo-deny
