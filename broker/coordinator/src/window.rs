@@ -300,8 +300,8 @@ impl Window {
                     state: State::Available { from: at.now },
                 };
                 self.unfinished.extend((count > 0).then_some((self.end, run)));
-                self.end = self.end + count;
-                new_left = new_left - count;
+                self.end += count;
+                new_left -= count;
             }
             self.split_at(batch.start);
             self.split_at(batch.end);
@@ -356,7 +356,7 @@ impl Window {
         });
         if offsets.contains(&self.end) {
             self.end = offsets.end;
-            self.version = self.version + 1;
+            self.version += 1;
         }
     }
 

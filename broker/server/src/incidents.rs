@@ -48,7 +48,7 @@ impl Incidents {
             incidents.get_mut(&key).filter(|incident| now_ms - incident.last_ms <= PAUSE_MS_MAX)
         {
             known.last_ms = now_ms;
-            known.count = known.count + count;
+            known.count += count;
             return;
         }
         if incidents.len() >= INCIDENTS_MAX

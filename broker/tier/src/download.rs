@@ -214,7 +214,7 @@ impl Store {
             while from < end {
                 let (batches, next) = self.download(at, from).await?;
                 from = next;
-                size_bytes = size_bytes + batches.len() as u64;
+                size_bytes += batches.len() as u64;
             }
             Ok::<(), RemoteError>(())
         };

@@ -180,7 +180,7 @@ impl RemoteReader {
                 transaction.first_offset < end && transaction.last_offset >= read.next_offset
             };
             read.aborted.extend(block.aborted.iter().filter(overlaps));
-            size = size + part.len();
+            size += part.len();
             read.next_offset = end;
             slot.cursor = (end, part.end);
             parts.push((block.bytes.slice(part), block.bytes.len() as u64));
@@ -376,7 +376,7 @@ impl RemoteReader {
         while count < window && at.log.contains(from) {
             if let Some(slot) = self.state.lock().blocks.find(log, from) {
                 from = slot.end;
-                count = count + slot.block_count;
+                count += slot.block_count;
                 slot.window = slot.window.max(window);
                 continue;
             }

@@ -62,7 +62,7 @@ impl NewSegment {
             if read.len == 0 {
                 break;
             }
-            size = size + read.len;
+            size += read.len;
             end = read.next_offset;
             parts.extend(read.slices);
         }
@@ -159,14 +159,14 @@ impl NewSegment {
             }
             let block = blocks.last_mut().expect("one was just added");
             block.end = header.next_offset();
-            block.size_bytes = block.size_bytes + size;
+            block.size_bytes += size;
             block.crc =
                 crc32c::crc32c_append(block.crc.cast_unsigned(), batch.bytes()).cast_signed();
             if header.record_count > 0 {
                 block.max_timestamp = block.max_timestamp.max(header.max_timestamp);
             }
             extent.end = block.end;
-            extent.size_bytes = extent.size_bytes + size;
+            extent.size_bytes += size;
             extent.max_timestamp = extent.max_timestamp.max(block.max_timestamp);
             extent.newest = extent.newest.max(if header.max_timestamp.0 < 0 {
                 now

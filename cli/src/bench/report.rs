@@ -31,8 +31,8 @@ impl Side {
     }
 
     pub(super) fn add(&mut self, bytes: usize, elapsed: Duration) {
-        self.records = self.records + 1;
-        self.bytes = self.bytes + bytes as u64;
+        self.records += 1;
+        self.bytes += bytes as u64;
         self.elapsed = elapsed;
     }
 

@@ -153,7 +153,7 @@ fn startable(situation: &Situation<'_>, plan: Plan) -> Vec<Move> {
     let mut incoming: BTreeMap<BrokerId, (usize, u64)> = BTreeMap::new();
     let count_in = |incoming: &mut BTreeMap<_, (usize, u64)>, id, size: u64| {
         let (count, bytes) = incoming.entry(id).or_default();
-        *count = *count + 1;
+        *count += 1;
         *bytes = bytes.saturating_add(size);
     };
     for topic in image.topics() {

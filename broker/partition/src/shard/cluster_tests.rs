@@ -281,7 +281,7 @@ impl ShardCluster {
     /// Elects a new leader, and sends the role to all nodes.
     fn elect(&mut self, leader: i32, isr: &[i32]) {
         self.leader = leader;
-        self.leader_epoch = self.leader_epoch + 1;
+        self.leader_epoch += 1;
         self.assign(isr);
     }
 

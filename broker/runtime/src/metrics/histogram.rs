@@ -68,7 +68,7 @@ impl Durations {
             if rank <= count * 100 {
                 return lower + ((upper - lower) * rank).checked_div(count * 100).unwrap_or(0);
             }
-            rank = rank - count * 100;
+            rank -= count * 100;
             lower = upper;
         }
         lower

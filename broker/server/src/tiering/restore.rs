@@ -211,7 +211,7 @@ fn fill(
         let value = record.encode_value();
         let new = NewRecord { timestamp, key: Some(&key), value: value.as_deref(), headers: &[] };
         builder.push(new).expect("it was in a batch before");
-        count = count + 1;
+        count += 1;
         size = size + key.len() + value.map_or(0, |value| value.len());
     }
     count

@@ -208,7 +208,7 @@ fn uncommitted_entries_of_another_history_block_no_election() {
         cluster.disks.get_mut(&intact).unwrap().hard_state.as_mut().unwrap().commit = committed;
         let disk = cluster.disks.get_mut(&behind).unwrap();
         let mut entry = disk.entries.last().unwrap().clone();
-        entry.index = entry.index + 1;
+        entry.index += 1;
         entry.term = 1 << 20;
         disk.entries.push(entry);
         disk.hard_state.as_mut().unwrap().term = 1 << 20;

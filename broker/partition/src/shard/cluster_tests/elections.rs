@@ -28,8 +28,8 @@ impl ShardCluster {
 
     /// The partition loses its leader.
     pub(super) fn lose_leader(&mut self) {
-        self.leader_epoch = self.leader_epoch + 1;
-        self.partition_epoch = self.partition_epoch + 1;
+        self.leader_epoch += 1;
+        self.partition_epoch += 1;
         let role = PartitionRole { leader: None, ..self.role(&[]) };
         let now_ms = self.now_ms;
         for node in self.nodes.values_mut() {
