@@ -22,9 +22,11 @@ impl Spread {
         Some(Spread { median, lowest, highest })
     }
 
-    /// The median divided by that of `reference`. `None` if the reference is not positive.
-    pub(crate) fn ratio(&self, reference: &Spread) -> Option<f64> {
-        (reference.median > 0.0).then(|| self.median / reference.median)
+    /// The spread of each value divided by the reference of the same round. Rounds without a
+    /// positive reference do not count.
+    pub(crate) fn of_ratios(values: &[f64], references: &[f64]) -> Option<Spread> {
+        let rounds = values.iter().zip(references).filter(|(_, reference)| **reference > 0.0);
+        Spread::of(rounds.map(|(value, reference)| value / reference).collect())
     }
 }
 
@@ -57,10 +59,9 @@ mod tests {
     }
 
     #[test]
-    fn a_ratio_needs_a_positive_reference() {
-        let [zero, two, three] =
-            [0.0, 2.0, 3.0].map(|value| Spread { median: value, lowest: value, highest: value });
-        assert_eq!(three.ratio(&two), Some(1.5));
-        assert_eq!(three.ratio(&zero), None);
+    fn a_ratio_needs_a_positive_reference_in_the_same_round() {
+        let ratios = Spread::of_ratios(&[3.0, 1.0, 4.0, 9.0], &[2.0, 0.0, 8.0]);
+        assert_eq!(ratios, Some(Spread { median: 1.0, lowest: 0.5, highest: 1.5 }));
+        assert_eq!(Spread::of_ratios(&[3.0], &[]), None);
     }
 }

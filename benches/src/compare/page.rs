@@ -48,7 +48,7 @@ text { font-size: 12px; fill: var(--soft) }
 .charts { display: grid; grid-template-columns: repeat(auto-fit, minmax(min(100%, 20rem), 1fr)); gap: 2rem }
 .legend span { margin-right: 1.2rem } .legend svg { display: inline; width: 1.8rem; height: .8rem }
 @media (max-width: 48rem) {
-  thead { display: none } tr { display: grid; grid-template-columns: 1fr 1fr 3rem; padding: .6rem 0 }
+  thead { display: none } tr { display: grid; grid-template-columns: 1fr 1fr 1fr; padding: .6rem 0 }
   th, td { padding: .1rem .5rem .1rem 0 } th, td.rounds { grid-column: 1 / -1 } .dots { max-width: none }
   td[data-name]::before { content: attr(data-name); display: block; font-size: .8rem; color: var(--soft) }
 }
@@ -76,7 +76,8 @@ impl fmt::Display for Page<'_> {
             f,
             "<h2>Figures</h2>\n\
              <p>Each cell contains the median and, in parentheses, the lowest and the highest value. \
-             The ratio is varve’s median divided by Apache Kafka’s. The scale of each row begins at \
+             A ratio is varve’s value divided by Apache Kafka’s in the same round. \
+             The scale of each row begins at \
              0. It shows one point for each round, and a line at the median.</p>\n\
              {LEGEND}<table>\n<thead><tr><th>Figure</th><th>varve</th><th>Apache Kafka</th>\
              <th>Ratio</th><th>Rounds</th></tr></thead>\n<tbody>\n"

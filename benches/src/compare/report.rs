@@ -69,20 +69,12 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    /// The medians and spreads of varve and of Apache Kafka, and the ratio of the medians.
+    /// The spreads of varve, of Apache Kafka, and of their ratio in each round.
     pub(crate) fn cells(&self) -> [String; 3] {
-        let spreads = [&self.varve, &self.kafka].map(|values| Spread::of(values.clone()));
-        let ratio = match &spreads {
-            [Some(varve), Some(kafka)] => varve.ratio(kafka),
-            _ => None,
-        };
-        let [varve, kafka] = spreads.map(|spread| or_dash(spread.map(|spread| spread.to_string())));
-        [varve, kafka, or_dash(ratio.map(|ratio| format!("{ratio:.2}")))]
+        let ratios = Spread::of_ratios(&self.varve, &self.kafka);
+        [Spread::of(self.varve.clone()), Spread::of(self.kafka.clone()), ratios]
+            .map(|spread| spread.map_or_else(|| "–".to_owned(), |spread| spread.to_string()))
     }
-}
-
-fn or_dash(cell: Option<String>) -> String {
-    cell.unwrap_or_else(|| "–".to_owned())
 }
 
 /// One row for each figure of varve, in the order in which they were measured.
@@ -128,9 +120,10 @@ mod tests {
     #[test]
     fn a_row_contains_the_values_of_all_rounds() {
         let varve = [3.0, 1.0, 2.0].map(|value| Figure::lower("latency", "ms", value));
-        let kafka = [4.0, 8.0, 5.0].map(|value| Figure::lower("latency", "ms", value));
+        let kafka = [4.0, 10.0, 5.0].map(|value| Figure::lower("latency", "ms", value));
         let lines = table(&rows(&varve, &kafka));
-        let line = "| latency | ms | 2.00 (1.00 to 3.00) | 5.00 (4.00 to 8.00) | 0.40 | lower |";
+        let line = "| latency | ms | 2.00 (1.00 to 3.00) | 5.00 (4.00 to 10.00) | \
+                    0.40 (0.10 to 0.75) | lower |";
         assert_eq!(lines.lines().last(), Some(line));
     }
 

@@ -70,6 +70,10 @@ fn cell(spread: Option<&Spread>) -> String {
 }
 
 fn ratio(spread: Option<&Spread>, reference: Option<&Spread>) -> String {
-    let ratio = spread.zip(reference).and_then(|(spread, reference)| spread.ratio(reference));
-    ratio.map_or_else(|| "–".to_owned(), |ratio| format!("{ratio:.2}"))
+    match spread.zip(reference) {
+        Some((spread, reference)) if reference.median > 0.0 => {
+            format!("{:.2}", spread.median / reference.median)
+        }
+        _ => "–".to_owned(),
+    }
 }
