@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use super::process::{child_command, send_signal};
+use super::process::child_command;
 use super::{Brokers, MemoryLimit, Process, Processes, addresses, free_ports, wait_for_port};
 use crate::Failure;
 
@@ -133,18 +133,6 @@ impl Kafka {
         }
     }
 
-    fn end(&mut self, signal: &str) -> Result<(), Failure> {
-        for child in self.children.iter().flatten() {
-            send_signal(signal, child.id())?;
-        }
-        for child in &mut self.children {
-            if let Some(mut child) = child.take() {
-                child.wait()?;
-            }
-        }
-        Ok(())
-    }
-
     fn wait_for_ports(&self) -> Result<(), Failure> {
         self.bootstrap.split(',').try_for_each(|address| wait_for_port(address, 120))
     }
@@ -196,7 +184,11 @@ impl Brokers for Kafka {
     }
 
     fn kill(&mut self) -> Result<(), Failure> {
-        self.end("KILL")
+        for mut child in self.children.iter_mut().filter_map(Option::take) {
+            child.kill()?;
+            child.wait()?;
+        }
+        Ok(())
     }
 
     fn kill_one(&mut self, id: i32) -> Result<(), Failure> {
@@ -212,7 +204,7 @@ impl Brokers for Kafka {
     }
 
     fn discard(&mut self) -> Result<(), Failure> {
-        self.end("TERM")?;
+        self.kill()?;
         for id in 0..self.children.len() {
             fs::remove_dir_all(self.home(id).join("data"))?;
         }
@@ -235,7 +227,7 @@ impl Brokers for Kafka {
 
 impl Drop for Kafka {
     fn drop(&mut self) {
-        if self.end("TERM").is_ok() {
+        if self.kill().is_ok() {
             drop(fs::remove_dir_all(&self.folder));
         }
     }

@@ -33,7 +33,7 @@ pub trait Brokers {
     fn kill_one(&mut self, id: i32) -> Result<(), Failure>;
     /// Starts one broker again after [`Self::kill_one`].
     fn restart_one(&mut self, id: i32) -> Result<(), Failure>;
-    /// Shuts the brokers down and deletes their data.
+    /// Stops the brokers and deletes their data.
     fn discard(&mut self) -> Result<(), Failure>;
     /// The folder that contains the data of all brokers.
     fn folder(&self) -> &Path;
