@@ -46,8 +46,8 @@ book:
 bench *filter:
     cargo bench -p varve-benches {{filter}}
 
-# --short: two tests in a few minutes; --nodes 3: three brokers; needs Java 17, Maven, a C compiler and the headers of OpenSSL
-# Measures varve and Apache Kafka in turn: prints a table, and writes target/compare.html with the latencies
+# --short: two tests with a cold Kafka; --nodes 3: three brokers; needs Java 17, Maven, a C compiler and the headers of OpenSSL
+# Measures varve and a warm Apache Kafka in turn: prints a table, and writes target/compare.html with the latencies
 compare *options: release
     cargo run --release -p varve-benches --features compare -- compare {{options}}
 

@@ -66,7 +66,7 @@ impl Kafka {
             properties +=
                 "transaction.state.log.min.isr=1\nshare.coordinator.state.topic.min.isr=1\n";
             properties += "group.initial.rebalance.delay.ms=0\n";
-            // Deletes the records of the warm-up while it runs.
+            // Deletes old records soon, so that they do not fill the disk.
             properties += "log.retention.check.interval.ms=2000\n";
             properties += "log.segment.delete.delay.ms=1000\n";
             fs::create_dir_all(&home)?;
@@ -265,6 +265,8 @@ impl Jars {
         let logging = self.folder.with_file_name("log4j2.xml");
         let mut java = child_command("java");
         java.args(["-cp", class_path]);
+        // By default, the JVM ends idle compiler threads, and /proc then loses their times.
+        java.arg("-XX:-UseDynamicNumberOfCompilerThreads");
         java.arg(format!("-Dlog4j2.configurationFile={}", logging.display()));
         java
     }

@@ -23,6 +23,18 @@ impl Processes {
         self.0.iter().map(|process| process.cpu_seconds()).sum()
     }
 
+    /// The part of [`Self::cpu_seconds`] that the JIT compiler threads of JVMs have used.
+    ///
+    /// # Errors
+    /// One of them does not run.
+    pub fn compiler_seconds(&self) -> Result<f64, Failure> {
+        let mut seconds = 0.0;
+        for process in &self.0 {
+            seconds += compiler_seconds(&process.thread_files("stat")?);
+        }
+        Ok(seconds)
+    }
+
     /// How often the kernel has switched from a thread of these processes to another thread.
     /// Threads that have ended do not count.
     ///
@@ -54,23 +66,21 @@ impl Process {
     /// The user and system time of the process, in seconds.
     fn cpu_seconds(self) -> Result<f64, Failure> {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.id))?;
-        let after_name = stat.rsplit_once(')').ok_or("no name in /proc/PID/stat")?.1;
-        let mut fields = after_name.split_whitespace().skip(11);
-        let mut ticks = || -> Result<f64, Failure> {
-            Ok(fields.next().ok_or("short /proc/PID/stat")?.parse::<f64>()?)
-        };
-        Ok((ticks()? + ticks()?) / TICKS_PER_SECOND)
+        Ok(cpu_seconds(&stat).ok_or("failed to parse /proc/PID/stat")?)
     }
 
     fn thread_switches(self) -> Result<u64, Failure> {
-        let mut count = 0;
+        Ok(self.thread_files("status")?.iter().map(|status| thread_switches(status)).sum())
+    }
+
+    /// The content of the file `name` in /proc, for each thread.
+    fn thread_files(self, name: &str) -> Result<Vec<String>, Failure> {
+        let mut files = Vec::new();
         for thread in fs::read_dir(format!("/proc/{}/task", self.id))? {
             // A thread may end in the meantime.
-            if let Ok(status) = fs::read_to_string(thread?.path().join("status")) {
-                count += thread_switches(&status);
-            }
+            files.extend(fs::read_to_string(thread?.path().join(name)).ok());
         }
-        Ok(count)
+        Ok(files)
     }
 
     /// The resident memory in MiB: the total, and the anonymous part.
@@ -92,6 +102,19 @@ impl Process {
         let kib = line.and_then(|line| line.split_whitespace().nth(1));
         Ok(kib.ok_or(format!("no {key} in /proc/PID/status"))?.parse::<f64>()? / 1024.0)
     }
+}
+
+/// The user and system time in a `stat` file of /proc.
+fn cpu_seconds(stat: &str) -> Option<f64> {
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace().skip(11);
+    let mut ticks = || fields.next()?.parse::<f64>().ok();
+    Some((ticks()? + ticks()?) / TICKS_PER_SECOND)
+}
+
+/// The time of HotSpot's compiler threads in these `stat` files.
+fn compiler_seconds(stats: &[String]) -> f64 {
+    stats.iter().filter(|stat| stat.contains("Compiler")).filter_map(|stat| cpu_seconds(stat)).sum()
 }
 
 /// The voluntary and involuntary switches in a `status` file of /proc.
@@ -118,7 +141,15 @@ pub(super) fn send_signal(signal: &str, id: u32) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::thread_switches;
+    use super::*;
+
+    #[test]
+    fn only_compiler_threads_count_as_compiler_time() {
+        let stats = ["C1 CompilerThre", "C2 CompilerThre", "GC (Thread) 0"]
+            .map(|name| format!("9 ({name}) S 1 9 9 0 -1 64 7 0 0 0 125 25 3 4 20 0"));
+        assert_eq!(cpu_seconds(&stats[2]), Some(1.5));
+        assert_eq!(compiler_seconds(&stats), 3.0);
+    }
 
     #[test]
     fn both_kinds_of_switches_count() {

@@ -39,6 +39,9 @@ pub fn create(
 /// # Errors
 /// The brokers reject the deletion of one of them.
 pub fn delete(bootstrap: &str, topics: &[String]) -> Result<(), Failure> {
+    if topics.is_empty() {
+        return Ok(());
+    }
     let admin: AdminClient<DefaultClientContext> =
         ClientConfig::new().set("bootstrap.servers", bootstrap).create()?;
     let options = AdminOptions::new().operation_timeout(Some(Duration::from_secs(60)));
@@ -76,10 +79,10 @@ pub fn leader(bootstrap: &str, topic: &str) -> Result<Option<i32>, Failure> {
 /// Waits until partition 0 has `count` in-sync replicas.
 ///
 /// # Errors
-/// It does not have them after 60 s.
+/// It does not have them after 180 s. varve ejects a slow broker for up to 160 s.
 pub fn wait_for_in_sync(bootstrap: &str, topic: &str, count: usize) -> Result<(), Failure> {
     let client: BaseConsumer = ClientConfig::new().set("bootstrap.servers", bootstrap).create()?;
-    for _ in 0..600 {
+    for _ in 0..1_800 {
         let metadata = client.fetch_metadata(Some(topic), Duration::from_secs(20))?;
         let in_sync = metadata.topics()[0].partitions().first().map(|first| first.isr().len());
         if in_sync == Some(count) {
@@ -87,7 +90,7 @@ pub fn wait_for_in_sync(bootstrap: &str, topic: &str, count: usize) -> Result<()
         }
         std::thread::sleep(Duration::from_millis(100));
     }
-    Err(format!("{topic} did not get {count} in-sync replicas within 60 s").into())
+    Err(format!("{topic} did not get {count} in-sync replicas within 180 s").into())
 }
 
 /// Runs a future on this thread. librdkafka wakes it from its own thread.

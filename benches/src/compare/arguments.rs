@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 
 /// The tests, in the order in which they run.
-pub(crate) const TESTS: [&str; 22] = [
+pub(crate) const TESTS: [&str; 23] = [
     "idle",
     "throughput",
     "cached",
+    "backlog",
     "small",
     "single",
     "fixed",
@@ -15,14 +16,14 @@ pub(crate) const TESTS: [&str; 22] = [
     "e2e",
     "many",
     "catch-up",
-    "restart",
-    "failover",
-    "slow-disk",
     "sustained",
-    "rebalance",
     "queue",
     "idle-members",
     "large-group",
+    "slow-disk",
+    "rebalance",
+    "restart",
+    "failover",
     LIMITED,
     TRANSACTIONS,
     SECURE,
@@ -43,7 +44,7 @@ pub(crate) const SECURE: &str = "secure";
 /// Measures varve and Apache Kafka in turn.
 #[derive(Clone, clap::Args)]
 pub struct Arguments {
-    /// Takes less time at the cost of accuracy; without --only, runs two tests.
+    /// Takes less time, and leaves Kafka cold; without --only, runs two tests.
     #[arg(long)]
     pub(crate) short: bool,
     /// The tests to run.
@@ -59,10 +60,10 @@ pub struct Arguments {
     /// The duration of each measurement.
     #[arg(long, default_value_t = 10, default_value_if("short", "true", "3"))]
     pub(crate) seconds: u64,
-    /// The duration of full load before the first measurement. It warms up the JVM.
-    #[arg(long = "warm", default_value_t = 20, default_value_if("short", "true", "5"))]
-    pub(crate) warm_seconds: u64,
-    /// The time without load before each test, in which the disk recovers.
+    /// The seconds after which the warm-up of a test ends, even if Kafka is not warm.
+    #[arg(long = "warm-up-limit", default_value_t = 600, default_value_if("short", "true", "0"))]
+    pub(crate) warm_up_seconds_max: u64,
+    /// The time without load before each measurement, in which the disk recovers.
     #[arg(long = "pause", default_value_t = 10, default_value_if("short", "true", "0"))]
     pub(crate) pause_seconds: u64,
     /// How often the leader is killed in each round.

@@ -23,14 +23,23 @@ mod restart;
 mod secure;
 mod slow_disk;
 mod suite;
+mod warm_up;
+
+use std::time::Duration;
 
 use crate::Failure;
 use crate::brokers::{Brokers, Kafka, MemoryLimit, Varve};
+use crate::spread::Spread;
 
 pub use arguments::Arguments;
-use arguments::{LIMITED, SECURE, TRANSACTIONS};
+use arguments::{LIMITED, SECURE, TESTS, TRANSACTIONS};
 use page::Page;
 use report::Results;
+use suite::{Round, Suite};
+use warm_up::{WarmUp, compiler_percent};
+
+/// The tests that kill processes. They measure timeouts and restarts, so they have no warm-up.
+const COLD_TESTS: [&str; 3] = ["rebalance", "restart", "failover"];
 
 /// Whether each system syncs the records to disk.
 const SYNCS: [(&str, &str); 2] = [
@@ -52,11 +61,18 @@ pub fn run(mut arguments: Arguments) -> Result<(), Failure> {
         notes.push(format!("The rows with a memory limit are left out: {reason}."));
         arguments.only.retain(|test| test != LIMITED);
     }
+    for test in ["slow-disk", "failover"] {
+        if arguments.has(test) && arguments.nodes < 3 {
+            notes.push(format!("The test {test} is left out: it needs --nodes 3."));
+            arguments.only.retain(|other| other != test);
+        }
+    }
     let mut facts = machine::describe(&arguments.folder)?;
     facts.extend(SYNCS.map(|(system, syncs)| (system, syncs.to_owned())));
     facts.push(("Command", format!("just {}", words.join(" "))));
-    let [mut varve, mut kafka] = [Results::default(), Results::default()];
-    let measured = alternate(&arguments, &mut varve, &mut kafka);
+    let mut results = [Results::default(), Results::default()];
+    let measured = measure(&arguments, &mut results, &mut notes);
+    let [mut varve, mut kafka] = results;
     if let Err(failure) = &measured {
         notes.push(format!("The run ended early: {failure}."));
     }
@@ -71,52 +87,98 @@ pub fn run(mut arguments: Arguments) -> Result<(), Failure> {
     measured
 }
 
-/// Measures both systems in each round, one after the other.
-fn alternate(
+/// Runs the chosen tests, and adds to the `results` of varve and of Kafka. Three tests have brokers
+/// of their own: at least three, with limited memory, or with TLS.
+fn measure(
     arguments: &Arguments,
-    varve: &mut Results,
-    kafka: &mut Results,
+    results: &mut [Results; 2],
+    notes: &mut Vec<String>,
 ) -> Result<(), Failure> {
-    let (binary, folder) = (&arguments.varve, &arguments.folder);
-    for round in 1..=arguments.rounds {
-        eprintln!("round {round} of {}", arguments.rounds);
-        measure(arguments, varve, |nodes| {
-            Ok(Box::new(Varve::new(binary, folder, nodes)?.with_settings(&arguments.settings)))
-        })?;
-        if arguments.with_kafka {
-            measure(arguments, kafka, |nodes| Ok(Box::new(Kafka::new(folder, nodes)?)))?;
+    let tests: Vec<_> = TESTS.into_iter().filter(|test| arguments.has(test)).collect();
+    let shares_brokers = |test: &str| ![LIMITED, TRANSACTIONS, SECURE].contains(&test);
+    for tests in tests.chunk_by(|test, next| shares_brokers(test) && shares_brokers(next)) {
+        let nodes = if tests[0] == TRANSACTIONS { arguments.nodes.max(3) } else { arguments.nodes };
+        let arguments = Arguments { nodes, ..arguments.clone() };
+        let mut suites = start(&arguments, tests[0])?;
+        for test in tests {
+            if COLD_TESTS.contains(test) {
+                alternate_cold(test, &mut suites, results, &arguments)?;
+            } else {
+                notes.extend(alternate_warm(test, &mut suites, results, &arguments)?);
+            }
         }
     }
     Ok(())
 }
 
-/// Runs the chosen tests. Three of them have brokers of their own: at least three, with limited memory, or
-/// with TLS.
-fn measure(
-    arguments: &Arguments,
-    results: &mut Results,
-    prepare: impl Fn(u16) -> Result<Box<dyn Brokers>, Failure>,
-) -> Result<(), Failure> {
-    let tests = arguments.only.iter().cloned();
-    let (transactions, others): (Vec<_>, Vec<_>) = tests.partition(|test| test == TRANSACTIONS);
-    let (limited, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|test| test == LIMITED);
-    let (secure, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|test| test == SECURE);
-    let nodes = arguments.nodes;
-    for (only, nodes) in
-        [(others, nodes), (limited, nodes), (transactions, nodes.max(3)), (secure, nodes)]
-    {
-        if only.is_empty() {
-            continue;
-        }
-        let arguments = Arguments { only, nodes, ..arguments.clone() };
-        let mut brokers = prepare(nodes)?;
-        if arguments.has(LIMITED) {
+/// Starts the brokers for `test`: first those of varve, then those of Kafka.
+fn start<'a>(arguments: &'a Arguments, test: &str) -> Result<Vec<Suite<'a>>, Failure> {
+    let certificates =
+        (test == SECURE).then(|| secure::create_certificates(arguments)).transpose()?;
+    let start = |mut brokers: Box<dyn Brokers>| {
+        if test == LIMITED {
             brokers.limit_memory(MemoryLimit::new(arguments.memory_limit_mib << 20)?);
         }
-        if arguments.has(SECURE) {
-            brokers.secure(&secure::create_certificates(&arguments)?)?;
+        if let Some(certificates) = &certificates {
+            brokers.secure(certificates)?;
         }
-        suite::run(&arguments, brokers.as_mut(), results)?;
+        brokers.start()?;
+        Ok::<_, Failure>(Suite::new(arguments, brokers))
+    };
+    let varve = Varve::new(&arguments.varve, &arguments.folder, arguments.nodes)?;
+    let mut suites = vec![start(Box::new(varve.with_settings(&arguments.settings)))?];
+    if arguments.with_kafka {
+        let mut kafka = start(Box::new(Kafka::new(&arguments.folder, arguments.nodes)?))?;
+        if kafka.brokers().processes().compiler_seconds()? <= 0.0 {
+            return Err("failed to find Kafka's compiler threads; use a HotSpot JVM".into());
+        }
+        suites.push(kafka);
+    }
+    Ok(suites)
+}
+
+/// Warms up the systems with `test`, and measures them in turn. Returns how warm Kafka was.
+fn alternate_warm(
+    test: &str,
+    suites: &mut [Suite<'_>],
+    results: &mut [Results; 2],
+    arguments: &Arguments,
+) -> Result<Option<String>, Failure> {
+    let limit = Duration::from_secs(arguments.warm_up_seconds_max);
+    let mut warm_ups = Vec::new();
+    for suite in suites.iter_mut() {
+        warm_ups.push(WarmUp::run(suite, test, limit)?);
+    }
+    let mut percents = [Vec::new(), Vec::new()];
+    for round in 1..=arguments.rounds {
+        for (system, suite) in suites.iter_mut().enumerate() {
+            suite.pause();
+            percents[system].push(compiler_percent(&suite.brokers().processes(), || {
+                results[system].append(suite.run(test, Round::Measured(round))?);
+                Ok(())
+            })?);
+        }
+    }
+    suites.iter_mut().for_each(Suite::end_test);
+    let [_, kafka_percents] = percents;
+    let kafka = warm_ups.get(1).zip(Spread::of(kafka_percents));
+    Ok(kafka.map(|(warm_up, rounds)| format!("{test}: {}", warm_up.note(rounds))))
+}
+
+/// Measures the systems in turn. Each round has new brokers, so that earlier kills do not affect it.
+fn alternate_cold(
+    test: &str,
+    suites: &mut [Suite<'_>],
+    results: &mut [Results; 2],
+    arguments: &Arguments,
+) -> Result<(), Failure> {
+    for round in 1..=arguments.rounds {
+        for (system, suite) in suites.iter_mut().enumerate() {
+            suite.brokers().start()?;
+            suite.pause();
+            results[system].append(suite.run(test, Round::Measured(round))?);
+            suite.discard()?;
+        }
     }
     Ok(())
 }

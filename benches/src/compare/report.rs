@@ -40,7 +40,7 @@ impl Figure {
     }
 }
 
-/// What was measured for one system, in all rounds.
+/// What was measured for one system.
 #[derive(Default)]
 pub(crate) struct Results {
     pub(crate) figures: Vec<Figure>,
@@ -49,11 +49,14 @@ pub(crate) struct Results {
 }
 
 impl Results {
-    /// Adds the latencies of a round to those of the earlier rounds.
-    pub(crate) fn add_latencies(&mut self, name: &'static str, latencies: Latencies) {
-        match self.latencies.iter_mut().find(|(test, _)| *test == name) {
-            Some((_, earlier)) => earlier.append(latencies),
-            None => self.latencies.push((name, latencies)),
+    /// Adds the results of a round to those of the earlier rounds.
+    pub(crate) fn append(&mut self, round: Results) {
+        self.figures.extend(round.figures);
+        for (name, latencies) in round.latencies {
+            match self.latencies.iter_mut().find(|(test, _)| *test == name) {
+                Some((_, earlier)) => earlier.append(latencies),
+                None => self.latencies.push((name, latencies)),
+            }
         }
     }
 }

@@ -10,6 +10,7 @@ use varve_harness::runtime::block_on;
 use super::arguments::Arguments;
 use crate::Failure;
 
+pub(super) const USER: &str = "load";
 const PASSWORD: &str = "measured";
 
 fn folder(arguments: &Arguments) -> Result<PathBuf, Failure> {
@@ -32,34 +33,39 @@ pub(super) fn create_certificates(arguments: &Arguments) -> Result<PathBuf, Fail
     Ok(folder)
 }
 
-/// Creates topics, and a user that may use them. Returns the properties of its clients.
+/// The properties of a client that logs in as `user`.
+pub(super) fn login(
+    arguments: &Arguments,
+    bootstrap: &str,
+    user: &str,
+) -> Result<Vec<(&'static str, String)>, Failure> {
+    let ca = folder(arguments)?.join("ca.pem").display().to_string();
+    let properties = [
+        ("sasl.mechanism", "SCRAM-SHA-512"),
+        ("sasl.username", user),
+        ("sasl.password", PASSWORD),
+        ("bootstrap.servers", bootstrap),
+        ("security.protocol", "SASL_SSL"),
+        ("ssl.ca.location", &ca),
+    ];
+    Ok(properties.map(|(key, value)| (key, value.to_owned())).into())
+}
+
+/// Creates topics, and the [`USER`] that may use them.
 pub(super) fn prepare(
     arguments: &Arguments,
     bootstrap: &str,
     topics: Vec<NewTopic>,
-) -> Result<Vec<(&'static str, String)>, Failure> {
-    let ca = folder(arguments)?.join("ca.pem").display().to_string();
-    let login = |user| {
-        let sasl = [
-            ("sasl.mechanism", "SCRAM-SHA-512"),
-            ("sasl.username", user),
-            ("sasl.password", PASSWORD),
-        ];
-        let all = sasl.into_iter().chain([
-            ("bootstrap.servers", bootstrap),
-            ("security.protocol", "SASL_SSL"),
-            ("ssl.ca.location", &ca),
-        ]);
-        all.map(|(key, value)| (key, value.to_owned())).collect::<Vec<_>>()
-    };
+) -> Result<(), Failure> {
+    let login = login(arguments, bootstrap, "admin")?;
+    let principal = format!("User:{USER}");
     block_on(async {
-        let admin =
-            Client::with_config(ClientConfig::from_properties(login("admin"))?).await?.admin();
-        admin.set_password("load", &Secret::new(PASSWORD)).await?;
+        let admin = Client::with_config(ClientConfig::from_properties(login)?).await?.admin();
+        admin.set_password(USER, &Secret::new(PASSWORD)).await?;
         admin
             .create_acls(
                 &[Resource::topic("*"), Resource::group("*")]
-                    .map(|all| Acl::allow("User:load", Operation::All, all)),
+                    .map(|all| Acl::allow(principal.as_str(), Operation::All, all)),
             )
             .await?;
         for topic in topics {
@@ -69,5 +75,5 @@ pub(super) fn prepare(
     })?;
     // Kafka's brokers learn of the user a moment after its controller.
     std::thread::sleep(std::time::Duration::from_secs(2));
-    Ok(login("load"))
+    Ok(())
 }

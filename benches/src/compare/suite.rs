@@ -1,5 +1,6 @@
-//! Runs the tests one after the other.
+//! The tests. Each is a function that runs one round, and can be repeated on the same brokers.
 
+use std::mem::take;
 use std::time::Duration;
 
 use crate::brokers::{Brokers, topics};
@@ -22,110 +23,152 @@ const TRANSACTION_BUFFER_KIB: u32 = 8 * 1024;
 /// The records of 1 KiB that are read from the page cache, and how often.
 const CACHED_RECORDS: u64 = 500_000;
 const CACHED_READS: usize = 6;
-/// In the test `sustained`, each partition starts a segment every 20 s, and keeps two of them.
 const SUSTAINED_RECORDS_PER_SECOND: u64 = 20_000;
+/// A warm-up would fill the disk, so each partition keeps only two full segments.
 const SHORT_LIVED: &Config = &[("retention.bytes", "134217728"), ("segment.bytes", "67108864")];
 
-/// The tests that do not need a warm-up, or have one of their own.
-const NOT_WARMED_UP: [&str; 10] = [
-    "rebalance",
-    "queue",
-    "idle-members",
-    "large-group",
-    "idle",
-    "paced",
-    "restart",
-    "failover",
-    TRANSACTIONS,
-    SECURE,
-];
+type Config = [(&'static str, &'static str)];
 
-/// Runs the chosen tests and adds their results, also when one of them fails.
-pub(crate) fn run<'a>(
+/// Why a test runs.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Round {
+    WarmUp,
+    /// Counts from 1.
+    Measured(usize),
+}
+
+/// Runs tests on the brokers of one system.
+pub(super) struct Suite<'a> {
     arguments: &'a Arguments,
-    broker: &'a mut dyn Brokers,
-    results: &'a mut Results,
-) -> Result<(), Failure> {
-    let mut suite = Suite { arguments, broker, results, topics: Vec::new() };
-    let mut is_warm = false;
-    let tests: [(&str, Test<'a>); 22] = [
-        ("idle", Suite::idle),
-        ("throughput", Suite::throughput),
-        ("cached", Suite::cached),
-        ("small", Suite::small),
-        ("single", Suite::single),
-        ("fixed", Suite::fixed),
-        ("fixed-cached", Suite::fixed_cached),
-        ("paced", Suite::paced),
-        ("e2e", Suite::end_to_end),
-        ("many", Suite::many),
-        ("catch-up", Suite::catch_up),
-        ("restart", Suite::restart),
-        ("failover", Suite::failover),
-        ("slow-disk", Suite::slow_disk),
-        ("sustained", Suite::sustained),
-        ("rebalance", Suite::rebalance),
-        ("queue", Suite::queue),
-        ("idle-members", Suite::idle_members),
-        ("large-group", Suite::large_group),
-        (LIMITED, Suite::limited),
-        (TRANSACTIONS, Suite::transactions),
-        (SECURE, Suite::secure),
-    ];
-    for (name, test) in tests {
-        if arguments.has(name) {
-            eprintln!("{}: {name}", suite.broker.name());
-            suite.broker.start()?;
-            if !is_warm && !NOT_WARMED_UP.contains(&name) {
-                suite.warm_up("warm", None)?;
-                is_warm = true;
-            }
-            suite.pause();
-            test(&mut suite)?;
-            suite.delete_topics();
+    broker: Box<dyn Brokers>,
+    /// The results of the current round.
+    results: Results,
+    /// How many rounds the current test has completed, including its warm-up.
+    round_count: usize,
+    /// The topics that all rounds of the current test share.
+    topics: Vec<String>,
+    /// The topics that are deleted after the current round.
+    round_topics: Vec<String>,
+}
+
+impl<'a> Suite<'a> {
+    pub(super) fn new(arguments: &'a Arguments, broker: Box<dyn Brokers>) -> Self {
+        Suite {
+            arguments,
+            broker,
+            results: Results::default(),
+            round_count: 0,
+            topics: Vec::new(),
+            round_topics: Vec::new(),
         }
     }
-    suite.broker.discard()
-}
 
-type Config = [(&'static str, &'static str)];
-type Test<'a> = fn(&mut Suite<'a>) -> Result<(), Failure>;
-
-struct Suite<'a> {
-    arguments: &'a Arguments,
-    broker: &'a mut dyn Brokers,
-    results: &'a mut Results,
-    /// The topics that the current test has created.
-    topics: Vec<String>,
-}
-
-impl Suite<'_> {
-    fn work<'w>(&self, bootstrap: &'w str, topic: &'w str) -> Produce<'w> {
-        Produce::new(bootstrap, topic, self.arguments.seconds)
+    pub(super) fn brokers(&mut self) -> &mut dyn Brokers {
+        self.broker.as_mut()
     }
 
-    /// Creates a topic with a replica on every broker.
-    fn create(&mut self, topic: &str, partitions: i32, config: &Config) -> Result<(), Failure> {
-        let replicas = i32::from(self.arguments.nodes);
-        self.topics.push(topic.to_owned());
-        topics::create(self.broker.bootstrap(), topic, partitions, replicas, config)
+    /// Runs one round of `test`.
+    pub(super) fn run(&mut self, test: &str, round: Round) -> Result<Results, Failure> {
+        match round {
+            Round::WarmUp => eprintln!("{}: {test}, warm-up", self.broker.name()),
+            Round::Measured(number) => eprintln!("{}: {test}, round {number}", self.broker.name()),
+        }
+        match test {
+            "idle" => self.idle(),
+            "throughput" => self.throughput(),
+            "cached" => self.cached(),
+            "backlog" => self.backlog(),
+            "small" => self.small(),
+            "single" => self.single(),
+            "fixed" => self.fixed(),
+            "fixed-cached" => self.fixed_cached(),
+            "paced" => self.paced(),
+            "e2e" => self.end_to_end(),
+            "many" => self.many(),
+            "catch-up" => self.catch_up(),
+            "sustained" => self.sustained(round),
+            "queue" => self.queue(),
+            "idle-members" => self.idle_members(),
+            "large-group" => self.large_group(),
+            "slow-disk" => self.slow_disk(round),
+            "rebalance" => self.rebalance(),
+            "restart" => self.restart(),
+            "failover" => self.failover(),
+            LIMITED => self.limited(),
+            TRANSACTIONS => self.transactions(),
+            SECURE => self.secure(),
+            _ => Err(format!("unknown test {test}").into()),
+        }?;
+        self.round_count += 1;
+        topics::delete(self.broker.bootstrap(), &take(&mut self.round_topics))?;
+        Ok(take(&mut self.results))
     }
 
-    /// Deletes the topics of a test. The next test does not need them, and all topics together
-    /// would fill a disk.
-    fn delete_topics(&mut self) {
-        let topics = std::mem::take(&mut self.topics);
-        if !topics.is_empty()
-            && let Err(error) = topics::delete(self.broker.bootstrap(), &topics)
-        {
+    /// Deletes the topics of a test, because those of all tests would fill a disk.
+    pub(super) fn end_test(&mut self) {
+        self.round_count = 0;
+        let topics = take(&mut self.topics);
+        if let Err(error) = topics::delete(self.broker.bootstrap(), &topics) {
             eprintln!("  {topics:?} stay until the end: {error}");
         }
     }
 
-    /// Lets the disk complete the writes of earlier tests, so that they do not slow down the next.
-    fn pause(&self) {
+    /// Stops the brokers and deletes their data.
+    pub(super) fn discard(&mut self) -> Result<(), Failure> {
+        self.round_count = 0;
+        self.topics.clear();
+        self.broker.discard()
+    }
+
+    /// Lets the disk complete the writes of earlier rounds, so that they do not slow down the next.
+    pub(super) fn pause(&self) {
         rustix::fs::sync();
         std::thread::sleep(Duration::from_secs(self.arguments.pause_seconds));
+    }
+
+    fn work<'w>(&self, bootstrap: &'w str, topic: &'w str) -> Produce<'w> {
+        Produce::new(bootstrap, topic, self.arguments.seconds)
+    }
+
+    /// In the first round of a test, creates a topic with a replica on every broker.
+    fn create(&mut self, topic: &str, partitions: i32, config: &Config) -> Result<(), Failure> {
+        if self.round_count > 0 {
+            return Ok(());
+        }
+        self.topics.push(topic.to_owned());
+        topics::create(
+            self.broker.bootstrap(),
+            topic,
+            partitions,
+            self.arguments.nodes.into(),
+            config,
+        )
+    }
+
+    /// Creates a topic that keeps all records until the end of this round, and returns its name.
+    fn create_for_round(&mut self, prefix: &str, partitions: i32) -> Result<String, Failure> {
+        let topic = format!("{prefix}-{}", self.round_count);
+        self.round_topics.push(topic.clone());
+        topics::create(
+            self.broker.bootstrap(),
+            &topic,
+            partitions,
+            self.arguments.nodes.into(),
+            &[],
+        )?;
+        Ok(topic)
+    }
+
+    /// In the first round of a test, produces [`CACHED_RECORDS`].
+    fn fill(&self, work: &Produce<'_>) -> Result<(), Failure> {
+        if self.round_count == 0 {
+            load::produce(&Produce {
+                records_max: CACHED_RECORDS,
+                seconds: u64::MAX,
+                ..work.clone()
+            })?;
+        }
+        Ok(())
     }
 
     /// Runs `work`. Returns its result, and the processor time of the brokers per gigabyte.
@@ -166,60 +209,57 @@ impl Suite<'_> {
         Ok(())
     }
 
-    /// Produces to a topic before the first measurement, with these transactions.
-    fn warm_up(&mut self, topic: &str, transaction: Option<Duration>) -> Result<(), Failure> {
-        let bootstrap = self.broker.bootstrap().to_owned();
-        // A minute of full load would fill the disk, so retention deletes the records in the
-        // meantime.
-        self.create(topic, 6, SHORT_LIVED)?;
-        let mut work = self.work(&bootstrap, topic);
-        (work.seconds, work.transaction) = (self.arguments.warm_seconds, transaction);
-        load::produce(&work)?;
-        Ok(())
-    }
-
     fn throughput(&mut self) -> Result<(), Failure> {
         let bootstrap = self.broker.bootstrap().to_owned();
-        self.create("throughput", 6, &[])?;
+        self.create("throughput", 6, SHORT_LIVED)?;
         let (produced, cost) =
             self.measured(|| load::produce(&self.work(&bootstrap, "throughput")))?;
         let (_, anonymous) = self.broker.processes().resident_mib()?;
-        let (_, read_cost) =
-            self.measured(|| load::consume(&bootstrap, "throughput", produced.records))?;
         self.results.figures.extend([
             Figure::lower("produce 1 KiB: broker CPU", "s/GB", cost),
             Figure::higher("produce 1 KiB", "MB/s", produced.megabytes_per_second()),
             Figure::lower("produce 1 KiB: anonymous memory", "MiB", anonymous),
-            Figure::lower("consume all: broker CPU", "s/GB", read_cost),
         ]);
         Ok(())
     }
 
-    /// Reads the same records several times. They fit into the part of the page cache that varve
-    /// uses, unlike those of the test `throughput`.
     fn cached(&mut self) -> Result<(), Failure> {
-        let bootstrap = self.broker.bootstrap().to_owned();
         self.create("cached", 6, &[])?;
-        let mut work = self.work(&bootstrap, "cached");
-        work.records_max = CACHED_RECORDS;
-        let records = load::produce(&work)?.records;
-        let consume = || load::consume(&bootstrap, "cached", records);
-        // The first reads warm up the JVM.
-        (0..CACHED_READS).try_for_each(|_| consume().map(drop))?;
+        let cost = self.cached_read_cost(&self.work(self.broker.bootstrap(), "cached"))?;
+        let name = "consume from the page cache: broker CPU";
+        self.results.figures.push(Figure::lower(name, "s/GB", cost));
+        Ok(())
+    }
+
+    /// Reads the same records several times. They fit into the part of the page cache that varve
+    /// uses, unlike those of the test `backlog`.
+    fn cached_read_cost(&self, work: &Produce<'_>) -> Result<f64, Failure> {
+        self.fill(work)?;
+        let consume = || load::consume_as(work, CACHED_RECORDS, || true);
+        // The kernel may have evicted the records while the other system ran.
+        consume()?;
         let (_, cost) = self.measured(|| {
             (0..CACHED_READS).try_fold(Outcome::default(), |sum, _| {
                 let Outcome { bytes, seconds, .. } = consume()?;
                 Ok(Outcome { bytes: sum.bytes + bytes, seconds: sum.seconds + seconds, ..sum })
             })
         })?;
-        let name = "consume from the page cache: broker CPU";
-        self.results.figures.push(Figure::lower(name, "s/GB", cost));
+        Ok(cost)
+    }
+
+    /// Produces to a new topic, and then reads all of it.
+    fn backlog(&mut self) -> Result<(), Failure> {
+        let topic = self.create_for_round("backlog", 6)?;
+        let bootstrap = self.broker.bootstrap();
+        let (produced, _) = self.measured(|| load::produce(&self.work(bootstrap, &topic)))?;
+        let (_, cost) = self.measured(|| load::consume(bootstrap, &topic, produced.records))?;
+        self.results.figures.push(Figure::lower("consume all: broker CPU", "s/GB", cost));
         Ok(())
     }
 
     fn small(&mut self) -> Result<(), Failure> {
         let bootstrap = self.broker.bootstrap().to_owned();
-        self.create("small", 6, &[])?;
+        self.create("small", 6, SHORT_LIVED)?;
         let mut work = self.work(&bootstrap, "small");
         work.record_bytes = 100;
         let (_, cost) = self.measured(|| load::produce(&work))?;
@@ -229,7 +269,7 @@ impl Suite<'_> {
 
     fn single(&mut self) -> Result<(), Failure> {
         let bootstrap = self.broker.bootstrap().to_owned();
-        self.create("single", 1, &[])?;
+        self.create("single", 1, SHORT_LIVED)?;
         let (produced, cost) = self.measured(|| load::produce(&self.work(&bootstrap, "single")))?;
         self.results.figures.extend([
             Figure::lower("produce to one partition: broker CPU", "s/GB", cost),
@@ -253,7 +293,7 @@ impl Suite<'_> {
     /// This takes processor time from a broker on the same cores.
     fn at_a_rate(&mut self, topic: &str, config: &Config) -> Result<Outcome, Failure> {
         let bootstrap = self.broker.bootstrap().to_owned();
-        self.create(topic, 6, config)?;
+        self.create(topic, 6, &[SHORT_LIVED, config].concat())?;
         let mut work = self.work(&bootstrap, topic);
         (work.rate, work.linger_ms, work.idempotent) = (Some(5000), 1, false);
         (work.unmeasured_seconds, work.seconds) = (5, 5 + 2 * self.arguments.seconds);
@@ -265,11 +305,9 @@ impl Suite<'_> {
     /// cost of a single record.
     fn paced(&mut self) -> Result<(), Failure> {
         let bootstrap = self.broker.bootstrap().to_owned();
-        self.create("paced", 6, &[])?;
+        self.create("paced", 6, SHORT_LIVED)?;
         let mut work = self.work(&bootstrap, "paced");
         (work.rate, work.linger_ms, work.idempotent) = (Some(1000), 0, false);
-        // The JVM must warm up with the same kind of load.
-        load::produce(&Produce { seconds: self.arguments.warm_seconds, ..work.clone() })?;
         (work.unmeasured_seconds, work.seconds) = (5, 5 + 2 * self.arguments.seconds);
         let switches_before = self.broker.processes().thread_switches()?;
         let (outcome, cost) = self.measured(|| load::produce(&work))?;
@@ -285,7 +323,7 @@ impl Suite<'_> {
 
     fn end_to_end(&mut self) -> Result<(), Failure> {
         let bootstrap = self.broker.bootstrap().to_owned();
-        self.create("e2e", 6, self.broker.page_cache())?;
+        self.create("e2e", 6, &[SHORT_LIVED, self.broker.page_cache()].concat())?;
         let mut work = self.work(&bootstrap, "e2e");
         (work.rate, work.linger_ms, work.idempotent) = (Some(1000), 0, false);
         (work.unmeasured_seconds, work.seconds) = (5, 5 + self.arguments.seconds);
@@ -302,7 +340,7 @@ impl Suite<'_> {
             let name = format!("{name}: {percentile}");
             self.results.figures.push(Figure::lower(name, "ms", value));
         }
-        self.results.add_latencies(name, latencies);
+        self.results.latencies.push((name, latencies));
         Ok(())
     }
 
@@ -310,11 +348,11 @@ impl Suite<'_> {
     /// partitions run half of their time before, and half of it after the others.
     fn many(&mut self) -> Result<(), Failure> {
         let bootstrap = self.broker.bootstrap().to_owned();
-        self.create("few", 6, &[])?;
-        self.create("many", 1000, &[])?;
-        let mut few_work = self.work(&bootstrap, "few");
+        let few_topic = self.create_for_round("few", 6)?;
+        let many_topic = self.create_for_round("many", 1000)?;
+        let mut few_work = self.work(&bootstrap, &few_topic);
         (few_work.linger_ms, few_work.seconds) = (50, self.arguments.seconds.div_ceil(2));
-        let mut many_work = self.work(&bootstrap, "many");
+        let mut many_work = self.work(&bootstrap, &many_topic);
         many_work.linger_ms = 50;
         let (before, _) = self.measured(|| load::produce(&few_work))?;
         let (many, cost) = self.measured(|| load::produce(&many_work))?;
@@ -332,18 +370,18 @@ impl Suite<'_> {
 
     fn catch_up(&mut self) -> Result<(), Failure> {
         let bootstrap = self.broker.bootstrap().to_owned();
-        self.create("catch-up", 6, &[])?;
-        let backlog = self.work(&bootstrap, "catch-up");
+        let topic = self.create_for_round("catch-up", 6)?;
+        let backlog = self.work(&bootstrap, &topic);
         let pause = Duration::from_secs(self.arguments.pause_seconds);
         let figures =
-            catch_up::measure(self.broker, &backlog, self.arguments.catch_up_rate, pause)?;
+            catch_up::measure(self.broker.as_ref(), &backlog, self.arguments.catch_up_rate, pause)?;
         self.results.figures.extend(figures);
         Ok(())
     }
 
     fn restart(&mut self) -> Result<(), Failure> {
         let figure = restart::measure(
-            self.broker,
+            self.broker.as_mut(),
             i32::from(self.arguments.nodes),
             self.arguments.restart_gigabytes,
         )?;
@@ -352,12 +390,8 @@ impl Suite<'_> {
     }
 
     fn failover(&mut self) -> Result<(), Failure> {
-        if self.arguments.nodes < 3 {
-            eprintln!("  left out: it takes --nodes 3");
-            return Ok(());
-        }
         self.create("failover", 1, &[("min.insync.replicas", "2")])?;
-        let silences = failover::measure(self.broker, "failover", self.arguments.kills)?;
+        let silences = failover::measure(self.broker.as_mut(), "failover", self.arguments.kills)?;
         let worst = silences.last().copied().ok_or("the leader was never killed")?;
         let median = silences[silences.len() / 2];
         self.results.figures.push(Figure::lower("leader killed: silence, p50", "ms", median));
@@ -367,17 +401,16 @@ impl Suite<'_> {
 
     /// Produces 1,000 records per second, first with healthy disks and then with one slow disk. Both
     /// times, the first five seconds do not count.
-    fn slow_disk(&mut self) -> Result<(), Failure> {
-        if self.arguments.nodes < 3 {
-            eprintln!("  left out: it takes --nodes 3");
-            return Ok(());
-        }
+    fn slow_disk(&mut self, round: Round) -> Result<(), Failure> {
         let bootstrap = self.broker.bootstrap().to_owned();
-        self.create("slow-disk", 6, &[("min.insync.replicas", "2")])?;
+        self.create("slow-disk", 6, &[SHORT_LIVED, &[("min.insync.replicas", "2")]].concat())?;
         let mut work = self.work(&bootstrap, "slow-disk");
         (work.rate, work.linger_ms, work.idempotent) = (Some(1000), 1, false);
         (work.unmeasured_seconds, work.seconds) = (5, 5 + self.arguments.seconds);
         self.add_latencies("1,000/s, healthy disks", load::produce(&work)?)?;
+        if round == Round::WarmUp {
+            return Ok(());
+        }
         let slow_disk = SlowDisk::start(self.broker.processes().0[1])?;
         let outcome = load::produce(&work)?;
         slow_disk.end()?;
@@ -386,12 +419,15 @@ impl Suite<'_> {
     }
 
     /// Produces at a fixed rate for minutes, while segments are closed and deleted.
-    fn sustained(&mut self) -> Result<(), Failure> {
+    fn sustained(&mut self, round: Round) -> Result<(), Failure> {
         let bootstrap = self.broker.bootstrap().to_owned();
         self.create("sustained", 6, SHORT_LIVED)?;
         let mut work = self.work(&bootstrap, "sustained");
         (work.rate, work.idempotent) = (Some(SUSTAINED_RECORDS_PER_SECOND), false);
-        (work.unmeasured_seconds, work.seconds) = (5, 5 + self.arguments.sustained_seconds);
+        if round != Round::WarmUp {
+            work.unmeasured_seconds = 5;
+            work.seconds = 5 + self.arguments.sustained_seconds;
+        }
         let (mut outcome, cost) = self.measured(|| load::produce(&work))?;
         let tail = outcome.latencies.percentile_ms(0.999).ok_or("no latency was measured")?;
         self.add_latencies("20,000/s with retention", outcome)?;
@@ -408,17 +444,16 @@ impl Suite<'_> {
         Ok(())
     }
 
-    /// The first group warms up the JVM.
     fn queue(&mut self) -> Result<(), Failure> {
         let bootstrap = self.broker.bootstrap().to_owned();
         self.create("queue", 6, &[])?;
-        let produced = load::produce(&Produce {
-            records_max: CACHED_RECORDS,
-            ..self.work(&bootstrap, "queue")
-        })?;
-        groups::drain_queue(&bootstrap, "queue", "warm", &produced)?;
+        let work = self.work(&bootstrap, "queue");
+        self.fill(&work)?;
+        let bytes = CACHED_RECORDS * work.record_bytes as u64;
+        let produced = Outcome { records: CACHED_RECORDS, bytes, ..Outcome::default() };
+        let group = format!("queue-{}", self.round_count);
         let (outcome, cost) =
-            self.measured(|| groups::drain_queue(&bootstrap, "queue", "measured", &produced))?;
+            self.measured(|| groups::drain_queue(&bootstrap, "queue", &group, &produced))?;
         self.results.figures.extend([
             Figure::higher("share group, 1 KiB", "MB/s", outcome.megabytes_per_second()),
             Figure::lower("share group, 1 KiB: broker CPU", "s/GB", cost),
@@ -429,7 +464,7 @@ impl Suite<'_> {
     fn idle_members(&mut self) -> Result<(), Failure> {
         self.create("idle-members", 10, &[])?;
         self.results.figures.push(members::idle(
-            self.broker,
+            self.broker.as_ref(),
             "idle-members",
             self.arguments.nodes,
         )?);
@@ -451,12 +486,12 @@ impl Suite<'_> {
     /// It takes longer than the other tests, so that the records do not fit into this memory.
     fn limited(&mut self) -> Result<(), Failure> {
         let bootstrap = self.broker.bootstrap().to_owned();
-        self.create("limited", 6, &[])?;
-        let mut work = self.work(&bootstrap, "limited");
+        let topic = self.create_for_round("limited", 6)?;
+        let mut work = self.work(&bootstrap, &topic);
         work.seconds *= 2;
         let (produced, cost) = self.measured(|| load::produce(&work))?;
         let (consumed, read_cost) =
-            self.measured(|| load::consume(&bootstrap, "limited", produced.records))?;
+            self.measured(|| load::consume(&bootstrap, &topic, produced.records))?;
         let (speed, read_speed) =
             (produced.megabytes_per_second(), consumed.megabytes_per_second());
         self.results.figures.extend([
@@ -476,21 +511,16 @@ impl Suite<'_> {
                 .partitions(6)
                 .replication_factor(self.arguments.nodes as i16)
         };
-        let warm = SHORT_LIVED
-            .iter()
-            .fold(topic("warm"), |topic, (key, value)| topic.config(*key, *value));
-        let login = secure::prepare(self.arguments, &bootstrap, vec![warm, topic("secure")])?;
+        if self.round_count == 0 {
+            let short_lived = SHORT_LIVED
+                .iter()
+                .fold(topic("secure"), |topic, (key, value)| topic.config(*key, *value));
+            secure::prepare(self.arguments, &bootstrap, vec![short_lived, topic("cached")])?;
+        }
+        let login = secure::login(self.arguments, &bootstrap, secure::USER)?;
         let work = Produce { login: &login, ..self.work(&bootstrap, "secure") };
-        load::produce(&Produce {
-            topic: "warm",
-            seconds: self.arguments.warm_seconds,
-            ..work.clone()
-        })?;
         let (produced, cost) = self.measured(|| load::produce(&work))?;
-        // The first read warms up the JVM.
-        load::consume_as(&work, produced.records, || true)?;
-        let (_, read_cost) =
-            self.measured(|| load::consume_as(&work, produced.records, || true))?;
+        let read_cost = self.cached_read_cost(&Produce { topic: "cached", ..work })?;
         self.results.figures.extend([
             Figure::lower("TLS and SCRAM: produce, broker CPU", "s/GB", cost),
             Figure::higher("TLS and SCRAM: produce", "MB/s", produced.megabytes_per_second()),
@@ -502,10 +532,9 @@ impl Suite<'_> {
     /// Compares the same load with and without transactions. Both run within a minute, so that
     /// changes in disk speed affect both.
     fn transactions(&mut self) -> Result<(), Failure> {
-        self.warm_up("warm-transactions", Some(TRANSACTION))?;
         let bootstrap = self.broker.bootstrap().to_owned();
-        self.create("without-transactions", 6, &[])?;
-        self.create("with-transactions", 6, &[])?;
+        self.create("without-transactions", 6, SHORT_LIVED)?;
+        self.create("with-transactions", 6, SHORT_LIVED)?;
         let mut work = self.work(&bootstrap, "without-transactions");
         work.buffer_kib = TRANSACTION_BUFFER_KIB;
         let (plain, plain_cost) = self.measured(|| load::produce(&work))?;
