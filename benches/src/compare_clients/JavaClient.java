@@ -1,5 +1,6 @@
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.sun.management.OperatingSystemMXBean;
+import java.io.File;
 import java.io.IOException;
 import java.lang.management.ManagementFactory;
 import java.nio.ByteBuffer;
@@ -29,6 +30,12 @@ public final class JavaClient {
     private static final Duration IDLE = Duration.ofSeconds(10);
     private static final int KEYS = 20_000;
     private static final int VALUES = 1_024;
+    /** The JVM is warm when its compiler threads use at most this share of the processor time of a window. */
+    private static final double COMPILER_PERCENT_MAX = 5;
+    private static final Duration WINDOW = Duration.ofSeconds(5);
+    private static final Duration WARM_UP_MAX = Duration.ofSeconds(60);
+    /** Bounds the disk space for the warm-up of a producer. */
+    private static final long WARM_UP_BYTES_MAX = 4_000_000_000L;
 
     public record Job(
             String workload,
@@ -40,9 +47,10 @@ public final class JavaClient {
             boolean keys,
             Map<String, Object> properties) {}
 
-    public record Outcome(double seconds, double cpuSeconds, double peakMib, Double p50Ms, Double p99Ms) {}
+    public record Outcome(
+            double seconds, double cpuSeconds, double compilerPercent, double peakMib, Double p50Ms, Double p99Ms) {}
 
-    /** The work for one record. */
+    /** The work for one record, or for one pass of the warm-up. */
     private interface Step {
         void run(int index) throws Exception;
     }
@@ -52,6 +60,7 @@ public final class JavaClient {
     private final byte[][] values = new byte[VALUES][];
     /** The last failed delivery. */
     private volatile Exception failure;
+    private long sentBytes;
 
     public static void main(String[] arguments) throws Exception {
         ObjectMapper json = new ObjectMapper();
@@ -113,9 +122,27 @@ public final class JavaClient {
         return new ProducerRecord<>(job.topic(), key, values[index % VALUES]);
     }
 
+    /** Repeats `pass` until the JVM is warm, or up to a limit. Returns the number of passes. */
+    private int warmUp(Step pass) throws Exception {
+        long began = System.nanoTime();
+        Measurement window = new Measurement();
+        int count = 0;
+        while (System.nanoTime() - began < WARM_UP_MAX.toNanos() && sentBytes < WARM_UP_BYTES_MAX) {
+            pass.run(count++);
+            if (System.nanoTime() - window.began >= WINDOW.toNanos()) {
+                if (window.end(null).compilerPercent() <= COMPILER_PERCENT_MAX) {
+                    return count;
+                }
+                window = new Measurement();
+            }
+        }
+        System.err.println("  THE JAVA CLIENT IS NOT WARM: its warm-up reached a limit");
+        return count;
+    }
+
     private Outcome produce() throws Exception {
         try (KafkaProducer<byte[], byte[]> producer = producer()) {
-            send(producer, job.warmUp());
+            warmUp(pass -> send(producer, job.warmUp()));
             Measurement measurement = new Measurement();
             send(producer, job.records());
             return measurement.end(null);
@@ -133,13 +160,14 @@ public final class JavaClient {
             producer.send(record(index), callback);
         }
         producer.flush();
+        sentBytes += (long) count * job.recordBytes();
         if (failure != null) {
             throw failure;
         }
     }
 
     private Outcome consume() throws Exception {
-        read("warm-up", job.warmUp());
+        warmUp(pass -> read("warm-up-" + pass, job.warmUp()));
         return read("measured", job.records());
     }
 
@@ -190,14 +218,12 @@ public final class JavaClient {
 
     /** Measures `step` for each record. */
     private Outcome oneByOne(Step step) throws Exception {
-        for (int index = 0; index < job.warmUp(); index++) {
-            step.run(index);
-        }
+        int first = warmUp(step);
         long[] nanos = new long[job.records()];
         Measurement measurement = new Measurement();
         for (int index = 0; index < nanos.length; index++) {
             long began = System.nanoTime();
-            step.run(job.warmUp() + index);
+            step.run(first + index);
             nanos[index] = System.nanoTime() - began;
         }
         return measurement.end(nanos);
@@ -227,6 +253,7 @@ public final class JavaClient {
 
     /** A measurement of this process. */
     private static final class Measurement {
+        private final double compilerBefore = compilerSeconds();
         private final long began = System.nanoTime();
         private final double cpuBefore = cpuSeconds();
 
@@ -234,7 +261,25 @@ public final class JavaClient {
         Outcome end(long[] nanos) throws IOException {
             double seconds = (System.nanoTime() - began) / 1e9;
             double cpu = cpuSeconds() - cpuBefore;
-            return new Outcome(seconds, cpu, peakMib(), percentileMs(nanos, 0.5), percentileMs(nanos, 0.99));
+            double percent = cpu > 0 ? 100 * (compilerSeconds() - compilerBefore) / cpu : 0;
+            return new Outcome(seconds, cpu, percent, peakMib(), percentileMs(nanos, 0.5), percentileMs(nanos, 0.99));
+        }
+
+        /** The user and system time of the JIT compiler threads. */
+        private static double compilerSeconds() {
+            long ticks = 0;
+            for (File thread : new File("/proc/self/task").listFiles()) {
+                try {
+                    String stat = Files.readString(thread.toPath().resolve("stat"));
+                    if (stat.contains("Compiler")) {
+                        String[] fields = stat.substring(stat.lastIndexOf(')') + 2).split(" ");
+                        ticks += Long.parseLong(fields[11]) + Long.parseLong(fields[12]);
+                    }
+                } catch (IOException ended) {
+                    // A thread may end in the meantime.
+                }
+            }
+            return ticks / 100.0;
         }
 
         private static double cpuSeconds() {

@@ -45,7 +45,7 @@ pub(crate) struct Job {
     pub(crate) partitions: usize,
     /// The number of measured records.
     pub(crate) records: usize,
-    /// The number of records before the measurement begins.
+    /// The number of records before the measurement begins. The Java client continues until it is warm.
     pub(crate) warm_up: usize,
     pub(crate) record_bytes: usize,
     /// Whether the records have keys.
@@ -73,6 +73,8 @@ pub(crate) struct Outcome {
     pub(crate) seconds: f64,
     /// User and system time of all threads.
     pub(crate) cpu_seconds: f64,
+    /// The share of the JIT compiler threads in that time. Only the Java client has them.
+    pub(crate) compiler_percent: Option<f64>,
     /// The most resident memory that the process had, warm-up included.
     pub(crate) peak_mib: f64,
     pub(crate) p50_ms: Option<f64>,
@@ -100,6 +102,7 @@ impl Measurement {
         Ok(Outcome {
             seconds: self.began.elapsed().as_secs_f64(),
             cpu_seconds: cpu_seconds() - self.cpu_before,
+            compiler_percent: None,
             peak_mib: Process { id: std::process::id() }.peak_resident_mib()?,
             p50_ms: self.latencies.percentile_ms(0.5),
             p99_ms: self.latencies.percentile_ms(0.99),

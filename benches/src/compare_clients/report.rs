@@ -17,7 +17,7 @@ const RDKAFKA: usize = 1;
 /// The name of a figure, and its value for an outcome. Rows to which it does not apply have no value.
 type Figure = (&'static str, fn(&Job, &Outcome) -> Option<f64>);
 
-const FIGURES: [Figure; 6] = [
+const FIGURES: [Figure; 7] = [
     ("thousand records/s", |job, outcome| {
         (outcome.p50_ms.is_none() && job.records > 0)
             .then(|| job.records as f64 / 1e3 / outcome.seconds)
@@ -30,6 +30,7 @@ const FIGURES: [Figure; 6] = [
     ("CPU, % of a core", |job, outcome| {
         (job.records == 0).then(|| outcome.cpu_seconds * 100.0 / outcome.seconds)
     }),
+    ("JIT compiler, % of CPU", |_, outcome| outcome.compiler_percent),
     ("peak memory, MiB", |_, outcome| Some(outcome.peak_mib)),
 ];
 
