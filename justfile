@@ -51,6 +51,10 @@ bench *filter:
 compare *options: release
     cargo run --release -p varve-benches --features compare -- compare {{options}}
 
+# Runs two varve programs at the same time under the same loads, and prints the ratio of their processor times
+compare-builds old new *options:
+    cargo run --release -p varve-benches -- compare-builds {{quote(old)}} {{quote(new)}} {{options}}
+
 # varve-client beside rdkafka and the Java client (--short: three rows; needs a JDK 17, Maven and a C compiler)
 compare-clients *options: release
     cargo run --release -p varve-benches --features compare-clients -- compare-clients {{options}}

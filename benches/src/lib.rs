@@ -1,10 +1,10 @@
 //! Measurements of real brokers, and the comparisons with Apache Kafka and with other Kafka clients.
 #![forbid(unsafe_code)]
 
-#[cfg(feature = "compare")]
 pub mod brokers;
 #[cfg(feature = "compare")]
 pub mod compare;
+pub mod compare_builds;
 #[cfg(feature = "compare-clients")]
 pub mod compare_clients;
 #[cfg(feature = "compare")]
@@ -14,7 +14,6 @@ pub mod many_clients;
 pub mod many_partitions;
 pub mod monitoring;
 pub mod restart_time;
-#[cfg(feature = "compare")]
 mod spread;
 pub mod tenants;
 pub mod tiering;

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use varve_benches::{
-    many_clients, many_partitions, monitoring, restart_time, tenants, tiering, transports,
+    compare_builds, many_clients, many_partitions, monitoring, restart_time, tenants, tiering,
+    transports,
 };
 
 /// Measurements of real brokers.
@@ -16,6 +17,7 @@ use varve_benches::{
 enum Measurement {
     #[cfg(feature = "compare")]
     Compare(varve_benches::compare::Arguments),
+    CompareBuilds(compare_builds::Options),
     #[cfg(feature = "compare-clients")]
     CompareClients(varve_benches::compare_clients::Arguments),
     /// Does one job of `compare-clients` in this process.
@@ -38,6 +40,7 @@ fn main() -> ExitCode {
     let result = match Measurement::parse() {
         #[cfg(feature = "compare")]
         Measurement::Compare(arguments) => varve_benches::compare::run(arguments),
+        Measurement::CompareBuilds(options) => compare_builds::run(&options),
         #[cfg(feature = "compare-clients")]
         Measurement::CompareClients(arguments) => varve_benches::compare_clients::run(&arguments),
         #[cfg(feature = "compare-clients")]

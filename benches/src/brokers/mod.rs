@@ -3,6 +3,7 @@
 mod kafka;
 mod memory_limit;
 mod process;
+#[cfg(feature = "compare")]
 pub mod topics;
 mod varve;
 
