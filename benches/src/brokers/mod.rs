@@ -65,11 +65,9 @@ fn wait_for_port(address: &str, seconds: u64) -> Result<(), Failure> {
 /// The first of `count` consecutive ports that are free.
 fn free_ports(count: u16) -> Result<u16, Failure> {
     for _ in 0..100 {
-        let first = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-        let last = first.checked_add(count).ok_or("no ports in a row");
-        let is_free = |port| std::net::TcpListener::bind(("127.0.0.1", port)).is_ok();
-        if last.is_ok_and(|last| (first..last).all(is_free)) {
-            return Ok(first);
+        let free = varve_harness::ports::free_addresses(count.into());
+        if free.windows(2).all(|pair| pair[0].port() + 1 == pair[1].port()) {
+            return Ok(free[0].port());
         }
     }
     Err(format!("no {count} free ports in a row").into())
