@@ -28,9 +28,17 @@ impl World {
         if self.profile.deletes && !self.is_healed && self.random.one_in(4) {
             self.delete_records();
         }
+        // This does not wait for the topics, whose creation takes most of some runs.
+        if self.profile.changes_voters && self.is_busy() && self.random.one_in(3) {
+            self.change_voters();
+        }
         if !self.full_disks.is_under_way() {
             self.next_change();
         }
+    }
+
+    fn is_busy(&self) -> bool {
+        self.now_us > QUIET_US && !self.is_healed
     }
 
     fn learn_topics(&mut self) {
@@ -104,7 +112,7 @@ impl World {
         if self.profile.balances && self.place_replicas() {
             return;
         }
-        let is_busy = self.now_us > QUIET_US && !self.is_healed;
+        let is_busy = self.is_busy();
         let tps = self.clients.all_partitions();
         let tp = tps[self.random.index(tps.len())];
         if is_busy && let Some((tp, replicas)) = self.clients.administrator.undo.take() {
@@ -113,8 +121,6 @@ impl World {
             self.reassign(tp);
         } else if is_busy && self.random.one_in(6) {
             self.elect_preferred(tp);
-        } else if is_busy && self.profile.changes_voters && self.random.one_in(3) {
-            self.change_voters();
         } else if !(is_busy && self.operate() || self.is_healed && self.delete_flood()) {
             self.request_producer_id();
         }
