@@ -76,6 +76,8 @@ struct LastSeen {
     shard: u64,
     status: Option<Arc<QuorumStatus>>,
     published: u64,
+    /// The partitions with a log, unless the invariants may have seen others since.
+    partitions: Option<Vec<TopicIdPartition>>,
     /// The versions of the views.
     replicas: BTreeMap<TopicIdPartition, u64>,
 }
@@ -170,6 +172,13 @@ impl Invariants {
             views.retain(|(tp, _)| !self.scratch_topics.contains(&tp.topic_id));
         }
         let partitions = partitions.map(|all| all.into_iter().map(|(tp, _)| tp).collect());
+        if is_new_run || !role_views.is_empty() {
+            last_seen.partitions = None;
+        }
+        let partitions = partitions.filter(|all| last_seen.partitions.as_ref() != Some(all));
+        if partitions.is_some() {
+            last_seen.partitions.clone_from(&partitions);
+        }
         let seen = Seen {
             id,
             run,
@@ -322,7 +331,9 @@ impl Invariants {
     pub fn on_repaired(&mut self, id: BrokerId) {
         self.replicas.on_repaired(id);
         self.quorum.lost_logs.remove(&id);
-        self.last_seen.entry(id).or_default().replicas.clear();
+        let last_seen = self.last_seen.entry(id).or_default();
+        last_seen.replicas.clear();
+        last_seen.partitions = None;
     }
 
     /// Whether a broker's log has all committed records of a partition.
