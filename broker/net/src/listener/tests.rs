@@ -327,8 +327,8 @@ fn slow_responses_are_dropped_while_reads_of_the_bucket_wait() {
 
 #[test]
 fn connections_beyond_the_limit_are_rejected() {
-    with_server(limits(), |address| {
-        let mut held: Vec<TcpStream> = (0..2).map(|_| connect(address)).collect();
+    with_server(ServerLimits { idle: Duration::from_secs(3_600), ..limits() }, |address| {
+        let mut held: Vec<TcpStream> = (0..3).map(|_| connect(address)).collect();
         for stream in &mut held {
             stream.write_all(&frame(0, 8)).unwrap();
             expect(stream, &frame(0, 8));
