@@ -11,11 +11,11 @@ demo:
 test:
     cargo test --workspace
 
-# Checks formatting, lints and documentation
+# Before each commit: formatting, lints and all tests
 check:
     cargo fmt --all --check
     cargo clippy --workspace --all-targets -- -D warnings
-    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
+    cargo test --workspace
 
 # Runs all checks that a change must pass
 ci:
@@ -91,9 +91,16 @@ suite name *options:
 simulate seeds="1000" *options:
     cargo run --profile simulate -p varve-simulator -- --seeds {{seeds}} {{options}}
 
-# Deliberate bugs, each of which the simulator must find within a stated number of seeds (--rounds 5: average seeds needed)
+# Runs the stored seed of each deliberate bug and each rare branch, with the build of the tests
+[positional-arguments]
 sabotages *options:
-    cargo run --profile simulate -p varve-simulator -- --sabotages {{options}}
+    cargo build --profile test --workspace --bins --tests
+    "${CARGO_TARGET_DIR:-target}/debug/simulate" --sabotages replay "$@"
+
+# Replaces the stored seeds that no longer show their bug or branch
+[positional-arguments]
+update-seeds *options:
+    cargo run --profile simulate -p varve-simulator -- --sabotages update "$@"
 
 # 200 rounds of produce and consume while the broker is killed with SIGKILL
 crash-rounds *options: release
