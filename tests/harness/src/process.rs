@@ -464,9 +464,16 @@ pub fn binary() -> &'static Path {
 /// A compiled example. `cargo test` builds the examples only if it has no filter.
 ///
 /// # Panics
-/// If it does not exist.
+/// If it does not exist, or is older than its sources.
 pub fn example(name: &str) -> PathBuf {
-    built(&format!("examples/{name}"), "run `cargo test --workspace --no-run`")
+    const REMEDY: &str = "run `cargo test --workspace --no-run`";
+    let program = built(&format!("examples/{name}"), REMEDY);
+    let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
+    // Cargo lists the sources in this file.
+    let sources = fs::read_to_string(program.with_extension("d")).expect("a dep-info file");
+    let newest = sources.split_whitespace().filter_map(|path| modified(Path::new(path))).max();
+    assert!(newest <= modified(&program), "{} is outdated; {REMEDY}", program.display());
+    program
 }
 
 fn built(name: &str, remedy: &str) -> PathBuf {
