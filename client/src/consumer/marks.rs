@@ -30,7 +30,7 @@ impl Marks {
 
     /// A record was delivered. Each offset is higher than the one before.
     pub(super) fn on_delivered(&mut self, offset: i64) {
-        // Offsets come from a broker, so only test builds may panic.
+        // Offsets come from a broker, so a release build must not panic.
         assert!(!varve_sabotage::IS_AVAILABLE || offset >= self.end, "offsets rise");
         match self.delivered.back_mut() {
             Some((_, end)) if *end == offset => *end = offset + 1,

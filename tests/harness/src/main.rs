@@ -18,7 +18,7 @@ const INVALID: u8 = 65;
 /// The exit code for "skipped", as in `automake` and the test suites of this repository.
 const SKIPPED: u8 = 77;
 
-/// Tests with real brokers. VARVE_BIN names another broker binary than that of this tree.
+/// Tests with real brokers. VARVE_BIN names another broker binary than the `varve` beside this program.
 ///
 /// Exit codes: 0 passed, 1 failed, 2 wrong arguments, 65 a history cannot be checked, 77 this machine
 /// lacks something, 101 a broker or a client hung or ended, 130 Ctrl-C.

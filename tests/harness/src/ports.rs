@@ -17,7 +17,7 @@ const BLOCK_PORTS: u16 = 20;
 
 /// Guards the next port to try. Each process starts at a different one.
 static NEXT_PORT: LazyLock<Mutex<u16>> = LazyLock::new(|| Mutex::new(rand::random_range(PORTS)));
-/// Guards the ports after the next one that already belong to a caller.
+/// Guards the ports that were given out before their turn. The search skips them.
 static SKIPPED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 /// Guards the blocks of ports that this process has reserved, by their number.
 static RESERVED: Mutex<BTreeMap<u16, UnixDatagram>> = Mutex::new(BTreeMap::new());

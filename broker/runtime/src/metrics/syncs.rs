@@ -162,14 +162,14 @@ mod tests {
     /// Regression: a broker that was paused during a sync reported a hung disk, and disconnected
     /// its clients.
     #[test]
-    fn a_pause_is_no_hung_sync() {
+    fn a_pause_is_not_a_hung_sync() {
         let mut state = State::default();
         let began = state.on_sync_began(clock::now());
         assert_eq!(state.unfinished(began.at + PAUSE), READING_GAP_MAX);
     }
 
     #[test]
-    fn a_pause_is_no_slow_sync() {
+    fn a_pause_is_not_a_slow_sync() {
         let mut state = State::default();
         let began = state.on_sync_began(clock::now());
         state.on_sync_ended(began, began.at + PAUSE);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_is_no_blocked_shard() {
+    fn a_pause_is_not_a_blocked_shard() {
         let mut state = State::default();
         let start = clock::now();
         state.on_shard_tick(0, start);
