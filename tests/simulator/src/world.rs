@@ -148,6 +148,8 @@ pub(super) struct Convergence {
     pub(super) healed_us: u64,
     /// The time at which the cluster must be stable.
     pub(super) until_us: u64,
+    /// The time at which all transactions must have ended. Set once the replicas are in sync.
+    pub(super) transactions_until_us: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

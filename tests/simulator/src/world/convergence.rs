@@ -24,8 +24,11 @@ const PRODUCE_EVERY_US_MAX: u64 = 250_000;
 
 impl World {
     pub(crate) fn begin_convergence(&mut self) {
-        self.convergence =
-            Convergence { healed_us: self.now_us, until_us: self.now_us + CONVERGENCE_US_MAX };
+        self.convergence = Convergence {
+            healed_us: self.now_us,
+            until_us: self.now_us + CONVERGENCE_US_MAX,
+            transactions_until_us: None,
+        };
         self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
         if self.profile.produce_every_us > PRODUCE_EVERY_US_MAX {
             self.profile.produce_every_us = PRODUCE_EVERY_US_MAX;
@@ -53,6 +56,7 @@ impl World {
         if is_filling {
             // The cluster must reach a stable state again.
             self.convergence.until_us = self.now_us + CONVERGENCE_US_MAX;
+            self.convergence.transactions_until_us = None;
             self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
             return Ok(());
         }
@@ -191,7 +195,11 @@ impl World {
         }
         if let Some(what) = self.open_transaction() {
             let limit_us = 2 * self.transactions.timeout_us() + MARKER_US_MAX;
-            self.convergence.until_us = self.convergence.until_us.min(self.now_us + limit_us);
+            let until_us =
+                *self.convergence.transactions_until_us.get_or_insert(self.now_us + limit_us);
+            if self.now_us > until_us {
+                self.convergence.until_us = until_us;
+            }
             return Some(what);
         }
         self.compare_replicas()
