@@ -64,6 +64,12 @@ pub(super) fn revive(arguments: &BrokerSelector) -> Result<(), CliError> {
     let has_exited = || process(before.pid).is_none_or(|pid| test_kill_process(pid).is_err());
     let supervisor = running_supervisor(folder)?;
     wait("the broker to exit", || has_exited() || is_listening())?;
+    if has_exited() && is_listening() {
+        let address = &before.kafka;
+        return Err(CliError::failed(format!(
+            "failed to revive broker {id}: another program uses {address}; stop it first"
+        )));
+    }
     if is_listening() {
         return Err(CliError::failed(format!("broker {id} is already running")));
     }
