@@ -2,7 +2,7 @@
 # The step runner of .ci/run and .ci/nightly. The script that sources this file defines the array `all`, the
 # table `minutes_max` and a function `step_NAME` for each step. Then it calls `run_steps SCRIPT "$@"`.
 
-export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never} CARGO_INCREMENTAL=0 DEBIAN_FRONTEND=noninteractive
+export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never} CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} DEBIAN_FRONTEND=noninteractive
 # A test that needs a missing program fails instead of being skipped.
 export VARVE_TEST_PEERS=required
 tools=${VARVE_TEST_CACHE:-$HOME/.cache/varve-tests}/tools
