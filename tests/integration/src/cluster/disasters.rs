@@ -333,7 +333,11 @@ fn all_metadata_is_lost() {
         if has_started {
             let mut starting =
                 Vec::from_iter(all.iter().map(|id| cluster.process(*id).begin_restart()));
-            let log = starting.remove(0).wait_rejected();
+            // Once two have exited, the third one waits for a quorum.
+            let first = wait_for("an exit", PATIENCE, || {
+                starting.iter_mut().position(|broker| broker.has_ended())
+            });
+            let log = starting.remove(first).wait_rejected();
             assert!(log.contains("varve recover"), "{log}");
         }
 
