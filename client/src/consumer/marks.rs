@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use varve_sabotage::{self as sabotage, Sabotage};
+
 /// Marks of one partition. A value.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Marks {
@@ -30,8 +32,11 @@ impl Marks {
 
     /// A record was delivered. Each offset is higher than the one before.
     pub(super) fn on_delivered(&mut self, offset: i64) {
-        // Offsets come from a broker, so a release build must not panic.
-        assert!(!varve_sabotage::IS_AVAILABLE || offset >= self.end, "offsets rise");
+        // Offsets come from a broker, so a release build must not panic. The deliberate bug
+        // is for the simulator's invariants to find.
+        if sabotage::IS_AVAILABLE && !sabotage::is_on(Sabotage::DeliverFromBefore) {
+            assert!(offset >= self.end, "offsets rise");
+        }
         match self.delivered.back_mut() {
             Some((_, end)) if *end == offset => *end = offset + 1,
             _ => self.delivered.push_back((offset, offset + 1)),
