@@ -149,11 +149,6 @@ fn alternate_warm(
     for suite in suites.iter_mut() {
         warm_ups.push(WarmUp::run(suite, test, limit)?);
     }
-    if let Some(kafka) = suites.get_mut(1)
-        && kafka.brokers().processes().compiler_seconds()? <= 0.0
-    {
-        return Err("failed to measure Kafka's compiler threads; use a JVM with HotSpot".into());
-    }
     let mut percents = [Vec::new(), Vec::new()];
     for round in 1..=arguments.rounds {
         for (system, suite) in suites.iter_mut().enumerate() {
