@@ -172,6 +172,7 @@ fn alternate_cold(
     results: &mut [Results; 2],
     arguments: &Arguments,
 ) -> Result<(), Failure> {
+    suites.iter_mut().try_for_each(Suite::discard)?;
     for round in 1..=arguments.rounds {
         for (system, suite) in suites.iter_mut().enumerate() {
             suite.brokers().start()?;
