@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -22,12 +23,14 @@ const THREADS: usize = 40;
 const LIMIT: Duration = Duration::from_secs(300);
 const IDLE: Duration = Duration::from_secs(20);
 const JOINS: usize = 5;
+const LEAVE_EPOCH: i32 = -1;
 
-/// Members that run until this is dropped.
+/// Members that leave their groups when this is dropped, so that the next round does not wait for them.
 struct Crowd {
     bootstrap: String,
     topics: Vec<String>,
     shared: Arc<Shared>,
+    threads: Vec<JoinHandle<()>>,
 }
 
 #[derive(Default)]
@@ -52,11 +55,12 @@ impl Crowd {
             bootstrap: bootstrap.split(',').next().unwrap_or_default().to_owned(),
             topics: topics.to_vec(),
             shared: Arc::default(),
+            threads: Vec::new(),
         }
     }
 
     /// Starts a thread for these members of one group.
-    fn add(&self, group: &str, numbers: impl Iterator<Item = usize>) {
+    fn add(&mut self, group: &str, numbers: impl Iterator<Item = usize>) {
         let members = numbers.map(|number| Member {
             name: (group.to_owned(), number),
             epoch: 0,
@@ -71,7 +75,7 @@ impl Crowd {
                 Connection::open(self.bootstrap.parse().ok()?).ok()?.call(2, &request).ok()?;
             Connection::open(format!("{}:{}", found.host, found.port).parse().ok()?).ok()
         });
-        std::thread::spawn(move || {
+        self.threads.push(std::thread::spawn(move || {
             let mut due: BinaryHeap<_> =
                 (0..members.len()).map(|index| Reverse((Instant::now(), index))).collect();
             while let Some(Reverse((at, index))) =
@@ -84,7 +88,8 @@ impl Crowd {
                 };
                 due.push(Reverse((Instant::now() + wait, index)));
             }
-        });
+            members.iter().for_each(|member| member.leave(&mut connection));
+        }));
     }
 
     /// Waits until the members of each group have one epoch, and all partitions.
@@ -105,6 +110,10 @@ impl Crowd {
 impl Drop for Crowd {
     fn drop(&mut self) {
         self.shared.is_over.store(true, Ordering::Relaxed);
+        for thread in self.threads.drain(..) {
+            // A thread that panics has printed why.
+            let _ = thread.join();
+        }
     }
 }
 
@@ -116,13 +125,7 @@ impl Member {
         topics: &[String],
         shared: &Shared,
     ) -> Option<Duration> {
-        let (group, number) = &self.name;
-        let mut request = ConsumerGroupHeartbeatRequest {
-            group_id: group.clone(),
-            member_id: format!("member-{number}"),
-            member_epoch: self.epoch,
-            ..Default::default()
-        };
+        let mut request = self.heartbeat(self.epoch);
         if !self.is_confirmed {
             (request.rebalance_timeout_ms, request.subscribed_topic_names) =
                 (300_000, Some(topics.to_vec()));
@@ -150,11 +153,26 @@ impl Member {
             0
         }))
     }
+
+    fn leave(&self, connection: &mut Connection) {
+        // If this fails, the session expires.
+        let _ = connection.call(1, &self.heartbeat(LEAVE_EPOCH));
+    }
+
+    fn heartbeat(&self, member_epoch: i32) -> ConsumerGroupHeartbeatRequest {
+        let (group, number) = &self.name;
+        ConsumerGroupHeartbeatRequest {
+            group_id: group.clone(),
+            member_id: format!("member-{number}"),
+            member_epoch,
+            ..Default::default()
+        }
+    }
 }
 
 /// The processor time that 10,000 members cost. `topic` has ten partitions.
 pub(crate) fn idle(brokers: &dyn Brokers, topic: &str, nodes: u16) -> Result<Figure, Failure> {
-    let crowd = Crowd::new(brokers.bootstrap(), &[topic.to_owned()]);
+    let mut crowd = Crowd::new(brokers.bootstrap(), &[topic.to_owned()]);
     (0..THREADS).for_each(|group| crowd.add(&format!("idle-{group}"), 0..10_000 / THREADS));
     crowd.wait_until_stable(10_000, 10);
     std::thread::sleep(IDLE);
@@ -172,7 +190,7 @@ pub(crate) fn join_large_group(
     topics: &[String],
     partitions: usize,
 ) -> Result<[Figure; 2], Failure> {
-    let crowd = Crowd::new(bootstrap, topics);
+    let mut crowd = Crowd::new(bootstrap, topics);
     (0..THREADS).for_each(|first| crowd.add("large", (first..1_000).step_by(THREADS)));
     crowd.wait_until_stable(1_000, partitions);
     let (mut responses, mut ends) = (Vec::new(), Vec::new());
