@@ -26,7 +26,7 @@ pub fn find(test: &str, program: &str) -> Option<PathBuf> {
 }
 
 /// Skips `test`, or fails it with `VARVE_TEST_PEERS=required`.
-fn report_missing(test: &str, reason: &str) {
+pub(crate) fn report_missing(test: &str, reason: &str) {
     assert!(
         std::env::var_os("VARVE_TEST_PEERS").is_none_or(|value| value != "required"),
         "{test} cannot run: {reason}"

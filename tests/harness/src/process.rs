@@ -457,29 +457,36 @@ pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("VARVE_BIN") {
         Some(named) => PathBuf::from(named),
-        None => built("varve", "run `cargo build` with the same profile, or set VARVE_BIN"),
+        None => {
+            let program = profile_folder().join("varve");
+            assert!(
+                program.exists(),
+                "{} does not exist; run `cargo build` with the same profile, or set VARVE_BIN",
+                program.display()
+            );
+            program
+        }
     })
 }
 
-/// A compiled example. `cargo test` builds the examples only if it has no filter.
+/// A compiled example. Only `cargo test --workspace` without a filter builds the examples. If it is
+/// missing or older than its sources, prints that `test` is skipped and returns `None`.
 ///
 /// # Panics
-/// If it does not exist, or is older than its sources.
-pub fn example(name: &str) -> PathBuf {
-    const REMEDY: &str = "run `cargo test --workspace --no-run`";
-    let program = built(&format!("examples/{name}"), REMEDY);
+/// Instead of skipping, with `VARVE_TEST_PEERS=required`.
+pub fn example(test: &str, name: &str) -> Option<PathBuf> {
+    let program = profile_folder().join("examples").join(name);
     let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
     // Cargo lists the sources in this file.
-    let sources = fs::read_to_string(program.with_extension("d")).expect("a dep-info file");
-    let newest = sources.split_whitespace().filter_map(|path| modified(Path::new(path))).max();
-    assert!(newest <= modified(&program), "{} is outdated; {REMEDY}", program.display());
-    program
-}
-
-fn built(name: &str, remedy: &str) -> PathBuf {
-    let program = profile_folder().join(name);
-    assert!(program.exists(), "{} does not exist; {remedy}", program.display());
-    program
+    let is_current = fs::read_to_string(program.with_extension("d")).is_ok_and(|sources| {
+        sources.split_whitespace().all(|path| modified(Path::new(path)) <= modified(&program))
+    });
+    if !is_current {
+        let reason =
+            format!("{name} is missing or outdated; run `cargo test --workspace --no-run`");
+        crate::peers::report_missing(test, &reason);
+    }
+    is_current.then_some(program)
 }
 
 /// The folder of this build in the target folder, such as `target/debug`.

@@ -60,7 +60,8 @@ fn all_examples_of_the_client_run() {
     for (name, arguments, ..) in examples {
         assert!(CLIENT_GUIDE.contains(&format!("| `{name}` |")), "the guide does not list {name}");
         let log = folder.path().join(format!("{name}.log"));
-        running.push(Example::start(&process::example(name), arguments, log));
+        let Some(program) = process::example("examples", name) else { return };
+        running.push(Example::start(&program, arguments, log));
     }
     for (example, (name, _, output, exit)) in running.iter_mut().zip(examples) {
         if exit != Exit::ByItself {
