@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # The step runner of .ci/run and .ci/nightly. The script that sources this file defines the array `all`, the
-# table `minutes_max` and a function `step_NAME` for each step. Then it calls `run_steps SCRIPT "$@"`.
+# table `minutes_max` and a function `step_NAME` for each step. Then it calls `run_steps SCRIPT "$@"`. It can name
+# one step in `background`, which then runs beside the later ones with the lowest priority.
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never} CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} DEBIAN_FRONTEND=noninteractive
 # A test that needs a missing program fails instead of being skipped.
@@ -30,35 +31,53 @@ need_tool() { need_conda "$1" "$1" 2>/dev/null || cargo install --quiet --locked
 # The processor time that all programs have used since the machine started, in seconds.
 processor_seconds() { awk -v hz="$(getconf CLK_TCK)" '/^cpu /{print int(($2 + $3 + $4 + $7 + $8) / hz)}' /proc/stat; }
 
-# Runs each step in a process of its own, so that `timeout` can end it together with its children.
+# Runs a step in a process of its own, so that `timeout` can end it together with its children. Writes its output and
+# its line of the summary to files in `$logs`.
+# shellcheck disable=SC2154
+run_step() {
+    local step=$1 niceness=$2 began=$SECONDS cpu_before verdict
+    cpu_before=$(processor_seconds)
+    CI_STEP=$step nice -n "$niceness" timeout --kill-after=20 "${minutes_max[$step]:-10}m" "$script" >>"$logs/$step" 2>&1
+    case $? in
+        0) verdict=ok ;;
+        124 | 137) verdict=TOO-LONG ;;
+        *) verdict=FAILED ;;
+    esac
+    printf '%-10s %-8s %5d s, processor %5d s\n' "$step" "$verdict" $((SECONDS - began)) \
+        $(($(processor_seconds) - cpu_before)) >"$logs/$step.summary"
+    [ $verdict = ok ]
+}
+
+# Prints the output of a step until its process has ended. Adds to `summary` and `failures`.
+follow_step() {
+    local step=$1 process=$2
+    printf '\n== %s\n' "$step"
+    # Not a pipe: a program that outlives its step would keep that open.
+    tail -n +1 -f -s 0.1 --pid "$process" "$logs/$step"
+    wait "$process" || failures+=("$step")
+    summary+=("$(cat "$logs/$step.summary")")
+    echo "== ${summary[-1]}"
+}
+
 # shellcheck disable=SC2154
 run_steps() {
-    local script=$1 step code logs began cpu_before verdict failures=() summary=()
+    local script=$1 step logs background_process failures=() summary=()
     shift
     [ "${1:-}" = list ] && { printf '%s\n' "${all[@]}"; exit; }
     [ -n "${CI_STEP:-}" ] && { "step_$CI_STEP"; exit; }
     [ $# -gt 0 ] || set -- "${all[@]}"
     rustc --version && logs=$(mktemp -d) || exit 1
     for step in "$@"; do
-        printf '\n== %s\n' "$step"
-        began=$SECONDS
-        cpu_before=$(processor_seconds)
-        # Not a pipe: a program that outlives its step would keep that open.
         : >"$logs/$step"
-        tail -n +1 -f -s 0.1 --pid $$ "$logs/$step" &
-        CI_STEP=$step timeout --kill-after=20 "${minutes_max[$step]:-10}m" "$script" >>"$logs/$step" 2>&1
-        code=$?
-        sleep 0.3
-        kill $!
-        case $code in
-            0) verdict=ok ;;
-            124 | 137) verdict=TOO-LONG; failures+=("$step") ;;
-            *) verdict=FAILED; failures+=("$step") ;;
-        esac
-        summary+=("$(printf '%-10s %-8s %5d s, processor %5d s' "$step" "$verdict" $((SECONDS - began)) \
-            $(($(processor_seconds) - cpu_before)))")
-        echo "== $step: $verdict after $((SECONDS - began)) s"
+        if [ "$step" = "${background:-}" ]; then
+            run_step "$step" 19 &
+            background_process=$!
+        else
+            run_step "$step" 0 &
+            follow_step "$step" $!
+        fi
     done
+    [ -z "${background_process:-}" ] || follow_step "$background" "$background_process"
     for step in "${failures[@]}"; do
         printf '\n== why %s has failed\n' "$step"
         { grep -E -A2 '^(NEW FAILURE|SKIPPED|error)|^test .* (FAILED|has been running)|panicked at' "$logs/$step" | tail -n 30
