@@ -206,7 +206,10 @@ impl Brokers for Kafka {
     fn discard(&mut self) -> Result<(), Failure> {
         self.kill()?;
         for id in 0..self.children.len() {
-            fs::remove_dir_all(self.home(id).join("data"))?;
+            let data = self.home(id).join("data");
+            if data.exists() {
+                fs::remove_dir_all(data)?;
+            }
         }
         Ok(())
     }
