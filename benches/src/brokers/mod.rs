@@ -12,7 +12,12 @@ pub use memory_limit::MemoryLimit;
 pub use process::{Process, Processes, child_command};
 pub use varve::Varve;
 
+use std::io;
+use std::net::{Shutdown, TcpStream};
 use std::path::Path;
+use std::time::Duration;
+
+use varve_harness::clock::retry;
 
 use crate::Failure;
 
@@ -49,16 +54,19 @@ pub trait Brokers {
     fn page_cache(&self) -> &'static [(&'static str, &'static str)];
 }
 
-/// Waits until `address` accepts connections, for at most `seconds`.
-#[expect(clippy::disallowed_methods, reason = "real brokers need real time to start")]
+/// Waits until a broker serves `address`, for about `seconds` at most.
+///
+/// A port is open before its broker has joined the cluster, and a topic of that time starts with
+/// too few in-sync replicas. Only a broker that serves closes a connection after the client has.
 fn wait_for_port(address: &str, seconds: u64) -> Result<(), Failure> {
-    let end = std::time::Instant::now() + std::time::Duration::from_secs(seconds);
-    while std::net::TcpStream::connect(address).is_err() {
-        if std::time::Instant::now() > end {
-            return Err(format!("{address} did not open within {seconds} s").into());
-        }
-        std::thread::sleep(std::time::Duration::from_millis(5));
-    }
+    let limit = Duration::from_secs(seconds);
+    let attempt = || {
+        let mut stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(limit))?;
+        stream.shutdown(Shutdown::Write)?;
+        io::copy(&mut stream, &mut io::sink())
+    };
+    retry(limit, || attempt().map_err(|error| format!("no broker serves {address}: {error}")))?;
     Ok(())
 }
 
@@ -77,4 +85,21 @@ fn free_ports(count: u16) -> Result<u16, Failure> {
 fn addresses(port: u16, count: u16) -> String {
     let addresses: Vec<_> = (port..port + count).map(|port| format!("127.0.0.1:{port}")).collect();
     addresses.join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn an_open_port_is_not_enough() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        assert!(wait_for_port(&address, 1).is_err());
+
+        std::thread::spawn(move || listener.incoming().for_each(drop));
+        wait_for_port(&address, 60).unwrap();
+    }
 }
