@@ -61,7 +61,7 @@ pub struct Arguments {
     #[arg(long, default_value_t = 10, default_value_if("short", "true", "3"))]
     pub(crate) seconds: u64,
     /// The seconds after which the warm-up of a test ends, even if Kafka is not warm.
-    #[arg(long = "warm-up-limit", default_value_t = 600, default_value_if("short", "true", "0"))]
+    #[arg(long = "warm-up-limit", default_value_t = 1200, default_value_if("short", "true", "0"))]
     pub(crate) warm_up_seconds_max: u64,
     /// The time without load before each measurement, in which the disk recovers.
     #[arg(long = "pause", default_value_t = 10, default_value_if("short", "true", "0"))]

@@ -1,6 +1,6 @@
 //! Decides when brokers are warm, from the processor time of their JIT compiler threads.
 //!
-//! A fixed time is not enough: three JVMs on two cores compile for four to seven minutes.
+//! A fixed time is not enough: three JVMs on two cores can compile for over ten minutes.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::spread::Spread;
 /// The most that the compiler threads of warm brokers use of the brokers' processor time.
 const COMPILER_PERCENT_MAX: f64 = 5.0;
 /// The compiler works in bursts, so a shorter time can look idle by chance.
-const WINDOW: Duration = Duration::from_secs(20);
+const WINDOW: Duration = Duration::from_mins(1);
 
 /// How a warm-up has ended.
 pub(super) struct WarmUp {
@@ -101,7 +101,7 @@ mod tests {
     fn kafka_is_warm_only_if_its_compiler_stays_nearly_idle() {
         check(300, 4.0, &[3.0, 6.0, 12.0], "Kafka was warm");
         check(300, 4.0, &[3.0, 11.0, 12.0], "became busy again");
-        check(600, 8.0, &[4.0], "reached --warm-up-limit");
-        check(3, 1.0, &[4.0], "reached --warm-up-limit");
+        check(1200, 8.0, &[4.0], "reached --warm-up-limit");
+        check(20, 1.0, &[4.0], "reached --warm-up-limit");
     }
 }
