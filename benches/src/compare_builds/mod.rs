@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use clap::value_parser;
+use varve_client::{Client, ConfigChange, ConfigResource};
+use varve_harness::runtime::block_on;
 
 use crate::Failure;
 use crate::brokers::{Brokers, Varve};
@@ -47,6 +49,7 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     let start = |program: &Path, name| {
         let mut cluster = Varve::new(program, &options.folder.join(name), BROKERS.into())?;
         cluster.start()?;
+        block_on(disable_balancer(cluster.bootstrap()))?;
         Ok::<_, Failure>(cluster)
     };
     let clusters = [start(&options.old, "old")?, start(&options.new, "new")?];
@@ -58,6 +61,13 @@ pub fn run(options: &Options) -> Result<(), Failure> {
         println!("| {} | {old} | {new} | {ratio} |", load.name);
     }
     Ok(())
+}
+
+/// The balancer would move leaders in only one of the clusters, and the loads do not follow them.
+async fn disable_balancer(bootstrap: &str) -> Result<(), Failure> {
+    let admin = Client::connect(bootstrap).await?.admin();
+    let change = ConfigChange::set("balancer.enable", "false");
+    Ok(admin.alter_config(&ConfigResource::Cluster, &[change], false).await?)
 }
 
 /// Returns the processor seconds of the old and of the new build, and their ratio.
