@@ -99,7 +99,11 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         assert!(wait_for_port(&address, 1).is_err());
 
-        std::thread::spawn(move || listener.incoming().for_each(drop));
-        wait_for_port(&address, 60).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        std::thread::scope(|scope| {
+            scope.spawn(|| drop(listener.accept().unwrap()));
+            wait_for_port(&address, 60).unwrap();
+        });
     }
 }
