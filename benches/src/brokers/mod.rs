@@ -56,8 +56,8 @@ pub trait Brokers {
 
 /// Waits until a broker serves `address`, for about `seconds` at most.
 ///
-/// A port is open before its broker has joined the cluster, and a topic of that time starts with
-/// too few in-sync replicas. Only a broker that serves closes a connection after the client has.
+/// A broker opens its port while it is still fenced, but reads from connections only later. So this
+/// function closes its side of a connection, and waits until the broker closes the other side.
 fn wait_for_port(address: &str, seconds: u64) -> Result<(), Failure> {
     let limit = Duration::from_secs(seconds);
     let attempt = || {
