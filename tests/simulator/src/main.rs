@@ -259,7 +259,7 @@ fn check_target(
     if mode == SabotageMode::Replay {
         return Err("no stored seed shows it; run `just update-seeds`".to_owned());
     }
-    let finding = target.search(from).map_err(describe)?.ok_or_else(|| {
+    let finding = target.search(from, seed).map_err(describe)?.ok_or_else(|| {
         format!(
             "none of {} seeds shows it; a fault or an invariant may have become weaker",
             target.seeds_max()

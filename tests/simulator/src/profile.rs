@@ -4,6 +4,9 @@
 
 use varve_test::simulation::Random;
 
+/// Seeds that differ by a multiple of this have the same profile, but other events.
+pub(crate) const PROFILE_PERIOD: u64 = 3_000_000_000;
+
 /// A cluster of a run. Each seed runs the main one, and some run others after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Scenario {
@@ -223,12 +226,7 @@ impl Profile {
     /// Returns the profile of a seed.
     #[must_use]
     pub fn of(seed: u64, length: Length) -> Self {
-        Self::draw(&mut Random::new(seed), length)
-    }
-
-    /// Draws a random profile.
-    #[must_use]
-    pub fn draw(random: &mut Random, length: Length) -> Self {
+        let random = &mut Random::new(seed % PROFILE_PERIOD);
         let mut profile = Self::draw_short(random);
         if length == Length::Long {
             profile.calm(random);

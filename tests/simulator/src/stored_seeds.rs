@@ -8,7 +8,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::coverage::Branch;
-use crate::profile::{Length, Profile, Scenario};
+use crate::profile::{Length, PROFILE_PERIOD, Profile, Scenario};
 use crate::sabotage::Bug;
 use crate::world::{RunOptions, simulate};
 
@@ -56,7 +56,7 @@ impl fmt::Display for StoredSeeds {
         )?;
         for target in Target::all() {
             if let Some(seed) = self.get(target) {
-                writeln!(f, "{seed:<7} {}", target.name())?;
+                writeln!(f, "{seed:<13} {}", target.name())?;
             }
         }
         Ok(())
@@ -145,15 +145,22 @@ impl Target {
     }
 
     /// Returns the first seed from `from` on that shows this target, within [`Self::seeds_max`].
+    /// If a `former` seed has shown it, every second seed has that profile instead.
     ///
     /// # Errors
     /// If a seed fails without a deliberate bug.
-    pub fn search(self, from: u64) -> Result<Option<Finding>, FailedSeed> {
+    pub fn search(self, from: u64, former: Option<u64>) -> Result<Option<Finding>, FailedSeed> {
         let seeds = from..from.saturating_add(SEARCH_RANGE);
-        let relevant = seeds.filter(|seed| self.is_relevant(&Profile::of(*seed, Length::Short)));
-        relevant
-            .zip(0..self.seeds_max())
-            .find_map(|(seed, _)| self.replay(seed).transpose())
+        let is_relevant = |seed: &u64| self.is_relevant(&Profile::of(*seed, Length::Short));
+        let former = former.filter(is_relevant).map(|seed| seed % PROFILE_PERIOD);
+        seeds
+            .filter(is_relevant)
+            .zip(1..=self.seeds_max())
+            .flat_map(|(seed, turn)| {
+                [former.map(|former| former + turn * PROFILE_PERIOD), Some(seed)]
+            })
+            .flatten()
+            .find_map(|seed| self.replay(seed).transpose())
             .transpose()
     }
 

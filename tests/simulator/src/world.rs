@@ -116,7 +116,9 @@ pub(super) struct World {
     pub(super) profile: Profile,
     pub(super) random: Random,
     pub(super) now_us: u64,
-    event_queue: EventQueue<Event>,
+    /// Each event has a seed of its own. So the faults of a run stay much the same when a change of the broker
+    /// makes clients draw more or fewer numbers.
+    event_queue: EventQueue<(Event, u64)>,
     pub(super) machines: Vec<Machine>,
     pub(super) simulation: Simulation,
     pub(super) connections: Connections<World>,
@@ -265,8 +267,8 @@ fn outcome(mut world: World, violation: Option<Violation>) -> Outcome {
 
 impl World {
     fn new(seed: u64, RunOptions { keeps_lines, bug, length, .. }: RunOptions) -> Self {
-        let mut random = Random::new(seed);
-        let profile = Profile::draw(&mut random, length);
+        let mut random = Random::new(seed).fork();
+        let profile = Profile::of(seed, length);
         let machine = |id| Machine::new(BrokerId(id), random.draw(), &profile);
         let machines = (1..=profile.brokers).map(machine).collect::<Vec<_>>();
         for (machine, bug) in machines.iter().zip(std::iter::repeat(bug)) {
@@ -363,11 +365,14 @@ impl World {
     }
 
     pub(super) fn at(&mut self, at_us: u64, event: Event) {
-        self.event_queue.push(at_us.max(self.now_us), event);
+        self.event_queue.push(at_us.max(self.now_us), (event, self.random.draw()));
     }
 
     fn next_event(&mut self) -> CheckResult {
-        match self.event_queue.pop_due(self.now_us).expect("the simulation has reached its time") {
+        let (event, seed) =
+            self.event_queue.pop_due(self.now_us).expect("the simulation has reached its time");
+        self.random = Random::new(seed);
+        match event {
             Event::Start(machine) => {
                 self.start(machine);
                 Ok(())
