@@ -106,6 +106,8 @@ pub struct LogShard<D: Disk> {
     clock: ShardClock,
     /// See [`Self::set_clock_trusted`].
     is_clock_trusted: bool,
+    /// See [`Self::set_configs_current`].
+    are_configs_current: bool,
     checkpoints: Checkpoints,
     /// That of the last checkpoint that was taken.
     lineage: Lineage,
@@ -158,6 +160,7 @@ impl<D: Disk> LogShard<D> {
             visits: Visits::default(),
             new_starts: Vec::new(),
             is_clock_trusted: true,
+            are_configs_current: true,
             cached: BTreeSet::new(),
             journal,
             dirty: Vec::new(),

@@ -10,5 +10,6 @@
 pub mod cluster_clock;
 pub mod consumer_fetch;
 pub mod leadership;
+pub mod metadata_lease;
 pub mod replica_fetch;
 pub mod shard;

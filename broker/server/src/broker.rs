@@ -121,9 +121,11 @@ impl Broker {
             && self.metadata.load().brokers().count() > 1
     }
 
-    /// Whether neither this broker nor the cluster has paused cleanup.
+    /// Whether neither this broker nor the cluster has paused cleanup, and this broker would have learned of a pause.
     pub(crate) fn may_clean_up(&self, image: &MetadataImage) -> bool {
-        !self.is_cleanup_paused && !self.metadata.layers(image).broker_boolean(CLEANUP_PAUSED)
+        !self.is_cleanup_paused
+            && !self.metadata.layers(image).broker_boolean(CLEANUP_PAUSED)
+            && self.metadata.lease().holds(clock::monotonic())
     }
 
     /// Whether no controller responds to this broker's heartbeats.

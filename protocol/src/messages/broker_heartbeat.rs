@@ -68,5 +68,7 @@ message! {
         10001 => cluster_time_ms: i64 = -1, 0..;
         // varve's own: another broker may lead the sender's partitions now, or very soon.
         10002 => withholds_lease: bool = false, 0..;
+        // varve's own: the last committed entry of the metadata log.
+        10003 => commit_index: u64 = 0, 0..;
     }
 }

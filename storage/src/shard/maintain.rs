@@ -42,6 +42,12 @@ impl<D: Disk> LogShard<D> {
         self.is_clock_trusted = is_trusted;
     }
 
+    /// Sets whether the logs are known to have their latest settings. While they are not, neither retention nor
+    /// compaction removes records, and no producer expires. They are current until this is called.
+    pub fn set_configs_current(&mut self, are_current: bool) {
+        self.are_configs_current = are_current;
+    }
+
     /// Takes the logs in which compaction has replaced a segment since the last call.
     pub fn take_rewritten_logs(&mut self) -> BTreeSet<TopicIdPartition> {
         self.compactions.take_rewritten()
@@ -58,8 +64,10 @@ impl<D: Disk> LogShard<D> {
         work.extend(self.repairs.maintain(&mut self.logs, &mut self.checkpoints, now));
         let elapsed_ms = self.clock.elapsed_ms();
         let now_ms = self.is_clock_trusted.then_some(now.0);
-        let compaction = self.compactions.begin(&self.logs, &self.context, elapsed_ms, now_ms);
-        work.extend(compaction.map(|job| Work::Compact(Box::new(job))));
+        if self.are_configs_current {
+            let compaction = self.compactions.begin(&self.logs, &self.context, elapsed_ms, now_ms);
+            work.extend(compaction.map(|job| Work::Compact(Box::new(job))));
+        }
         work.extend(std::mem::take(&mut self.unretained).into_iter().map(Work::Retain));
         work.extend(self.compactions.take_replacement().map(Work::ReplaceSegments));
         work.extend(self.write_backs.take_rest(&self.logs));
@@ -89,15 +97,21 @@ impl<D: Disk> LogShard<D> {
                 config.cleanup.delete &= !self.options.is_cleanup_paused;
                 config.cleanup.compact &= !self.options.is_cleanup_paused;
                 self.compactions.note_config(tp, &config);
-                log.expire_producers(&config, now_ms);
+                config.cleanup.delete &= self.are_configs_current;
+                if self.are_configs_current {
+                    log.expire_producers(&config, now_ms);
+                }
                 prepare(log, &config, self.options.fast_append_bytes, &mut work);
                 if elapsed_ms >= log.cleanup().retention_due_ms() {
                     let log_start = log.log_start();
                     let waits_for_checkpoint = retain(log, &config, now_ms, &mut work);
                     let is_late = roll_if_late(log, &config, now_ms);
                     // Segments that wait for a checkpoint are removed as soon as there is one.
-                    let interval_ms =
-                        if waits_for_checkpoint { 0 } else { config.retention_check_ms };
+                    let interval_ms = if waits_for_checkpoint || !self.are_configs_current {
+                        0
+                    } else {
+                        config.retention_check_ms
+                    };
                     log.cleanup_mut().delay_retention(elapsed_ms.saturating_add(interval_ms));
                     if is_late || (is_space_low && waits_for_checkpoint) {
                         self.checkpoints.request();
@@ -106,7 +120,11 @@ impl<D: Disk> LogShard<D> {
                         self.new_starts.push(tp);
                     }
                 }
-                self.visits.plan(tp, next_visit_ms(log, &config, elapsed_ms, now_ms));
+                let visit_ms = match self.are_configs_current {
+                    true => next_visit_ms(log, &config, elapsed_ms, now_ms),
+                    false => elapsed_ms,
+                };
+                self.visits.plan(tp, visit_ms);
             }
             if log.checkpoint().is_changed() {
                 self.checkpoints.note_changed();

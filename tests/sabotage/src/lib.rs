@@ -199,6 +199,8 @@ pub enum Sabotage {
     TrustAnySurvivor,
     /// A recovery does not exclude the data directories of the lost brokers.
     AcceptLostDirectories,
+    /// A broker removes data by settings that may be outdated.
+    CleanUpWithoutLease,
 
     // Storage. The simulated disk has the switches for missing syncs.
     /// Only a producer's last batch is detected as a duplicate.

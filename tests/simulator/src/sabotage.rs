@@ -189,6 +189,8 @@ impl Bug {
         in_tiering("upload no producers", Sabotage::UploadWithoutProducers, 100),
         in_tiering("trust downloaded blocks", Sabotage::TrustBlocks, 50),
         in_tiering("search only the local log", Sabotage::SearchOnlyLocally, 50),
+        code("clean up without a lease", Sabotage::CleanUpWithoutLease, 500)
+            .only_if(|run| run.retains && run.has(Fault::Isolate)),
         code("describe default settings", Sabotage::DescribeDefaults, 50),
         code("ignore acks", Sabotage::IgnoreAcks, 50),
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),

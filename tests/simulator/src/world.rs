@@ -99,6 +99,8 @@ pub(super) enum FaultStep {
     Again,
     /// A broker becomes silent.
     Silence,
+    /// An operator reacts to a network partition.
+    LiftRetention,
     /// A disk is copied.
     Backup,
     /// The faults that precede damage.

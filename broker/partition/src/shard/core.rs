@@ -298,6 +298,11 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.logs.set_clock_trusted(is_trusted, now.wall);
     }
 
+    /// See [`LogShard::set_configs_current`]. Call this before each [`Self::poll_maintenance`].
+    pub(crate) fn set_configs_current(&mut self, are_current: bool) {
+        self.logs.set_configs_current(are_current);
+    }
+
     /// Returns maintenance jobs, which run outside the append path. Call this about once a second.
     pub fn poll_maintenance(&mut self, now: Now) -> Vec<MaintenanceJob<D>> {
         self.note_changes();

@@ -21,6 +21,7 @@ use super::queue_capacity::QueueCapacity;
 use super::responses::Responses;
 use super::thread::{ShardThread, run_compaction, run_flushes};
 use crate::cluster_clock::ClusterClock;
+use crate::metadata_lease::MetadataLease;
 
 /// The maximum number of messages in a shard's queue. [`QueueCapacity`] and the memory for requests
 /// limit their size.
@@ -43,6 +44,7 @@ pub struct ShardSettings {
     pub disk: AnyDisk,
     /// Decides whether records may expire by the wall clock.
     pub clock: Arc<ClusterClock>,
+    pub metadata_lease: Arc<MetadataLease>,
     /// The number of shards in the directory.
     pub stored_shard_count: u32,
     /// `shard_count` sets the number of shards.
@@ -95,6 +97,7 @@ impl Shards {
                 queue_capacity: QueueCapacity::new(settings.queue_bytes_max),
                 partitions: partitions.clone(),
                 clock: Arc::clone(&settings.clock),
+                metadata_lease: Arc::clone(&settings.metadata_lease),
                 metrics: Arc::clone(metrics),
                 workers: Arc::clone(&workers),
                 observer: settings.observer.clone(),

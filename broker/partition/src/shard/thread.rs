@@ -43,6 +43,7 @@ use super::replica::{
 use super::responses::{Response, Responses};
 use super::stamps::AppendStamps;
 use crate::cluster_clock::ClusterClock;
+use crate::metadata_lease::MetadataLease;
 
 /// The maximum number of messages in one step.
 const BATCH_MAX: usize = 512;
@@ -64,6 +65,7 @@ pub(super) struct ShardThread {
     pub(super) queue_capacity: Arc<QueueCapacity>,
     pub(super) partitions: Partitions,
     pub(super) clock: Arc<ClusterClock>,
+    pub(super) metadata_lease: Arc<MetadataLease>,
     pub(super) metrics: Arc<Metrics>,
     /// Its blocking threads run maintenance.
     pub(super) workers: Arc<dyn Executor>,
@@ -126,7 +128,7 @@ impl ShardThread {
                 self.start(job);
             }
             if self.core.is_maintenance_due() {
-                self.maintain(now);
+                self.maintain();
             }
             if let Some(closed) = close {
                 return self.close(closed).await;
@@ -144,7 +146,7 @@ impl ShardThread {
         if matches!(command, Command::ReportComplete) {
             self.core.on_command(command, now);
             // Until the next checkpoint, a power failure would put every new log in doubt.
-            return self.maintain(now);
+            return self.maintain();
         }
         if let (Some(observer), Command::SetRoles { roles, .. }) = (&self.observer, &command) {
             let partitions: Vec<_> = roles.iter().map(|role| role.partition).collect();
@@ -248,13 +250,16 @@ impl ShardThread {
             self.note_failure(&failed);
         }
         if now.monotonic - self.maintained_at >= MAINTENANCE_MS {
-            self.maintain(now);
+            self.maintain();
         }
     }
 
-    fn maintain(&mut self, now: Now) {
+    fn maintain(&mut self) {
+        // The time of the step can be from before a long flush.
+        let now = clock::both();
         self.maintained_at = now.monotonic;
         self.core.set_clock_trusted(self.clock.is_trusted(now), now);
+        self.core.set_configs_current(self.metadata_lease.holds(now.monotonic));
         for job in self.core.poll_maintenance(now) {
             self.start(job);
         }

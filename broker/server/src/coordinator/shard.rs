@@ -306,7 +306,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
             inner.expiry_checked_at = now.monotonic;
             let image = self.context.metadata.committed();
             let machine = inner.core.machine_mut();
-            if self.context.metadata.clock().is_trusted(now) {
+            if self.context.metadata.allows_expiry() {
                 machine.on_expiry_check(now, |name, id| is_live(&image, name, id));
             }
         }

@@ -296,6 +296,7 @@ impl Bound {
         let membership = membership.transpose()?;
         if let Some(membership) = &membership {
             metadata.clock().require_majority();
+            metadata.lease().require_controller();
             membership.register(&registration).await?;
         }
         self.monitor.health.set_registered(true);
@@ -470,6 +471,7 @@ impl Joined {
             broker: BrokerId(config.node.id),
             disk: data_dir.disk(),
             clock: Arc::clone(self.metadata.clock()),
+            metadata_lease: Arc::clone(self.metadata.lease()),
             stored_shard_count: data_dir.shard_count(),
             options,
             queue_bytes_max: config.memory.shard_queue_bytes_max.0,

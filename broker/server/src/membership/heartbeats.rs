@@ -74,6 +74,8 @@ pub(super) async fn send_heartbeats(
             broker.health_samples.lock().retain_peers(&[]);
         } else if !response.withholds_lease {
             broker.lease.on_heartbeat_response(sent_at);
+            metadata.lease().on_granted(response.commit_index, sent_at);
+            metadata.lease().on_applied(metadata.applied_index());
         }
     }
 }

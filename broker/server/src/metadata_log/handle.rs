@@ -21,6 +21,7 @@ use varve_metadata::{
 };
 use varve_net::peers::LogExtent;
 use varve_partition::cluster_clock::ClusterClock;
+use varve_partition::metadata_lease::MetadataLease;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs};
 use varve_replication::quorum::QuorumStatus;
@@ -75,6 +76,7 @@ pub(super) struct MetadataState {
     /// When a client has last changed the voters through this broker. Held for a copy.
     pub(super) voters_edited_at: Mutex<Option<MonotonicMs>>,
     clock: Arc<ClusterClock>,
+    pub(super) lease: Arc<MetadataLease>,
 }
 
 /// The last messages of another member of the quorum.
@@ -213,6 +215,7 @@ impl MetadataHandle {
             loads: Mutex::default(),
             voters_edited_at: Mutex::default(),
             clock: Arc::default(),
+            lease: Arc::default(),
         };
         let shared = Arc::new(shared);
         (Self { shared: shared.clone(), commands }, receiver, shared)
@@ -267,6 +270,16 @@ impl MetadataHandle {
     /// The comparison of this broker's wall clock with those of the other brokers.
     pub(crate) fn clock(&self) -> &Arc<ClusterClock> {
         &self.shared.clock
+    }
+
+    pub(crate) fn lease(&self) -> &Arc<MetadataLease> {
+        &self.shared.lease
+    }
+
+    /// Whether data may expire now: the wall clock is right, and the settings are current.
+    pub(crate) fn allows_expiry(&self) -> bool {
+        let now = clock::both();
+        self.clock().is_trusted(now) && self.lease().holds(now.monotonic)
     }
 
     #[must_use]

@@ -183,6 +183,7 @@ fn publish(batch: Batch, shared: &MetadataState, failed: &FailedLogs) {
         let _ = shared.updates.send(Arc::new(MetadataUpdate { image, delta }));
     }
     shared.applied.send_replace(index);
+    shared.lease.on_applied(index);
     for change in complete {
         change.complete(failed);
     }

@@ -289,6 +289,7 @@ async fn collect_garbage(broker: &Broker, tier: &Tier, mut due: watch::Receiver<
         plan.retain(|collection| {
             collection.oldest.is_none() || collected.get(&collection.name) != Some(collection)
         });
+        let plan = plan.into_iter().take_while(|_| broker.may_clean_up(&broker.metadata.image()));
         let collecting = stream::iter(plan)
             .map(|collection| async move { (collection, tier.store.collect(collection).await) });
         let mut collecting = collecting.buffer_unordered(COLLECTIONS_MAX);

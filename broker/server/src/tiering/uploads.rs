@@ -61,6 +61,8 @@ struct Rules {
     wait_ms_max: Option<i64>,
     /// `None` while cleanup is paused.
     retention: Option<Retention>,
+    /// `retention.ms` and `retention.bytes`.
+    limits: [Option<u64>; 2],
     /// Whether the topic is compacted. Its replicas then apply retention, and the copy follows their start.
     is_copied: bool,
     /// `unclean.leader.election.enable`
@@ -100,6 +102,8 @@ struct Progress {
 
 #[derive(Debug, thiserror::Error)]
 enum JobError {
+    #[error("the retention settings may have changed during the upload; it is repeated")]
+    RetentionChanged,
     #[error(transparent)]
     Remote(#[from] RemoteError),
     #[error(transparent)]
@@ -305,8 +309,7 @@ impl Uploader {
             local_ms.map_or(i64::MAX, |ms| ms.cast_signed().max(LOCAL_RETENTION_WAIT_MS_MIN));
         let local_ms =
             if is_space_low && !is_copied { LOCAL_RETENTION_WAIT_MS_MIN } else { local_ms };
-        let retention_ms =
-            limit("retention.ms").filter(|_| self.broker.metadata.clock().is_trusted(now));
+        let retention_ms = limit("retention.ms").filter(|_| self.broker.metadata.allows_expiry());
         let retention = Retention {
             oldest: retention_ms.map(|ms| TimestampMs(now.wall.0.saturating_sub(ms.cast_signed()))),
             remote_bytes_max: limit("retention.bytes"),
@@ -319,6 +322,7 @@ impl Uploader {
             wait_ms_max: (!values.boolean(REMOTE_COPY_DISABLE))
                 .then(|| layers.broker_integer(REMOTE_UPLOAD_INTERVAL).min(local_ms)),
             retention: self.broker.may_clean_up(image).then_some(retention),
+            limits: ["retention.ms", "retention.bytes"].map(limit),
         }
     }
 
@@ -354,7 +358,24 @@ impl Uploader {
         })
     }
 
-    async fn run_job(
+    /// A job can wait and upload for minutes. It deletes records only if the settings are the same after that.
+    async fn run_job(&self, handle: &PartitionHandle, job: Job) -> Result<RetentionPlan, JobError> {
+        let plan = self.retain_and_upload(handle, job).await?;
+        if job.rules.retention.is_none()
+            || job.rules.limits == [None; 2]
+            || plan.log.log_start <= job.at.log.log_start
+        {
+            return Ok(plan);
+        }
+        let image = self.broker.metadata.image();
+        let rules =
+            image.topic_by_id(job.at.name.topic_id).map(|topic| self.rules(&image, topic, false));
+        let is_in_force = rules
+            .is_some_and(|rules| rules.retention.is_some() && rules.limits == job.rules.limits);
+        if is_in_force { Ok(plan) } else { Err(JobError::RetentionChanged) }
+    }
+
+    async fn retain_and_upload(
         &self,
         handle: &PartitionHandle,
         Job { mut at, rules, uploads }: Job,
@@ -501,7 +522,7 @@ impl Uploader {
     ) -> Result<RemoteLog, OwnerError> {
         let now = clock::both();
         let config = handle.config().unwrap_or_default();
-        let expiration_ms = match self.broker.metadata.clock().is_trusted(now) {
+        let expiration_ms = match self.broker.metadata.allows_expiry() {
             _ if sabotage::is_on(Sabotage::UploadWithoutProducers) => 0,
             true => config.producer_expiration_ms,
             false => i64::MAX,

@@ -1,7 +1,7 @@
 //! A record may disappear only if a rule that is in effect allows it (KIP-107 for DeleteRecords;
 //! `cleanup.policy`, `retention.ms` and `retention.bytes` as Kafka documents them).
 //!
-//! A rule is in effect on a broker while the broker's metadata contains it. Only a leader
+//! A rule is in effect until a second after the cluster has replaced it, whatever a broker has. Only a leader
 //! applies retention. It uses its own wall clock, if a majority agrees with it. A follower deletes
 //! what its leader has deleted.
 
@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use varve_metadata::TopicImage;
 use varve_partition::shard::ReplicaRole;
-use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
 
 use super::replica_log::Changed;
 use super::seen::SeenReplica;
@@ -19,11 +19,18 @@ use crate::coverage::{Branch, Coverage};
 
 const NAME: &str = "only an active deletion rule removes records";
 
+/// docs/guarantees.md: "A changed setting stops deletions within a second."
+const REPLACED_RULE_MS_MAX: i64 = 1_000;
+
 type Replica = (TopicIdPartition, BrokerId);
 
 /// The deletions that were allowed so far.
 #[derive(Debug, Default)]
 pub struct DeletionRules {
+    /// By topic: the rule in the newest metadata.
+    rules: BTreeMap<TopicId, Retention>,
+    /// The earlier rules, each with the true time of its replacement.
+    replaced: Vec<(TopicId, Retention, i64)>,
     /// By replica: the highest allowed start of its log.
     allowed: BTreeMap<Replica, i64>,
     /// By partition: the highest log start of a leader.
@@ -74,6 +81,28 @@ impl DeletionRules {
     pub fn on_clock_set(&mut self, id: BrokerId, skew_ms: i64) {
         self.skews_ms.insert(id, skew_ms);
         self.skewed.entry(skew_ms).or_default().insert(id);
+    }
+
+    /// A broker has newer metadata than any other had.
+    pub(super) fn on_newest(&mut self, seen: &Seen) {
+        let topics = seen.metadata.image.topics();
+        for topic in topics.filter(|topic| !topic.name.starts_with(super::SCRATCH_PREFIX)) {
+            let rule = Retention::of(topic);
+            if let Some(old) = self.rules.insert(topic.id, rule).filter(|old| *old != rule) {
+                self.replaced.push((topic.id, old, self.true_ms(seen)));
+            }
+        }
+    }
+
+    fn true_ms(&self, seen: &Seen) -> i64 {
+        seen.wall_ms - self.skews_ms.get(&seen.id).unwrap_or(&0)
+    }
+
+    fn is_in_effect(&self, topic: TopicId, rule: Retention, seen: &Seen) -> bool {
+        let since_ms = self.true_ms(seen) - REPLACED_RULE_MS_MAX;
+        let mut recent = self.replaced.iter().rev().take_while(|(.., at_ms)| *at_ms >= since_ms);
+        self.rules.get(&topic) == Some(&rule)
+            || recent.any(|(id, old, _)| (*id, *old) == (topic, rule))
     }
 
     /// Whether a majority may have agreed with the wall clock of a broker. It has at least as many
@@ -178,8 +207,12 @@ impl DeletionRules {
         let all = &known[known.partition_point(|batch| batch.next <= before)..];
         let gone = &known[known.partition_point(|batch| batch.next <= from)..];
         let topics = seen.in_effect.iter().filter_map(|image| image.topic_by_id(tp.topic_id));
-        let rules: Vec<_> =
-            topics.map(|topic| Retention::of(topic)).filter(|rule| rule.deletes).collect();
+        // After a crash, the log may show what retention deleted much earlier.
+        let is_earlier = view.role.name == ReplicaRole::Offline;
+        let rules = topics.map(|topic| Retention::of(topic)).filter(|rule| rule.deletes);
+        let rules: Vec<_> = rules
+            .filter(|rule| is_earlier || self.is_in_effect(tp.topic_id, *rule, seen))
+            .collect();
         let is_beyond = |behind_bytes: u64| {
             let sizes = rules.iter().filter_map(|rule| u64::try_from(rule.size_bytes).ok());
             sizes.min().is_some_and(|size_bytes| behind_bytes >= size_bytes)

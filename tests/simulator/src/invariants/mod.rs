@@ -215,6 +215,7 @@ impl Invariants {
         if is_changed {
             self.compaction.on_image(&self.newest.image);
             self.caching.on_image(&self.newest.image);
+            self.deletion_rules.on_newest(&seen);
         }
         self.compaction.on_time(&seen);
         // A leader may commit records right before it is deposed, when it learns that a replica

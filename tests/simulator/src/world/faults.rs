@@ -80,6 +80,10 @@ impl World {
             }
             Fault::Isolate => {
                 self.coverage.hit(Branch::Isolation);
+                if self.profile.retains && self.random.one_in(2) {
+                    let delay_us = self.random.skewed(200_000);
+                    self.after(delay_us, Event::FaultStep(FaultStep::LiftRetention));
+                }
                 let others: Vec<_> =
                     (0..self.machines.len()).filter(|one| *one != target).collect();
                 let both = others.iter().flat_map(|one| [(target, *one), (*one, target)]);
@@ -181,6 +185,7 @@ impl World {
                 let is_long = self.profile.compacts && self.profile.faults_us >= 15_000_000;
                 self.pause(index, if is_long { 10_000_000 } else { 3_000_000 });
             }
+            FaultStep::LiftRetention => self.lift_retention(),
             FaultStep::Backup => self.take_next_backup(),
             FaultStep::PrepareDamage => self.prepare_damage(),
 

@@ -130,6 +130,7 @@ fn the_runtime_hosts_any_state_machine() {
     with_metadata(&log, &memory_host, async |metadata| {
         let data_dir = DataDir::lock(folder.path(), 1, ClusterVersion::NEWEST).unwrap();
         let settings = ShardSettings {
+            metadata_lease: Arc::default(),
             clock: Arc::default(),
             broker: BrokerId(1),
             disk: data_dir.disk(),

@@ -225,6 +225,7 @@ impl Node {
             DataDir::lock(folder.join(id.to_string()), 2, ClusterVersion::NEWEST).unwrap();
         let metrics = Arc::new(Metrics::new());
         let settings = ShardSettings {
+            metadata_lease: Arc::default(),
             clock: Arc::default(),
             broker: BrokerId(id),
             disk: data_dir.disk(),

@@ -74,6 +74,12 @@ impl World {
         floods
     }
 
+    pub(crate) fn lift_retention(&mut self) {
+        for name in ["retention.ms", "retention.bytes"] {
+            self.set_topic_config(TOPIC, name, "-1");
+        }
+    }
+
     /// Deletes all temporary topics. Returns whether there are any.
     pub(crate) fn delete_flood(&mut self) -> bool {
         let names = self.invariants.newest.image.topics().map(|topic| topic.name.to_string());
