@@ -900,7 +900,9 @@ impl<D: Disk> Log<D> {
         let tp = self.partition();
         let offset = self.log_end();
         let decoded = ProducerStates::decode_snapshot(state, Some(tp), offset.0);
-        let Ok((producers, _)) = decoded else { return Ok(()) };
+        let Ok((mut producers, _)) = decoded else { return Ok(()) };
+        // As for copied batches, the leader's clock does not count.
+        producers.set_last_writes(now.0);
         let knows_less = self.producers.start() > producers.start()
             || (self.producers.len() == 0 && producers.len() > 0);
         match self.log_start() == offset && knows_less {

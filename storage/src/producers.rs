@@ -486,6 +486,10 @@ impl ProducerStates {
         self.bound(producers_max);
     }
 
+    pub(crate) fn set_last_writes(&mut self, now_ms: i64) {
+        self.producers.values_mut().for_each(|entry| entry.last_write_ms = now_ms);
+    }
+
     /// The oldest time of a last write, among the producers without an open transaction.
     pub(crate) fn oldest_write_ms(&self) -> Option<i64> {
         let expiring = self.producers.values().filter(|entry| entry.open_transaction < 0);

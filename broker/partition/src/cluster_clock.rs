@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use varve_protocol::vocabulary::{BrokerId, MonotonicMs, Now, TimestampMs};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// Two clocks agree if they differ by at most this.
 const SKEW_MS_MAX: u64 = 30_000;
@@ -101,6 +102,16 @@ impl ClusterClock {
                 Some(now.wall.0.saturating_sub(now.monotonic.0).saturating_sub(offset_ms))
             }
         }
+    }
+
+    /// Replaces a wall clock that is known to be wrong by the cluster time. Timestamps are made with the result,
+    /// because they decide when data expires.
+    pub fn correct(&self, now: Now) -> Now {
+        let is_sabotaged = sabotage::is_on(Sabotage::StampWithOwnClock);
+        let skew_ms = self
+            .skew_ms(now)
+            .filter(|skew_ms| skew_ms.unsigned_abs() > SKEW_MS_MAX && !is_sabotaged);
+        Now { wall: TimestampMs(now.wall.0.saturating_sub(skew_ms.unwrap_or(0))), ..now }
     }
 
     /// Whether data may expire by this reading of the wall clock.

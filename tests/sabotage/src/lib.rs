@@ -201,6 +201,8 @@ pub enum Sabotage {
     AcceptLostDirectories,
     /// A broker removes data by settings that may be outdated.
     CleanUpWithoutLease,
+    /// A broker makes timestamps with a clock that it knows to be wrong.
+    StampWithOwnClock,
 
     // Storage. The simulated disk has the switches for missing syncs.
     /// Only a producer's last batch is detected as a duplicate.

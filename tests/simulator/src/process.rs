@@ -7,7 +7,9 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use varve_metadata::MetadataImage;
 use varve_partition::shard::{Replicas, RoleView, ShardObserver};
-use varve_protocol::vocabulary::{BrokerId, IncarnationId, LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    BrokerId, IncarnationId, LeaderEpoch, MonotonicMs, Now, Offset, TimestampMs, TopicIdPartition,
+};
 use varve_replication::quorum::{QuorumStatus, RecoveredQuorum};
 use varve_replication::{InSyncReplicas, Positions};
 use varve_server::broker::Broker;
@@ -117,6 +119,17 @@ impl Process {
         let metadata = observed.metadata.as_ref().expect("a broker without metadata has exited");
         let (status, image) = (metadata.quorum_status(), metadata.committed());
         MetadataView { status, image, published: metadata.applied_index() }
+    }
+
+    /// Whether a majority has agreed on a time since the start, and this broker has received it.
+    pub(crate) fn has_cluster_time(&self) -> bool {
+        let any = Now { monotonic: MonotonicMs(0), wall: TimestampMs(0) };
+        self.probe
+            .observed
+            .lock()
+            .metadata
+            .as_ref()
+            .is_some_and(|metadata| metadata.clock().skew_ms(any).is_some())
     }
 
     /// The images whose settings the logs may have now. A change reaches them after requests see it.

@@ -191,6 +191,9 @@ impl Bug {
         in_tiering("search only the local log", Sabotage::SearchOnlyLocally, 50),
         code("clean up without a lease", Sabotage::CleanUpWithoutLease, 500)
             .only_if(|run| run.retains && run.has(Fault::Isolate)),
+        code("make timestamps with a wrong clock", Sabotage::StampWithOwnClock, 500).only_if(
+            |run| run.retains && run.has(Fault::ClockJump) && run.timestamps == Timestamps::Missing,
+        ),
         code("describe default settings", Sabotage::DescribeDefaults, 50),
         code("ignore acks", Sabotage::IgnoreAcks, 50),
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),

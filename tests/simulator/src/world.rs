@@ -99,6 +99,8 @@ pub(super) enum FaultStep {
     Again,
     /// A broker becomes silent.
     Silence,
+    /// A wall clock is right again.
+    CorrectClock(usize),
     /// An operator reacts to a network partition.
     LiftRetention,
     /// A disk is copied.

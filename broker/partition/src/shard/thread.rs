@@ -105,7 +105,7 @@ impl ShardThread {
                 count = self.queue.recv_many(&mut batch, BATCH_MAX) => Some(count),
             };
 
-            let now = clock::both();
+            let now = self.now();
             let mut close = None;
             let has_only_replica_appends = !batch.is_empty() && batch.iter().all(is_replica_append);
             for message in batch.drain(..) {
@@ -134,6 +134,10 @@ impl ShardThread {
                 return self.close(closed).await;
             }
         }
+    }
+
+    fn now(&self) -> Now {
+        self.clock.correct(clock::both())
     }
 
     fn observe(&self) {
@@ -225,7 +229,7 @@ impl ShardThread {
         storage.segments_deleted.add(segments_deleted);
         storage.compaction_runs.add(compaction_runs);
         storage.compaction_bytes_reclaimed.add(bytes_reclaimed);
-        if let Err(failed) = self.core.on_maintained(done, clock::both()) {
+        if let Err(failed) = self.core.on_maintained(done, self.now()) {
             self.note_failure(&failed);
         }
     }
@@ -260,7 +264,7 @@ impl ShardThread {
         self.maintained_at = now.monotonic;
         self.core.set_clock_trusted(self.clock.is_trusted(now), now);
         self.core.set_configs_current(self.metadata_lease.holds(now.monotonic));
-        for job in self.core.poll_maintenance(now) {
+        for job in self.core.poll_maintenance(self.clock.correct(now)) {
             self.start(job);
         }
         let gauge = &self.metrics.storage.unreadable_logs;
@@ -407,7 +411,7 @@ impl ShardThread {
                 Some(Message::Flushed(done, time)) => self.on_flushed(done, time),
                 Some(Message::Maintained(done)) => self.on_maintained(*done),
                 Some(Message::Command(command) | Message::Append(command, _, _)) => {
-                    self.core.on_command(command, clock::both());
+                    self.core.on_command(command, self.now());
                 }
                 Some(Message::Close(_)) => {}
                 None => break,

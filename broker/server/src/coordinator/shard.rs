@@ -208,7 +208,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
     pub(super) fn step<T>(&self, input: impl FnOnce(&mut K::Machine, Now) -> T) -> T {
         let mut inner = self.lock();
         let before = inner.next_deadline();
-        let result = input(inner.core.machine_mut(), clock::both());
+        let result = input(inner.core.machine_mut(), self.context.metadata.now());
         self.after_step(&mut inner, before);
         result
     }
@@ -226,7 +226,9 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
             inner.core.machine_mut().on_usage_elsewhere(elsewhere);
             inner.core.machine_mut().on_metadata(&self.context.metadata.committed());
             let before = inner.next_deadline();
-            inner.core.ask(response, |machine, token| input(machine, clock::both(), token));
+            inner
+                .core
+                .ask(response, |machine, token| input(machine, self.context.metadata.now(), token));
             self.after_step(&mut inner, before);
             receiver
         };
@@ -300,7 +302,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
     /// Advances the clock of the state machine. Returns the time of the next call.
     fn tick(&self) -> MonotonicMs {
         let mut inner = self.lock();
-        let now = clock::both();
+        let now = self.context.metadata.now();
         inner.core.machine_mut().on_tick(now);
         if now.monotonic >= inner.next_expiry_check() {
             inner.expiry_checked_at = now.monotonic;
@@ -372,7 +374,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
             }
         };
         let image = self.context.metadata.committed();
-        let now = clock::both();
+        let now = self.context.metadata.now();
         inner.core.machine_mut().on_metadata(&image);
         inner.core.on_loaded(now, log.replay, |name, id| is_live(&image, name, id));
         self.drain(&mut inner);
@@ -419,7 +421,8 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
     fn start_append(&self) -> Option<RunningAppend> {
         let (epoch, next) = self.lock().core.start_append()?;
         let handle = self.context.partitions.get(&self.partition);
-        Some(RunningAppend { ids: next.ids(), results: Box::pin(append(handle, next, epoch)) })
+        let now = self.context.metadata.now();
+        Some(RunningAppend { ids: next.ids(), results: Box::pin(append(handle, next, epoch, now)) })
     }
 
     fn on_appended(&self, ids: &[AppendId], results: &[Result<(), ErrorCode>]) {
@@ -428,7 +431,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
             self.report(&LogEvent::AppendFailed(error));
         }
         let mut inner = self.lock();
-        inner.core.on_appended(clock::both(), ids, results);
+        inner.core.on_appended(self.context.metadata.now(), ids, results);
         self.drain(&mut inner);
     }
 }
@@ -439,10 +442,11 @@ async fn append(
     handle: Option<PartitionHandle>,
     append: LogAppend,
     epoch: LeaderEpoch,
+    now: Now,
 ) -> BatchResults {
     let failed = |error| vec![Err(error); append.ids_by_batch().len()];
     let Some(handle) = handle else { return failed(ErrorCode::NotLeaderOrFollower) };
-    let batches = match append.build(clock::wall()) {
+    let batches = match append.build(now.wall) {
         Ok(batches) => batches,
         Err(error) => return failed(error),
     };

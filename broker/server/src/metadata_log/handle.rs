@@ -23,7 +23,7 @@ use varve_net::peers::LogExtent;
 use varve_partition::cluster_clock::ClusterClock;
 use varve_partition::metadata_lease::MetadataLease;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs, Now};
 use varve_replication::quorum::QuorumStatus;
 use varve_runtime::clock;
 
@@ -268,8 +268,14 @@ impl MetadataHandle {
     }
 
     /// The comparison of this broker's wall clock with those of the other brokers.
-    pub(crate) fn clock(&self) -> &Arc<ClusterClock> {
+    #[must_use]
+    pub fn clock(&self) -> &Arc<ClusterClock> {
         &self.shared.clock
+    }
+
+    /// The time for everything that is stored; see [`ClusterClock::correct`].
+    pub(crate) fn now(&self) -> Now {
+        self.clock().correct(clock::both())
     }
 
     pub(crate) fn lease(&self) -> &Arc<MetadataLease> {

@@ -434,7 +434,7 @@ impl SharePartition {
             OffsetReset::Earliest => Ok(self.log.first_offset()),
             OffsetReset::Latest => Ok(end),
             OffsetReset::ByDuration { ms } => {
-                let time = TimestampMs((clock::wall().0 - ms).max(0));
+                let time = TimestampMs((self.context.metadata.now().wall.0 - ms).max(0));
                 let found = search(&self.context.remote, &self.log, Some(time), end, false).await?;
                 Ok(found.map_or(end, |record| record.offset))
             }
@@ -588,7 +588,7 @@ impl SharePartition {
             copies_records,
             batch_bytes_max: batch_bytes_max.try_into().unwrap_or(0),
         };
-        let now = clock::wall();
+        let now = self.context.metadata.now().wall;
         *from = failed[0].offsets.start + 1;
         let built = spawn::blocking(move || dead_letters::build(&source, &failed, now)).await;
         let (batch, covered) =

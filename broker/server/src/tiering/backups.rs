@@ -12,7 +12,6 @@ use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::REMOTE_BACKUP_INTERVAL;
 use varve_protocol::ErrorCode;
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
-use varve_runtime::clock;
 use varve_tier::backups::{Collection, OwnerError};
 
 use super::audits;
@@ -151,11 +150,11 @@ async fn watch_bucket(broker: &Broker, tier: &Tier) {
 async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Option<Round>>) {
     // `None` until this broker has looked at the bucket as the controller.
     let mut written_at = None::<TimestampMs>;
-    let mut tried_since = clock::wall();
+    let mut tried_since = broker.metadata.now().wall;
     loop {
         tokio::time::sleep(TICK).await;
         let image = broker.metadata.committed();
-        let now = clock::wall();
+        let now = broker.metadata.now().wall;
         if !broker.metadata.is_controller() {
             written_at = None;
             tried_since = now;
@@ -172,7 +171,7 @@ async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Optio
             .map(|sequence| sequence.load(Ordering::Relaxed));
         let is_recent = |at: TimestampMs| {
             wanted <= written
-                && (0..interval_ms).contains(&(clock::wall().0 - at.0))
+                && (0..interval_ms).contains(&(broker.metadata.now().wall.0 - at.0))
                 && image.bucket().usable_url() == Some(&tier.url)
         };
         if written_at.is_some_and(is_recent) {
@@ -257,7 +256,7 @@ async fn write_next(
 ) -> Result<TimestampMs, BackupError> {
     let begin = BeginBackup { url: tier.url.clone(), newest_sequence };
     let image = broker.metadata.submit(begin).await?.ok_or(OwnerError::Ahead)?;
-    let now = clock::wall();
+    let now = broker.metadata.now().wall;
     tier.store.write_backup(number, &image, now).await?;
     broker.metadata.submit(SetBucketOwner { url: tier.url.clone(), owned: Ok(number) }).await?;
     broker.remote.written_sequence.fetch_max(image.bucket().sequence, Ordering::Relaxed);

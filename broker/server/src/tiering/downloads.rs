@@ -11,7 +11,6 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::{BatchHeader, patch_base_offset_and_epoch};
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch};
-use varve_runtime::clock;
 use varve_tier::{Continuation, RemoteError, RemotePartition, Store};
 
 use super::commits::commit;
@@ -81,7 +80,7 @@ pub(super) async fn load<'a>(
         true => Err(LoadError::Damaged(error)),
         false => Err(error.into()),
     };
-    let continuation = match store.continuation(at, clock::wall()).await {
+    let continuation = match store.continuation(at, broker.metadata.now().wall).await {
         Ok(continuation) => continuation,
         Err(error) => skip(error).await.map(|()| Continuation::without_manifest(at))?,
     };
@@ -104,7 +103,7 @@ pub(super) async fn load<'a>(
                 skip(error).await?;
                 abandon_copy(broker, at).await?;
                 let producers = handle.producers().await.filter(|_| *is_begun).unwrap_or_default();
-                store.skip_segment(at, from, &producers, clock::wall()).await?
+                store.skip_segment(at, from, &producers, broker.metadata.now().wall).await?
             }
         };
         // The shard keeps the batches in memory until their sync.

@@ -21,7 +21,6 @@ use varve_metadata::record::BucketRecord;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::{BatchBuilder, Batches, Compression, NewRecord};
 use varve_protocol::vocabulary::{Offset, TimestampMs};
-use varve_runtime::clock;
 use varve_tier::{NewSegment, RemotePartition, Store, TierLimits};
 
 use super::error::BackupError;
@@ -95,9 +94,10 @@ async fn run(
         })
         .collect();
     let restored = &source;
+    let now = metadata.now().wall;
     let rewrites = stream::iter(partitions).map(|at| async move {
-        let records = read_offsets(store, &at, order).await?.into_restored(clock::wall(), restored);
-        write_offsets(store, &at, records, limits).await
+        let records = read_offsets(store, &at, order).await?.into_restored(now, restored);
+        write_offsets(store, &at, records, limits, now).await
     });
     let offsets = rewrites.buffered(PARTITIONS_MAX).try_collect().await?;
 
@@ -160,9 +160,10 @@ async fn write_offsets(
     old: &RemotePartition,
     records: Vec<CoordinatorRecord>,
     limits: &TierLimits,
+    now: TimestampMs,
 ) -> Result<RemoteLog, BackupError> {
     let at = RemotePartition { log: old.log.starting_at(old.log.end), ..*old };
-    let now = clock::wall();
+
     let mut records = records.into_iter().peekable();
     if records.peek().is_none() {
         return Ok(at.log);

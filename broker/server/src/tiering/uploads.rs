@@ -57,6 +57,7 @@ const UNREADABLE_MS_MIN: i64 = 60_000;
 /// What the settings of a topic demand now.
 #[derive(Clone, Copy, Debug)]
 struct Rules {
+    now: TimestampMs,
     /// `None` if nothing is uploaded.
     wait_ms_max: Option<i64>,
     /// `None` while cleanup is paused.
@@ -295,7 +296,7 @@ impl Uploader {
 
     fn rules(&self, image: &MetadataImage, topic: &TopicImage, is_space_low: bool) -> Rules {
         let layers = self.broker.metadata.layers(image);
-        let now = clock::both();
+        let now = self.broker.metadata.now();
         let values = layers.topic_values(&topic.configs);
         let is_copied = values.has_policy("compact");
         let limit = |name: &str| {
@@ -315,6 +316,7 @@ impl Uploader {
             remote_bytes_max: limit("retention.bytes"),
         };
         Rules {
+            now: now.wall,
             is_copied,
             may_lose_records: values.boolean(UNCLEAN_ELECTION),
             may_skip_corrupt: values.boolean(UNCLEAN_ELECTION)
@@ -397,8 +399,8 @@ impl Uploader {
         let store = &self.tier.store;
         if uploads && must_replace(handle, &at.log, rules) {
             let upload = match handle.log_start() <= at.log.log_start || rules.is_copied {
-                true => store.replace_log(&at, clock::wall()),
-                false => store.replace_lost(&at, clock::wall()).await?,
+                true => store.replace_log(&at, rules.now),
+                false => store.replace_lost(&at, rules.now).await?,
             };
             let intact_end = handle.reader().compacted_end();
             let log = match self
@@ -461,8 +463,8 @@ impl Uploader {
         {
             return None;
         }
-        let segment =
-            spawn::blocking(move || NewSegment::skip(&reader, offsets, clock::wall())).await?;
+        let now = self.broker.metadata.now().wall;
+        let segment = spawn::blocking(move || NewSegment::skip(&reader, offsets, now)).await?;
         tracing::error!(%partition, %start, end = %segment.end(), "skipped corrupt records in an upload, they are lost");
         Some(segment)
     }
@@ -520,7 +522,7 @@ impl Uploader {
         handle: &PartitionHandle,
         mut upload: Upload<'_>,
     ) -> Result<RemoteLog, OwnerError> {
-        let now = clock::both();
+        let now = self.broker.metadata.now();
         let config = handle.config().unwrap_or_default();
         let expiration_ms = match self.broker.metadata.allows_expiry() {
             _ if sabotage::is_on(Sabotage::UploadWithoutProducers) => 0,
@@ -580,10 +582,9 @@ impl Uploader {
             let Some(permit) = permit else { break };
             let reader = handle.reader().clone();
             let limits = varve_tier::TierLimits { segment_bytes_max: size, ..limits };
-            let read = spawn::blocking(move || {
-                NewSegment::read(&reader, from..end, &limits, clock::wall())
-            })
-            .await;
+            let now = self.broker.metadata.now().wall;
+            let read =
+                spawn::blocking(move || NewSegment::read(&reader, from..end, &limits, now)).await;
             let segment = match read.inspect_err(|error| handle.report(error)) {
                 Ok(Some(segment)) => segment,
                 Err(error) if segments.is_empty() => return Err(error),
@@ -698,7 +699,7 @@ fn must_replace(handle: &PartitionHandle, log: &RemoteLog, rules: Rules) -> bool
     if !rules.is_copied {
         return !log.lost().is_empty() && handle.log_start() <= log.lost().start;
     }
-    let is_old = || clock::wall().0.saturating_sub(log.replaced_at.0) >= COPY_AGE_MS_MAX;
+    let is_old = || rules.now.0.saturating_sub(log.replaced_at.0) >= COPY_AGE_MS_MAX;
     let local_bytes = handle.reader().size_bytes();
     !can_continue_copy(handle, log)
         || (log.size_bytes > local_bytes && (log.size_bytes / 2 > local_bytes || is_old()))

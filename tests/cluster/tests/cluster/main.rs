@@ -10,6 +10,7 @@ mod faults;
 mod lag;
 mod lost_rack;
 mod queues;
+mod retention;
 mod sick_brokers;
 mod silent_broker;
 mod tiering;

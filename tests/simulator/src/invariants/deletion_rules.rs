@@ -11,6 +11,7 @@ use std::ops::Range;
 use varve_metadata::TopicImage;
 use varve_partition::shard::ReplicaRole;
 use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
+use varve_test::simulation::WALL_MS;
 
 use super::replica_log::Changed;
 use super::seen::SeenReplica;
@@ -21,6 +22,9 @@ const NAME: &str = "only an active deletion rule removes records";
 
 /// docs/guarantees.md: "A changed setting stops deletions within a second."
 const REPLACED_RULE_MS_MAX: i64 = 1_000;
+
+/// Delays and pauses make the cluster time late. docs/guarantees.md allows clocks to differ by this much.
+const CLUSTER_TIME_ERROR_MS_MAX: i64 = 30_000;
 
 type Replica = (TopicIdPartition, BrokerId);
 
@@ -40,12 +44,14 @@ pub struct DeletionRules {
     /// The partitions from which retention has deleted records.
     retained: BTreeSet<TopicIdPartition>,
     /// By replica and base offset: when a batch without timestamps was appended, according to the
-    /// broker's wall clock.
+    /// cluster time.
     appended_ms: BTreeMap<Replica, BTreeMap<i64, i64>>,
     /// By broker: how far its wall clock is ahead.
     skews_ms: BTreeMap<BrokerId, i64>,
     /// By skew: the brokers whose clock ever had it.
     skewed: BTreeMap<i64, BTreeSet<BrokerId>>,
+    /// The processes that had a wrong clock before they received the cluster time.
+    misled: BTreeSet<(BrokerId, u64)>,
 }
 
 /// The settings of a topic that control deletions.
@@ -98,6 +104,49 @@ impl DeletionRules {
         seen.wall_ms - self.skews_ms.get(&seen.id).unwrap_or(&0)
     }
 
+    /// The earliest time that a broker may store now.
+    fn cluster_ms(&self, seen: &Seen) -> i64 {
+        if !seen.has_cluster_time {
+            // docs/guarantees.md: "It uses its own clock until a majority has agreed on a time since its start."
+            return seen.wall_ms;
+        }
+        let minority = seen.metadata.status.membership.voters.len() / 2;
+        let agreed = self.skewed.iter().filter(|(_, brokers)| brokers.len() > minority);
+        let skew_ms = agreed.map(|(skew_ms, _)| *skew_ms).fold(0, i64::min);
+        let true_ms = self.true_ms(seen);
+        let is_exact = skew_ms == 0 && seen.wall_ms == true_ms;
+        true_ms + skew_ms - if is_exact { 0 } else { CLUSTER_TIME_ERROR_MS_MAX }
+    }
+
+    pub(super) fn on_time(&mut self, seen: &Seen) {
+        if !seen.has_cluster_time && seen.wall_ms != self.true_ms(seen) {
+            self.misled.insert((seen.id, seen.run));
+        }
+    }
+
+    /// The timestamps of coordinators decide when offsets and transactional IDs expire.
+    pub(super) fn check_timestamp(
+        &self,
+        SeenReplica { seen, tp, view }: SeenReplica<'_>,
+        last: Option<&BatchMark>,
+    ) -> CheckResult {
+        let is_coordinator = view.role.name == ReplicaRole::Leader
+            && seen.metadata.image.topic_by_id(tp.topic_id).is_some_and(|topic| topic.is_internal);
+        let own = last.filter(|batch| is_coordinator && batch.epoch == view.role.leader_epoch.0);
+        let Some(batch) = own.filter(|_| !self.misled.contains(&(seen.id, seen.run))) else {
+            return Ok(());
+        };
+        // Clocks are wrong by hours, and the batch is at most as old as the run.
+        let run_ms = self.true_ms(seen) - WALL_MS;
+        if batch.max_timestamp < self.cluster_ms(seen) - run_ms - CLUSTER_TIME_ERROR_MS_MAX {
+            return violated(
+                "timestamps are made with the cluster time",
+                format!("{tp} on {}: {batch:?}", seen.id),
+            );
+        }
+        Ok(())
+    }
+
     fn is_in_effect(&self, topic: TopicId, rule: Retention, seen: &Seen) -> bool {
         let since_ms = self.true_ms(seen) - REPLACED_RULE_MS_MAX;
         let mut recent = self.replaced.iter().rev().take_while(|(.., at_ms)| *at_ms >= since_ms);
@@ -145,7 +194,7 @@ impl DeletionRules {
             known.split_off(&cut.base);
         }
         // A batch that was not seen before a crash may be as old as the log.
-        let appended_ms = if changed.reopened.is_some() { i64::MIN } else { seen.wall_ms };
+        let appended_ms = if changed.reopened.is_some() { i64::MIN } else { self.cluster_ms(seen) };
         for batch in batches[changed.known..].iter().filter(|batch| batch.max_timestamp < 0) {
             let known = self.appended_ms.entry((changed.tp, seen.id)).or_default();
             known.entry(batch.base).or_insert(appended_ms);

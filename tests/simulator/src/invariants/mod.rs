@@ -184,6 +184,7 @@ impl Invariants {
             run,
             wall_ms,
             metadata,
+            has_cluster_time: broker.has_cluster_time(),
             in_effect: broker.images_in_effect(),
             is_metadata_new,
             durable_log,
@@ -218,6 +219,7 @@ impl Invariants {
             self.deletion_rules.on_newest(&seen);
         }
         self.compaction.on_time(&seen);
+        self.deletion_rules.on_time(&seen);
         // A leader may commit records right before it is deposed, when it learns that a replica
         // without them has left the ISR. A role change does not modify records, so the records from
         // before the step are still valid.
@@ -296,6 +298,7 @@ impl Invariants {
             (self.replicas.is_damaged(seen.id) || is_emptied) && !self.newest.holds(tp, seen.id);
         let batches = self.replicas.batches(tp, seen.id);
         self.deletion_rules.on_batches(seen, &changed, batches);
+        self.deletion_rules.check_timestamp(replica, batches.last())?;
         if !is_excused {
             durable::check(&changed, batches, coverage)?;
             truncation::check(&changed, view, &self.committed, &self.newest, coverage)?;

@@ -15,6 +15,7 @@ pub struct Seen {
     /// The number of the run of its process.
     pub run: u64,
     pub wall_ms: i64,
+    pub has_cluster_time: bool,
     pub metadata: MetadataView,
     /// The images whose settings its logs may have.
     pub in_effect: Vec<Arc<MetadataImage>>,

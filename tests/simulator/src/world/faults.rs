@@ -100,6 +100,10 @@ impl World {
                 // The jump is shorter than a day, after which brokers forget an inactive producer.
                 let hours = i64::try_from(self.random.below(21)).expect("it is small") - 10;
                 self.set_wall_skew(target, self.machines[target].wall_skew_ms + hours * 3_600_000);
+                if self.random.one_in(2) {
+                    let wrong_us = self.random.skewed(2_000_000);
+                    self.after(wrong_us, Event::FaultStep(FaultStep::CorrectClock(target)));
+                }
             }
             Fault::SlowDisk => {
                 self.coverage.hit(Branch::SlowDisk);
@@ -186,6 +190,7 @@ impl World {
                 self.pause(index, if is_long { 10_000_000 } else { 3_000_000 });
             }
             FaultStep::LiftRetention => self.lift_retention(),
+            FaultStep::CorrectClock(index) => self.set_wall_skew(index, 0),
             FaultStep::Backup => self.take_next_backup(),
             FaultStep::PrepareDamage => self.prepare_damage(),
 

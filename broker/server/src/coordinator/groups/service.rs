@@ -143,7 +143,7 @@ impl GroupCoordinator {
             |core, members| {
                 for (group_id, member_id) in members {
                     core.on_disconnected(
-                        varve_runtime::clock::both(),
+                        self.runtime.metadata().now(),
                         &group_id,
                         &member_id,
                         connection,

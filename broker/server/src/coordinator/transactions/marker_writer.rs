@@ -16,7 +16,6 @@ use varve_partition::shard::error_codes::produce_error;
 use varve_partition::shard::{PartitionHandle, Partitions, start_append};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Acks, PartitionIndex, TopicIdPartition};
-use varve_runtime::clock;
 
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::verified_partitions::VerifiedPartitions;
@@ -123,7 +122,7 @@ impl MarkerWriter {
         transactional_id: &str,
         names: Vec<PartitionName>,
     ) -> Vec<(PartitionName, ErrorCode)> {
-        let Ok(batch) = marker.to_batch(clock::wall()) else {
+        let Ok(batch) = marker.to_batch(self.metadata.now().wall) else {
             return names.into_iter().map(|name| (name, ErrorCode::UnknownServerError)).collect();
         };
         let image = self.metadata.image();

@@ -522,7 +522,7 @@ impl ProduceValidator<'_> {
         if batch.header.attributes.is_transactional() {
             check_transactional(request, &batch)?;
         }
-        check_records(&batch, config)?;
+        check_records(&batch, config, self.broker)?;
         let batch = match config.compression {
             Some(compression) if compression != batch.compression() => {
                 let mut batch = batch.recompressed(
@@ -563,7 +563,11 @@ fn check_transactional(
 }
 
 /// Checks the requirements of the topic for single records.
-fn check_records(batch: &ValidatedBatch, config: &LogConfig) -> Result<(), PartitionError> {
+fn check_records(
+    batch: &ValidatedBatch,
+    config: &LogConfig,
+    broker: &Broker,
+) -> Result<(), PartitionError> {
     if config.cleanup.compact && batch.has_keyless {
         let message = "records of a compacted topic must have a key";
         let records = batch.keyless_indexes(&limits());
@@ -573,10 +577,17 @@ fn check_records(batch: &ValidatedBatch, config: &LogConfig) -> Result<(), Parti
         });
     }
     if config.message_timestamp_type == TimestampType::CreateTime {
-        let now = clock::wall();
-        let least = TimestampMs(now.0.saturating_sub(config.message_timestamp_before_max_ms));
-        let most = TimestampMs(now.0.saturating_add(config.message_timestamp_after_max_ms));
+        let range_at = |now: TimestampMs| {
+            (
+                TimestampMs(now.0.saturating_sub(config.message_timestamp_before_max_ms)),
+                TimestampMs(now.0.saturating_add(config.message_timestamp_after_max_ms)),
+            )
+        };
+        // The error is final, so both clocks must reject a record. After a machine was suspended, its
+        // cluster time is the wrong one until the next heartbeat.
+        let (least, most) = range_at(clock::wall());
         if batch.min_timestamp < least || batch.max_timestamp > most {
+            let (least, most) = range_at(broker.metadata.now().wall);
             let records = batch.indexes_outside(&limits(), least, most);
             if !records.is_empty() {
                 let message =

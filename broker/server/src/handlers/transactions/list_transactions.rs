@@ -9,10 +9,9 @@ use varve_protocol::messages::list_transactions::{
     ListTransactionsRequest, ListTransactionsResponse, TransactionState,
 };
 use varve_protocol::vocabulary::TimestampMs;
-use varve_runtime::clock;
 
 use crate::broker::Broker;
-use crate::coordinator::transactions::{self, TransactionCoordinator};
+use crate::coordinator::transactions;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::pattern::Pattern;
 
@@ -23,7 +22,7 @@ impl Handler for ListTransactionsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let listed = list(&broker.transactions, context, self);
+        let listed = list(broker, context, self);
         listed.unwrap_or_else(|error| {
             context.note_error(error);
             ListTransactionsResponse {
@@ -35,7 +34,7 @@ impl Handler for ListTransactionsRequest {
 }
 
 fn list(
-    coordinator: &TransactionCoordinator,
+    broker: &Broker,
     context: &RequestContext,
     mut request: ListTransactionsRequest,
 ) -> Result<ListTransactionsResponse, ErrorCode> {
@@ -45,8 +44,8 @@ fn list(
     let pattern = request.transactional_id_pattern.as_deref().filter(|text| !text.is_empty());
     let pattern = pattern.map(|text| Pattern::new(text).ok_or(ErrorCode::InvalidRegularExpression));
     let pattern = pattern.transpose()?;
-    let mut listed = coordinator.list()?;
-    let now = clock::wall();
+    let mut listed = broker.transactions.list()?;
+    let now = broker.metadata.now().wall;
     listed.retain(|listing| {
         let id = Resource { kind: ResourceType::TransactionalId, name: &listing.transactional_id };
         is_wanted(listing, &request, now)
