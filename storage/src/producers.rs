@@ -506,11 +506,12 @@ impl ProducerStates {
             return;
         }
         let keep = producers_max - producers_max / 16;
-        let mut by_age: Vec<(i64, i64)> = self
+        // Offsets are the same on all replicas. A replica that has just copied the log has one time for all.
+        let mut by_age: Vec<_> = self
             .producers
             .iter()
             .filter(|(_, entry)| entry.open_transaction < 0)
-            .map(|(producer, entry)| (entry.last_write_ms, *producer))
+            .map(|(producer, entry)| (entry.last_offset(), *producer))
             .collect();
         by_age.sort_unstable();
         let surplus = count - keep;

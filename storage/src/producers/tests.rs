@@ -200,6 +200,20 @@ fn expiry_and_bound_take_the_oldest() {
     assert!(states.summaries().iter().all(|summary| summary.producer_id.0 >= 70));
 }
 
+/// Regression: a new replica evicted the lowest IDs, which can be the busiest producers.
+#[test]
+fn replicas_evict_the_same_producers_whenever_they_copy_the_log() {
+    let kept = |time_of: fn(i64) -> i64| {
+        let mut states = ProducerStates::default();
+        for offset in 0..100 {
+            states.apply(&header(100 - offset, 0, 0, 1, offset), None, time_of(offset));
+            states.bound(32);
+        }
+        Vec::from_iter(states.summaries().iter().map(|summary| summary.producer_id))
+    };
+    assert_eq!(kept(|_| 500), kept(|offset| offset));
+}
+
 /// Regression: with too many of them, every append searched for others to remove.
 #[test]
 fn producers_with_an_open_transaction_do_not_count() {

@@ -92,7 +92,7 @@ impl ProducerEntry {
         batches.into_iter().for_each(|batch| self.add_batch(batch));
     }
 
-    fn last_offset(&self) -> Option<i64> {
+    pub(super) fn last_offset(&self) -> Option<i64> {
         self.batches()
             .last()
             .map(|batch| batch.last_offset)
