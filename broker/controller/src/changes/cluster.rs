@@ -56,7 +56,7 @@ impl Change for AllocateProducerIds {
     type Outcome = ProducerIdBlock;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<ProducerIdBlock, ChangeError> {
-        let planned = plan_producer_ids(planning.image, self.0);
+        let planned = plan_producer_ids(planning.image, self.0, &mut planning.ids);
         let (record, block) = planned.ok_or(ChangeError::ProducerIdsExhausted)?;
         planning.apply(vec![record]);
         Ok(block)

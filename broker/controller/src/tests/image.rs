@@ -83,9 +83,10 @@ fn plan(image: &MetadataImage, operation: &Operation, id: u128) -> Vec<MetadataR
         Operation::Register(broker) => {
             plan_register_broker(image, &registration(i32::from(broker), Some("r")))
         }
-        Operation::ProducerIds => {
-            plan_producer_ids(image, BrokerId(1)).map(|(record, _)| record).into_iter().collect()
-        }
+        Operation::ProducerIds => plan_producer_ids(image, BrokerId(1), || 0)
+            .map(|(record, _)| record)
+            .into_iter()
+            .collect(),
     }
 }
 

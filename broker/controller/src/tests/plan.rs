@@ -320,8 +320,8 @@ fn a_broker_that_returns_leads_in_a_new_epoch() {
 #[test]
 fn blocks_of_producer_ids_never_overlap() {
     let mut image = image_with(1, &[]);
-    for expected in [0, 1_000, 2_000] {
-        let (record, block) = plan_producer_ids(&image, BrokerId(1)).unwrap();
+    for expected in [7, 1_007, 2_007].map(|id| (1 << 48) + id) {
+        let (record, block) = plan_producer_ids(&image, BrokerId(1), || 7).unwrap();
         assert_eq!(block.start, ProducerId(expected));
         assert_eq!(block.end, ProducerId(expected + 1_000));
         apply(&mut image, &[record]);

@@ -15,7 +15,7 @@ use super::replica_log::mark;
 use super::{BatchMark, CheckResult, violated};
 
 /// The first ID of raw producers. Brokers assign smaller ones.
-pub const PRODUCER_IDS_FROM: i64 = 1_000_000_000;
+pub const PRODUCER_IDS_FROM: i64 = 1 << 62;
 
 /// The identity of a sent batch.
 type Sent = (TopicIdPartition, i64, i16, i32, u32);

@@ -30,7 +30,7 @@ fn step_records(image: &MetadataImage, step: u128) -> Vec<MetadataRecord> {
     match step % 5 {
         0 => plan_register_broker(image, &registration(1, Some("r1"))),
         1 => {
-            let (record, _) = plan_producer_ids(image, BrokerId(1)).unwrap();
+            let (record, _) = plan_producer_ids(image, BrokerId(1), || 0).unwrap();
             vec![record]
         }
         2 if image.topic(&name).is_some() => {
