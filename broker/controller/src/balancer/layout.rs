@@ -20,8 +20,6 @@ const PRIORITIES: Weight = [4.0, 2.0, 1.0];
 const MIB: f64 = (1 << 20) as f64;
 /// A replica of at most this size fits on every broker that accepts records.
 const SMALL_REPLICA_BYTES_MAX: f64 = MIB;
-/// A move that is required leaves a tenth of a disk free, but no more than this.
-const REQUIRED_RESERVE_BYTES_MAX: f64 = 1024.0 * MIB;
 
 /// Brokers are known by their index in `hosts`.
 pub(super) struct Layout<'a> {
@@ -214,7 +212,7 @@ impl<'a> Layout<'a> {
         !self.partitions[index].replicas.contains(&to)
             && (!self.has_rack(index, target, Some(from))
                 || self.has_rack(index, source, Some(from)))
-            && self.fits(index, to, MoveReason::Bytes)
+            && self.fits(index, to)
     }
 
     /// Adds a replica, removes one, or replaces one at its position.
@@ -295,9 +293,9 @@ impl<'a> Layout<'a> {
         let needs_new_rack = is_needed || (has_new_rack && !matches!(reason, MoveReason::Gone(_)));
         let suitable = free.clone().filter(|host| !needs_new_rack || is_new_rack(host));
         let availability = |host: &usize| self.hosts[*host].availability;
-        let fitting = suitable.clone().filter(|host| {
-            availability(host) == Availability::Ready && self.fits(index, *host, reason)
-        });
+        let fitting = suitable
+            .clone()
+            .filter(|host| availability(host) == Availability::Ready && self.fits(index, *host));
         let ranked = fitting.map(|host| (!is_new_rack(&host), self.cost(index, host), host));
         let best =
             ranked.min_by(|left, right| left.0.cmp(&right.0).then(left.1.total_cmp(&right.1)));
@@ -336,11 +334,10 @@ impl<'a> Layout<'a> {
     }
 
     /// A new replica must leave a tenth of the disk free.
-    fn fits(&self, index: usize, host: usize, reason: MoveReason) -> bool {
+    fn fits(&self, index: usize, host: usize) -> bool {
         let bytes = self.partitions[index].weight[0];
         let host = &self.hosts[host];
-        let reserve_max = if reason.is_optional() { f64::MAX } else { REQUIRED_RESERVE_BYTES_MAX };
-        let reserve = (host.total_bytes / 10.0).min(reserve_max);
+        let reserve = host.total_bytes / 10.0;
         let is_small = bytes <= SMALL_REPLICA_BYTES_MAX && host.free_bytes >= bytes;
         is_small || host.free_bytes - bytes >= reserve
     }

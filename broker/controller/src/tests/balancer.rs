@@ -310,6 +310,21 @@ fn a_dead_broker_pauses_the_balancer_until_it_is_replaced() {
     check_rejected(cluster.intend(3, BrokerIntent::Decommission, false), "no leader to copy from");
 }
 
+/// Regression: a replacement left only 1 GiB free, however large the disk was.
+#[test]
+fn a_replacement_leaves_a_tenth_of_the_disk_free() {
+    let mut cluster = Cluster::new("abc");
+    cluster.create("t", 3, &[100 * MIB]);
+    cluster.add("c");
+    cluster.fence(3);
+    for (free_bytes, move_count) in [(10_099 * MIB, 0), (10_100 * MIB, 1)] {
+        let health =
+            HealthReport { free_bytes, total_bytes: 100_000 * MIB, ..HealthReport::default() };
+        cluster.loads.on_heartbeat(BrokerId(4), &health, &[], cluster.now);
+        assert_eq!(cluster.tick(16 * MINUTE_MS).moves.len(), move_count);
+    }
+}
+
 #[test]
 fn a_drain_is_rejected_if_racks_space_or_brokers_do_not_suffice() {
     let mut cluster = Cluster::new("abc");
