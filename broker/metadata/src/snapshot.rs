@@ -149,6 +149,7 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
             removing,
             recovery,
             is_pinned,
+            chosen_replicas,
             remote,
         } = partition.clone();
         let record = PartitionRecord {
@@ -164,6 +165,7 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
             removing,
             recovery,
             is_pinned,
+            chosen_replicas,
         };
         records.push(record.into());
         let pointer =

@@ -86,6 +86,8 @@ pub struct PartitionImage {
     pub recovery: Option<Recovery>,
     /// Whether a user has chosen the replicas. The balancer leaves such a partition alone.
     pub is_pinned: bool,
+    /// The user's choice, while the controller has replaced some of these replicas. Otherwise empty.
+    pub chosen_replicas: Vec<BrokerId>,
     /// What the bucket has of it.
     pub remote: RemoteLog,
 }

@@ -166,6 +166,37 @@ impl<'a> Layout<'a> {
         }
     }
 
+    /// Moves the replicas of pinned partitions back to the brokers that a user has chosen.
+    pub(super) fn return_to_chosen(&mut self) {
+        for index in 0..self.partitions.len() {
+            let chosen = &self.partitions[index].image.chosen_replicas;
+            if chosen.len() != self.partitions[index].replicas.len() || !self.is_healthy(index) {
+                continue;
+            }
+            // A replacement has the position of the replica that it has replaced.
+            for (position, id) in chosen.iter().enumerate() {
+                let Ok(to) = self.hosts.binary_search_by_key(id, |host| host.id) else { continue };
+                let placed = &mut self.partitions[index];
+                let from = placed.replicas[position];
+                if let Some(other) = placed.replicas.iter().position(|host| *host == to) {
+                    if other != position {
+                        placed.replicas.swap(position, other);
+                        placed.note(MoveReason::Chosen);
+                    }
+                    continue;
+                }
+                let is_possible = if placed.min_domains > 1 {
+                    self.may_relocate(index, from, to)
+                } else {
+                    self.fits(index, to)
+                };
+                if is_possible && self.hosts[to].availability == Availability::Ready {
+                    self.relocate(index, Some(from), Some(to), MoveReason::Chosen);
+                }
+            }
+        }
+    }
+
     /// Moves replicas that share a rack to racks without a replica of their partition.
     pub(super) fn spread_over_racks(&mut self) {
         for index in 0..self.partitions.len() {
@@ -191,6 +222,12 @@ impl<'a> Layout<'a> {
 
     /// Whether the balancer may change a partition. It must be healthy, and no user has placed it.
     pub(super) fn is_movable(&self, index: usize) -> bool {
+        let is_pinned =
+            self.partitions[index].image.is_pinned && !sabotage::is_on(Sabotage::MovePinned);
+        !is_pinned && self.is_healthy(index)
+    }
+
+    fn is_healthy(&self, index: usize) -> bool {
         let Placed { image, replicas, reason, .. } = &self.partitions[index];
         let is_healthy = |host: &usize| {
             let Host { id, availability, .. } = &self.hosts[*host];
@@ -198,11 +235,7 @@ impl<'a> Layout<'a> {
             let is_in_sync = *availability == Availability::Ready && image.isr.contains(id);
             is_in_sync || is_planned || *availability == Availability::Full
         };
-        let is_pinned = image.is_pinned && !sabotage::is_on(Sabotage::MovePinned);
-        image.leader.is_some()
-            && !is_pinned
-            && !image.is_reassigning()
-            && replicas.iter().all(is_healthy)
+        image.leader.is_some() && !image.is_reassigning() && replicas.iter().all(is_healthy)
     }
 
     /// Whether the balancer may move a replica: the partition keeps as many racks, and it fits.

@@ -40,6 +40,8 @@ pub enum MoveReason {
     Drained(BrokerId),
     /// The disk of the target of a running move is full.
     Full(BrokerId),
+    /// A broker that a user has chosen for a pinned partition is available again.
+    Chosen,
     Racks,
     Bytes,
     Traffic,
@@ -62,6 +64,7 @@ impl fmt::Display for MoveReason {
             Self::ReplicationFactor(factor) => write!(f, "replication factor {factor}"),
             Self::Drained(id) => write!(f, "broker {id} is drained"),
             Self::Full(id) => write!(f, "broker {id} has a full disk"),
+            Self::Chosen => write!(f, "return to the brokers that a user has chosen"),
             Self::Racks => write!(f, "spread over more racks"),
             Self::Bytes => write!(f, "balance bytes"),
             Self::Traffic => write!(f, "balance traffic"),

@@ -79,6 +79,7 @@ pub fn plan_moves(situation: &Situation<'_>, balances: bool) -> Plan {
         }
     }
     if balances {
+        layout.return_to_chosen();
         layout.spread_over_racks();
         even_out(&mut layout, Role::Replica);
         if !layout.has_changed() {

@@ -80,7 +80,11 @@ impl Change for ReleasePartitions {
             pinned.filter(|(name, partition)| partition.is_pinned && is_named(name.partition));
         let records = pinned.map(|(name, _)| {
             let unchanged = PartitionChangeRecord::new(name.topic_id, name.partition);
-            MetadataRecord::from(PartitionChangeRecord { is_pinned: Some(false), ..unchanged })
+            MetadataRecord::from(PartitionChangeRecord {
+                is_pinned: Some(false),
+                chosen_replicas: Some(Vec::new()),
+                ..unchanged
+            })
         });
         planning.apply(records.collect());
         Ok(Ok(()))

@@ -116,6 +116,7 @@ pub(crate) fn partition_record(
         removing: Vec::new(),
         recovery: None,
         is_pinned,
+        chosen_replicas: Vec::new(),
         replicas,
     }
 }

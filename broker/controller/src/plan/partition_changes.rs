@@ -184,6 +184,7 @@ pub(super) fn change(
         elr: differs(&old.elr, &next.elr),
         adding: differs(&old.adding, &next.adding),
         removing: differs(&old.removing, &next.removing),
+        chosen_replicas: differs(&old.chosen_replicas, &next.chosen_replicas),
         recovery: next.recovery.filter(|_| old.recovery != next.recovery),
         is_pinned: Some(next.is_pinned).filter(|is_pinned| *is_pinned != old.is_pinned),
         ..PartitionChangeRecord::new(name.topic_id, name.partition)

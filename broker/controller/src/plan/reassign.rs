@@ -155,6 +155,7 @@ pub fn plan_reassignment(
         }
     }
     next.is_pinned = true;
+    next.chosen_replicas.clear();
     settle(&mut next, &planner, rule);
     let name = TopicIdPartition { topic_id: topic.id, partition };
     Ok(change(name, old, &next, false).into_iter().collect())
@@ -173,6 +174,7 @@ pub fn plan_move<'a>(
         let rule = planner.rule(topic);
         let mut next = old.clone();
         begin(&mut next, target);
+        next.chosen_replicas = chosen_after_move(old, target);
         let preferred = *target.first()?;
         let may_lead =
             old.isr.contains(&preferred) && planner.broker_state(preferred) == BrokerState::Ready;
@@ -183,6 +185,17 @@ pub fn plan_move<'a>(
         change(name, old, &next, false)
     };
     targets.filter_map(plan).collect()
+}
+
+/// The replicas to which a pinned partition returns later. A user who changes the replication factor leaves the
+/// choice to the controller.
+fn chosen_after_move(old: &PartitionImage, target: &[BrokerId]) -> Vec<BrokerId> {
+    let chosen: Vec<_> = match old.chosen_replicas.is_empty() {
+        true => old.target_replicas().collect(),
+        false => old.chosen_replicas.clone(),
+    };
+    let is_displaced = old.is_pinned && chosen.len() == target.len() && chosen != target;
+    if is_displaced { chosen } else { Vec::new() }
 }
 
 /// Finishes a reassignment that needs no copy, and replaces a leader that is no replica any more.

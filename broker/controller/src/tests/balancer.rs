@@ -22,7 +22,7 @@ use crate::balancer::{
 };
 use crate::plan::{
     PlanSettings, apply_topic_rules, plan_create_topic, plan_fence, plan_move, plan_reassignment,
-    plan_register_broker,
+    plan_register_broker, plan_unfence,
 };
 use crate::{Loads, NewTopic, Reassignment};
 
@@ -420,6 +420,43 @@ fn a_copy_to_a_dead_broker_is_started_again_elsewhere() {
     start(&mut cluster, &moves[0].to);
     let partition = cluster.image.partition(&name).unwrap();
     assert!(!partition.replicas.contains(&BrokerId(3)) && partition.replication_factor() == 2);
+}
+
+#[test]
+fn a_pinned_partition_returns_to_a_broker_that_was_replaced() {
+    let mut cluster = Cluster::new("abc");
+    cluster.create("t", 3, &[0]);
+    let request = Reassignment {
+        topic: "t".to_owned(),
+        partition: 0,
+        replicas: Some(vec![1, 2, 3]),
+        may_change_factor: false,
+    };
+    cluster.apply(&plan_reassignment(&cluster.image, &cluster.fixed, &request).unwrap());
+    cluster.add("a");
+    let next_move = |cluster: &mut Cluster| {
+        cluster.tick(0);
+        let moves = cluster.tick(15 * MINUTE_MS).moves;
+        let [Move { partition, to, .. }] = &moves[..] else { return None };
+        cluster.apply(&plan_move(
+            &cluster.image,
+            &cluster.fixed,
+            [(*partition, &to[..])].into_iter(),
+        ));
+        let known = cluster.image.partition(partition).unwrap();
+        let unchanged = PartitionChangeRecord::new(partition.topic_id, partition.partition);
+        let isr = known.target_replicas().collect();
+        cluster.apply(&[PartitionChangeRecord { isr: Some(isr), ..unchanged }.into()]);
+        cluster.apply(&apply_topic_rules(&cluster.image, &cluster.fixed));
+        Some(Vec::from_iter(to.iter().map(|id| id.0)))
+    };
+    cluster.fence(3);
+    assert_eq!(next_move(&mut cluster), Some(vec![1, 2, 4]));
+    assert_eq!(next_move(&mut cluster), None);
+    let epoch = cluster.image.broker(BrokerId(3)).unwrap().epoch;
+    cluster.apply(&plan_unfence(&cluster.image, &cluster.fixed, BrokerId(3), epoch));
+    assert_eq!(next_move(&mut cluster), Some(vec![1, 2, 3]));
+    assert_eq!(cluster.partitions().next().unwrap().0.chosen_replicas, []);
 }
 
 #[test]

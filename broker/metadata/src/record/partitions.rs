@@ -14,7 +14,7 @@ use crate::topic_image::PartitionImage;
 
 message! {
     #[derive(Eq)]
-    pub struct PartitionRecord, versions 0..=0, flexible NEVER {
+    pub struct PartitionRecord, versions 0..=1, flexible NEVER {
         topic_id: TopicId = TopicId::ZERO, 0..;
         /// Its number, the next one of the topic.
         partition: PartitionIndex = PartitionIndex(0), 0..;
@@ -37,12 +37,14 @@ message! {
         recovery: Option<Recovery> = None, 0..;
         /// Whether a user has chosen the replicas.
         is_pinned: bool = false, 0..;
+        /// See [`PartitionImage::chosen_replicas`].
+        chosen_replicas: Vec<BrokerId> = Vec::new(), 1..;
     }
 }
 
 impl RecordKind for PartitionRecord {
     const KIND: i16 = 4;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST; 2];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let name = TopicIdPartition { topic_id: self.topic_id, partition: self.partition };
@@ -62,6 +64,7 @@ impl RecordKind for PartitionRecord {
             removing: self.removing.clone(),
             recovery: self.recovery,
             is_pinned: self.is_pinned,
+            chosen_replicas: self.chosen_replicas.clone(),
             remote: Default::default(),
         });
         image.partition_count += 1;
@@ -73,7 +76,7 @@ impl RecordKind for PartitionRecord {
 message! {
     /// A partition has changed. Fields that are `None` stay the same.
     #[derive(Eq)]
-    pub struct PartitionChangeRecord, versions 0..=0, flexible NEVER {
+    pub struct PartitionChangeRecord, versions 0..=1, flexible NEVER {
         topic_id: TopicId = TopicId::ZERO, 0..;
         partition: PartitionIndex = PartitionIndex(0), 0..;
         /// The new leader, which also starts a new leader epoch; `Some(None)` for no leader.
@@ -91,6 +94,8 @@ message! {
         recovery: Option<Recovery> = None, 0..;
         /// Whether a user has chosen the replicas.
         is_pinned: Option<bool> = None, 0..;
+        /// See [`PartitionImage::chosen_replicas`].
+        chosen_replicas: Option<Vec<BrokerId>> = None, 1..;
     }
 }
 
@@ -110,7 +115,7 @@ impl PartitionChangeRecord {
 
 impl RecordKind for PartitionChangeRecord {
     const KIND: i16 = 5;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST; 2];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let name = TopicIdPartition { topic_id: self.topic_id, partition: self.partition };
@@ -129,6 +134,7 @@ impl RecordKind for PartitionChangeRecord {
             (&mut partition.elr, &self.elr),
             (&mut partition.adding, &self.adding),
             (&mut partition.removing, &self.removing),
+            (&mut partition.chosen_replicas, &self.chosen_replicas),
         ] {
             if let Some(new) = new {
                 known.clone_from(new);

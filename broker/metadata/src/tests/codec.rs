@@ -97,11 +97,12 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             removing: ids(&[4]),
             recovery: Some(Recovery { epoch: LeaderEpoch(6), log_end: None }),
             is_pinned: true,
+            chosen_replicas: vec![BrokerId(4)],
         },
         &format!(
-            "0004 0000 {topic} 00000002 00000002 00000001 00000002 \
+            "0004 0001 {topic} 00000002 00000002 00000001 00000002 \
              00000001 00000001 ff 00000007 00000008 \
-             00000001 00000002 00000001 00000003 00000001 00000004 01 00000006 ff 01"
+             00000001 00000002 00000001 00000003 00000001 00000004 01 00000006 ff 01 00000001 00000004"
         ),
     );
     check(
@@ -119,11 +120,12 @@ fn the_bytes_of_each_record_stay_what_they_are() {
                 log_end: Some(LogEnd { epoch: Some(LeaderEpoch(5)), offset: Offset(9) }),
             }),
             is_pinned: Some(false),
+            chosen_replicas: Some(Vec::new()),
         },
         &format!(
-            "0005 0000 {topic} 00000002 01 01 00000001 00000001 00000001 \
+            "0005 0001 {topic} 00000002 01 01 00000001 00000001 00000001 \
              00000001 00000002 00000001 00000002 00000001 00000003 00000001 00000004 \
-             01 00000006 01 01 00000005 0000000000000009 01 00"
+             01 00000006 01 01 00000005 0000000000000009 01 00 00000000"
         ),
     );
     check(RemoveTopicRecord { id: topic_id }, &format!("0006 0000 {topic}"));
@@ -294,6 +296,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                     removing,
                     recovery,
                     is_pinned: change % 2 == 0,
+                    chosen_replicas: vec![BrokerId(change)],
                 })
             }),
         (
@@ -322,6 +325,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                         removing,
                         recovery,
                         is_pinned: recovery.map(|recovery| recovery.log_end.is_some()),
+                        chosen_replicas: recovery.map(|_| vec![BrokerId(1)]),
                     })
                 }
             ),

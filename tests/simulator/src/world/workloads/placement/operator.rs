@@ -176,6 +176,15 @@ fn imbalance(image: &MetadataImage) -> Option<String> {
     if let Some(broker) = drained.iter().find(|broker| replicas(broker.id) > 0) {
         return Some(format!("the drained broker {} has replicas", broker.id));
     }
+    let may_return = |it: &&PartitionImage| {
+        let serves = |id: &BrokerId| serving.iter().any(|broker| broker.id == *id);
+        let mut positions = it.chosen_replicas.iter().zip(&it.replicas);
+        it.chosen_replicas.len() == it.replicas.len()
+            && positions.any(|(chosen, actual)| chosen != actual && serves(chosen))
+    };
+    if let Some(pinned) = partitions(image).find(may_return) {
+        return Some(format!("a pinned partition has not returned: {pinned:?}"));
+    }
     let leaders = |id| partitions(image).filter(|it| it.replicas[0] == id).count();
     let is_uneven = |high: usize, low: usize| high > low + 1 && 20 * (high - low) > high + low;
     for partition in partitions(image).filter(|it| !it.is_pinned) {
