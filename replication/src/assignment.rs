@@ -20,6 +20,8 @@ pub struct Assignment {
     pub isr: BTreeSet<BrokerId>,
     /// The replicas on sick brokers. They join the ISR only while it is too small without them.
     pub ejected: BTreeSet<BrokerId>,
+    /// Whether the controller waits for the leader to hand over.
+    pub is_handover_due: bool,
     /// The requirements of `acks=all`.
     pub rule: AckRule,
 }
@@ -71,6 +73,7 @@ mod tests {
     fn check(racks: &[Option<&str>], rule: (usize, usize), in_sync: &[i32], expected: bool) {
         let replicas = (1..).map(BrokerId).zip(racks.iter().map(|rack| rack.map(Arc::from)));
         let assignment = Assignment {
+            is_handover_due: false,
             leader: Some(BrokerId(1)),
             leader_epoch: LeaderEpoch(0),
             partition_epoch: 0,

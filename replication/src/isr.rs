@@ -105,6 +105,23 @@ impl InSyncReplicas {
         Some(ProposedMembers { isr, partition_epoch: self.partition_epoch })
     }
 
+    /// Makes a handover the pending proposal. It keeps the members.
+    ///
+    /// # Panics
+    /// If another proposal is pending.
+    pub fn propose_handover(&mut self) {
+        assert!(!self.is_pending(), "there is one proposal at a time");
+        self.proposed = Some(self.committed.clone());
+    }
+
+    /// Whether the pending proposal lets another broker lead: it is a handover, or it lacks the leader.
+    #[must_use]
+    pub fn may_replace(&self, leader: BrokerId) -> bool {
+        self.proposed
+            .as_ref()
+            .is_some_and(|proposed| *proposed == self.committed || !proposed.contains(&leader))
+    }
+
     /// The controller committed a set, the proposed one or another.
     ///
     /// # Errors

@@ -19,6 +19,10 @@ use crate::progress::Progress;
 /// The backoff after a rejected proposal. The cause of a rejection rarely disappears sooner.
 const PROPOSAL_BACKOFF_MS: i64 = 200;
 
+/// How long a handover keeps out batches that a retry would duplicate. It usually needs two round trips and two
+/// syncs. Sarama gives up after three retries in 300 ms, so a slower handover accepts these batches again.
+const HANDOVER_PAUSE_MS: i64 = 200;
+
 /// When a record on this replica counts towards the high watermark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Durability {
@@ -39,6 +43,12 @@ pub enum Effect {
     /// Propose these in-sync replicas to the controller, and pass the result to `on_isr_committed`
     /// or `on_isr_rejected`.
     ProposeIsr(IsrProposal),
+    /// Publish [`LeaderReplica::may_be_replaced`], and then report to the controller that another in-sync replica
+    /// can lead. Pass a rejection to `on_isr_rejected`.
+    HandOver {
+        /// The epoch of the in-sync set that has all acknowledged records.
+        partition_epoch: i32,
+    },
 }
 
 /// A proposal for the in-sync replicas.
@@ -115,6 +125,14 @@ pub struct LeaderOptions {
     pub lag_ms_max: i64,
 }
 
+/// A planned change of the leader.
+#[derive(Clone, Copy, Debug)]
+struct Handover {
+    began_at: MonotonicMs,
+    /// Invariant: no later record is acknowledged before it is committed.
+    acknowledged_end: Offset,
+}
+
 /// The leader's replica of one partition.
 #[derive(Debug)]
 pub struct LeaderReplica {
@@ -137,6 +155,7 @@ pub struct LeaderReplica {
     joined_last: Option<BrokerId>,
     /// No proposal is made before this time. `None` if the controller has rejected none.
     next_proposal_at: Option<MonotonicMs>,
+    handover: Option<Handover>,
     effects: VecDeque<Effect>,
 }
 
@@ -166,8 +185,10 @@ impl LeaderReplica {
             remote_start: None,
             joined_last: None,
             next_proposal_at: None,
+            handover: None,
             effects: VecDeque::new(),
         };
+        leader.follow_handover(now);
         leader.advance();
         leader
     }
@@ -236,6 +257,27 @@ impl LeaderReplica {
     #[must_use]
     pub fn synced_end(&self) -> Offset {
         self.synced_end
+    }
+
+    /// Whether `acks=1` must wait like `acks=all`, because the next leader would lack the records.
+    #[must_use]
+    pub fn is_handing_over(&self) -> bool {
+        self.handover.is_some()
+    }
+
+    /// Whether to reject batches without a producer ID. If the leader changed before their acknowledgement, their
+    /// retries would be duplicates.
+    #[must_use]
+    pub fn pauses_appends(&self, now: MonotonicMs) -> bool {
+        self.handover.is_some_and(|handover| now - handover.began_at < HANDOVER_PAUSE_MS)
+    }
+
+    /// Whether this leader has asked the controller to elect another one. The lease of its broker then does not
+    /// show that it has the latest records.
+    #[must_use]
+    pub fn may_be_replaced(&self) -> bool {
+        self.isr.may_replace(self.options.broker)
+            && !sabotage::is_on(Sabotage::RespondAfterHandover)
     }
 
     /// Whether effects are pending.
@@ -312,6 +354,7 @@ impl LeaderReplica {
         // An error means that this ISR is already known, and only the settings have changed.
         let _ = self.isr.on_committed(assignment.isr.clone(), assignment.partition_epoch);
         self.options.assignment = assignment;
+        self.follow_handover(now);
         self.advance();
     }
 
@@ -410,6 +453,8 @@ impl LeaderReplica {
 
     /// Advances the clock: followers that have lagged for too long are proposed to leave the ISR.
     pub fn on_tick(&mut self, now: MonotonicMs) {
+        self.next_proposal_at.take_if(|at| now >= *at);
+        self.hand_over_if_ready();
         let leader_end = self.positions.log_end;
         let lag_ms_max = self.options.lag_ms_max;
         let is_in_sync = |id: &BrokerId| {
@@ -444,7 +489,7 @@ impl LeaderReplica {
         let has_all = |(id, progress): (&BrokerId, &Progress)| {
             progress.log_end() >= leader_end && self.isr.members().contains(id)
         };
-        !self.has_effects() && self.followers.iter().all(has_all)
+        !self.has_effects() && !self.is_handing_over() && self.followers.iter().all(has_all)
     }
 
     /// The controller committed an ISR, the proposed one or another.
@@ -532,7 +577,33 @@ impl LeaderReplica {
                 _ => self.effects.push_back(effect),
             }
         }
+        self.hand_over_if_ready();
         self.positions.check();
+    }
+
+    fn follow_handover(&mut self, now: MonotonicMs) {
+        let new = Handover { began_at: now, acknowledged_end: self.positions.log_end };
+        self.handover =
+            self.options.assignment.is_handover_due.then_some(self.handover.unwrap_or(new));
+        // Only ticks end a backoff for a handover, and a settled leader gets none.
+        self.next_proposal_at.take_if(|at| now >= *at);
+    }
+
+    /// The controller may elect any in-sync replica, so all must have the acknowledged records. One that does
+    /// not catch up leaves the ISR as usual.
+    fn hand_over_if_ready(&mut self) {
+        let Some(Handover { acknowledged_end, .. }) = self.handover else { return };
+        let has_all = |id: &BrokerId| {
+            let own_end = Some(self.positions.durable_end);
+            self.followers.get(id).map_or(own_end, Progress::durable_end) >= Some(acknowledged_end)
+        };
+        let is_ready =
+            self.isr.members().iter().all(has_all) || sabotage::is_on(Sabotage::HandOverEarly);
+        if is_ready && !self.isr.is_pending() && self.next_proposal_at.is_none() {
+            self.isr.propose_handover();
+            self.effects
+                .push_back(Effect::HandOver { partition_epoch: self.isr.partition_epoch() });
+        }
     }
 
     /// Whether the ISR is large enough to commit records.

@@ -149,6 +149,7 @@ impl Model {
     fn new(choices: Choices, replicas_min: usize) -> Self {
         let ids: Vec<_> = (0..NODES as i32).map(BrokerId).collect();
         let assignment = Assignment {
+            is_handover_due: false,
             leader: Some(ids[0]),
             leader_epoch: LeaderEpoch(0),
             partition_epoch: 0,
@@ -489,6 +490,7 @@ impl Model {
             match effect {
                 Effect::AdvanceHighWatermark(end) => self.commit(at, end),
                 Effect::ProposeIsr(proposal) => self.proposals.push((at, epoch, proposal)),
+                Effect::HandOver { .. } => unreachable!("the model requests no handover"),
             }
         }
     }

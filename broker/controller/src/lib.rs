@@ -34,10 +34,10 @@ pub use changes::{
     AllocateProducerIds, AlterConfigs, AlterCredentials, AlterPartitions, AlterQuotas, AlterRole,
     BeginBackup, CommitRemoteLogs, CreateAcls, CreatePartitions, CreateTopics, CreatedTopic,
     CredentialChange, DeleteAcls, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing,
-    FinalizeUpgrade, LivenessChange, NAME_BYTES_MAX, QuotaChanges, Reassign, RegisterBroker,
-    RegisterMember, ReleasePartitions, RemoveBroker, RequestUploads, Restore, RestoreError,
-    SecurityError, SetBucketOwner, SetLostOffsets, SetStopPermit, StartMoves, check_restore,
-    check_security_version, is_user_name,
+    FinalizeUpgrade, HandOver, LivenessChange, NAME_BYTES_MAX, QuotaChanges, Reassign,
+    RegisterBroker, RegisterMember, ReleasePartitions, RemoveBroker, RequestUploads, Restore,
+    RestoreError, SecurityError, SetBucketOwner, SetLostOffsets, SetStopPermit, StartMoves,
+    check_restore, check_security_version, is_user_name,
 };
 pub use diagnosis::disk_fault;
 pub use ejections::{Ejections, LEASE_WITHHELD_MS, QUIET_MS_MAX};
@@ -45,9 +45,9 @@ pub use liveness::{Heartbeat, HeartbeatOutcome, Liveness};
 pub use loads::Loads;
 pub use plan::{
     AlteredPartition, BrokerRegistration, ConfigChange, ConfigEdits, ConfigError, ConfigResource,
-    Election, ElectionError, IsrChange, MetadataLimits, NewPartitions, NewTopic, PlanSettings,
-    ProducerIdBlock, Reassignment, ReassignmentError, RegistrationError, RemovalError,
-    ReplicaAssignment, TopicError, TopicSelector, leads_nothing_movable,
+    Election, ElectionError, Handover, IsrChange, MetadataLimits, NewPartitions, NewTopic,
+    PlanSettings, ProducerIdBlock, Reassignment, ReassignmentError, RegistrationError,
+    RemovalError, ReplicaAssignment, TopicError, TopicSelector, leads_nothing_movable,
 };
 pub use planning::{IdSource, Planning};
 pub use reports::{LogReports, ReportedLog};

@@ -150,6 +150,7 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
             recovery,
             is_pinned,
             chosen_replicas,
+            is_handover_due,
             remote,
         } = partition.clone();
         let record = PartitionRecord {
@@ -166,6 +167,7 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
             recovery,
             is_pinned,
             chosen_replicas,
+            is_handover_due,
         };
         records.push(record.into());
         let pointer =

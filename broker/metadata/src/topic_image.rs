@@ -88,6 +88,9 @@ pub struct PartitionImage {
     pub is_pinned: bool,
     /// The user's choice, while the controller has replaced some of these replicas. Otherwise empty.
     pub chosen_replicas: Vec<BrokerId>,
+    /// Another replica should lead. The controller elects it when the leader reports that the in-sync replicas have
+    /// all acknowledged records. Only that report ends the handover, even if a failure changes the leader first.
+    pub is_handover_due: bool,
     /// What the bucket has of it.
     pub remote: RemoteLog,
 }

@@ -6,14 +6,16 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use varve_config::BrokerConfig;
-use varve_metadata::MetadataImage;
+use varve_coordinator::transactions::partition_of;
 use varve_metadata::topic_config::CLEANUP_PAUSED;
+use varve_metadata::{CONSUMER_OFFSETS, MetadataImage};
 use varve_net::listener::{Admission, DescriptorPlan};
 use varve_partition::consumer_fetch::session::SessionCache;
 use varve_partition::replica_fetch::ReplicationThrottle;
-use varve_partition::shard::{FollowerLag, Partitions};
+use varve_partition::shard::{FollowerLag, PartitionHandle, Partitions, ReplicaRole};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::broker_heartbeat::HealthReport;
+use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::turns::Turns;
@@ -182,6 +184,21 @@ impl Broker {
         self.forwarder.is_none()
             || self.lease.holds(clock::monotonic())
             || sabotage::is_on(Sabotage::NoLease)
+    }
+
+    /// Like [`Self::is_up_to_date`], for one partition. A planned handover does not end the lease.
+    pub(crate) fn has_latest(&self, partition: &PartitionHandle) -> bool {
+        let role = partition.role();
+        role.name == ReplicaRole::Leader && !role.may_be_replaced && self.is_up_to_date()
+    }
+
+    /// Like [`Self::has_latest`], for the partition that stores a group.
+    pub(crate) fn has_latest_of_group(&self, group_id: &str) -> bool {
+        let image = self.metadata.load();
+        let Some(topic) = image.topic(CONSUMER_OFFSETS) else { return self.is_up_to_date() };
+        let partition = PartitionIndex(partition_of(group_id, topic.partition_count()));
+        let handle = self.partitions.get(&TopicIdPartition { topic_id: topic.id, partition });
+        handle.is_some_and(|handle| self.has_latest(&handle))
     }
 
     /// Waits until this broker can serve the latest data, for a limited time. Check

@@ -13,9 +13,10 @@
 //! The controller does not wait if a broker asks it to move its partitions. Such a broker gives up
 //! its lease first. A broker that is ejected gets no lease for a while before that.
 //!
-//! Not covered: a broker that loses a partition by a reassignment or a preferred election and
-//! applies that late, although its heartbeats succeed; and a voter that elects another controller at
-//! once because the controller's connections broke, although its process still runs.
+//! A leader that hands over one partition keeps the lease, but no longer uses it for that partition.
+//!
+//! Not covered: a voter that elects another controller at once because the controller's connections broke,
+//! although its process still runs.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -30,6 +30,8 @@ message! {
         partition_epoch: i32 = 0, 2..;
     } tagged {
         10000 => log: ReplicaLog = ReplicaLog::default(), 2..;
+        // varve's own: the leader is ready for the handover that is due. It proposes no ISR.
+        10001 => hands_over: bool = false, 2..;
     }
 
     /// The log of the sender, if `end_offset` is not -1. `state` is 0 if the replica kept running,

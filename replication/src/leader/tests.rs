@@ -12,6 +12,7 @@ fn ids(ids: &[i32]) -> BTreeSet<BrokerId> {
 
 fn assignment(replicas: &[i32], isr: &[i32], partition_epoch: i32, rule: AckRule) -> Assignment {
     Assignment {
+        is_handover_due: false,
         leader: Some(BrokerId(1)),
         leader_epoch: LeaderEpoch(4),
         partition_epoch,
@@ -47,12 +48,22 @@ fn leader_at(
 /// - `c1,2@11`: the ISR 1, 2 is committed with partition epoch 11.
 /// - `r`: the controller rejects the proposal.
 /// - `w`: the leader tries to leave the ISR.
+/// - `h11`: the controller asks for a handover in partition epoch 11.
 fn step(leader: &mut LeaderReplica, input: &str, now: &mut i64) -> Result<(), String> {
     let number = |text: &str| text.parse::<i64>().unwrap();
     let (kind, rest) = input.split_at(1);
     match kind {
         "a" => leader.on_appended(Offset(number(rest)), MonotonicMs(*now)),
         "d" => leader.on_durable(Offset(number(rest))),
+        "h" => {
+            let known = leader.options.assignment.clone();
+            let due = Assignment {
+                is_handover_due: true,
+                partition_epoch: rest.parse().unwrap(),
+                ..known
+            };
+            leader.on_assignment(due, MonotonicMs(*now));
+        }
         "t" => {
             *now = number(rest);
             leader.on_tick(MonotonicMs(*now));
@@ -96,6 +107,7 @@ fn drain(leader: &mut LeaderReplica) -> String {
     while let Some(effect) = leader.poll_effect() {
         out.push(match effect {
             Effect::AdvanceHighWatermark(offset) => format!("hw={offset}"),
+            Effect::HandOver { partition_epoch } => format!("handover@{partition_epoch}"),
             Effect::ProposeIsr(proposal) => {
                 let isr: Vec<_> = proposal.isr.keys().map(ToString::to_string).collect();
                 format!("isr={}@{}", isr.join(","), proposal.partition_epoch)
@@ -128,6 +140,38 @@ fn the_high_watermark_of_a_sole_replica_is_its_durable_end() {
          a9 ->
          d5 -> hw=5
          d9 -> hw=9",
+    );
+}
+
+#[test]
+fn a_handover_waits_for_the_earlier_records_and_is_repeated() {
+    check(
+        leader(&[1, 2, 3], &[1, 2, 3], Durability::Disk),
+        "a5 ->
+         h11 ->
+         a9 ->
+         d9 ->
+         f2:9/9 ->
+         f3:9/4 -> hw=4
+         f3:9/5 -> hw=5 handover@11
+         f3:9/6 -> hw=6
+         h12 -> handover@12
+         r ->
+         t199 ->
+         t200 -> handover@12",
+    );
+}
+
+#[test]
+fn a_handover_continues_without_a_follower_that_lags() {
+    check(
+        leader(&[1, 2, 3], &[1, 2, 3], Durability::Disk),
+        "a5 ->
+         d5 ->
+         h11 ->
+         f2:5/5 ->
+         t101 -> isr=1,2@11
+         c1,2@12 -> hw=5 handover@12",
     );
 }
 
@@ -497,6 +541,7 @@ proptest! {
                             prop_assert!(progress.durable_end().is_some_and(|end| end >= offset));
                         }
                     }
+                    Effect::HandOver { .. } => unreachable!("none was requested"),
                     Effect::ProposeIsr(next) => {
                         prop_assert!(proposal.is_none());
                         prop_assert!(next.isr.contains_key(&BrokerId(1)));

@@ -7,6 +7,7 @@ use crate::assignment::AckRule;
 
 fn assignment(leader: Option<i32>, leader_epoch: i32, partition_epoch: i32) -> Assignment {
     Assignment {
+        is_handover_due: false,
         leader: leader.map(BrokerId),
         leader_epoch: LeaderEpoch(leader_epoch),
         partition_epoch,

@@ -203,6 +203,10 @@ pub enum Sabotage {
     CleanUpWithoutLease,
     /// A broker makes timestamps with a clock that it knows to be wrong.
     StampWithOwnClock,
+    /// A leader hands over before its followers have the acknowledged records.
+    HandOverEarly,
+    /// A leader that has handed over still reports the end of the partition.
+    RespondAfterHandover,
 
     // Storage. The simulated disk has the switches for missing syncs.
     /// Only a producer's last batch is detected as a duplicate.

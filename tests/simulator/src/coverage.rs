@@ -31,6 +31,8 @@ branches! {
     VotersChanged => "voters changed",
     /// A record with `acks=1` was acknowledged.
     LeaderAcknowledged => "produce: acks=1",
+    /// A healthy leader handed over to another replica.
+    HandedOver => "planned handover",
     /// A broker reported the end of a partition.
     EndListed => "end offset listed",
     /// A machine lost its power.

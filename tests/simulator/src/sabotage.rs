@@ -194,6 +194,10 @@ impl Bug {
         code("make timestamps with a wrong clock", Sabotage::StampWithOwnClock, 500).only_if(
             |run| run.retains && run.has(Fault::ClockJump) && run.timestamps == Timestamps::Missing,
         ),
+        code("hand over early", Sabotage::HandOverEarly, 1_000)
+            .only_if(|run| run.reassigns && !run.caches && run.produce_every_us <= 10_000),
+        code("respond after a handover", Sabotage::RespondAfterHandover, 100)
+            .only_if(|run| run.reassigns),
         code("describe default settings", Sabotage::DescribeDefaults, 50),
         code("ignore acks", Sabotage::IgnoreAcks, 50),
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),

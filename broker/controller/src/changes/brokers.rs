@@ -162,7 +162,10 @@ impl Change for LivenessChange {
             }
             Self::ShutDown { id, epoch, has_failed_disk } => {
                 let why = if has_failed_disk { "has a failed disk" } else { "is shutting down" };
-                (plan_shutdown(image, fixed, id, epoch), format!("broker {id} {why}"))
+                (
+                    plan_shutdown(image, fixed, id, epoch, has_failed_disk),
+                    format!("broker {id} {why}"),
+                )
             }
             Self::PreferLeaders => {
                 (plan_preferred_leaders(image), "the preferred leader is back".to_owned())

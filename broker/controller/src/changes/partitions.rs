@@ -5,8 +5,8 @@ use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicIdPartition};
 
 use crate::change::{Change, ChangeError};
 use crate::plan::{
-    AlteredPartition, Election, ElectionError, IsrChange, Reassignment, ReassignmentError,
-    plan_alter_partition, plan_election, plan_reassignment,
+    AlteredPartition, Election, ElectionError, Handover, IsrChange, Reassignment,
+    ReassignmentError, plan_alter_partition, plan_election, plan_handover, plan_reassignment,
 };
 use crate::planning::Planning;
 use crate::reports::ReportedLog;
@@ -52,7 +52,7 @@ impl Change for AlterPartitions {
             let (planned, altered) =
                 plan_alter_partition(planning.image, planning.fixed(), leader, change)?;
             planning.apply(planned);
-            // A finished reassignment may have taken the leader itself away.
+            // The sender may have left the in-sync set.
             let leads_on = altered.leader == Some(leader);
             // With eligible replicas, the leader must not commit. It may not know the minimum that
             // says so yet, so it learns this ISR only from the metadata.
@@ -67,6 +67,32 @@ impl Change for AlterPartitions {
             }
         };
         Ok(changes.iter().map(&mut alter).collect())
+    }
+}
+
+/// A broker is ready to give up partitions. It learns their leaders from the metadata.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HandOver {
+    pub leader: BrokerId,
+    pub handovers: Vec<Handover>,
+}
+
+impl Change for HandOver {
+    type Outcome = Vec<Result<(), ErrorCode>>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        let Self { leader, handovers } = self;
+        let why = match planning.image.broker(leader) {
+            Some(broker) if broker.in_controlled_shutdown => "is shutting down",
+            Some(broker) if broker.in_maintenance => "is in maintenance",
+            _ => "has handed over to the preferred leader",
+        };
+        planning.reason = format!("broker {leader} {why}");
+        let plan = |handover| {
+            plan_handover(planning.image, planning.fixed(), leader, handover)
+                .map(|planned| planning.apply(planned))
+        };
+        Ok(handovers.into_iter().map(plan).collect())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Brokers that fail, return, shut down, enter maintenance, or are ejected.
 //!
-//! Each is one batch of records, whatever the number of partitions: all leaders move in one commit.
+//! Each is one batch of records, whatever the number of partitions: after a failure, all leaders move in one
+//! commit. A healthy leader [hands over](super::handover) instead.
 
 use varve_metadata::record::{BrokerChangeRecord, EjectionRecord, MetadataRecord};
 use varve_metadata::topic_config::StaticConfig;
@@ -9,6 +10,7 @@ use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_replication::choose_leader;
 use varve_sabotage::{self as sabotage, Sabotage};
 
+use super::handover::request_handover;
 use super::partition_changes::{
     BrokerState, BrokerStates, PartitionChangePlanner, change, for_each_partition,
 };
@@ -76,13 +78,14 @@ pub fn plan_unfence(
 
 /// Plans the controlled shutdown of a broker. It leaves the in-sync sets, so that no
 /// acknowledgement waits for it, and other brokers lead its partitions. It keeps those that no
-/// other broker can lead.
+/// other broker can lead. A broker with a failed disk cannot hand over, so it is replaced at once.
 #[must_use]
 pub fn plan_shutdown(
     image: &MetadataImage,
     fixed: &StaticConfig,
     id: BrokerId,
     epoch: BrokerEpoch,
+    has_failed_disk: bool,
 ) -> Vec<MetadataRecord> {
     let broker = registered(image, id, epoch).filter(|broker| !broker.in_controlled_shutdown);
     let Some(broker) = broker else { return Vec::new() };
@@ -99,6 +102,9 @@ pub fn plan_shutdown(
             planner.elect(&mut next);
             if next.leader.is_none() {
                 return;
+            }
+            if !has_failed_disk {
+                return records.extend(request_handover(name, old));
             }
         }
         records.extend(change(name, old, &next, false));
@@ -135,7 +141,7 @@ pub fn plan_maintenance(
         let is_ready =
             next.leader.is_some_and(|next| planner.broker_state(next) == BrokerState::Ready);
         if is_ready {
-            records.extend(change(name, old, &next, false));
+            records.extend(request_handover(name, old));
         }
     });
     records
@@ -199,7 +205,10 @@ pub fn leads_nothing_movable(image: &MetadataImage, id: BrokerId) -> bool {
     let broker_states = BrokerStates::of(image);
     let is_ready = |member: &BrokerId| broker_states.get(*member) == BrokerState::Ready;
     let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
-    !partitions.any(|one| one.leader == Some(id) && one.isr.iter().any(is_ready))
+    !partitions.any(|partition| {
+        let hands_over = partition.is_handover_due && partition.isr.len() > 1;
+        partition.leader == Some(id) && (hands_over || partition.isr.iter().any(is_ready))
+    })
 }
 
 fn registered(image: &MetadataImage, id: BrokerId, epoch: BrokerEpoch) -> Option<&BrokerImage> {

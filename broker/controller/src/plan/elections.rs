@@ -10,6 +10,7 @@ use varve_replication::{
     ElectionRule, LogReport, LogState, Recovery, choose_leader, choose_reported_leader,
 };
 
+use super::handover::request_handover;
 use super::partition_changes::{
     BrokerState, BrokerStates, PartitionChangePlanner, TopicRule, change, finish_reassignment,
 };
@@ -86,7 +87,7 @@ pub fn plan_election(
             if !is_preferred_possible(old, &BrokerStates::of(image)) {
                 return Err(ElectionError::PreferredNotAvailable(preferred));
             }
-            next.leader = Some(preferred);
+            next.is_handover_due = true;
         }
         Election::Unclean => {
             if old.leader.is_some() {
@@ -203,11 +204,7 @@ fn lead(
 /// many as go into one entry of the log.
 #[must_use]
 pub fn plan_preferred_leaders(image: &MetadataImage) -> Vec<MetadataRecord> {
-    let plan = |name| {
-        let old = image.partition(&name)?;
-        let next = PartitionImage { leader: old.replicas.first().copied(), ..old.clone() };
-        change(name, old, &next, false)
-    };
+    let plan = |name| request_handover(name, image.partition(&name)?);
     unbalanced(image, BALANCED_PARTITIONS_MAX).into_iter().filter_map(plan).collect()
 }
 
@@ -221,7 +218,10 @@ pub fn unbalanced(image: &MetadataImage, count_max: usize) -> Vec<TopicIdPartiti
         for (name, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
             let is_led_by_another = partition.leader.is_some()
                 && partition.leader != partition.replicas.first().copied();
-            if is_led_by_another && is_preferred_possible(partition, &broker_states) {
+            if is_led_by_another
+                && !partition.is_handover_due
+                && is_preferred_possible(partition, &broker_states)
+            {
                 found.push(name);
                 if found.len() == count_max {
                     return found;

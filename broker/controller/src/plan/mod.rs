@@ -10,6 +10,7 @@ mod brokers;
 mod configs;
 mod elections;
 mod error;
+mod handover;
 mod in_sync;
 mod labels;
 mod partition_changes;
@@ -38,6 +39,7 @@ pub use elections::{
     plan_skipped_epochs, unbalanced,
 };
 pub use error::{DrainedBroker, TopicError};
+pub use handover::{Handover, plan_handover};
 pub use in_sync::{AlteredPartition, IsrChange, plan_alter_partition};
 pub(crate) use partition_changes::apply_topic_rules;
 pub use partitions::{NewPartitions, plan_create_partitions};
@@ -117,6 +119,7 @@ pub(crate) fn partition_record(
         recovery: None,
         is_pinned,
         chosen_replicas: Vec::new(),
+        is_handover_due: false,
         replicas,
     }
 }

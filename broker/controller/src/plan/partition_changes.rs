@@ -142,7 +142,8 @@ pub(super) fn effective_min_isr(rule: TopicRule, partition: &PartitionImage) -> 
     rule.min_in_sync.replicas(partition.replication_factor()).min(partition.replicas.len()).max(1)
 }
 
-/// Finishes a reassignment once enough of its target replicas are in sync (KIP-455).
+/// Finishes a reassignment once enough of its target replicas are in sync (KIP-455). A leader that it
+/// removes hands over first.
 pub(super) fn finish_reassignment(
     next: &mut PartitionImage,
     planner: &PartitionChangePlanner<'_>,
@@ -153,14 +154,17 @@ pub(super) fn finish_reassignment(
     if !next.is_reassigning() || !may_finish(planner.image, next, rule.min_in_sync) {
         return;
     }
+    if next.leader.is_some_and(|leader| next.removing.contains(&leader)) {
+        next.is_handover_due = true;
+        return;
+    }
     let removing = std::mem::take(&mut next.removing);
     next.adding.clear();
     next.replicas.retain(|id| !removing.contains(id));
     next.isr = isr;
     next.elr.retain(|broker| !removing.contains(broker));
     planner.clear_eligible_if_isr_commits(next, rule);
-    if next.leader.is_none_or(|leader| removing.contains(&leader)) {
-        next.leader = None;
+    if next.leader.is_none() {
         planner.elect(next);
     }
 }
@@ -187,6 +191,7 @@ pub(super) fn change(
         chosen_replicas: differs(&old.chosen_replicas, &next.chosen_replicas),
         recovery: next.recovery.filter(|_| old.recovery != next.recovery),
         is_pinned: Some(next.is_pinned).filter(|is_pinned| *is_pinned != old.is_pinned),
+        is_handover_due: Some(next.is_handover_due).filter(|is_due| *is_due != old.is_handover_due),
         ..PartitionChangeRecord::new(name.topic_id, name.partition)
     };
     (!record.is_empty()).then_some(MetadataRecord::PartitionChange(record))

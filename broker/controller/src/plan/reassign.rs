@@ -178,8 +178,11 @@ pub fn plan_move<'a>(
         let preferred = *target.first()?;
         let may_lead =
             old.isr.contains(&preferred) && planner.broker_state(preferred) == BrokerState::Ready;
-        if !next.is_reassigning() && next.leader.is_some() && may_lead {
-            next.leader = Some(preferred);
+        if !next.is_reassigning()
+            && next.leader.is_some_and(|leader| leader != preferred)
+            && may_lead
+        {
+            next.is_handover_due = true;
         }
         settle(&mut next, &planner, rule);
         change(name, old, &next, false)
@@ -198,11 +201,10 @@ fn chosen_after_move(old: &PartitionImage, target: &[BrokerId]) -> Vec<BrokerId>
     if is_displaced { chosen } else { Vec::new() }
 }
 
-/// Finishes a reassignment that needs no copy, and replaces a leader that is no replica any more.
+/// Finishes a reassignment that needs no copy, and elects a leader if there is none.
 fn settle(next: &mut PartitionImage, planner: &PartitionChangePlanner<'_>, rule: TopicRule) {
     finish_reassignment(next, planner, rule);
-    if next.leader.is_none_or(|leader| !next.replicas.contains(&leader)) {
-        next.leader = None;
+    if next.leader.is_none() {
         planner.elect(next);
     }
     planner.clear_eligible_if_isr_commits(next, rule);
@@ -257,8 +259,12 @@ fn cancel(
     if !may_cancel(image, next, min) {
         return Err(ReassignmentError::TooFewInSync);
     }
-    let added = std::mem::take(&mut next.adding);
-    next.removing.clear();
+    let mut added = std::mem::take(&mut next.adding);
+    // An added replica that leads stays until it has handed over. It is both added and removed then, so that it
+    // does not count for the replication factor.
+    next.removing = added.extract_if(.., |id| Some(*id) == next.leader).collect();
+    next.adding.clone_from(&next.removing);
+    next.replicas.sort_by_key(|id| next.removing.contains(id));
     next.replicas.retain(|id| !added.contains(id));
     next.isr.retain(|id| !added.contains(id));
     next.elr.retain(|id| !added.contains(id));

@@ -22,7 +22,7 @@ pub(super) fn may_finish(
     }
     // The minimum may have been raised since the start, and rises itself with a third replica.
     let original = without(replicas, adding);
-    awaited.iter().all(|id| isr.contains(id))
+    awaited.iter().all(|id| isr.contains(id) || removing.contains(id))
         && has_enough_copies(image, &target, &original, isr, min)
 }
 

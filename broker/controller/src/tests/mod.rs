@@ -10,7 +10,7 @@ use varve_metadata::{Delta, Endpoint, MetadataImage};
 use varve_protocol::release::Release;
 use varve_protocol::vocabulary::{BrokerId, DirectoryId, IncarnationId, TopicId};
 
-use crate::plan::{PlanSettings, plan_create_topic, plan_register_broker};
+use crate::plan::{Handover, PlanSettings, plan_create_topic, plan_handover, plan_register_broker};
 use crate::{BrokerRegistration, NewTopic};
 
 fn registration(id: i32, rack: Option<&str>) -> BrokerRegistration {
@@ -48,4 +48,15 @@ fn image_with(brokers: i32, topics: &[(&str, i32)]) -> MetadataImage {
 
 fn apply(image: &mut MetadataImage, records: &[MetadataRecord]) -> Delta {
     image.apply_all(records).unwrap()
+}
+
+/// Each leader that was asked to hand over reports that it is ready.
+fn hand_over(image: &mut MetadataImage) {
+    for topic in image.clone().topics() {
+        for (partition, known) in topic.topic_id_partitions().zip(&topic.partitions) {
+            let Some(leader) = known.leader.filter(|_| known.is_handover_due) else { continue };
+            let handover = Handover { partition, partition_epoch: known.partition_epoch };
+            apply(image, &plan_handover(image, &Default::default(), leader, handover).unwrap());
+        }
+    }
 }

@@ -39,6 +39,8 @@ message! {
         is_pinned: bool = false, 0..;
         /// See [`PartitionImage::chosen_replicas`].
         chosen_replicas: Vec<BrokerId> = Vec::new(), 1..;
+        /// See [`PartitionImage::is_handover_due`].
+        is_handover_due: bool = false, 1..;
     }
 }
 
@@ -65,6 +67,7 @@ impl RecordKind for PartitionRecord {
             recovery: self.recovery,
             is_pinned: self.is_pinned,
             chosen_replicas: self.chosen_replicas.clone(),
+            is_handover_due: self.is_handover_due,
             remote: Default::default(),
         });
         image.partition_count += 1;
@@ -96,6 +99,8 @@ message! {
         is_pinned: Option<bool> = None, 0..;
         /// See [`PartitionImage::chosen_replicas`].
         chosen_replicas: Option<Vec<BrokerId>> = None, 1..;
+        /// See [`PartitionImage::is_handover_due`].
+        is_handover_due: Option<bool> = None, 1..;
     }
 }
 
@@ -142,6 +147,7 @@ impl RecordKind for PartitionChangeRecord {
         }
         partition.recovery = self.recovery.or(partition.recovery);
         partition.is_pinned = self.is_pinned.unwrap_or(partition.is_pinned);
+        partition.is_handover_due = self.is_handover_due.unwrap_or(partition.is_handover_due);
         partition.partition_epoch = partition.partition_epoch.saturating_add(1);
         if !delta.partitions_created.contains(&name) {
             delta.partitions_changed.insert(name);

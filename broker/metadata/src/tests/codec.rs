@@ -98,11 +98,12 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             recovery: Some(Recovery { epoch: LeaderEpoch(6), log_end: None }),
             is_pinned: true,
             chosen_replicas: vec![BrokerId(4)],
+            is_handover_due: true,
         },
         &format!(
             "0004 0001 {topic} 00000002 00000002 00000001 00000002 \
              00000001 00000001 ff 00000007 00000008 \
-             00000001 00000002 00000001 00000003 00000001 00000004 01 00000006 ff 01 00000001 00000004"
+             00000001 00000002 00000001 00000003 00000001 00000004 01 00000006 ff 01 00000001 00000004 01"
         ),
     );
     check(
@@ -121,11 +122,12 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             }),
             is_pinned: Some(false),
             chosen_replicas: Some(Vec::new()),
+            is_handover_due: Some(false),
         },
         &format!(
             "0005 0001 {topic} 00000002 01 01 00000001 00000001 00000001 \
              00000001 00000002 00000001 00000002 00000001 00000003 00000001 00000004 \
-             01 00000006 01 01 00000005 0000000000000009 01 00 00000000"
+             01 00000006 01 01 00000005 0000000000000009 01 00 00000000 01 00"
         ),
     );
     check(RemoveTopicRecord { id: topic_id }, &format!("0006 0000 {topic}"));
@@ -297,6 +299,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                     recovery,
                     is_pinned: change % 2 == 0,
                     chosen_replicas: vec![BrokerId(change)],
+                    is_handover_due: change % 3 == 0,
                 })
             }),
         (
@@ -326,6 +329,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                         recovery,
                         is_pinned: recovery.map(|recovery| recovery.log_end.is_some()),
                         chosen_replicas: recovery.map(|_| vec![BrokerId(1)]),
+                        is_handover_due: recovery.map(|recovery| recovery.log_end.is_none()),
                     })
                 }
             ),

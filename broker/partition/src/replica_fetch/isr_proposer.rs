@@ -28,7 +28,7 @@ use varve_protocol::vocabulary::{
 };
 use varve_replication::{LogEnd, LogReport, LogState};
 
-use crate::shard::{IsrResponse, IsrResult, Partitions, ProposedIsr};
+use crate::shard::{IsrResponse, IsrResult, Partitions, ProposalKind, ProposedIsr};
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 /// The states of logs, by their number in a request.
@@ -125,14 +125,18 @@ pub(crate) fn request(
             broker_id: id.0,
             broker_epoch: if *id == broker { broker_epoch } else { *epoch },
         };
-        topics.entry(tp.topic_id).or_default().push(AlterPartitionData {
+        let mut data = AlterPartitionData {
             partition_index: tp.partition.0,
             leader_epoch: proposal.leader_epoch.0,
-            new_isr_with_epochs: proposal.isr.iter().map(member).collect(),
             partition_epoch: proposal.partition_epoch,
-            log: proposal.report.as_ref().map(encode_report).unwrap_or_default(),
             ..AlterPartitionData::default()
-        });
+        };
+        match &proposal.kind {
+            ProposalKind::Isr(isr) => data.new_isr_with_epochs = isr.iter().map(member).collect(),
+            ProposalKind::Report(report) => data.log = encode_report(report),
+            ProposalKind::Handover => data.hands_over = true,
+        }
+        topics.entry(tp.topic_id).or_default().push(data);
     }
     let topics = topics
         .into_iter()
@@ -223,7 +227,15 @@ mod tests {
         let partition = TopicIdPartition { topic_id: TopicId(1), partition };
         let isr = BTreeMap::from([(BrokerId(1), None), (BrokerId(2), Some(BrokerEpoch(7)))]);
         let leader_epoch = LeaderEpoch(3);
-        (partition, ProposedIsr { partition, leader_epoch, partition_epoch: 4, isr, report: None })
+        (
+            partition,
+            ProposedIsr {
+                partition,
+                leader_epoch,
+                partition_epoch: 4,
+                kind: ProposalKind::Isr(isr),
+            },
+        )
     }
 
     #[test]

@@ -13,9 +13,11 @@ use varve_protocol::vocabulary::{
     Acks, BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Now, Offset, PartitionIndex,
     TimestampMs, TopicId, TopicIdPartition,
 };
+use varve_replication::LogReport;
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{AppendOrigin, LogShard, ReadError, ReadSlices, SimDisk};
 
+use super::ProposalKind;
 use super::command::{AppendItem, Command, DeleteRecordsError, Effect, NewLog, Outcome};
 use super::core::{CoreSettings, ShardCore};
 use super::replica::{
@@ -273,6 +275,7 @@ impl ShardCluster {
             recovery: self.recovery,
             ejected: Vec::new(),
             min_insync_replicas: self.min_in_sync,
+            is_handover_due: false,
             min_insync_domains: self.min_domains,
             remote: Default::default(),
         }
@@ -380,7 +383,7 @@ impl ShardCluster {
     fn grant(&mut self) -> String {
         let leader = self.leader;
         let Some(proposal) = self.node(leader).proposals.pop() else { return String::new() };
-        let isr: Vec<BrokerId> = proposal.isr.keys().copied().collect();
+        let isr: Vec<BrokerId> = proposal.members();
         self.partition_epoch += 1;
         let response = IsrResponse {
             partition: TIP,
@@ -403,5 +406,17 @@ impl ShardCluster {
             node.core.on_tick(now);
             node.drain();
         }
+    }
+}
+
+impl ProposedIsr {
+    fn members(&self) -> Vec<BrokerId> {
+        let ProposalKind::Isr(isr) = &self.kind else { return Vec::new() };
+        isr.keys().copied().collect()
+    }
+
+    fn report(self) -> Option<LogReport> {
+        let ProposalKind::Report(report) = self.kind else { return None };
+        Some(report)
     }
 }

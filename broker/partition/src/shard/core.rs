@@ -29,7 +29,7 @@ use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{
     Acks, BrokerId, LeaderEpoch, MonotonicMs, Now, Offset, TopicIdPartition,
 };
-use varve_replication::{IsrProposal, LeaderReplica};
+use varve_replication::{Effect as ReplicaEffect, IsrProposal, LeaderReplica};
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::config::LogConfig;
 use varve_storage::{
@@ -38,11 +38,9 @@ use varve_storage::{
 };
 
 use super::command::{AppendItem, AppendResponse, Command, Effect, NewLog, Outcome, ProduceError};
-use super::replica::{ProposedIsr, RoleView};
+use super::replica::{ProposalKind, ProposedIsr, RoleView};
 use super::requests::Requests;
-use crate::shard::partition::{
-    Partition, RecoveredLog, ReplicaEffect, WaitingAppend, is_retriable,
-};
+use crate::shard::partition::{Partition, RecoveredLog, WaitingAppend, is_retriable};
 use crate::shard::replica::PartitionRole;
 
 /// The interval between two checks for lagging followers.
@@ -475,6 +473,12 @@ impl<D: Disk, A> ShardCore<D, A> {
         if epoch.is_some_and(|epoch| epoch != leader.epoch()) {
             return Err(ProduceError::NotLeader);
         }
+        let may_be_duplicated =
+            origin == AppendOrigin::Leader && acks != Acks::None && !batch.header.has_producer();
+        if may_be_duplicated && leader.pauses_appends(now.monotonic) {
+            return Err(ProduceError::NotLeader);
+        }
+        let acks = if acks == Acks::Leader && leader.is_handing_over() { Acks::All } else { acks };
         if acks == Acks::All && leader.is_under_min_in_sync() {
             return Err(ProduceError::NotEnoughReplicas);
         }
@@ -522,22 +526,24 @@ impl<D: Disk, A> ShardCore<D, A> {
         while let Some(partition) = self.partitions.get_mut(tp)
             && let Some(effect) = partition.poll_effect()
         {
-            match effect {
-                ReplicaEffect::HighWatermark(high_watermark) => {
+            let (kind, partition_epoch) = match effect {
+                ReplicaEffect::AdvanceHighWatermark(high_watermark) => {
                     self.on_high_watermark(tp, high_watermark);
+                    continue;
                 }
                 ReplicaEffect::ProposeIsr(IsrProposal { isr, partition_epoch }) => {
-                    let leader_epoch = partition.view().leader_epoch;
-                    let proposal = ProposedIsr {
-                        partition: *tp,
-                        leader_epoch,
-                        partition_epoch,
-                        isr,
-                        report: None,
-                    };
-                    self.effects.push(Effect::ProposeIsr(proposal));
+                    (ProposalKind::Isr(isr), partition_epoch)
                 }
+                ReplicaEffect::HandOver { partition_epoch } => {
+                    (ProposalKind::Handover, partition_epoch)
+                }
+            };
+            let RoleView { leader_epoch, may_be_replaced, .. } = partition.view();
+            if may_be_replaced {
+                self.effects.push(Effect::RoleChanged { partition: *tp });
             }
+            let proposal = ProposedIsr { partition: *tp, leader_epoch, partition_epoch, kind };
+            self.effects.push(Effect::ProposeIsr(proposal));
         }
     }
 

@@ -51,8 +51,8 @@ pub use partition::Partition;
 pub(crate) use replica::REPAIR_EPOCH;
 pub use replica::{
     DurableProgress, FetchPosition, Fetched, FollowerProgress, IsrResponse, IsrResult, Outbox,
-    PartitionRole, ProposedIsr, ReplicaAppend, ReplicaAppendError, ReplicaEvents, ReplicaRack,
-    ReplicaRole, RoleView, UploadedBatches,
+    PartitionRole, ProposalKind, ProposedIsr, ReplicaAppend, ReplicaAppendError, ReplicaEvents,
+    ReplicaRack, ReplicaRole, RoleView, UploadedBatches,
 };
 pub use stamps::AppendStamps;
 pub use start::ShardError;

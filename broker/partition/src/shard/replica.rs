@@ -42,6 +42,8 @@ pub struct PartitionRole {
     pub ejected: Vec<BrokerId>,
     /// The last election of a leader that may lack committed records.
     pub recovery: Option<Recovery>,
+    /// Whether the controller waits for the leader to hand over.
+    pub is_handover_due: bool,
     /// The number of replicas that must be in sync for `acks=all`.
     pub min_insync_replicas: usize,
     /// The number of failure domains that the in-sync replicas must cover for `acks=all`.
@@ -67,6 +69,7 @@ impl PartitionRole {
             elr: Vec::new(),
             ejected: Vec::new(),
             recovery: None,
+            is_handover_due: false,
             min_insync_replicas: 1,
             min_insync_domains: 1,
             remote: RemoteLog::default(),
@@ -110,6 +113,8 @@ pub struct RoleView {
     /// watermark reaches this offset, earlier leaders may have committed more than this leader
     /// knows (KIP-207).
     pub epoch_start: Offset,
+    /// See [`varve_replication::LeaderReplica::may_be_replaced`].
+    pub may_be_replaced: bool,
     /// What the bucket has of the partition. This replica deletes nothing beyond it.
     pub pointer: RemoteLog,
 }
@@ -266,10 +271,18 @@ pub struct ProposedIsr {
     /// The partition epoch that the proposal is based on. The controller rejects the proposal if
     /// the epoch has changed.
     pub partition_epoch: i32,
+    pub kind: ProposalKind,
+}
+
+/// What a replica sends to the controller.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProposalKind {
     /// The proposed ISR. Each member has the broker epoch that it reported itself (KIP-903).
-    pub isr: BTreeMap<BrokerId, Option<BrokerEpoch>>,
-    /// The log of this replica, for an election. The controller then ignores `isr`.
-    pub report: Option<LogReport>,
+    Isr(BTreeMap<BrokerId, Option<BrokerEpoch>>),
+    /// The log of this replica, for an election.
+    Report(LogReport),
+    /// The in-sync replicas have all acknowledged records, so one of them can lead.
+    Handover,
 }
 
 impl ProposedIsr {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use varve_controller::{
-    AlterPartitions, AlteredPartition, BrokerRegistration, Heartbeat, IsrChange, RegisterMember,
-    ReportedLog,
+    AlterPartitions, AlteredPartition, BrokerRegistration, HandOver, Handover, Heartbeat,
+    IsrChange, RegisterMember, ReportedLog,
 };
 use varve_metadata::Endpoint;
 use varve_partition::cluster_clock::time_in_message;
@@ -125,11 +125,16 @@ pub(crate) async fn alter_partition(
     let leader = BrokerId(request.broker_id);
     let mut changes = Vec::new();
     let mut reports = Vec::new();
+    let mut handovers = Vec::new();
     for topic in request.topics {
         for proposal in topic.partitions {
             let partition = PartitionIndex(proposal.partition_index);
             let partition = TopicIdPartition { topic_id: topic.topic_id, partition };
             let leader_epoch = LeaderEpoch(proposal.leader_epoch);
+            if proposal.hands_over {
+                handovers.push(Handover { partition, partition_epoch: proposal.partition_epoch });
+                continue;
+            }
             if let Some(log) = decode_report(&proposal.log) {
                 let broker = leader;
                 let broker_epoch = request.broker_epoch;
@@ -151,7 +156,9 @@ pub(crate) async fn alter_partition(
     let names: Vec<TopicIdPartition> = changes.iter().map(|change| change.partition).collect();
     // A report proposes no ISR. Its sender learns the result of an election from the metadata.
     let taken = |report: &ReportedLog| (report.partition, Err(ErrorCode::OperationNotAttempted));
-    let taken: Vec<_> = reports.iter().map(taken).collect();
+    let mut taken: Vec<_> = reports.iter().map(taken).collect();
+    let handed_over = hand_over(metadata, HandOver { leader, handovers }).await;
+    taken.extend(handed_over.into_iter().map(|(name, code)| (name, Err(code))));
     let change = AlterPartitions { leader, epoch: request.broker_epoch, changes, reports };
     let mut response = AlterPartitionResponse::default();
     match metadata.submit(change).await {
@@ -170,6 +177,21 @@ pub(crate) async fn alter_partition(
         Err(error) => response.error_code = error.code().code(),
     }
     response
+}
+
+/// Returns a code for each partition that was decided. The leader repeats the others.
+async fn hand_over(
+    metadata: &MetadataHandle,
+    change: HandOver,
+) -> Vec<(TopicIdPartition, ErrorCode)> {
+    if change.handovers.is_empty() {
+        return Vec::new();
+    }
+    let names: Vec<_> = change.handovers.iter().map(|handover| handover.partition).collect();
+    let results = metadata.submit(change).await.unwrap_or_default();
+    let codes =
+        results.into_iter().map(|result| result.err().unwrap_or(ErrorCode::NewLeaderElected));
+    names.into_iter().zip(codes).collect()
 }
 
 fn partition_result(

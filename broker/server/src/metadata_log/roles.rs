@@ -112,6 +112,8 @@ fn role(
         elr: partition.elr.clone(),
         ejected: partition.replicas.iter().copied().filter(is_ejected).collect(),
         recovery: partition.recovery,
+        // A recovery can leave a single broker, which has no controller to report to.
+        is_handover_due: partition.is_handover_due && partition.replicas.len() > 1,
         min_insync_replicas: rule.replicas(partition.replication_factor()),
         min_insync_domains: rule.domains(),
         remote: partition.remote,

@@ -17,8 +17,8 @@ pub struct Asked {
     tp: TopicIdPartition,
     floor: Floor,
     complete: i32,
-    /// A fenced broker has no lease, so it must not return outdated offsets.
-    was_fenced: bool,
+    /// A replaced coordinator must not return outdated offsets.
+    was_deposed: bool,
 }
 
 /// The state of all groups.
@@ -34,8 +34,8 @@ pub struct Groups {
 impl Groups {
     /// A member of a group sends a request to its coordinator.
     #[must_use]
-    pub fn on_group_request(&self, group: &str, tp: TopicIdPartition, was_fenced: bool) -> Asked {
-        Asked { tp, floor: self.offsets.of(group), complete: self.fencing.of(group), was_fenced }
+    pub fn on_group_request(&self, group: &str, tp: TopicIdPartition, was_deposed: bool) -> Asked {
+        Asked { tp, floor: self.offsets.of(group), complete: self.fencing.of(group), was_deposed }
     }
 
     /// Checks a coordinator after a step.
@@ -99,7 +99,7 @@ impl Groups {
                 GroupResponse::Failed(ErrorCode::IllegalGeneration | ErrorCode::UnknownMemberId),
             ) => coverage.hit(Branch::CommitFenced),
             (_, GroupResponse::Offsets(found))
-                if asked.was_fenced || newest.is_leader(asked.tp, id) =>
+                if asked.was_deposed || newest.is_leader(asked.tp, id) =>
             {
                 self.offsets.on_fetched(group, found, &asked.floor)?;
             }

@@ -15,6 +15,7 @@ mod epochs;
 mod fencing;
 mod generations;
 mod groups;
+mod handovers;
 mod high_watermark;
 mod last_stable;
 mod leaders;
@@ -50,6 +51,7 @@ pub use compaction::Compaction;
 pub use consumed::Consumed;
 pub use deletion_rules::DeletionRules;
 pub use groups::{Asked, Groups};
+pub use handovers::Handovers;
 pub use membership::Newest;
 pub use records::PRODUCER_IDS_FROM;
 use replica_log::Records;
@@ -113,6 +115,7 @@ pub struct Invariants {
     pub deletion_rules: DeletionRules,
     /// The acknowledgements that producers received.
     pub acknowledged: Acknowledged,
+    pub handovers: Handovers,
     /// The responses that group members received.
     pub groups: Groups,
     /// By partition: the records that the consumers of the client crate received.
@@ -211,7 +214,11 @@ impl Invariants {
             self.elections.on_status(&seen, coverage)?;
             self.quorum.on_status(&seen, &self.durable_logs)?;
             self.states.on_image(&seen)?;
+            let old = Arc::clone(&self.newest.image);
             is_changed = self.newest.on_image(&seen, coverage)?;
+            if is_changed {
+                self.handovers.on_image(&old, &self.newest.image, &self.replicas, coverage)?;
+            }
         }
         if is_changed {
             self.compaction.on_image(&self.newest.image);
@@ -338,6 +345,12 @@ impl Invariants {
         let last_seen = self.last_seen.entry(id).or_default();
         last_seen.replicas.clear();
         last_seen.partitions = None;
+    }
+
+    /// Whether a broker must not claim to have the latest records of a partition.
+    #[must_use]
+    pub fn is_deposed(&self, tp: TopicIdPartition, id: BrokerId) -> bool {
+        self.newest.has_lost_lease(tp, id) || self.handovers.is_predecessor(tp, id)
     }
 
     /// Whether a broker's log has all committed records of a partition.

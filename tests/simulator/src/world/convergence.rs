@@ -165,7 +165,11 @@ impl World {
                     return Some(format!("{id} has no metadata for {tp}"));
                 };
                 let is_whole = partition.isr.len() == partition.replicas.len();
-                if partition.leader.is_none() || !is_whole || partition.is_reassigning() {
+                if partition.leader.is_none()
+                    || !is_whole
+                    || partition.is_reassigning()
+                    || partition.is_handover_due
+                {
                     let leader = partition.leader.map(index_of);
                     let leader = leader.and_then(|index| self.machines[index].broker.as_ref());
                     let view = leader.and_then(|broker| broker.replica(tp));

@@ -4,9 +4,14 @@
 use varve_metadata::MetadataImage;
 use varve_protocol::vocabulary::BrokerId;
 
-use super::{alter, apply, check, fence, fixed, name, restart, shut_down, unfence, world};
-use crate::plan::{leads_nothing_movable, plan_election, plan_maintenance, unbalanced};
-use crate::{Election, ElectionError, LogReports};
+use super::{
+    alter, apply, check, fence, fixed, hand_over, name, partition, restart, shut_down, unfence,
+    world,
+};
+use crate::plan::{
+    leads_nothing_movable, plan_election, plan_handover, plan_maintenance, unbalanced,
+};
+use crate::{Election, ElectionError, Handover, LogReports};
 
 #[test]
 fn a_controlled_shutdown_moves_leadership() {
@@ -31,6 +36,8 @@ fn maintenance_moves_leaders_and_keeps_the_isr() {
     };
     let mut image = world(&[&[1, 2, 3], &[1]], &[]);
     set_maintenance(&mut image, true);
+    check(&image, 0, "1@0 1,2,3/");
+    hand_over(&mut image);
     check(&image, 0, "2@1 1,2,3/");
     check(&image, 1, "1@0 1/");
     // A restart does not end maintenance.
@@ -62,6 +69,7 @@ fn elections_on_request() {
     assert_eq!(elect(&mut image, Election::Preferred, 0), unavailable);
     alter(&mut image, 0, &[1, 2]).unwrap();
     assert_eq!(elect(&mut image, Election::Preferred, 0), Ok(()));
+    hand_over(&mut image);
     check(&image, 0, "1@2 1,2/");
     // Broker 3 is the only in-sync replica of partition 1. Without it, an election must be unclean.
     fence(&mut image, 3);
@@ -70,4 +78,18 @@ fn elections_on_request() {
     check(&image, 1, "1@3 1/");
     fence(&mut image, 1);
     assert_eq!(elect(&mut image, Election::Unclean, 1), Err(ElectionError::NoReplicaAlive));
+}
+
+#[test]
+fn a_leader_stays_if_its_successor_fails_during_the_handover() {
+    let mut image = world(&[&[1, 2]], &[]);
+    let records = plan_maintenance(&image, &fixed(), BrokerId(1), true);
+    apply(&mut image, &records);
+    let outdated =
+        Handover { partition: name(0), partition_epoch: partition(&image, 0).partition_epoch };
+    fence(&mut image, 2);
+    assert!(plan_handover(&image, &fixed(), BrokerId(1), outdated).is_err());
+    hand_over(&mut image);
+    check(&image, 0, "1@0 1/");
+    assert!(!partition(&image, 0).is_handover_due);
 }

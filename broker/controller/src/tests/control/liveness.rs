@@ -4,7 +4,7 @@ use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs};
 
-use super::{alter, apply, check, epoch, fence, heartbeat, unfence, world};
+use super::{alter, apply, check, epoch, fence, hand_over, heartbeat, unfence, world};
 use crate::plan::plan_preferred_leaders;
 use crate::{Liveness, LivenessChange};
 
@@ -106,6 +106,7 @@ fn preferred_leaders_return_once_the_cluster_is_stable() {
         }
     }
     assert_eq!(asked, [15_050]);
+    hand_over(&mut image);
     check(&image, 0, "1@2 1,2,3/");
 }
 

@@ -19,7 +19,7 @@ use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, PartitionIndex, TopicId, TopicIdPartition,
 };
 
-use super::{apply, image_with, registration};
+use super::{apply, hand_over, image_with, registration};
 use crate::plan::{
     plan_alter_partition, plan_fence, plan_register_member, plan_shutdown, plan_unfence,
 };
@@ -112,8 +112,9 @@ fn unfence(image: &mut MetadataImage, id: i32) {
 
 /// Starts the controlled shutdown of a broker.
 fn shut_down(image: &mut MetadataImage, id: i32) {
-    let records = plan_shutdown(image, &fixed(), BrokerId(id), epoch(image, id));
+    let records = plan_shutdown(image, &fixed(), BrokerId(id), epoch(image, id), false);
     apply(image, &records);
+    hand_over(image);
 }
 
 /// Registers a new process of a broker.

@@ -2,7 +2,9 @@
 
 use varve_metadata::MetadataImage;
 
-use super::{alter, apply, check, fixed, ids, partition, registration, unfence, world};
+use super::{
+    alter, apply, check, fence, fixed, hand_over, ids, partition, registration, unfence, world,
+};
 use crate::plan::{plan_reassignment, plan_register_member};
 use crate::{Reassignment, ReassignmentError};
 
@@ -25,6 +27,8 @@ fn replicas_move_when_the_new_ones_are_in_sync() {
     assert_eq!((moving.adding.clone(), moving.removing.clone()), (ids(&[3]), ids(&[1])));
     check(&image, 0, "1@0 1,2/");
     alter(&mut image, 0, &[1, 2, 3]).unwrap();
+    check(&image, 0, "1@0 3,2,1/");
+    hand_over(&mut image);
     let moved = partition(&image, 0);
     assert_eq!(moved.replicas, ids(&[3, 2]));
     assert!(!moved.is_reassigning());
@@ -57,8 +61,9 @@ fn an_ongoing_reassignment_can_be_changed_or_cancelled() {
     reassign(&mut image, Some(&[2, 1])).unwrap();
     let back = partition(&image, 0);
     assert_eq!((back.replicas.clone(), back.is_reassigning()), (ids(&[2, 1]), false));
-    // The removal of a replica completes at once too.
+    // The removal of the leader waits only for its handover.
     reassign(&mut image, Some(&[2])).unwrap();
+    hand_over(&mut image);
     check(&image, 0, "2@3 2/");
     let rejected = [
         (vec![], ReassignmentError::Empty),
@@ -113,8 +118,10 @@ fn a_move_waits_until_enough_replicas_and_racks_are_in_sync() {
         alter(&mut image, 0, isr).unwrap();
         reassign(&mut image, Some(&[4, 2, 3])).unwrap();
         alter(&mut image, 0, &[isr, &[4]].concat()).unwrap();
+        hand_over(&mut image);
         assert_eq!(partition(&image, 0).removing, ids(&[1]), "{config:?}");
         alter(&mut image, 0, &[isr, &[3, 4]].concat()).unwrap();
+        hand_over(&mut image);
         assert_eq!(partition(&image, 0).replicas, ids(&[4, 2, 3]), "{config:?}");
     }
 }
@@ -148,4 +155,21 @@ fn added_replicas_raise_the_default_minimum_when_they_are_in_sync() {
     alter(&mut image, 0, &[1, 3]).unwrap();
     alter(&mut image, 0, &[1]).unwrap();
     check(&image, 0, "1@0 1/3");
+}
+
+#[test]
+fn a_move_ends_or_is_cancelled_after_its_leader_fails_during_the_handover() {
+    let mut image = world(&[&[1, 2]], &[]);
+    reassign(&mut image, Some(&[3, 2])).unwrap();
+    alter(&mut image, 0, &[1, 2, 3]).unwrap();
+    fence(&mut image, 1);
+    let mut cancelled = image.clone();
+    hand_over(&mut image);
+    assert_eq!(partition(&image, 0).replicas, ids(&[3, 2]));
+
+    reassign(&mut cancelled, None).unwrap();
+    check(&cancelled, 0, "3@1 3,2/");
+    hand_over(&mut cancelled);
+    assert_eq!(partition(&cancelled, 0).replicas, ids(&[2, 1]));
+    check(&cancelled, 0, "2@2 2/");
 }

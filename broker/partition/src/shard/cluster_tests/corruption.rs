@@ -66,7 +66,10 @@ impl ShardCluster {
     /// The members of the ISRs that a replica has proposed since the last call.
     fn proposed(&mut self, id: i32) -> Vec<Vec<i32>> {
         let proposals = std::mem::take(&mut self.node(id).proposals);
-        proposals.iter().map(|proposal| proposal.isr.keys().map(|id| id.0).collect()).collect()
+        proposals
+            .iter()
+            .map(|proposal| proposal.members().iter().map(|id| id.0).collect())
+            .collect()
     }
 }
 

@@ -46,12 +46,12 @@ impl ShardCluster {
 
     /// The state, the end and the waiting time in the last report of a broker.
     fn report(&mut self, id: i32) -> Option<(LogState, i64, i64)> {
-        let report = std::mem::take(&mut self.node(id).proposals).pop()?.report?;
+        let report = std::mem::take(&mut self.node(id).proposals).pop()?.report()?;
         Some((report.state, report.end.offset.0, report.waited_ms))
     }
 
     fn reported_end(&mut self, id: i32) -> LogEnd {
-        self.node(id).proposals.pop().unwrap().report.unwrap().end
+        self.node(id).proposals.pop().unwrap().report().unwrap().end
     }
 
     fn set_aside_count(&mut self, id: i32) -> usize {

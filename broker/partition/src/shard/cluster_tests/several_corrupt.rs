@@ -171,7 +171,7 @@ impl Cluster {
         let leader = self.cluster.leader;
         let partition_epoch = self.cluster.partition_epoch;
         let proposals = std::mem::take(&mut self.cluster.node(id).proposals);
-        let can_lead = |proposal: &&ProposedIsr| !proposal.isr.is_empty();
+        let can_lead = |proposal: &&ProposedIsr| !proposal.members().is_empty();
         let Some(proposal) = proposals
             .iter()
             .filter(can_lead)
@@ -179,7 +179,7 @@ impl Cluster {
         else {
             return;
         };
-        let isr: Vec<i32> = proposal.isr.keys().map(|id| id.0).collect();
+        let isr: Vec<i32> = proposal.members().iter().map(|id| id.0).collect();
         if isr.contains(&id) {
             self.cluster.assign(&isr);
             self.isr = isr;

@@ -1,8 +1,6 @@
 //! A replica's part in elections: it reports its log, and gives up records only if the election
 //! allows it.
 
-use std::collections::BTreeMap;
-
 use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
 use varve_replication::{Divergence, LogReport, choose_divergence};
 use varve_storage::{Disk, Doubt, LogSetError, SetAsideReason};
@@ -13,7 +11,7 @@ use super::truncation::truncate;
 use crate::shard::RemovedReplica;
 use crate::shard::command::Effect;
 use crate::shard::partition::{Partition, StoredLog};
-use crate::shard::replica::{ProposedIsr, ReplicaAppendError};
+use crate::shard::replica::{ProposalKind, ProposedIsr, ReplicaAppendError};
 
 impl<D: Disk, A> ShardCore<D, A> {
     /// Reports the log to the controller, if an election needs it. Returns whether it did. The
@@ -31,8 +29,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             partition: *tp,
             leader_epoch: view.leader_epoch,
             partition_epoch: view.partition_epoch,
-            isr: BTreeMap::new(),
-            report: Some(report),
+            kind: ProposalKind::Report(report),
         }));
         true
     }

@@ -18,7 +18,7 @@ use super::position::fetch_position;
 use super::{ShardCore, first_unstable, lacks_producers};
 use crate::shard::command::Effect;
 use crate::shard::partition::Partition;
-use crate::shard::replica::{Fetched, ProposedIsr};
+use crate::shard::replica::{Fetched, ProposalKind, ProposedIsr};
 
 /// Whether the replica could not serve all requests as a leader. It then does not join the ISR.
 pub(super) fn is_damaged<D: Disk>(partition: &Partition, log: &Log<D>) -> bool {
@@ -162,8 +162,9 @@ impl<D: Disk, A> ShardCore<D, A> {
                 partition: *tp,
                 leader_epoch: view.leader_epoch,
                 partition_epoch: view.partition_epoch,
-                isr: view.isr.iter().filter(|id| **id != broker).map(|id| (*id, None)).collect(),
-                report: None,
+                kind: ProposalKind::Isr(
+                    view.isr.iter().filter(|id| **id != broker).map(|id| (*id, None)).collect(),
+                ),
             }));
         }
     }

@@ -394,7 +394,12 @@ impl<D: Disk, A> ShardCore<D, A> {
                 // The controller rejected an older proposal. The current one is still pending, and
                 // the replicas that it adds may still be committed.
                 IsrResult::Rejected if asked != leader.isr().partition_epoch() => {}
-                IsrResult::Rejected => leader.on_isr_rejected(now.monotonic),
+                IsrResult::Rejected => {
+                    if leader.may_be_replaced() {
+                        self.effects.push(Effect::RoleChanged { partition: tp });
+                    }
+                    leader.on_isr_rejected(now.monotonic);
+                }
                 IsrResult::Stale => {}
             }
             self.advance(&tp);

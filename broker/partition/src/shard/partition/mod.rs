@@ -13,8 +13,8 @@ mod waiting;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, MonotonicMs, Offset};
 use varve_replication::{
-    AckRule, Assignment, Durability, Effect, FollowerReplica, IsrProposal, LeaderReplica,
-    Positions, Replica, ReplicaSettings, Role, RoleChange,
+    AckRule, Assignment, Durability, Effect, FollowerReplica, LeaderReplica, Positions, Replica,
+    ReplicaSettings, Role, RoleChange,
 };
 use varve_storage::config::LogConfig;
 
@@ -55,13 +55,6 @@ pub(crate) struct RecoveredLog {
     pub(crate) log_end: Offset,
     /// The highest leader epoch that the log knows; -1 if there is none.
     pub(crate) newest_epoch: LeaderEpoch,
-}
-
-/// An action that the replica of a partition requests.
-#[derive(Debug)]
-pub(crate) enum ReplicaEffect {
-    HighWatermark(Offset),
-    ProposeIsr(IsrProposal),
 }
 
 impl Partition {
@@ -132,6 +125,7 @@ impl Partition {
             partition_epoch: self.replica.partition_epoch(),
             isr: self.isr.clone(),
             epoch_start,
+            may_be_replaced: self.leader().is_some_and(LeaderReplica::may_be_replaced),
             pointer: self.remote,
         }
     }
@@ -248,11 +242,8 @@ impl Partition {
     }
 
     /// Returns the next action that the replica requests.
-    pub(crate) fn poll_effect(&mut self) -> Option<ReplicaEffect> {
-        Some(match self.replica.poll_effect()? {
-            Effect::AdvanceHighWatermark(offset) => ReplicaEffect::HighWatermark(offset),
-            Effect::ProposeIsr(proposal) => ReplicaEffect::ProposeIsr(proposal),
-        })
+    pub(crate) fn poll_effect(&mut self) -> Option<Effect> {
+        self.replica.poll_effect()
     }
 }
 
@@ -268,6 +259,7 @@ fn assignment(role: PartitionRole) -> Assignment {
         replicas: role.replicas.into_iter().map(|replica| (replica.id, replica.rack)).collect(),
         isr: role.isr.into_iter().collect(),
         ejected: role.ejected.into_iter().collect(),
+        is_handover_due: role.is_handover_due,
         rule: AckRule {
             replicas_min: role.min_insync_replicas,
             domains_min: role.min_insync_domains,

@@ -2,6 +2,7 @@
 //! happens only through this request, or if the topic's configuration enables it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use varve_controller::{ChangeError, ElectLeaders, Election, ElectionError, check_item_count};
 use varve_metadata::{MetadataImage, TopicImage};
@@ -15,6 +16,9 @@ use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
+
+/// Well below the timeouts of clients, and of brokers that forward the request.
+const HANDOVER_WAIT: Duration = Duration::from_secs(2);
 
 impl Handler for ElectLeadersRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
@@ -78,8 +82,10 @@ async fn elect(
     let known: Vec<_> = names.iter().copied().flatten().collect();
     let outcomes = match known.is_empty() {
         true => Vec::new(),
-        false => metadata.submit(ElectLeaders { election, partitions: known }).await?,
+        false => metadata.submit(ElectLeaders { election, partitions: known.clone() }).await?,
     };
+    // Tools read the new leaders right after the response. A slow handover continues without the request.
+    let _ = tokio::time::timeout(HANDOVER_WAIT, wait_for_handovers(metadata, known)).await;
     let mut outcomes = outcomes.into_iter();
     let mut names = names.into_iter();
     let mut results = Vec::new();
@@ -102,6 +108,20 @@ async fn elect(
         replica_election_results: results,
         ..ElectLeadersResponse::default()
     })
+}
+
+async fn wait_for_handovers(metadata: &MetadataHandle, mut names: Vec<TopicIdPartition>) {
+    loop {
+        let seen = metadata.applied_index();
+        let image = metadata.image();
+        names.retain(|name| {
+            image.partition(name).is_some_and(|partition| partition.is_handover_due)
+        });
+        if names.is_empty() {
+            return;
+        }
+        metadata.wait_applied(seen + 1).await;
+    }
 }
 
 fn result(partition_id: i32, outcome: Result<(), ElectionError>) -> PartitionResult {

@@ -124,7 +124,7 @@ async fn send(
     let mut response = context.remotely(broker.groups.heartbeat(beat)).await;
     // A replaced coordinator would fence the member, or return partitions that have moved.
     if (response.error != ErrorCode::None || response.assignment.is_some())
-        && !broker.is_up_to_date()
+        && !broker.has_latest_of_group(&group_id)
     {
         return ErrorCode::NotCoordinator.into();
     }

@@ -63,16 +63,20 @@ impl Handler for OffsetFetchRequest {
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let has_waited = !broker.is_up_to_date();
         context.remotely(broker.until_up_to_date()).await;
+        let only_group = self.group_id.clone();
         let response = respond(broker, context.api_version, self).await;
-        let of_groups = response.groups.iter().map(|group| group.error_code);
-        let codes = of_groups.chain(response.groups.is_empty().then_some(response.error_code));
+        let of_groups = response.groups.iter().map(|group| (&group.group_id, group.error_code));
+        let mut results = of_groups
+            .chain(response.groups.is_empty().then_some((&only_group, response.error_code)));
+        let codes = results.clone().map(|(_, code)| code);
         // A partitioned coordinator does not know the offsets that its successor committed. No error
         // code makes every client look for the new coordinator: librdkafka never sends the request
         // again (its issue 5586). Closing the connection does. That also applies if the group may
         // have moved just after the client joined it.
         let has = |code: ErrorCode| codes.clone().any(|found| found == code.code());
         let has_moved = (has_waited || broker.is_ejected()) && has(ErrorCode::NotCoordinator);
-        if has_moved || (!broker.is_up_to_date() && has(ErrorCode::None)) {
+        if has_moved || results.any(|(group, code)| code == 0 && !broker.has_latest_of_group(group))
+        {
             context.note_error(ErrorCode::NotCoordinator);
             context.close_connection();
         }

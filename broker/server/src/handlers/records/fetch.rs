@@ -101,7 +101,9 @@ impl Handler for FetchRequest {
             // Do not return OFFSET_OUT_OF_RANGE if this broker may lack records: a partitioned leader
             // does not know what its successor has appended, and a follower may lag. The client would
             // reset its position.
-            if is_past_end(&data, &target) && !(leads(&target) && broker.is_up_to_date()) {
+            if is_past_end(&data, &target)
+                && !target.partition.as_ref().is_ok_and(|handle| broker.has_latest(handle))
+            {
                 data = read::rejected(ErrorCode::NotLeaderOrFollower);
             }
             if version < ZSTD_VERSION_MIN {
@@ -201,11 +203,6 @@ fn is_past_end(data: &PartitionData, target: &Target) -> bool {
     let Ok(handle) = &target.partition else { return false };
     data.error_code == ErrorCode::OffsetOutOfRange.code()
         && target.marked.requested.fetch_offset >= handle.log_start()
-}
-
-/// Whether this broker is the leader of the partition, according to its own state.
-fn leads(target: &Target) -> bool {
-    target.partition.as_ref().is_ok_and(|handle| handle.role().name == ReplicaRole::Leader)
 }
 
 /// Returns an in-sync replica in the client's rack, if this broker leads the partition from another

@@ -162,7 +162,7 @@ async fn find(
     match wanted.timestamp {
         LATEST if !is_current => Err(not_available),
         // A partitioned leader does not know what its successor has appended.
-        LATEST if !broker.is_up_to_date() => Err(ErrorCode::NotLeaderOrFollower),
+        LATEST if !broker.has_latest(&handle) => Err(ErrorCode::NotLeaderOrFollower),
         LATEST => Ok(TimestampOffset { offset: upper, leader_epoch: epoch, ..nothing }),
         EARLIEST => Ok(at(first_offset)),
         EARLIEST_LOCAL => Ok(at(first_offset.max(handle.log_start()))),
@@ -175,7 +175,8 @@ async fn find(
         LATEST_TIERED => Ok(nothing),
         timestamp => {
             let wanted = (timestamp != MAX_TIMESTAMP).then_some(TimestampMs(timestamp));
-            let searching = search(&broker.remote, &handle, wanted, upper, broker.is_up_to_date());
+            let searching =
+                search(&broker.remote, &handle, wanted, upper, broker.has_latest(&handle));
             let found = context.remotely(tokio::time::timeout_at(deadline.into(), searching)).await;
             let found = found.map_err(|_| ErrorCode::RequestTimedOut)??;
             match found {

@@ -311,7 +311,7 @@ impl StartedProduce {
                         Err(NotAppended::Failed(ProduceError::Append(
                             AppendError::OutOfOrderSequence { .. }
                             | AppendError::UnknownProducer { .. },
-                        ))) if !broker.is_up_to_date() || handle.leader_epoch() != epoch => {
+                        ))) if !broker.has_latest(&handle) || handle.leader_epoch() != epoch => {
                             result = Err(NotAppended::Failed(ProduceError::NotLeader));
                         }
                         // This broker may have asked a former coordinator.

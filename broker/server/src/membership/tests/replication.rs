@@ -381,6 +381,7 @@ impl ThreeBrokers {
                 recovery: None,
                 ejected: Vec::new(),
                 min_insync_replicas: 1,
+                is_handover_due: false,
                 min_insync_domains: 1,
                 remote: Default::default(),
             };

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use varve_protocol::messages::create_topics::CreatableTopic;
-use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
+use varve_protocol::records::{BatchBuilder, BatchHeader, Compression, NewRecord};
 use varve_protocol::vocabulary::Acks;
 use varve_protocol::vocabulary::TimestampMs;
 
@@ -111,12 +111,23 @@ impl World {
         if acks == Acks::None {
             return self.produce_without_acks(index, tp, batch);
         }
-        self.request(Route::to(index), &self.produce_request(tp, batch, acks), move |world, it| {
-            if acks == Acks::Leader && it.is_some_and(|response| produced(&response).is_ok()) {
+        let crc = BatchHeader::parse(&batch).expect("the batch is valid").crc;
+        self.request(
+            Route::to(index),
+            &self.produce_request(tp, batch, acks),
+            move |world, response| {
+                let (Acks::Leader, Some(Ok(offset))) = (acks, response.as_ref().map(produced))
+                else {
+                    return Ok(());
+                };
                 world.coverage.hit(Branch::LeaderAcknowledged);
-            }
-            Ok(())
-        });
+                let log = world.invariants.replicas.get(tp, world.machines[index].id);
+                let batch = log.and_then(|log| {
+                    log.batches.iter().rfind(|batch| (batch.base, batch.crc) == (offset.0, crc))
+                });
+                batch.map_or(Ok(()), |batch| world.invariants.handovers.on_acknowledged(tp, batch))
+            },
+        );
     }
 
     /// Returns logs of deleted topics that a broker still has.

@@ -96,8 +96,8 @@ impl World {
         let member = &mut self.members.members[index];
         member.coordinator = Some(machine);
         member.request = Some(number);
-        let was_fenced = self.invariants.newest.is_fenced(self.machines[machine].id);
-        let asked = self.invariants.groups.on_group_request(&member.group, tp, was_fenced);
+        let was_deposed = self.invariants.is_deposed(tp, self.machines[machine].id);
+        let asked = self.invariants.groups.on_group_request(&member.group, tp, was_deposed);
         let is_join = matches!(body.kind, GroupRequestKind::Join);
         let line = format_args!("member {index} asks {number} of {}: {body:?}", machine + 1);
         self.trace.line(self.now_us, line);

@@ -50,7 +50,7 @@ impl World {
         self.machines.iter().position(|machine| {
             let view = machine.broker.as_ref().and_then(|broker| broker.replica(&tp));
             view.is_some_and(|view| view.role.name == ReplicaRole::Leader)
-                && self.invariants.newest.has_lost_lease(tp, machine.id)
+                && self.invariants.is_deposed(tp, machine.id)
         })
     }
 
@@ -131,7 +131,7 @@ impl World {
         stable_reads::check(tp, id, from, records, committed, compaction)
     }
 
-    /// A fenced or ejected broker has no lease, so it must not report an end that its successor has
+    /// A leader that is fenced or ejected, or has handed over, must not report an end that its successor has
     /// passed, nor any end as the leader of an earlier epoch.
     fn list_end(&mut self, machine: usize, tp: TopicIdPartition) {
         let partition_index = tp.partition.0;
@@ -141,7 +141,7 @@ impl World {
         let request =
             ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..Default::default() };
         let (id, end) = (self.machines[machine].id, self.invariants.committed.end(tp));
-        let had_no_lease = self.invariants.newest.has_lost_lease(tp, id);
+        let was_deposed = self.invariants.is_deposed(tp, id);
         let epoch = self.invariants.newest.image.partition(&tp).map(|it| it.leader_epoch.0);
         self.request(Route::to(machine), &request, move |world, response| {
             let listed =
@@ -150,9 +150,9 @@ impl World {
                 return Ok(());
             };
             world.coverage.hit(Branch::EndListed);
-            if had_no_lease && (listed.offset < end || Some(listed.leader_epoch) < epoch) {
+            if was_deposed && (listed.offset < end || Some(listed.leader_epoch) < epoch) {
                 let what = format!("{tp} on {id}: {listed:?}, after {end} in epoch {epoch:?}");
-                return violated("a fenced or ejected broker reports no outdated end", what);
+                return violated("a replaced leader reports no outdated end", what);
             }
             CheckResult::Ok(())
         });
