@@ -23,6 +23,12 @@ const PROPOSAL_BACKOFF_MS: i64 = 200;
 /// syncs. Sarama gives up after three retries in 300 ms, so a slower handover accepts these batches again.
 const HANDOVER_PAUSE_MS: i64 = 200;
 
+/// A follower is stalled after this fraction of its allowed lag, so that the controller can act while it is still
+/// in sync. With the default lag, a batch of 1 MiB needs a link of 1 Mbit/s.
+const STALL_DIVISOR: i64 = 3;
+/// A follower that is silent for a shorter time is not even fenced.
+const STALL_MS_MIN: i64 = 1_000;
+
 /// When a record on this replica counts towards the high watermark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Durability {
@@ -278,6 +284,17 @@ impl LeaderReplica {
     pub fn may_be_replaced(&self) -> bool {
         self.isr.may_replace(self.options.broker)
             && !sabotage::is_on(Sabotage::RespondAfterHandover)
+    }
+
+    /// The in-sync followers that keep records from being committed, and receive none. Unlike those that merely
+    /// lag, they indicate a fault. The controller compares all leaders to find out whose it is.
+    pub fn stalled_followers(&self, now: MonotonicMs) -> impl Iterator<Item = BrokerId> {
+        let Positions { high_watermark, log_end, .. } = self.positions;
+        let limit_ms = (self.options.lag_ms_max / STALL_DIVISOR).max(STALL_MS_MIN);
+        self.followers().filter_map(move |(id, progress)| {
+            let is_awaited = high_watermark < log_end && self.isr.members().contains(&id);
+            (is_awaited && progress.stalled_ms(log_end, now) >= limit_ms).then_some(id)
+        })
     }
 
     /// Whether effects are pending.

@@ -14,6 +14,8 @@ pub struct Progress {
     fetched_at: Option<MonotonicMs>,
     /// The last time at which the follower had the whole log. `None` if it never had it.
     caught_up_at: Option<MonotonicMs>,
+    /// The last time at which its log grew, or lacked nothing.
+    advanced_at: MonotonicMs,
     /// The broker epoch that the follower reported. `None` before its first fetch.
     broker_epoch: Option<BrokerEpoch>,
     /// The log start that it reported; −1 before that.
@@ -34,6 +36,7 @@ impl Progress {
             fetched_at: None,
             // A member of the ISR has the whole lag allowance to fetch for the first time.
             caught_up_at: is_in_sync.then_some(now),
+            advanced_at: now,
             broker_epoch: None,
             log_start: Offset(-1),
             compacted_end: Offset(0),
@@ -92,6 +95,9 @@ impl Progress {
             // time.
             self.caught_up_at = self.caught_up_at.max(self.fetched_at);
         }
+        if log_end > self.log_end {
+            self.advanced_at = now;
+        }
         self.durable_end = Some(durable_end);
         self.log_end = log_end;
         self.leader_end_at_fetch = leader_end;
@@ -102,8 +108,15 @@ impl Progress {
     /// partition, so its lag counts from this append, not from its last fetch.
     pub fn on_append(&mut self, leader_end: Offset, now: MonotonicMs) {
         if self.log_end >= leader_end {
+            self.advanced_at = now;
             self.caught_up_at = self.caught_up_at.max(Some(now));
         }
+    }
+
+    /// How long it has lacked records without receiving any.
+    #[must_use]
+    pub fn stalled_ms(&self, leader_end: Offset, now: MonotonicMs) -> i64 {
+        if self.log_end < leader_end { now - self.advanced_at } else { 0 }
     }
 
     /// Whether it has the whole log, or had it within the last `lag_ms_max`.

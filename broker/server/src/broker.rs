@@ -106,13 +106,15 @@ impl Broker {
     /// The state of this broker's disk and links. Does not use the disk.
     pub(crate) fn health_report(&self) -> HealthReport {
         let unfinished = self.metrics.storage.syncs.unfinished();
+        let mut sampled = self.health_samples.lock().summary();
+        sampled.slow_peers.extend(self.partitions.stalled_followers());
         HealthReport {
             has_failed: self.disk.latch().is_closed(),
             is_full: self.disk.space_guard().refuses(AppendOrigin::Leader),
             free_bytes: self.metrics.storage.disk_free_bytes.value(),
             total_bytes: self.metrics.storage.disk_total_bytes.value(),
             unfinished_sync_ms: i64::try_from(unfinished.as_millis()).unwrap_or(i64::MAX),
-            ..self.health_samples.lock().summary()
+            ..sampled
         }
     }
 

@@ -50,7 +50,7 @@ message! {
         sync_ms: i64 = 0, 0..;
         /// The recent rate of appended records.
         appended_bytes_per_second: i64 = 0, 0..;
-        /// The brokers that often respond late to pings, or not at all.
+        /// The brokers that often respond late to pings or not at all, or that records do not reach.
         slow_peers: Vec<BrokerId> = Vec::new(), 0..;
     }
 }

@@ -21,6 +21,9 @@ const SILENCE_US_MAX: u64 = 3_000_000;
 /// The average time until held requests arrive, after their client has closed the connection.
 const HELD_US: u64 = 100_000;
 
+/// The largest write that fits into a packet.
+const MTU_BYTES: usize = 1_500;
+
 /// An endpoint of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Node {
@@ -33,7 +36,7 @@ pub enum Node {
 }
 
 /// One end of a connection. Side 0 has connected, side 1 has accepted.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EndId {
     connection: u64,
     side: usize,
@@ -121,6 +124,8 @@ pub(crate) struct Network {
     /// The links that deliver nothing in this direction, and since when.
     stalled: BTreeMap<(Node, Node), u64>,
     stalled_segments: Vec<(EndId, Segment)>,
+    /// The links that drop large packets. A connection stalls at its first one.
+    narrow: BTreeSet<(Node, Node)>,
     /// The additional latency of slow links, and when it ends.
     delayed: BTreeMap<(Node, Node), (u64, u64)>,
     /// The machines without power, and since when.
@@ -142,6 +147,7 @@ impl Network {
             next_connection: 0,
             stalled: BTreeMap::new(),
             stalled_segments: Vec::new(),
+            narrow: BTreeSet::new(),
             delayed: BTreeMap::new(),
             off: BTreeMap::new(),
             has_woken_client: false,
@@ -350,7 +356,10 @@ impl Network {
         if link.0 == Node::Direct || link.1 == Node::Direct {
             return self.arrive(to, segment);
         }
-        if self.stalled.contains_key(&link) {
+        let is_large = matches!(&segment, Segment::Data(bytes) if bytes.len() > MTU_BYTES);
+        let is_dropped = self.narrow.contains(&link)
+            && (is_large || self.stalled_segments.iter().any(|(end, _)| *end == to));
+        if is_dropped || self.stalled.contains_key(&link) {
             return self.stalled_segments.push((to, segment));
         }
         let delayed = self.delayed.get(&link).filter(|(_, until_us)| *until_us > self.now_us);
@@ -442,6 +451,10 @@ impl Network {
         self.events.push(self.now_us + SILENCE_US_MAX, Event::CheckSilence(from, to));
     }
 
+    pub(crate) fn drop_large_packets(&mut self, from: Node, to: Node) {
+        self.narrow.insert((from, to));
+    }
+
     pub(crate) fn delay(&mut self, link: (Node, Node), delay_us: u64, until_us: u64) {
         self.delayed.insert(link, (delay_us, until_us));
     }
@@ -451,11 +464,12 @@ impl Network {
     }
 
     pub(crate) fn stalled_links(&self) -> Vec<(Node, Node)> {
-        self.stalled.keys().copied().collect()
+        self.stalled.keys().chain(&self.narrow).copied().collect()
     }
 
     pub(crate) fn flow(&mut self, from: Node, to: Node) {
         self.stalled.remove(&(from, to));
+        self.narrow.remove(&(from, to));
         for (to, segment) in std::mem::take(&mut self.stalled_segments) {
             self.route(to, segment);
         }

@@ -258,6 +258,15 @@ impl Simulation {
         self.lock().network.stall(from, to);
     }
 
+    /// The links from a machine to the others drop large packets, as after a wrong MTU. Each counts as stalled
+    /// until [`Self::flow`].
+    pub fn drop_large_packets(&self, from: usize) {
+        let mut state = self.lock();
+        for to in (0..state.machines.len()).filter(|to| *to != from) {
+            state.network.drop_large_packets(Node::Machine(from), Node::Machine(to));
+        }
+    }
+
     pub fn flow(&self, from: Node, to: Node) {
         self.lock().network.flow(from, to);
     }

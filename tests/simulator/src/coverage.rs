@@ -33,6 +33,8 @@ branches! {
     LeaderAcknowledged => "produce: acks=1",
     /// A healthy leader handed over to another replica.
     HandedOver => "planned handover",
+    /// The large packets of a machine were lost.
+    WrongMtu => "large packets dropped",
     /// A broker reported the end of a partition.
     EndListed => "end offset listed",
     /// A machine lost its power.

@@ -196,9 +196,11 @@ pub enum Fault {
     DiskDamage,
     /// The leader of a partition or of the quorum fails, and soon afterwards its successor.
     BackToBack,
+    /// The large packets that a machine sends to the others are lost for seconds.
+    WrongMtu,
 }
 
-pub(crate) const FAULTS: [Fault; 21] = [
+pub(crate) const FAULTS: [Fault; 22] = [
     Fault::Kill,
     Fault::Shutdown,
     Fault::PowerCut,
@@ -220,6 +222,7 @@ pub(crate) const FAULTS: [Fault; 21] = [
     Fault::Split,
     Fault::DiskDamage,
     Fault::BackToBack,
+    Fault::WrongMtu,
 ];
 
 impl Profile {

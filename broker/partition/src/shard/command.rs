@@ -280,6 +280,8 @@ pub enum Effect<A> {
     FollowerDurable(DurableProgress),
     /// Send a proposal to the controller.
     ProposeIsr(ProposedIsr),
+    /// These followers are stalled in some partition now. Publish them.
+    FollowersStalled(Vec<BrokerId>),
     /// Corruption was found in an open log. Count it.
     CorruptionFound,
     /// The last unreadable range of a log has ended. Count it.

@@ -66,6 +66,7 @@ pub struct ShardCore<D: Disk, A> {
     effects: Vec<Effect<A>>,
     followers_checked_at: Option<MonotonicMs>,
     progress_repeated_at: Option<MonotonicMs>,
+    stalled_followers: BTreeSet<BrokerId>,
 }
 
 /// The settings that stay the same while a shard runs.
@@ -90,6 +91,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             effects: Vec::new(),
             followers_checked_at: None,
             progress_repeated_at: None,
+            stalled_followers: BTreeSet::new(),
             logs,
         };
         let opened: Vec<_> =

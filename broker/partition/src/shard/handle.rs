@@ -398,6 +398,8 @@ struct Inner {
     shard_executors: Vec<Arc<dyn Executor>>,
     /// Receives replication events. Not set in a cluster of one broker.
     events: OnceLock<Weak<dyn ReplicaEvents>>,
+    /// Indexed by shard. Held for a copy.
+    stalled_followers: RwLock<Vec<Vec<BrokerId>>>,
 }
 
 impl Partitions {
@@ -407,7 +409,20 @@ impl Partitions {
     ) -> Self {
         let handles = RwLock::default();
         let events = OnceLock::new();
-        Self { inner: Arc::new(Inner { handles, queues, shard_executors, events }) }
+        let stalled_followers = RwLock::new(vec![Vec::new(); queues.len()]);
+        Self {
+            inner: Arc::new(Inner { handles, queues, shard_executors, events, stalled_followers }),
+        }
+    }
+
+    /// See [`varve_replication::LeaderReplica::stalled_followers`]. A broker can occur once for each shard.
+    #[must_use]
+    pub fn stalled_followers(&self) -> Vec<BrokerId> {
+        self.inner.stalled_followers.read().concat()
+    }
+
+    pub(super) fn publish_stalled_followers(&self, shard: usize, followers: Vec<BrokerId>) {
+        self.inner.stalled_followers.write()[shard] = followers;
     }
 
     /// Returns a partition, if this broker has a replica of it.

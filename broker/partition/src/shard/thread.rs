@@ -345,6 +345,9 @@ impl ShardThread {
                 Effect::Unfollow { partition } => replication.unfollow.push(partition),
                 Effect::FollowerDurable(progress) => replication.durable.push(progress),
                 Effect::ProposeIsr(proposal) => replication.proposals.push(proposal),
+                Effect::FollowersStalled(followers) => {
+                    self.partitions.publish_stalled_followers(self.number, followers)
+                }
                 Effect::CorruptionFound => self.metrics.storage.crc_failed(CrcSource::Disk, 1),
                 Effect::CorruptionRepaired => self.metrics.storage.logs_repaired.add(1),
             }

@@ -117,6 +117,27 @@ fn a_slow_link() {
     check(fault, 5 * SECOND, |it, sick| it.delay_links(sick, SECOND / 5, LASTING));
 }
 
+/// Regression: pings passed, so the leader removed both healthy followers, and stayed.
+#[test]
+fn a_leader_whose_records_do_not_arrive() {
+    for partition in 0..3 {
+        varve_test::run(async {
+            let load = Load::start(1).await;
+            let cluster = &load.cluster;
+            let sick = cluster.leader_of("orders", partition).unwrap();
+            cluster.simulation().drop_large_packets(cluster.index(sick));
+            let began = cluster.now();
+            let record = ProducerRecord::new(
+                "orders",
+                Vec::from_iter((0..2_000_u16).flat_map(u16::to_be_bytes)),
+            );
+            load.producer.send(record.partition(partition)).await.unwrap();
+            assert!(cluster.now() - began < 15 * SECOND);
+            assert_eq!(load.ejected().await, [(sick, "slow link to other brokers".to_owned())]);
+        });
+    }
+}
+
 #[test]
 fn a_crashed_broker_is_fenced_for_its_closed_connections() {
     for crashed in (1..=3).map(BrokerId) {

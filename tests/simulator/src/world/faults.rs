@@ -130,6 +130,14 @@ impl World {
                     self.simulation.delay_link(target, to, delay_us, until_us);
                 }
             }
+            Fault::WrongMtu => {
+                self.coverage.hit(Branch::WrongMtu);
+                let until_us = self.draw_end_of_sickness(target);
+                self.simulation.drop_large_packets(target);
+                for to in 0..count {
+                    self.at(until_us, Event::FaultStep(FaultStep::Flow(target, to)));
+                }
+            }
             Fault::FailSync => {
                 let syncs = self.random.below(12);
                 if self.machines[target].broker.is_some() {

@@ -135,6 +135,7 @@ impl Outages {
             Fault::SickDisk => cluster.delay_syncs(broker, up_to(600), lasting),
             Fault::HungDisk => cluster.delay_syncs(broker, Duration::MAX, lasting),
             Fault::SlowLink => cluster.delay_links(broker, up_to(1_500), lasting),
+            Fault::WrongMtu => simulation.drop_large_packets(index),
             Fault::FullDisk => {
                 disk.set_capacity(Some(disk.bytes_used() + random.below(30_000)));
                 cluster.expect_exit(broker);

@@ -410,6 +410,12 @@ impl<D: Disk, A> ShardCore<D, A> {
     /// Checks the followers of the partitions that this broker leads. A lagging follower leaves the
     /// ISR.
     pub(super) fn check_followers(&mut self, unsettled: &[TopicIdPartition], now: Now) {
+        let leaders = unsettled.iter().filter_map(|tp| self.partitions.get(tp)?.leader());
+        let stalled = leaders.flat_map(|leader| leader.stalled_followers(now.monotonic)).collect();
+        if std::mem::replace(&mut self.stalled_followers, stalled) != self.stalled_followers {
+            self.effects
+                .push(Effect::FollowersStalled(self.stalled_followers.iter().copied().collect()));
+        }
         for tp in unsettled {
             let partition = self.partitions.get_mut(tp);
             let partition = partition.filter(|partition| partition.has_followers());
