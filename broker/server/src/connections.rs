@@ -5,6 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use varve_coordinator::groups::ConnectionId;
+use varve_coordinator::transactions::ConnectionOrder;
+use varve_protocol::vocabulary::MonotonicMs;
+use varve_runtime::clock;
 
 /// The IDs that one connection remembers. Beyond this, its oldest members wait for their session timeouts.
 const MEMBER_BYTES_MAX: usize = 16 << 10;
@@ -20,6 +23,7 @@ pub(crate) struct Connections {
 #[derive(Debug)]
 pub(crate) struct ClientConnection {
     pub(crate) id: ConnectionId,
+    opened_at: MonotonicMs,
     /// Groups and members, oldest first. Locked for a search.
     members: Mutex<Vec<(String, String)>>,
     has_share_session: AtomicBool,
@@ -43,11 +47,21 @@ impl Connections {
     pub(crate) fn open(&self) -> ClientConnection {
         let id = ConnectionId(self.next_id.fetch_add(1, Ordering::Relaxed));
         let (members, has_share_session) = Default::default();
-        ClientConnection { id, members, has_share_session, closed: self.closed.clone() }
+        ClientConnection {
+            id,
+            opened_at: clock::monotonic(),
+            members,
+            has_share_session,
+            closed: self.closed.clone(),
+        }
     }
 }
 
 impl ClientConnection {
+    pub(crate) fn order(&self) -> ConnectionOrder {
+        ConnectionOrder { opened_at: self.opened_at, number: self.id.0 }
+    }
+
     /// A member has sent a heartbeat on this connection.
     pub(crate) fn note_member(&self, group_id: &str, member_id: &str) {
         let mut members = self.members.lock();

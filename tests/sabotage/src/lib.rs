@@ -207,6 +207,8 @@ pub enum Sabotage {
     HandOverEarly,
     /// A leader that has handed over still reports the end of the partition.
     RespondAfterHandover,
+    /// A coordinator accepts EndTxn on a connection that its client has given up.
+    EndOnAnyConnection,
 
     // Storage. The simulated disk has the switches for missing syncs.
     /// Only a producer's last batch is detected as a duplicate.

@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, TimestampMs};
+use varve_sabotage::{self as sabotage, Sabotage};
 
-use super::request::{Request, Response};
+use super::request::{ConnectionOrder, Request, Response};
 use super::state::TransactionState;
 use super::transaction::Transaction;
 use crate::state_machine::Token;
@@ -27,6 +28,8 @@ pub(super) struct Entry {
     /// new timer.
     pub(super) timer: Option<MonotonicMs>,
     pub(super) are_markers_written: bool,
+    /// The newest connection of the producer. A client that repeats a request has given up the older ones.
+    pub(super) connection: Option<ConnectionOrder>,
 }
 
 /// A change that is not durable yet.
@@ -46,6 +49,30 @@ impl Entry {
             return TransactionState::Dead;
         }
         self.transaction.as_ref().map_or(TransactionState::Empty, |transaction| transaction.state)
+    }
+
+    pub(super) fn note_connection(&mut self, request: &Request) {
+        let (producer, connection) = match request {
+            Request::Init(_) => return,
+            Request::AddPartitions(add) => (add.producer, add.connection),
+            Request::End(end) => (end.producer, end.connection),
+        };
+        if self.transaction.as_ref().is_some_and(|transaction| transaction.producer == producer) {
+            self.connection = self.connection.max(connection);
+        }
+    }
+
+    /// Whether a request would end the ongoing transaction, but may have been sent for an earlier one. Without a
+    /// new epoch for each transaction, only its connection shows that (KAFKA-17754).
+    pub(super) fn may_be_late(&self, request: &Request) -> bool {
+        let (Request::End(end), Some(transaction)) = (request, &self.transaction) else {
+            return false;
+        };
+        transaction.state == TransactionState::Ongoing
+            && transaction.producer == end.producer
+            && !end.bumps_epoch
+            && end.connection < self.connection
+            && !sabotage::is_on(Sabotage::EndOnAnyConnection)
     }
 
     /// When the transactional ID was used last. `None` while it is in use, or being removed.

@@ -16,7 +16,7 @@ use super::entry::{Entry, Pending};
 use super::event::{MarkerWork, TransactionEvent, TransactionalId};
 use super::records::TransactionRecord;
 use super::replay::Replay;
-use super::request::{Request, Response};
+use super::request::{ConnectionOrder, Request, Response};
 use super::settings::{TRANSACTIONAL_ID_BYTES_MAX, TransactionSettings};
 use super::state::TransactionState;
 use super::transaction::{Decision, Transaction};
@@ -68,6 +68,9 @@ impl TransactionMachine {
 
     /// A request of a producer.
     pub fn on_request(&mut self, now: Now, id: &str, request: Request, token: Token) {
+        if let Some(entry) = self.entries.get_mut(id) {
+            entry.note_connection(&request);
+        }
         match self.validate(id, &request).and_then(|()| self.reserve(now, id, &request)) {
             Ok(()) => self.handle(now, &id.into(), request, vec![token]),
             Err(error) => self.respond([token], Response::Failed(error)),
@@ -110,6 +113,9 @@ impl TransactionMachine {
                 self.respond(tokens, Response::Failed(error));
             }
             return;
+        }
+        if self.entries.get(id).is_some_and(|entry| entry.may_be_late(&request)) {
+            return self.respond(tokens, Response::Failed(ErrorCode::NetworkException));
         }
         let transaction = self.entries.get(id).and_then(|entry| entry.transaction.as_ref());
         let decision = match transaction {
@@ -332,6 +338,12 @@ impl StateMachine for TransactionMachine {
         self.phase = Phase::Active;
         for (id, transaction) in replay.transactions {
             self.enter(now, &id.into(), transaction);
+        }
+        // These began at another coordinator, so any connection from before now may be one that was given up.
+        for entry in
+            self.entries.values_mut().filter(|entry| entry.state() == TransactionState::Ongoing)
+        {
+            entry.connection = Some(ConnectionOrder { opened_at: now.monotonic, number: 0 });
         }
         self.size.set(now.monotonic, count_bytes(&self.entries));
         if sabotage::is_on(Sabotage::ForgetMarkers) {

@@ -30,7 +30,7 @@ pub use description::{PartitionCodes, TransactionDescription, TransactionListing
 pub use event::{MarkerWork, TransactionEvent, TransactionalId};
 pub use machine::TransactionMachine;
 pub use producer_identity::ProducerIdentity;
-pub use request::{AddPartitions, End, Init, Request, Response};
+pub use request::{AddPartitions, ConnectionOrder, End, Init, Request, Response};
 pub use settings::TransactionSettings;
 pub use state::TransactionState;
 

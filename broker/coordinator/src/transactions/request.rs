@@ -1,7 +1,7 @@
 //! The requests of transactional producers, and their responses.
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::ProducerId;
+use varve_protocol::vocabulary::{MonotonicMs, ProducerId};
 
 use super::producer_identity::ProducerIdentity;
 
@@ -23,11 +23,21 @@ pub struct Init {
     pub fresh: ProducerId,
 }
 
+/// Orders the connections of clients to one broker process, from the oldest to the newest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ConnectionOrder {
+    pub opened_at: MonotonicMs,
+    /// Increases with each connection.
+    pub number: u64,
+}
+
 /// AddPartitionsToTxn and AddOffsetsToTxn.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AddPartitions {
     pub producer: ProducerIdentity,
     pub partitions: Vec<(String, i32)>,
+    /// `None` if a broker adds them for the producer.
+    pub connection: Option<ConnectionOrder>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +48,7 @@ pub struct End {
     pub bumps_epoch: bool,
     /// A new producer ID for the case that the epochs are exhausted.
     pub fresh: Option<ProducerId>,
+    pub connection: Option<ConnectionOrder>,
 }
 
 /// The response to a [`Request`].

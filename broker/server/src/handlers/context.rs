@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI16, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use varve_coordinator::groups::ConnectionId;
+use varve_coordinator::transactions::ConnectionOrder;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::quota::QuotaKey;
 use varve_runtime::clock;
@@ -61,6 +62,10 @@ impl RequestContext {
     pub(crate) fn watch_member(&self, group_id: &str, member_id: &str) -> ConnectionId {
         self.connection.iter().for_each(|connection| connection.note_member(group_id, member_id));
         self.connection.as_ref().map(|connection| connection.id).unwrap_or_default()
+    }
+
+    pub(crate) fn connection_order(&self) -> Option<ConnectionOrder> {
+        self.connection.as_deref().map(ClientConnection::order)
     }
 
     /// The client's address, in Kafka's spelling.

@@ -76,6 +76,14 @@ impl<W> Connections<W> {
         Self { open: Vec::new(), done: VecDeque::new(), readable: Arc::default() }
     }
 
+    /// Whether the connection of a pipeline exists. Other routes can use any connection.
+    pub(crate) fn is_open(&self, route: Route) -> bool {
+        route.pipeline.is_none()
+            || self.open.iter().any(|open| {
+                (open.route.machine, open.route.pipeline) == (route.machine, route.pipeline)
+            })
+    }
+
     fn read(&mut self) {
         if !self.readable.0.swap(false, Ordering::Relaxed) {
             return;

@@ -79,3 +79,19 @@ fn without_partitions_only_version_2_aborts() {
         ("abort2 a 1/3", "[a CompleteAbort 1/4 last=1/3]; ok 1/4"),
     ]);
 }
+
+/// Regression: a delayed commit of the first transaction committed half of the second one.
+#[test]
+fn an_end_on_an_older_connection_must_be_repeated() {
+    check(&[
+        ("init a", "[a Empty 1/0]; ok 1/0"),
+        ("add a 1/0 t:0 age=9", "[a Ongoing 1/0 t:0]; ok 1/0"),
+        ("commit1 a 1/0 age=5", "[a PrepareCommit 1/0 t:0]; ok 1/0; 1 markers commit 1/0 v0 by 1"),
+        ("written a", "[a CompleteCommit 1/0]; committed"),
+        ("add a 1/0 t:0 age=9", "[a Ongoing 1/0 t:0]; ok 1/0"),
+        ("commit1 a 1/0 age=7", "NetworkException"),
+        ("elect", ""),
+        ("commit1 a 1/0 age=5", "NetworkException"),
+        ("abort1 a 1/0", "[a PrepareAbort 1/0 t:0]; ok 1/0; 1 markers abort 1/0 v0 by 2"),
+    ]);
+}

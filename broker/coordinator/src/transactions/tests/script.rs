@@ -24,6 +24,7 @@ use varve_protocol::vocabulary::{
 };
 
 use crate::state_machine::{AppendId, LogRecord, LogReplay, StateMachine, Token};
+use crate::transactions::ConnectionOrder;
 use crate::transactions::event::{MarkerWork, TransactionEvent, TransactionalId};
 use crate::transactions::machine::{Effect, TransactionMachine};
 use crate::transactions::producer_identity::ProducerIdentity;
@@ -111,6 +112,10 @@ impl Script {
         let options: BTreeMap<&str, &str> =
             options.into_iter().filter_map(|word| word.split_once('=')).collect();
         let fresh = options.get("fresh").map(|id| ProducerId(id.parse().unwrap()));
+        // A connection is named by its age. By default, each request has a new one.
+        let age_ms: i64 = options.get("age").map_or(0, |ms| ms.parse().unwrap());
+        let connection =
+            Some(ConnectionOrder { opened_at: self.now().monotonic.after(-age_ms), number: 0 });
         match words.as_slice() {
             ["init", id] => {
                 let timeout_ms = options.get("timeout").map(|ms| ms.parse().unwrap());
@@ -122,7 +127,11 @@ impl Script {
                 self.request(id, Request::Init(init));
             }
             ["add", id, from, names @ ..] => {
-                let add = AddPartitions { producer: producer(from), partitions: partitions(names) };
+                let add = AddPartitions {
+                    producer: producer(from),
+                    partitions: partitions(names),
+                    connection,
+                };
                 self.request(id, Request::AddPartitions(add));
             }
             ["verify", id, from, names @ ..] => {
@@ -137,6 +146,7 @@ impl Script {
                     producer: producer(from),
                     is_commit: end.starts_with("commit"),
                     bumps_epoch: end.ends_with('2'),
+                    connection,
                     fresh,
                 };
                 self.request(id, Request::End(end));

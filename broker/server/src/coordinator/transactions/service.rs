@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use varve_config::BrokerConfig;
 use varve_coordinator::StateMachine;
 use varve_coordinator::transactions::{
-    AddPartitions, End, Init, PartitionCodes, ProducerIdentity, Request, Response,
+    AddPartitions, ConnectionOrder, End, Init, PartitionCodes, ProducerIdentity, Request, Response,
     TransactionDescription, TransactionListing, TransactionSettings,
 };
 use varve_partition::shard::Partitions;
@@ -181,8 +181,9 @@ impl TransactionCoordinator {
         id: &str,
         producer: ProducerIdentity,
         partitions: Vec<(String, i32)>,
+        connection: Option<ConnectionOrder>,
     ) -> Result<(), ErrorCode> {
-        let add = AddPartitions { producer, partitions };
+        let add = AddPartitions { producer, partitions, connection };
         done(self.ask(id, Request::AddPartitions(add)).await?).map(|_| ())
     }
 
@@ -207,15 +208,9 @@ impl TransactionCoordinator {
     /// # Errors
     /// CONCURRENT_TRANSACTIONS if the transaction has ended and its markers are being written;
     /// INVALID_TXN_STATE if there is no transaction, or it has ended otherwise;
-    /// INVALID_PRODUCER_ID_MAPPING; PRODUCER_FENCED.
-    pub async fn end(
-        &self,
-        id: &str,
-        producer: ProducerIdentity,
-        is_commit: bool,
-        bumps_epoch: bool,
-    ) -> Result<ProducerIdentity, ErrorCode> {
-        let end = End { producer, is_commit, bumps_epoch, fresh: None };
+    /// INVALID_PRODUCER_ID_MAPPING; PRODUCER_FENCED; NETWORK_EXCEPTION if the request may belong to an earlier
+    /// transaction, and must be repeated on a new connection.
+    pub async fn end(&self, id: &str, end: End) -> Result<ProducerIdentity, ErrorCode> {
         let response = self.ask(id, Request::End(end.clone())).await?;
         if response != Response::NeedsProducerId {
             return done(response);

@@ -19,7 +19,7 @@ impl Handler for AddOffsetsToTxnRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let added = context.remotely(add(broker, &self)).await;
+        let added = context.remotely(add(broker, context, &self)).await;
         let error = broker.redirect_without_lease(added.err().unwrap_or(ErrorCode::None));
         let error = client_error(error, context.api_version);
         context.note_error_or_none(error);
@@ -27,11 +27,18 @@ impl Handler for AddOffsetsToTxnRequest {
     }
 }
 
-async fn add(broker: &Broker, request: &AddOffsetsToTxnRequest) -> Result<(), ErrorCode> {
+async fn add(
+    broker: &Broker,
+    context: &RequestContext,
+    request: &AddOffsetsToTxnRequest,
+) -> Result<(), ErrorCode> {
     let partition = partition_of(&request.group_id, broker.groups.ensure().await?);
     let producer = (ProducerId(request.producer_id), ProducerEpoch(request.producer_epoch));
     let partitions = vec![(CONSUMER_OFFSETS.to_owned(), partition)];
-    broker.transactions.add_partitions(&request.transactional_id, producer, partitions).await
+    broker
+        .transactions
+        .add_partitions(&request.transactional_id, producer, partitions, context.connection_order())
+        .await
 }
 
 /// Translates errors that older clients do not know. No error makes all of these clients abort the

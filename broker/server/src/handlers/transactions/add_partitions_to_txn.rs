@@ -32,7 +32,12 @@ impl Handler for AddPartitionsToTxnRequest {
                     ProducerId(self.v3_and_below_producer_id),
                     ProducerEpoch(self.v3_and_below_producer_epoch),
                 );
-                let added = broker.transactions.add_partitions(id, producer, partitions.clone());
+                let added = broker.transactions.add_partitions(
+                    id,
+                    producer,
+                    partitions.clone(),
+                    context.connection_order(),
+                );
                 let error = context.remotely(added).await.err().unwrap_or(ErrorCode::None);
                 let error = broker.redirect_without_lease(error);
                 with_code(partitions, client_error(error, context.api_version))

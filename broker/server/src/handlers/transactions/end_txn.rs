@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::transactions::End;
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{EndTxnRequest, EndTxnResponse};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 
@@ -20,7 +22,9 @@ impl Handler for EndTxnRequest {
         let EndTxnRequest { transactional_id, producer_id, producer_epoch, committed } = self;
         let producer = (ProducerId(producer_id), ProducerEpoch(producer_epoch));
         let bumps_epoch = context.api_version >= EPOCH_VERSION_MIN;
-        let ended = broker.transactions.end(&transactional_id, producer, committed, bumps_epoch);
+        let connection = context.connection_order();
+        let end = End { producer, is_commit: committed, bumps_epoch, fresh: None, connection };
+        let ended = broker.transactions.end(&transactional_id, end);
         match context.remotely(ended).await {
             Ok((producer_id, producer_epoch)) => EndTxnResponse {
                 producer_id: producer_id.0,
@@ -28,6 +32,11 @@ impl Handler for EndTxnRequest {
                 ..EndTxnResponse::default()
             },
             Err(error) => {
+                if error == ErrorCode::NetworkException {
+                    // After an error code, a client that still waits would retry on the same connection.
+                    tracing::debug!(transactional_id, "rejected EndTxn on an old connection");
+                    context.close_connection();
+                }
                 let error = broker.redirect_without_lease(error);
                 let error = fencing_error(error, context.api_version, FENCED_VERSION_MIN);
                 context.note_error(error);

@@ -112,7 +112,8 @@ pub(crate) async fn check_locally(
     } else if request.verify_only {
         broker.transactions.verify_partitions(&id, producer, partitions.clone()).await
     } else {
-        let added = broker.transactions.add_partitions(&id, producer, partitions.clone()).await;
+        let added =
+            broker.transactions.add_partitions(&id, producer, partitions.clone(), None).await;
         added.map(|()| with_code(partitions.clone(), ErrorCode::None))
     };
     let mut results = results.unwrap_or_else(|error| with_code(partitions, error));

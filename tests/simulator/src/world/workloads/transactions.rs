@@ -3,9 +3,8 @@
 //!
 //! Two producers can have the same transactional ID at the same time. Some requests arrive late, or
 //! twice. The producers of one transactional ID use `transaction.version` 2. Those of the other one
-//! add partitions to their transactions themselves. A late request could change the next
-//! transaction of such a producer (KIP-890). It therefore requests a new epoch after each
-//! transaction, as clients do after an error (KIP-360).
+//! add partitions to their transactions themselves. They keep their epoch, as librdkafka does, and request a
+//! new one after an error (KIP-360). They repeat a request without a response on a new connection.
 
 mod messages;
 mod reading;
@@ -21,6 +20,7 @@ use varve_server::coordinator::transactions::ProducerIdentity;
 use varve_test::simulation::Random;
 
 use crate::profile::Profile;
+use crate::world::connections::Route;
 
 /// The topic that these producers write to.
 pub(crate) const TRANSACTION_TOPIC: &str = "transfers";
@@ -39,7 +39,7 @@ pub(crate) enum TransactionEvent {
     /// A producer takes its next step.
     Act(usize),
     /// A request arrives at a machine.
-    Arrive { machine: usize, number: u64 },
+    Arrive { number: u64 },
     /// The response arrives, or `None` if there is none.
     Response { number: u64, response: Option<TransactionResponse> },
     /// The committed offsets of the groups are read.
@@ -68,6 +68,7 @@ pub(crate) struct Transactions {
 #[derive(Debug)]
 struct Request {
     producer: usize,
+    route: Route,
     body: TransactionRequest,
 }
 
@@ -123,6 +124,10 @@ struct Producer {
     batch: Option<ValidatedBatch>,
     /// The request in progress.
     request: Option<u64>,
+    /// The number of the request for which it has opened its connections to coordinators.
+    connections: Option<usize>,
+    /// Whether it requests a new epoch after this transaction.
+    needs_epoch: bool,
     /// Whether it has crashed, or another producer has replaced it.
     is_gone: bool,
 }
@@ -206,6 +211,8 @@ impl Producer {
             sequences: BTreeMap::new(),
             batch: None,
             request: None,
+            connections: None,
+            needs_epoch: false,
             is_gone: false,
         }
     }
@@ -240,7 +247,7 @@ impl Producer {
             self.steps.push_back(Step::CommitOffset { partition: random_partition(random) });
         }
         if let Some(is_commit) = is_commit {
-            self.end(is_commit);
+            self.steps.push_back(Step::End { is_commit });
         }
     }
 
@@ -251,18 +258,18 @@ impl Producer {
         }
     }
 
-    fn end(&mut self, is_commit: bool) {
-        self.steps.push_back(Step::End { is_commit });
-        if !self.is_version_2() {
-            self.steps.push_back(Step::Init { continues: true });
-        }
-    }
-
     /// Aborts the transaction instead of the remaining steps.
     fn abort(&mut self) {
         self.batch = None;
         self.steps.clear();
-        self.end(false);
+        self.steps.push_back(Step::End { is_commit: false });
+        self.needs_epoch = true;
+    }
+
+    fn on_ended(&mut self) {
+        if std::mem::take(&mut self.needs_epoch) && !self.is_version_2() {
+            self.steps.push_back(Step::Init { continues: true });
+        }
     }
 }
 

@@ -13,20 +13,27 @@ use varve_protocol::messages::txn_offset_commit::{
 use varve_protocol::vocabulary::{Acks, ProducerEpoch, ProducerId};
 use varve_protocol::wire::Request;
 
-use super::{Step, TRANSACTION_TOPIC, TransactionRequest, TransactionResponse, id_name};
+use super::{
+    Step, TRANSACTION_TOPIC, TransactionEvent, TransactionRequest, TransactionResponse, id_name,
+};
 use crate::invariants::Sent;
 use crate::world::World;
 use crate::world::connections::{Route, produced, result};
 
 impl World {
     /// The request with this number arrives at a broker.
-    pub(super) fn on_step_arrived(&mut self, machine: usize, number: u64) {
+    pub(super) fn on_step_arrived(&mut self, number: u64) {
         let request = self.transactions.request(number);
+        let route @ Route { machine, .. } = request.route;
+        if !self.connections.is_open(route) {
+            return self
+                .transaction_event(0, TransactionEvent::Response { number, response: None });
+        }
         let TransactionRequest { step, identity, transaction, batch } = request.body.clone();
         let producer = &self.transactions.producers[request.producer];
         let (transactional_id, is_version_2) = (id_name(producer.id), producer.is_version_2());
         let (ProducerId(producer_id), ProducerEpoch(producer_epoch)) = identity;
-        let (group_id, route) = (transactional_id.clone(), Route::to(machine));
+        let group_id = transactional_id.clone();
         // The first version with `transaction.version` 2, or the one before it.
         let by_version = |first: i16| route.version(first - i16::from(!is_version_2));
         let done = move |code| result(code).map(|()| identity);

@@ -1,6 +1,7 @@
 //! The steps of the producers: their requests, and the responses.
 
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::api_versions::ApiVersionsRequest;
 use varve_protocol::records::{
     BatchBuilder, Compression, NewRecord, ValidatedBatch, ValidationLimits, validate_batch,
 };
@@ -10,8 +11,9 @@ use super::{IDS, Producer, Request, Step, Transaction, TransactionEvent, Transac
 use super::{TransactionRequest, TransactionResponse};
 use crate::coverage::Branch;
 use crate::invariants::CheckResult;
+use crate::world::connections::Route;
 use crate::world::workloads::administrator::partition_for;
-use crate::world::workloads::clients::ClientEvent;
+use crate::world::workloads::clients::{ClientEvent, PRODUCERS};
 use crate::world::{Event, World};
 
 /// How long a producer waits for a response.
@@ -50,8 +52,8 @@ impl World {
                 self.take_step(index);
                 Ok(())
             }
-            TransactionEvent::Arrive { machine, number } => {
-                self.on_step_arrived(machine, number);
+            TransactionEvent::Arrive { number } => {
+                self.on_step_arrived(number);
                 Ok(())
             }
             TransactionEvent::Response { number, response } => {
@@ -144,19 +146,47 @@ impl World {
             self.transactions.producers[index].transaction.number
         );
         self.trace.line(self.now_us, line);
-        self.transactions.requests.push(Request { producer: index, body });
-        self.transactions.producers[index].request = Some(number);
+        let producer = &mut self.transactions.producers[index];
+        producer.request = Some(number);
+        let keeps_connection = !producer.is_version_2() && body.batch.is_none();
+        let mut route = Route::to(machine);
+        if keeps_connection {
+            route = route.pipeline(
+                PRODUCERS + *producer.connections.get_or_insert(self.transactions.requests.len()),
+            );
+        }
+        let is_end = keeps_connection && matches!(body.step, Step::End { .. });
+        self.transactions.requests.push(Request { producer: index, route, body });
         let mut delay_us = self.random.skewed(self.profile.latency_us);
-        if !self.is_healed && self.random.one_in(40) {
+        if !self.is_healed && self.random.one_in(if is_end { 5 } else { 40 }) {
             delay_us += self.random.between(500_000, 2_500_000);
         }
-        self.transaction_event(delay_us, TransactionEvent::Arrive { machine, number });
-        if !self.is_healed && self.random.one_in(12) {
+        if keeps_connection && !self.connections.is_open(route) {
+            self.connect_and_send(route, number, delay_us);
+        } else {
+            self.transaction_event(delay_us, TransactionEvent::Arrive { number });
+        }
+        if !keeps_connection && !self.is_healed && self.random.one_in(12) {
             // The request arrives once more, as after a broken connection.
             delay_us += self.random.below(2_000_000);
-            self.transaction_event(delay_us, TransactionEvent::Arrive { machine, number });
+            self.transaction_event(delay_us, TransactionEvent::Arrive { number });
         }
         self.transaction_event(PATIENCE_US, TransactionEvent::Response { number, response: None });
+    }
+
+    /// Clients send their first request after the response to ApiVersions, unless they have given up by then.
+    fn connect_and_send(&mut self, route: Route, number: u64, delay_us: u64) {
+        self.request(route.version(0), &ApiVersionsRequest::default(), move |world, response| {
+            if response.is_none() {
+                return world.on_transacted(route.machine, number, None);
+            }
+            let producer =
+                &world.transactions.producers[world.transactions.request(number).producer];
+            if producer.request == Some(number) {
+                world.transaction_event(delay_us, TransactionEvent::Arrive { number });
+            }
+            Ok(())
+        });
     }
 
     /// The request for the present step, and the partition whose leader handles it.
@@ -248,6 +278,7 @@ impl World {
                 producer.transaction.offsets.insert(partition);
             }
             Step::End { is_commit } => {
+                producer.on_ended();
                 if !self.is_healed {
                     pause_us = TRANSACTION_PAUSE_US;
                 }
@@ -273,12 +304,18 @@ impl World {
         let producer = &mut self.transactions.producers[index];
         let step = producer.steps.front().cloned();
         let can_abort = !matches!(step, Some(Step::Init { .. } | Step::End { .. }));
+        if error.is_none() {
+            producer.connections = None;
+            // docs/guarantees.md: "A late TxnOffsetCommit can become part of the next transaction".
+            producer.needs_epoch |= matches!(step, Some(Step::CommitOffset { .. }));
+        }
         match error {
             Some(ErrorCode::InvalidTxnState)
                 if step == Some(Step::End { is_commit: false }) && !producer.is_version_2() =>
             {
                 // The coordinator does not know the transaction, because no partition was added.
                 producer.steps.pop_front();
+                producer.on_ended();
             }
             None if can_abort && gives_up => producer.abort(),
             None => {}
