@@ -19,6 +19,7 @@ mod transactions;
 mod uploaded;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::ops::Range;
 
 use varve_protocol::records::{BatchHeader, EndTransactionMarker};
@@ -76,6 +77,8 @@ struct LastMarker {
     offset: i64,
     /// The epoch of the transaction coordinator that wrote the marker.
     coordinator_epoch: i32,
+    /// See [`EndTransactionMarker::number`].
+    number: Option<NonZeroU64>,
     /// The first offset of the transaction that it ended, or of an earlier one of the same producer
     /// whose marker may not be committed yet; −1 if there is none. After a restart, only this shows
     /// which completed transactions are unstable.
@@ -293,6 +296,7 @@ impl ProducerStates {
 
     /// Checks a coordinator's marker. With `is_in_new_epoch`, it must have a higher epoch than the
     /// transaction that it ends. Otherwise it is a late repetition of an earlier marker.
+    /// If the producer keeps its epoch, the number of the marker shows that.
     pub(crate) fn check_marker(
         &self,
         header: &BatchHeader,
@@ -308,7 +312,15 @@ impl ProducerStates {
         }
         let current = entry.epoch;
         let found = header.producer_epoch.0;
-        if is_in_new_epoch && entry.open_transaction >= 0 && found <= current {
+        let is_open = entry.open_transaction >= 0;
+        // A later coordinator repeats a marker only if the next transaction has not begun.
+        let last =
+            entry.last_marker.filter(|last| last.coordinator_epoch == marker.coordinator_epoch);
+        let numbers = marker.number.zip(last.and_then(|last| last.number));
+        let has_old_number = numbers
+            .is_some_and(|(found, last)| found < last || (found == last && is_open))
+            && !sabotage::is_on(Sabotage::IgnoreMarkerNumbers);
+        if has_old_number || (is_in_new_epoch && is_open && found <= current) {
             return Err(TransactionError::OldMarker { current, found });
         }
         Ok(())
@@ -455,6 +467,7 @@ impl ProducerStates {
         entry.last_marker = Some(LastMarker {
             offset: last_offset.0,
             coordinator_epoch: marker.coordinator_epoch,
+            number: marker.number,
             first_offset: uncommitted.map_or(first_offset, |earlier| earlier.first_offset),
         });
         if first_offset < 0 {

@@ -21,7 +21,7 @@ const BATCH_BYTES_MAX: usize = 512 << 20;
 /// The maximum size of a record without its key and value.
 const RECORD_OVERHEAD_BYTES: usize = 32;
 /// The size of a control batch, rounded up.
-const MARKER_BYTES: usize = 80;
+const MARKER_BYTES: usize = 88;
 /// The log does not check sequences of coordinators, because they never repeat a batch.
 const NO_SEQUENCE: i32 = -1;
 

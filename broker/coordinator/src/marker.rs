@@ -1,5 +1,7 @@
 //! The marker that ends a transaction in a log (KIP-98).
 
+use std::num::NonZeroU64;
+
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::write_txn_markers::WritableTxnMarker;
 use varve_protocol::records::{
@@ -26,6 +28,8 @@ pub struct TransactionMarker {
     pub is_commit: bool,
     /// The `transaction.version` with which the transaction ended.
     pub transaction_version: i8,
+    /// See [`EndTransactionMarker::number`].
+    pub number: Option<NonZeroU64>,
 }
 
 impl TransactionMarker {
@@ -37,6 +41,7 @@ impl TransactionMarker {
             coordinator_epoch: marker.coordinator_epoch,
             is_commit: marker.transaction_result,
             transaction_version: marker.transaction_version,
+            number: NonZeroU64::new(marker.transaction_number),
         }
     }
 
@@ -60,7 +65,7 @@ impl TransactionMarker {
     pub fn to_batch(self, timestamp: TimestampMs) -> Result<ValidatedBatch, ErrorCode> {
         let TransactionMarker { producer_id, producer_epoch, coordinator_epoch, is_commit, .. } =
             self;
-        let marker = EndTransactionMarker { is_commit, coordinator_epoch };
+        let marker = EndTransactionMarker { is_commit, coordinator_epoch, number: self.number };
         let bytes = marker.to_batch(producer_id, producer_epoch, timestamp);
         let bytes = bytes.map_err(|_| ErrorCode::UnknownServerError)?;
         let limits = ValidationLimits { origin: BatchOrigin::Coordinator, ..Default::default() };
@@ -74,6 +79,7 @@ mod tests {
 
     fn marker(transaction_version: i8) -> TransactionMarker {
         TransactionMarker {
+            number: None,
             producer_id: ProducerId(7),
             producer_epoch: ProducerEpoch(3),
             coordinator_epoch: 5,

@@ -243,8 +243,11 @@ fn markers(
 ) -> BytesMut {
     let mut markers = BytesMut::new();
     for (transaction, offset) in transactions.iter().zip(start.0..) {
-        let marker =
-            EndTransactionMarker { is_commit: transaction.is_commit, coordinator_epoch: 0 };
+        let marker = EndTransactionMarker {
+            is_commit: transaction.is_commit,
+            coordinator_epoch: 0,
+            number: None,
+        };
         let batch = marker.to_batch(transaction.producer_id, transaction.producer_epoch, now);
         let position = markers.len();
         markers.extend_from_slice(&batch.expect("a marker is small"));

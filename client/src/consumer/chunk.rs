@@ -309,10 +309,11 @@ mod tests {
 
     #[test]
     fn read_committed_hides_aborted_transactions() {
-        let mut abort = EndTransactionMarker { is_commit: false, coordinator_epoch: 0 }
-            .to_batch(ProducerId(7), ProducerEpoch(0), TimestampMs(0))
-            .unwrap()
-            .to_vec();
+        let mut abort =
+            EndTransactionMarker { is_commit: false, coordinator_epoch: 0, number: None }
+                .to_batch(ProducerId(7), ProducerEpoch(0), TimestampMs(0))
+                .unwrap()
+                .to_vec();
         abort[..8].copy_from_slice(&3i64.to_be_bytes());
         let after = [
             batch(0, 7, &["x"]),

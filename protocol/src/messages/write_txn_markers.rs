@@ -2,7 +2,7 @@
 //!
 //! The transaction coordinator sends it to the leaders of the partitions. Administrators send it to
 //! abort a transaction that its coordinator has lost (KIP-664). varve's coordinators also name the
-//! transactional ID, in a tagged field that Kafka does not have.
+//! transactional ID and the transaction, in tagged fields that Kafka does not have.
 
 use crate::codec::message;
 
@@ -22,6 +22,8 @@ message! {
         transaction_version: i8 = 0, 2..;
     } tagged {
         10000 => transactional_id: String = String::new(), 1..;
+        // 0 if the marker has none.
+        10001 => transaction_number: u64 = 0, 1..;
     }
 
     /// Part of [`WriteTxnMarkersRequest`].

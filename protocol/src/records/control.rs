@@ -1,7 +1,10 @@
 //! Control records, which coordinators write between the records of users.
 //!
 //! The key is: version i16, type i16. The value of a transaction marker is: version i16,
-//! coordinator epoch i32. Source: Kafka's `ControlRecordType`, `EndTransactionMarker`.
+//! coordinator epoch i32, and optionally varve's transaction number u64. Readers ignore further bytes.
+//! Source: Kafka's `ControlRecordType`, `EndTransactionMarker`.
+
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -76,6 +79,8 @@ pub struct EndTransactionMarker {
     pub is_commit: bool,
     /// The epoch of the transaction coordinator that wrote the marker.
     pub coordinator_epoch: i32,
+    /// Counts the transactions of a producer that keeps its epoch. Only varve writes it.
+    pub number: Option<NonZeroU64>,
 }
 
 impl EndTransactionMarker {
@@ -92,12 +97,16 @@ impl EndTransactionMarker {
         };
         let value = record.value.as_deref().unwrap_or_default();
         // Later versions may have more fields.
-        let [v0, v1, e0, e1, e2, e3, ..] = *value else { return Err(ControlError::Value) };
+        let [v0, v1, e0, e1, e2, e3, ref rest @ ..] = *value else {
+            return Err(ControlError::Value);
+        };
         let version = i16::from_be_bytes([v0, v1]);
         if version < 0 {
             return Err(ControlError::Version(version));
         }
-        Ok(Self { is_commit, coordinator_epoch: i32::from_be_bytes([e0, e1, e2, e3]) })
+        let number =
+            rest.first_chunk().and_then(|bytes| NonZeroU64::new(u64::from_be_bytes(*bytes)));
+        Ok(Self { is_commit, coordinator_epoch: i32::from_be_bytes([e0, e1, e2, e3]), number })
     }
 
     /// Builds the control batch with this marker.
@@ -115,9 +124,9 @@ impl EndTransactionMarker {
         let mut key = [0; 4];
         key[..2].copy_from_slice(&VERSION.to_be_bytes());
         key[2..].copy_from_slice(&kind.code().to_be_bytes());
-        let mut value = [0; 6];
-        value[..2].copy_from_slice(&VERSION.to_be_bytes());
-        value[2..].copy_from_slice(&self.coordinator_epoch.to_be_bytes());
+        let mut value = VERSION.to_be_bytes().to_vec();
+        value.extend(self.coordinator_epoch.to_be_bytes());
+        value.extend(self.number.into_iter().flat_map(|number| number.get().to_be_bytes()));
         let mut builder = BatchBuilder::new(Compression::None);
         builder.set_producer(producer_id, producer_epoch, -1);
         builder.set_transactional(true).set_control(true);

@@ -126,7 +126,7 @@ fn sequences_wrap_to_zero() {
 #[test]
 fn transaction_markers_are_read_back() {
     for is_commit in [true, false] {
-        let marker = EndTransactionMarker { is_commit, coordinator_epoch: 9 };
+        let marker = EndTransactionMarker { is_commit, coordinator_epoch: 9, number: None };
         let bytes = marker.to_batch(ProducerId(4), ProducerEpoch(1), TimestampMs(5)).unwrap();
         assert_eq!(validate(&bytes), Err(BatchError::ControlBatch));
         let limits =

@@ -292,6 +292,7 @@ fn messages_between_brokers_return() {
             coordinator_epoch: 6,
             transaction_version: 2,
             transactional_id: "payments".to_owned(),
+            transaction_number: 7,
         }],
     });
     check(BrokerRegistrationResponse {

@@ -1,6 +1,7 @@
 //! Encodes producer states: as a snapshot file, and as a part of the checkpoint.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use varve_protocol::vocabulary::{Offset, ProducerId, TopicIdPartition};
 
@@ -17,6 +18,8 @@ const MAGIC: [u8; 8] = *b"VRVPRODS";
 const VERSION: u32 = 4;
 /// The marker offset of a producer without a marker.
 const NO_MARKER: i64 = -1;
+/// Is added to the count of batches if the number of the last marker follows.
+const HAS_MARKER_NUMBER: u8 = 0x80;
 
 impl ProducerStates {
     pub(crate) fn encode_body(&self, writer: &mut FieldWriter) {
@@ -24,11 +27,19 @@ impl ProducerStates {
         for (producer, entry) in &self.producers {
             writer.i64(*producer).i16(entry.epoch).i64(entry.last_write_ms);
             writer.i64(entry.open_transaction);
-            let no_marker =
-                LastMarker { offset: NO_MARKER, coordinator_epoch: -1, first_offset: -1 };
+            let no_marker = LastMarker {
+                offset: NO_MARKER,
+                coordinator_epoch: -1,
+                number: None,
+                first_offset: -1,
+            };
             let last_marker = entry.last_marker.unwrap_or(no_marker);
             writer.i64(last_marker.offset).i32(last_marker.coordinator_epoch);
-            writer.i64(last_marker.first_offset).u8(entry.count);
+            writer.i64(last_marker.first_offset);
+            match last_marker.number {
+                Some(number) => writer.u8(entry.count | HAS_MARKER_NUMBER).u64(number.get()),
+                None => writer.u8(entry.count),
+            };
             for batch in entry.batches() {
                 writer.i32(batch.base_sequence).i32(batch.last_sequence);
                 writer.i64(batch.base_offset).i64(batch.last_offset).i64(batch.timestamp);
@@ -102,13 +113,18 @@ fn decode_entry(reader: &mut FieldReader<'_>) -> Result<ProducerEntry, FieldErro
         last_marker: None,
     };
 
-    let last_marker = LastMarker {
+    let mut last_marker = LastMarker {
         offset: reader.i64()?,
         coordinator_epoch: reader.i32()?,
+        number: None,
         first_offset: reader.i64()?,
     };
+    let count = reader.u8()?;
+    if count & HAS_MARKER_NUMBER != 0 {
+        last_marker.number = NonZeroU64::new(reader.u64()?);
+    }
     entry.last_marker = Some(last_marker).filter(|last| last.offset != NO_MARKER);
-    let batches = reader.u8()?;
+    let batches = count & !HAS_MARKER_NUMBER;
     if usize::from(batches) > BATCHES_RETAINED {
         return Err(reader.error());
     }

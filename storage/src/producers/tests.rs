@@ -1,5 +1,5 @@
 use varve_protocol::records::{Attributes, MAGIC as BATCH_MAGIC};
-use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
+use varve_protocol::vocabulary::{LeaderEpoch, PartitionIndex, TimestampMs, TopicId};
 
 use super::*;
 
@@ -238,8 +238,10 @@ fn control(producer: i64, epoch: i16, offset: i64) -> BatchHeader {
     BatchHeader { attributes, ..header(producer, epoch, -1, 1, offset) }
 }
 
-const COMMIT: EndTransactionMarker = EndTransactionMarker { is_commit: true, coordinator_epoch: 5 };
-const ABORT: EndTransactionMarker = EndTransactionMarker { is_commit: false, coordinator_epoch: 5 };
+const COMMIT: EndTransactionMarker =
+    EndTransactionMarker { is_commit: true, coordinator_epoch: 5, number: None };
+const ABORT: EndTransactionMarker =
+    EndTransactionMarker { is_commit: false, coordinator_epoch: 5, number: None };
 
 /// Producer 1 has a transaction from offset 10 on, which the marker at offset 20 has ended.
 fn ended(marker: EndTransactionMarker, epoch: i16) -> ProducerStates {
@@ -315,6 +317,22 @@ fn a_marker_in_a_new_epoch_restarts_the_sequence() {
 fn a_sequence_of_an_ended_transaction_is_no_duplicate() {
     let states = ended(ABORT, 3);
     assert_eq!(states.validate(&transactional(1, 3, 0, -1), None), Err(SequenceError::Reused));
+}
+
+#[test]
+fn a_marker_in_the_same_epoch_ends_only_its_own_transaction() {
+    let marker = |number| EndTransactionMarker { number: NonZeroU64::new(number), ..COMMIT };
+    let accepted = |states: &ProducerStates| {
+        [6, 7, 8]
+            .map(|number| states.check_marker(&control(1, 3, -1), marker(number), false).is_ok())
+    };
+    let mut states = ended(marker(7), 3);
+    assert_eq!(accepted(&states), [false, true, true]);
+    states.apply(&transactional(1, 3, 1, 21), None, 3);
+    let tp = TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(0) };
+    let (restored, _) =
+        ProducerStates::decode_snapshot(&states.encode_snapshot(&tp, 22, 0), None, 22).unwrap();
+    assert_eq!(accepted(&restored), [false, false, true]);
 }
 
 #[test]

@@ -27,7 +27,12 @@ fn records(epoch: i16, sequence: i32) -> ValidatedBatch {
 }
 
 fn end(epoch: i16, is_commit: bool, coordinator_epoch: i32) -> ValidatedBatch {
-    marker(PRODUCER, epoch, EndTransactionMarker { is_commit, coordinator_epoch }, NOW)
+    marker(
+        PRODUCER,
+        epoch,
+        EndTransactionMarker { is_commit, coordinator_epoch, number: None },
+        NOW,
+    )
 }
 
 #[track_caller]

@@ -209,6 +209,8 @@ pub enum Sabotage {
     RespondAfterHandover,
     /// A coordinator accepts EndTxn on a connection that its client has given up.
     EndOnAnyConnection,
+    /// A repeated marker ends the producer's next transaction.
+    IgnoreMarkerNumbers,
 
     // Storage. The simulated disk has the switches for missing syncs.
     /// Only a producer's last batch is detected as a duplicate.

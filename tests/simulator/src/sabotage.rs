@@ -199,6 +199,7 @@ impl Bug {
         code("respond after a handover", Sabotage::RespondAfterHandover, 100)
             .only_if(|run| run.reassigns),
         in_transactions("accept a late EndTxn", Sabotage::EndOnAnyConnection, 1_000),
+        in_transactions("accept a late marker", Sabotage::IgnoreMarkerNumbers, 1_000),
         code("describe default settings", Sabotage::DescribeDefaults, 50),
         code("ignore acks", Sabotage::IgnoreAcks, 50),
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),

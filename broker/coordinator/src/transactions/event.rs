@@ -1,5 +1,6 @@
 //! What a transaction coordinator does outside of its state machine.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
@@ -31,5 +32,7 @@ pub struct MarkerWork {
     pub coordinator_epoch: i32,
     pub is_commit: bool,
     pub transaction_version: i8,
+    /// Names the transaction, if the epoch does not.
+    pub number: Option<NonZeroU64>,
     pub partitions: Vec<(String, i32)>,
 }

@@ -163,7 +163,9 @@ impl TransactionMachine {
             let transaction = entry.transaction.as_ref();
             let is_preparing = transaction.is_some_and(|transaction| {
                 let producer = (work.producer_id, work.producer_epoch);
-                transaction.state.is_preparing() && transaction.producer == producer
+                transaction.state.is_preparing()
+                    && transaction.producer == producer
+                    && transaction.marker_number() == work.number
             });
             is_preparing && !entry.are_markers_written
         };
@@ -232,6 +234,7 @@ impl TransactionMachine {
                 coordinator_epoch: self.leader_epoch.0,
                 is_commit: state == TransactionState::PrepareCommit,
                 transaction_version: next.transaction_version,
+                number: next.marker_number(),
                 partitions: next.partition_names(),
             };
             self.effects.push_back(Effect::Event(TransactionEvent::WriteMarkers(work)));

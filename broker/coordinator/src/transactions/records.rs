@@ -44,8 +44,9 @@ message! {
         0 => last_producer_id: ProducerId = NO_PRODUCER.0, 1..;
         1 => next_producer_id: ProducerId = NO_PRODUCER.0, 1..;
         2 => transaction_version: i16 = 0, 1..;
-        // Only varve has this tag.
+        // Only varve has these tags.
         1000 => last_producer_epoch: ProducerEpoch = NO_PRODUCER.1, 1..;
+        1001 => ended_count: u64 = 0, 1..;
     }
 
     pub struct Topic, versions 0..=1, flexible 1 {
@@ -101,6 +102,7 @@ fn encode_value(transaction: &Transaction) -> Bytes {
         last_producer_id,
         next_producer_id: transaction.next_producer_id.unwrap_or(NO_PRODUCER.0),
         transaction_version: transaction.transaction_version.into(),
+        ended_count: transaction.ended_count,
         last_producer_epoch,
     };
     versioned::encode(VALUE_VERSION, &value)
@@ -119,6 +121,7 @@ fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
         started_at: Some(value.started_at).filter(|at| at.0 >= 0),
         updated_at: value.updated_at,
         transaction_version: i8::try_from(value.transaction_version).unwrap_or(i8::MAX),
+        ended_count: value.ended_count,
     })
 }
 
@@ -158,6 +161,7 @@ mod tests {
             started_at: Some(TimestampMs(7)),
             updated_at: TimestampMs(8),
             transaction_version: 2,
+            ended_count: 0,
         }
     }
 
@@ -186,6 +190,7 @@ mod tests {
             partitions: TopicPartitions::new(),
             started_at: None,
             transaction_version: 0,
+            ended_count: 0,
             ..transaction()
         };
         check_round_trip(Some(empty));
@@ -222,6 +227,7 @@ mod tests {
             started_at: Some(TimestampMs(7)),
             updated_at: TimestampMs(8),
             transaction_version: 0,
+            ended_count: 0,
         };
         assert_eq!(record.value, Some(expected));
     }

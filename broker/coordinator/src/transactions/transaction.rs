@@ -12,6 +12,7 @@
 //! ended transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
@@ -52,6 +53,8 @@ pub(super) struct Transaction {
     pub(super) updated_at: TimestampMs,
     /// The `transaction.version` of the request that ended the transaction.
     pub(super) transaction_version: i8,
+    /// The transactions that have ended without a new epoch. Logs compare it across epochs, so it never restarts.
+    pub(super) ended_count: u64,
 }
 
 /// What to do about a request.
@@ -80,7 +83,13 @@ impl Transaction {
             started_at: None,
             updated_at: now,
             transaction_version: 0,
+            ended_count: 0,
         }
+    }
+
+    /// The number in the markers that are being written.
+    pub(super) fn marker_number(&self) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.ended_count).filter(|_| self.transaction_version < EPOCH_BUMP_VERSION)
     }
 
     /// The identity that the producer has to use next.
@@ -134,7 +143,12 @@ impl Transaction {
             (id, ProducerEpoch(epoch.0 + 1))
         };
         let last_producer = init.expected;
-        Ok(Decision::Change(Self { producer, last_producer, ..Self::new(init, now) }))
+        Ok(Decision::Change(Self {
+            producer,
+            last_producer,
+            ended_count: self.ended_count,
+            ..Self::new(init, now)
+        }))
     }
 
     fn add_partitions(
@@ -222,6 +236,7 @@ impl Transaction {
                 state,
                 updated_at: now,
                 transaction_version: 0,
+                ended_count: self.ended_count.saturating_add(1),
                 ..unchanged
             });
         }

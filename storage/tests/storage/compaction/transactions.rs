@@ -22,7 +22,12 @@ fn append(run: &mut Run, sequence: i32, is_commit: bool) -> i64 {
     let batch = transactional_batch(PRODUCER, 0, sequence, now);
     let origin = AppendOrigin::Leader;
     let appended = run.shard().append(&tp(), &batch, epoch, origin, Some(check), now).unwrap();
-    let end = marker(PRODUCER, 0, EndTransactionMarker { is_commit, coordinator_epoch: 0 }, now);
+    let end = marker(
+        PRODUCER,
+        0,
+        EndTransactionMarker { is_commit, coordinator_epoch: 0, number: None },
+        now,
+    );
     let origin = AppendOrigin::Coordinator;
     let _ = run.shard().append(&tp(), &end, epoch, origin, None, now).unwrap();
     run.flush().unwrap();
@@ -138,7 +143,7 @@ fn an_old_snapshot_opens_no_compacted_transaction() {
     for number in 0..9 {
         run.put(&format!("key-{number}"), ".".repeat(1_500));
     }
-    let commit = EndTransactionMarker { is_commit: true, coordinator_epoch: 0 };
+    let commit = EndTransactionMarker { is_commit: true, coordinator_epoch: 0, number: None };
     let end = marker(PRODUCER, 0, commit, now);
     let inside = run.reader().log_end();
     let _ = run.shard().append(&tp(), &end, epoch, AppendOrigin::Coordinator, None, now).unwrap();

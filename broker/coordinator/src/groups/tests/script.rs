@@ -149,6 +149,7 @@ impl Script {
                 let (producer_id, producer_epoch) = producer(words.next());
                 let is_commit = words.next() == "commit";
                 let marker = TransactionMarker {
+                    number: None,
                     producer_id,
                     producer_epoch,
                     coordinator_epoch: 0,

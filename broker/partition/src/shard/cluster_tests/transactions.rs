@@ -27,7 +27,7 @@ impl ShardCluster {
 
     /// Appends an abort marker to the leader's log.
     fn abort_transaction(&mut self) {
-        let marker = EndTransactionMarker { is_commit: false, coordinator_epoch: 3 };
+        let marker = EndTransactionMarker { is_commit: false, coordinator_epoch: 3, number: None };
         let bytes = marker.to_batch(PRODUCER, EPOCH, TimestampMs(1_000)).unwrap();
         self.append(bytes, AppendOrigin::Coordinator, None);
     }

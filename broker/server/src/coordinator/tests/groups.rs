@@ -186,6 +186,7 @@ impl GroupsOnDisk {
             self.registers.entry(group).or_default().under_way.push(Some(offset));
             let token = self.ask(Asked::EndTransaction(group, offset));
             let marker = TransactionMarker {
+                number: None,
                 producer_id,
                 producer_epoch,
                 coordinator_epoch: 0,

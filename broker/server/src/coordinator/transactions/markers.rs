@@ -61,6 +61,7 @@ impl MarkerSender {
                 coordinator_epoch: work.coordinator_epoch,
                 is_commit: work.is_commit,
                 transaction_version: work.transaction_version,
+                number: work.number,
             };
             self.writer.write(marker, &work.id, partitions.clone()).await
         } else {
@@ -130,6 +131,7 @@ pub(crate) fn request(work: &MarkerWork, partitions: &[PartitionName]) -> WriteT
         coordinator_epoch: work.coordinator_epoch,
         transaction_version: work.transaction_version,
         transactional_id: work.id.to_string(),
+        transaction_number: work.number.map_or(0, u64::from),
     };
     WriteTxnMarkersRequest { markers: vec![marker] }
 }
@@ -242,6 +244,7 @@ mod tests {
     fn one_request_has_all_partitions_of_a_leader() {
         let partitions = vec![name("b", 1), name("a", 2), name("b", 0)];
         let work = MarkerWork {
+            number: None,
             id: "id".into(),
             producer_id: ProducerId(7),
             producer_epoch: ProducerEpoch(3),

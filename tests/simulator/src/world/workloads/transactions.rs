@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use varve_metadata::CONSUMER_OFFSETS;
 use varve_protocol::ErrorCode;
+use varve_protocol::messages::write_txn_markers::WriteTxnMarkersRequest;
 use varve_protocol::records::ValidatedBatch;
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TopicIdPartition};
 use varve_server::coordinator::transactions::ProducerIdentity;
@@ -40,6 +41,8 @@ pub(crate) enum TransactionEvent {
     Act(usize),
     /// A request arrives at a machine.
     Arrive { number: u64 },
+    /// A marker arrives once more.
+    RepeatMarker(TopicIdPartition, WriteTxnMarkersRequest),
     /// The response arrives, or `None` if there is none.
     Response { number: u64, response: Option<TransactionResponse> },
     /// The committed offsets of the groups are read.

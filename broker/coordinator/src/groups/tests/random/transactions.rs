@@ -63,6 +63,7 @@ impl GroupModel {
         state.is_waiting = true;
         let token = self.ask(Asked::EndTransaction { producer });
         let marker = TransactionMarker {
+            number: None,
             producer_id: producer_id(producer),
             producer_epoch: ProducerEpoch(0),
             coordinator_epoch: 0,

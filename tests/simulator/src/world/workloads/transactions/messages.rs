@@ -6,11 +6,16 @@ use varve_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
 };
 use varve_protocol::messages::end_txn::EndTxnRequest;
+use varve_protocol::messages::fetch::PartitionData;
 use varve_protocol::messages::init_producer_id::InitProducerIdRequest;
 use varve_protocol::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use varve_protocol::vocabulary::{Acks, ProducerEpoch, ProducerId};
+use varve_protocol::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
+use varve_protocol::records::{Batches, DecompressLimits, EndTransactionMarker};
+use varve_protocol::vocabulary::{Acks, ProducerEpoch, ProducerId, TopicIdPartition};
 use varve_protocol::wire::Request;
 
 use super::{
@@ -118,6 +123,43 @@ impl World {
                     result(it.error_code).map(|()| if is_version_2 { next } else { identity })
                 });
             }
+        }
+    }
+
+    /// Lets the markers in a response arrive again later, like attempts that their coordinator has given up.
+    pub(super) fn repeat_markers(&mut self, tp: TopicIdPartition, data: &PartitionData) {
+        let batches = Batches::new(data.records.to_bytes().expect("they are in memory")).flatten();
+        for batch in batches.filter(|batch| batch.header().attributes.is_control()) {
+            let record = batch
+                .records(&DecompressLimits::STORED)
+                .ok()
+                .and_then(|mut records| records.next()?.ok());
+            let marker = record.and_then(|record| EndTransactionMarker::parse(&record).ok());
+            // The port for clients lacks the version of WriteTxnMarkers that the other markers need.
+            let Some(marker) = marker.filter(|marker| marker.number.is_some()) else { continue };
+            // A repeated marker is read too, so their number must not grow.
+            if self.random.one_in(2) {
+                continue;
+            }
+            let topic = WritableTxnMarkerTopic {
+                name: TRANSACTION_TOPIC.to_owned(),
+                partition_indexes: vec![tp.partition.0],
+            };
+            let markers = vec![WritableTxnMarker {
+                producer_id: batch.header().producer_id.0,
+                producer_epoch: batch.header().producer_epoch.0,
+                transaction_result: marker.is_commit,
+                topics: vec![topic],
+                coordinator_epoch: marker.coordinator_epoch,
+
+                transaction_number: marker.number.map_or(0, u64::from),
+                ..WritableTxnMarker::default()
+            }];
+            let delay_us = self.random.below(2_000_000);
+            self.transaction_event(
+                delay_us,
+                TransactionEvent::RepeatMarker(tp, WriteTxnMarkersRequest { markers }),
+            );
         }
     }
 

@@ -34,6 +34,7 @@ impl World {
         data: &PartitionData,
     ) -> CheckResult {
         let partition = tp.partition.0.unsigned_abs() as usize;
+        self.repeat_markers(tp, data);
         let records = visible_records(data);
         self.invariants.transactions.on_read(partition, read, &records)
     }

@@ -59,6 +59,13 @@ impl World {
             TransactionEvent::Response { number, response } => {
                 self.on_step_response(number, response)
             }
+            TransactionEvent::RepeatMarker(tp, request) => {
+                if !self.is_healed {
+                    let route = Route::to(self.look_up(tp));
+                    self.request(route, &request, |_, _| Ok(()));
+                }
+                Ok(())
+            }
             TransactionEvent::Read => self.read_offsets(),
         }
     }
