@@ -72,7 +72,7 @@ pub use entry_log::{
 pub use format::doubt::{Doubt, mark_restored};
 pub use format::epochs::EpochStart;
 pub use format::fields::{EnvelopeError, FieldError, open_envelope, seal_envelope};
-pub use format::layout::{FORMAT_FILE, RESTORED_FILE, SET_ASIDE_DIR};
+pub use format::layout::{FORMAT_FILE, REPLACED_FILE, RESTORED_FILE, SET_ASIDE_DIR};
 pub use label::{read_label, write_label};
 pub use log::{AppendBatchesError, AppendError, Appended, AppendedBatches, Log, TruncateError};
 pub use producers::{

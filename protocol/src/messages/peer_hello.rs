@@ -48,6 +48,10 @@ message! {
         known: Vec<KnownPeer> = Vec::new(), 0..;
         /// The requests that this broker accepts from other brokers.
         apis: Vec<PeerApi> = Vec::new(), 0..;
+    } tagged {
+        // As in the request.
+        0 => directory_id: DirectoryId = DirectoryId::ZERO, 0..;
+        1 => epoch: Option<BrokerEpoch> = None, 0..;
     }
 
     /// Part of [`PeerHelloResponse`].

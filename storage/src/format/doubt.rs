@@ -12,7 +12,9 @@ use varve_protocol::vocabulary::TopicIdPartition;
 use crate::config::ShardId;
 use crate::disk::{Disk, OpenMode, with_reserve};
 use crate::format::fields::{FieldError, FieldReader};
-use crate::format::layout::{RESTORED_FILE, parse_partition_dir, partition_name, shard_dir};
+use crate::format::layout::{
+    REPLACED_FILE, RESTORED_FILE, parse_partition_dir, partition_name, shard_dir,
+};
 
 /// Why a log may lack records. The variants are ordered by severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -114,5 +116,9 @@ pub fn mark_restored<D: Disk>(disk: &D, shard_count: u32, entries_dir: &str) -> 
     disk.create_dir(entries_dir)?;
     disk.open(&format!("{entries_dir}/{RESTORED_FILE}"), OpenMode::Replace)?;
     disk.sync_dir(entries_dir)?;
+    match disk.remove(&format!("{entries_dir}/{REPLACED_FILE}")) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        removed => removed.and_then(|()| disk.sync_dir(entries_dir))?,
+    }
     disk.sync_dir("")
 }

@@ -2,11 +2,14 @@
 //! of a snapshot.
 
 use std::net::{SocketAddr, TcpListener};
+use std::process::Command;
 use std::time::Duration;
 
 use varve_harness::clock::now;
 use varve_harness::cluster::{Cluster, voters_setting};
+use varve_harness::peers::run_ok;
 use varve_harness::ports::free_addresses;
+use varve_harness::process::binary;
 
 use crate::cluster::{restart, start};
 
@@ -85,10 +88,36 @@ fn a_restarted_voter_rejects_two_replaced_ones() {
     cluster.kill_all();
     replaced.iter().for_each(|old| old.resume());
     let third = cluster.process(3).begin_restart();
-    third.wait_for_log("has the stale broker epoch");
-    drop(replaced);
+    for mut old in replaced {
+        assert!(!old.wait_for_end().success());
+    }
     restart(&mut cluster, &[1, 2]);
     *cluster.broker(3) = third.wait();
+    assert_eq!(cluster.produce(TOPIC, None, "record"), 1);
+}
+
+/// The other brokers dialed the old process while its successor restarted, and then rejected the successor.
+#[test]
+fn a_replaced_broker_stays_stopped_until_its_directory_is_marked() {
+    let mut cluster = start(TOPIC, 3, &CONFIGS);
+    cluster.process(1).pause();
+    let replacement = cluster.begin_join(1, "replacement", &[]).wait();
+    let mut old = std::mem::replace(cluster.broker(1), replacement);
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    assert_eq!(cluster.produce(TOPIC, None, "record"), 0);
+    assert!(cluster.broker(1).terminate().success());
+    old.resume();
+    assert!(!old.wait_for_end().success());
+    assert!(old.begin_restart().wait_rejected().contains("varve storage mark-restored"));
+    cluster.broker(1).restart();
+    cluster.wait_for_isr(TOPIC, 0, 3);
+
+    assert!(cluster.broker(1).terminate().success());
+    let mut mark = Command::new(binary());
+    mark.args(["storage", "mark-restored"]).arg(old.folder().join("data"));
+    run_ok(&mut mark, b"", Duration::from_secs(30));
+    *cluster.broker(1) = old.begin_restart().wait();
+    cluster.wait_for_isr(TOPIC, 0, 3);
     assert_eq!(cluster.produce(TOPIC, None, "record"), 1);
 }
 

@@ -67,6 +67,6 @@ impl DialError {
     /// Whether the configuration has to be corrected; otherwise the peer is merely unreachable.
     pub(super) fn is_config_error(&self) -> bool {
         matches!(self, Self::Hello(_) | Self::NoDatagrams(_))
-            && !matches!(self, Self::Hello(HelloError::StillConnected))
+            && !matches!(self, Self::Hello(HelloError::StillConnected | HelloError::Replaced(_)))
     }
 }

@@ -18,6 +18,7 @@ use super::identity::{Lane, LocalIdentity, LogExtent};
 pub struct PeerIdentity {
     pub broker: BrokerId,
     pub incarnation: IncarnationId,
+    pub directory: DirectoryId,
     /// The broker epoch at the time of the connection, if the broker was registered.
     pub epoch: Option<BrokerEpoch>,
     /// What the connection is for.
@@ -55,6 +56,12 @@ pub enum HelloError {
          recover plan with all of them. Otherwise, to add it again, start it with an empty data directory"
     )]
     LostDirectory(BrokerId),
+    /// A later process with another data directory has served under its ID.
+    #[error(
+        "broker {0} was replaced by one with another data directory, and must stay stopped. To use this \
+         directory again, stop the other broker, and run varve storage mark-restored"
+    )]
+    Replaced(BrokerId),
     /// It has been registered again since.
     #[error("broker {broker} has the stale broker epoch {theirs}, the current one is {registered}")]
     StaleEpoch {
@@ -134,6 +141,7 @@ impl HelloError {
             Self::OtherVoters { .. } => ErrorCode::InvalidConfig,
             Self::SameId(_) | Self::CopiedDirectory(..) => ErrorCode::DuplicateBrokerRegistration,
             Self::LostDirectory(_) => ErrorCode::LogDirNotFound,
+            Self::Replaced(_) => ErrorCode::FencedInstanceId,
             Self::StillConnected => ErrorCode::BrokerNotAvailable,
             Self::StaleEpoch { .. } => ErrorCode::StaleBrokerEpoch,
             Self::OtherCertificate { .. } | Self::Untrusted { .. } => {
@@ -171,6 +179,9 @@ impl LocalIdentity {
         if image.is_lost(hello.directory_id) {
             return Err(HelloError::LostDirectory(broker));
         }
+        if hello.epoch.is_some() && has_successor(image, broker, hello.directory_id, hello.epoch) {
+            return Err(HelloError::Replaced(broker));
+        }
         if broker == self.broker {
             return Err(HelloError::SameId(broker));
         }
@@ -191,7 +202,13 @@ impl LocalIdentity {
         {
             return Err(HelloError::StaleEpoch { broker, theirs, registered });
         }
-        Ok(PeerIdentity { broker, incarnation: hello.incarnation, epoch: hello.epoch, lane })
+        Ok(PeerIdentity {
+            broker,
+            incarnation: hello.incarnation,
+            directory: hello.directory_id,
+            epoch: hello.epoch,
+            lane,
+        })
     }
 
     /// The response to a hello.
@@ -214,6 +231,8 @@ impl LocalIdentity {
             first_voters,
             known: Vec::new(),
             apis: supported_apis(),
+            directory_id: self.directory_id,
+            epoch: self.epoch(image),
         }
     }
 
@@ -228,12 +247,18 @@ impl LocalIdentity {
         expected: BrokerId,
         response: PeerHelloResponse,
     ) -> Result<LogExtent, HelloError> {
+        // The errors of such a process say nothing about this one.
+        let is_registered = response.epoch.is_some();
+        if is_registered && has_successor(image, expected, response.directory_id, response.epoch) {
+            return Err(HelloError::Replaced(expected));
+        }
         if response.error_code == HelloError::StillConnected.code().code() {
             return Err(HelloError::StillConnected);
         }
-        let lost = HelloError::LostDirectory(self.broker);
-        if response.error_code == lost.code().code() {
-            return Err(lost);
+        for own in [HelloError::LostDirectory(self.broker), HelloError::Replaced(self.broker)] {
+            if response.error_code == own.code().code() {
+                return Err(own);
+            }
         }
         if response.error_code != 0 {
             let code = ErrorCode::from_code(response.error_code);
@@ -255,6 +280,31 @@ impl LocalIdentity {
         check_voters(found, log, &theirs)?;
         Ok(theirs)
     }
+}
+
+impl PeerIdentity {
+    /// Whether a process with another data directory has served since this one. A process without an epoch may
+    /// still be the next one, because an operator can put the old disk back.
+    #[must_use]
+    pub fn has_successor(&self, image: &MetadataImage) -> bool {
+        has_successor(image, self.broker, self.directory, self.epoch)
+    }
+}
+
+/// A registration alone shows nothing, because that of an earlier process can arrive late.
+fn has_successor(
+    image: &MetadataImage,
+    broker: BrokerId,
+    directory: DirectoryId,
+    epoch: Option<BrokerEpoch>,
+) -> bool {
+    image.broker(broker).is_some_and(|known| {
+        let has_served = match epoch {
+            Some(_) => epoch < known.unfenced_epoch,
+            None => known.unfenced_epoch == Some(known.epoch),
+        };
+        has_served && known.replaced_directories.contains(&directory)
+    })
 }
 
 /// Brokers that create a cluster must agree on its voters. A broker that joins an existing cluster

@@ -55,7 +55,9 @@ pub(super) async fn exchange_hello(
     let versions = PeerVersions::negotiate(&response.apis);
     let known = std::mem::take(&mut response.known);
     let checked = shared.identity.check_response(&image, &log, peer, response);
-    if let Err(lost @ HelloError::LostDirectory(_)) = &checked {
+    if let Err(lost @ (HelloError::LostDirectory(id) | HelloError::Replaced(id))) = &checked
+        && *id == shared.identity.broker
+    {
         shared.host.on_directory_lost(lost);
     }
     let log = checked?;

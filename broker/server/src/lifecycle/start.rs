@@ -17,7 +17,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use varve_config::BrokerConfig;
 use varve_controller::BrokerRegistration;
 use varve_net::listener::{Admission, DescriptorPlan, ServerLimits};
-use varve_net::peers::PeersOptions;
+use varve_net::peers::{HelloError, PeersOptions};
 use varve_net::peers::{LocalIdentity, internal_address};
 use varve_partition::consumer_fetch::session::SessionCache;
 use varve_partition::shard::{ShardObserver, ShardSettings, Shards};
@@ -49,7 +49,9 @@ use crate::http::{Hosts, MonitoredBroker, PortOptions};
 use crate::lag::LagMeter;
 use crate::lease::Lease;
 use crate::membership::{Membership, PeersTransport};
-use crate::metadata_log::store::{SNAPSHOT_ENTRY_BYTES_MIN, is_marked_restored};
+use crate::metadata_log::store::{
+    SNAPSHOT_ENTRY_BYTES_MIN, is_marked_replaced, is_marked_restored,
+};
 use crate::metadata_log::{
     HostReady, MetadataHandle, MetadataObserver, MetadataOptions, OpenError, OpenedMetadata,
     Reconciled, StartedMetadata, count_replica_changes, log_epochs,
@@ -60,7 +62,7 @@ use crate::response_cache::ResponseCache;
 use crate::secrets::Secrets;
 use crate::security::Security;
 use crate::share::{ShareContext, ShareLeader};
-use crate::start_error::StartError;
+use crate::start_error::{JoinError, StartError};
 
 /// By default, half of the processors run log shards, but at most this many.
 const DEFAULT_SHARDS_MAX: usize = 32;
@@ -251,6 +253,12 @@ impl Bound {
     async fn join(self) -> Result<Joined, StartError> {
         let config = &self.config;
         let metrics = &self.monitor.metrics;
+        if is_marked_replaced(&self.data_dir.disk()) {
+            return Err(JoinError::Rejected(
+                HelloError::Replaced(BrokerId(config.node.id)).to_string(),
+            )
+            .into());
+        }
         let internal = InternalPort::bind(
             config,
             self.secrets.brokers.clone(),
@@ -291,7 +299,15 @@ impl Bound {
                 memory: memory.replication.clone(),
                 addresses,
             };
-            Membership::start(port, options, &metadata, &transport, &memory, metrics)
+            Membership::start(
+                port,
+                options,
+                &metadata,
+                &transport,
+                self.data_dir.disk(),
+                &memory,
+                metrics,
+            )
         });
         let membership = membership.transpose()?;
         if let Some(membership) = &membership {

@@ -7,7 +7,9 @@ use varve_metadata::MetadataImage;
 use varve_net::peers::{HelloError, LogExtent, PeerHost, PeerIdentity, Peers};
 use varve_protocol::vocabulary::BrokerId;
 use varve_runtime::with_environment;
+use varve_storage::AnyDisk;
 
+use crate::metadata_log::store::mark_replaced;
 use crate::metadata_log::{MetadataHandle, QuorumTransport};
 
 /// Sends quorum messages once there are connections.
@@ -26,6 +28,7 @@ impl QuorumTransport for PeersTransport {
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) metadata: MetadataHandle,
+    pub(super) disk: AnyDisk,
     /// Set once they exist. Weak, because they own this host.
     pub(super) peers: OnceLock<Weak<Peers>>,
 }
@@ -59,6 +62,12 @@ impl PeerHost for Host {
 
     fn on_directory_lost(&self, reason: &HelloError) {
         tracing::error!(%reason, "exiting");
+        // A supervisor would start it again, and it would take over during the next restart of its successor.
+        if matches!(reason, HelloError::Replaced(_))
+            && let Err(error) = mark_replaced(&self.disk)
+        {
+            tracing::error!(%error, "failed to mark the data directory as replaced");
+        }
         with_environment(|environment| environment.exit());
     }
 

@@ -16,6 +16,7 @@ use varve_partition::shard::Partitions;
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::spawn;
+use varve_storage::AnyDisk;
 
 use super::controller::Controller;
 use super::heartbeats::{send_heartbeat, send_heartbeats};
@@ -61,10 +62,11 @@ impl Membership {
         options: PeersOptions,
         metadata: &MetadataHandle,
         transport: &PeersTransport,
+        disk: AnyDisk,
         memory: &Memory,
         metrics: &Arc<Metrics>,
     ) -> Result<Membership, StartError> {
-        let peer_host = Arc::new(Host { metadata: metadata.clone(), peers: OnceLock::new() });
+        let peer_host = Arc::new(Host { metadata: metadata.clone(), disk, peers: OnceLock::new() });
         let host: Arc<dyn PeerHost> = Arc::clone(&peer_host) as _;
         let identity = options.identity.clone();
         let names = port.transport().trust().map(|trust| trust.names.clone());

@@ -74,6 +74,8 @@ pub(crate) struct StartedParts {
 #[derive(Debug, Default)]
 pub(crate) struct PeerSession {
     peer: Option<PeerIdentity>,
+    /// Whether the peer's data directory was an old one at the last check.
+    had_successor: bool,
     /// Its hello was rejected.
     is_rejected: bool,
     certificate: PeerCertificate,
@@ -156,7 +158,14 @@ impl InternalService {
                 let response = respond::<PingRequest>(header, &PingResponse::default());
                 Ok(Handled::Ready(response.expect("it has a fixed size")))
             }
-            ApiKey::QuorumMessages => self.on_quorum(peer, incoming),
+            ApiKey::QuorumMessages => {
+                // The connection of a frozen process can outlive its replacement. Its next hello decides.
+                let has_successor = peer.has_successor(&self.host.image());
+                if !std::mem::replace(&mut session.had_successor, has_successor) && has_successor {
+                    return Err(format!("broker {} has another data directory now", peer.broker));
+                }
+                self.on_quorum(peer, incoming)
+            }
             ApiKey::ReplicaFetch => self.on_fetch(peer, session, incoming),
             ApiKey::ReplicaProgress => self.on_progress(peer, incoming),
             ApiKey::Forward => self.on_forward(peer, incoming),
@@ -208,11 +217,18 @@ impl InternalService {
             .check_certificate(&hello, session)
             .and_then(|()| self.identity.check_hello(&image, &log, &hello));
         // Two processes with the same ID would vote twice.
-        let checked = checked.and_then(|peer| self.host.check_incarnation(&peer).map(|()| peer));
+        let checked = checked.and_then(|peer| match self.host.check_incarnation(&peer) {
+            Ok(()) => Ok(peer),
+            Err(HelloError::SameId(id)) if peer.has_successor(&image) => {
+                Err(HelloError::Replaced(id))
+            }
+            Err(error) => Err(error),
+        });
         let mut response = self.identity.respond(&image, &log, checked.as_ref().err());
         match checked {
             Ok(peer) => {
                 session.peer = Some(peer);
+                session.had_successor = peer.has_successor(&image);
                 if peer.lane == Lane::Control {
                     let last = hello.log_last;
                     let commit = hello.log_commit;

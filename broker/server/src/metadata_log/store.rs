@@ -28,8 +28,8 @@ use varve_replication::quorum::{
 };
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{
-    Disk, Entry, EntryLog, EntryLogError, RESTORED_FILE, RecoveredEntries, SetAside,
-    SetAsideReason, is_full, raise_directory_version, renew_dir, set_aside_shards,
+    Disk, Entry, EntryLog, EntryLogError, OpenMode, REPLACED_FILE, RESTORED_FILE, RecoveredEntries,
+    SetAside, SetAsideReason, is_full, raise_directory_version, renew_dir, set_aside_shards,
 };
 
 /// The directory of the metadata log, inside the data directory.
@@ -475,6 +475,17 @@ pub(crate) fn set_log_aside<D: Disk>(
 pub(crate) fn is_marked_restored(disk: &impl Disk) -> bool {
     let names = disk.list(METADATA_DIRECTORY).unwrap_or_default();
     names.iter().any(|entry| entry.name == RESTORED_FILE)
+}
+
+/// Keeps later starts from using this directory, until an operator marks it as restored. Durable on return.
+pub(crate) fn mark_replaced(disk: &impl Disk) -> std::io::Result<()> {
+    disk.open(&format!("{METADATA_DIRECTORY}/{REPLACED_FILE}"), OpenMode::Replace)?;
+    disk.sync_dir(METADATA_DIRECTORY)
+}
+
+pub(crate) fn is_marked_replaced(disk: &impl Disk) -> bool {
+    let names = disk.list(METADATA_DIRECTORY).unwrap_or_default();
+    names.iter().any(|entry| entry.name == REPLACED_FILE)
 }
 
 /// What a start finds in the directory of the log.
