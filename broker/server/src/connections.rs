@@ -27,6 +27,8 @@ pub(crate) struct ClientConnection {
     /// Groups and members, oldest first. Locked for a search.
     members: Mutex<Vec<(String, String)>>,
     has_share_session: AtomicBool,
+    /// Whether the client has named its software (KIP-511).
+    has_software: AtomicBool,
     closed: mpsc::UnboundedSender<ClosedConnection>,
 }
 
@@ -50,6 +52,7 @@ impl Connections {
         ClientConnection {
             id,
             opened_at: clock::monotonic(),
+            has_software: AtomicBool::new(false),
             members,
             has_share_session,
             closed: self.closed.clone(),
@@ -75,6 +78,14 @@ impl ClientConnection {
         while members.iter().map(size).sum::<usize>() > MEMBER_BYTES_MAX {
             members.remove(0);
         }
+    }
+
+    pub(crate) fn note_software(&self) {
+        self.has_software.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_software(&self) -> bool {
+        self.has_software.load(Ordering::Relaxed)
     }
 
     pub(crate) fn note_share_session(&self) {

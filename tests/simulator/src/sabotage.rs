@@ -198,7 +198,7 @@ impl Bug {
             .only_if(|run| run.reassigns && !run.caches && run.produce_every_us <= 10_000),
         code("respond after a handover", Sabotage::RespondAfterHandover, 100)
             .only_if(|run| run.reassigns),
-        in_transactions("accept a late EndTxn", Sabotage::EndOnAnyConnection, 1_000),
+        in_transactions("accept a late EndTxn", Sabotage::EndOnAnyConnection, 300),
         in_transactions("accept a late marker", Sabotage::IgnoreMarkerNumbers, 1_000),
         code("describe default settings", Sabotage::DescribeDefaults, 50),
         code("ignore acks", Sabotage::IgnoreAcks, 50),

@@ -30,6 +30,9 @@ pub(super) struct Entry {
     pub(super) are_markers_written: bool,
     /// The newest connection of the producer. A client that repeats a request has given up the older ones.
     pub(super) connection: Option<ConnectionOrder>,
+    /// Set while a transaction is ongoing that began at another coordinator. The producer may have given up any
+    /// connection from before this time.
+    pub(super) loaded_at: Option<MonotonicMs>,
 }
 
 /// A change that is not durable yet.
@@ -68,10 +71,13 @@ impl Entry {
         let (Request::End(end), Some(transaction)) = (request, &self.transaction) else {
             return false;
         };
+        // Unlike the other case, this one is common without any fault, so the client must be able to continue.
+        let is_from_before = end.is_repeatable
+            && end.connection.map(|connection| connection.opened_at) < self.loaded_at;
         transaction.state == TransactionState::Ongoing
             && transaction.producer == end.producer
             && !end.bumps_epoch
-            && end.connection < self.connection
+            && (end.connection < self.connection || is_from_before)
             && !sabotage::is_on(Sabotage::EndOnAnyConnection)
     }
 

@@ -16,7 +16,7 @@ use super::entry::{Entry, Pending};
 use super::event::{MarkerWork, TransactionEvent, TransactionalId};
 use super::records::TransactionRecord;
 use super::replay::Replay;
-use super::request::{ConnectionOrder, Request, Response};
+use super::request::{Request, Response};
 use super::settings::{TRANSACTIONAL_ID_BYTES_MAX, TransactionSettings};
 use super::state::TransactionState;
 use super::transaction::{Decision, Transaction};
@@ -239,6 +239,13 @@ impl TransactionMachine {
             };
             self.effects.push_back(Effect::Event(TransactionEvent::WriteMarkers(work)));
         }
+        if state != TransactionState::Ongoing {
+            entry.loaded_at = None;
+        }
+        if entry.transaction.as_ref().is_some_and(|known| known.producer != next.producer) {
+            // The new epoch fences all earlier requests.
+            entry.connection = None;
+        }
         entry.transaction = Some(next);
         self.arm(id);
     }
@@ -342,11 +349,11 @@ impl StateMachine for TransactionMachine {
         for (id, transaction) in replay.transactions {
             self.enter(now, &id.into(), transaction);
         }
-        // These began at another coordinator, so any connection from before now may be one that was given up.
+
         for entry in
             self.entries.values_mut().filter(|entry| entry.state() == TransactionState::Ongoing)
         {
-            entry.connection = Some(ConnectionOrder { opened_at: now.monotonic, number: 0 });
+            entry.loaded_at = Some(now.monotonic);
         }
         self.size.set(now.monotonic, count_bytes(&self.entries));
         if sabotage::is_on(Sabotage::ForgetMarkers) {

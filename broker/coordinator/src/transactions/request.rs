@@ -49,6 +49,8 @@ pub struct End {
     /// A new producer ID for the case that the epochs are exhausted.
     pub fresh: Option<ProducerId>,
     pub connection: Option<ConnectionOrder>,
+    /// Whether the client is known to repeat the request after its connection is closed.
+    pub is_repeatable: bool,
 }
 
 /// The response to a [`Request`].

@@ -510,6 +510,7 @@ impl Dispatcher {
         if let Some((name, version)) = api_versions::software(&incoming.context, &request) {
             let software = &self.broker.metrics.connections.software;
             session.software = Some(software.connected(name, version));
+            session.connection.iter().for_each(|connection| connection.note_software());
         }
         self.respond_now(incoming, version, &response)
     }

@@ -90,8 +90,26 @@ fn an_end_on_an_older_connection_must_be_repeated() {
         ("written a", "[a CompleteCommit 1/0]; committed"),
         ("add a 1/0 t:0 age=9", "[a Ongoing 1/0 t:0]; ok 1/0"),
         ("commit1 a 1/0 age=7", "NetworkException"),
-        ("elect", ""),
+        ("crash", ""),
         ("commit1 a 1/0 age=5", "NetworkException"),
         ("abort1 a 1/0", "[a PrepareAbort 1/0 t:0]; ok 1/0; 1 markers abort 1/0 v0 by 2"),
+    ]);
+}
+
+#[test]
+fn a_client_that_never_repeats_can_take_over_and_follow_its_coordinator() {
+    check(&[
+        ("init a", "[a Empty 1/0]; ok 1/0"),
+        ("commit1 a 1/0", "InvalidTxnState"),
+        ("init a", "[a Empty 1/1]; ok 1/1"),
+        ("add a 1/1 t:0 age=9", "[a Ongoing 1/1 t:0]; ok 1/1"),
+        ("abort1 a 1/1 age=9", "[a PrepareAbort 1/1 t:0]; ok 1/1; 1 markers abort 1/1 v0 by 1"),
+        ("written a", "[a CompleteAbort 1/1]; aborted"),
+        ("add a 1/1 t:0 age=9", "[a Ongoing 1/1 t:0]; ok 1/1"),
+        ("crash", ""),
+        (
+            "abort1 a 1/1 age=9 once=true",
+            "[a PrepareAbort 1/1 t:0]; ok 1/1; 1 markers abort 1/1 v0 by 2",
+        ),
     ]);
 }

@@ -6,6 +6,7 @@
 //! | `add ID P/E TOPIC:PARTITION…` | AddPartitionsToTxn |
 //! | `verify ID P/E TOPIC:PARTITION…` | the same, only to verify |
 //! | `commit1`, `abort1`, `commit2`, `abort2 ID P/E [fresh=P]` | EndTxn of a client with this `transaction.version` |
+//! | … `[age=MS] [once=true]` | on a connection of this age; of a client that never repeats EndTxn |
 //! | `exhaust ID` | InitProducerId until a producer with epoch 0 has the last epoch |
 //! | `written ID [by=EPOCH]` | the markers that were requested last are written, for this coordinator |
 //! | `wait MS`, `expire` | time passes; the check for expired IDs |
@@ -115,7 +116,7 @@ impl Script {
         // A connection is named by its age. By default, each request has a new one.
         let age_ms: i64 = options.get("age").map_or(0, |ms| ms.parse().unwrap());
         let connection =
-            Some(ConnectionOrder { opened_at: self.now().monotonic.after(-age_ms), number: 0 });
+            Some(ConnectionOrder { opened_at: MonotonicMs(self.now_ms - age_ms), number: 0 });
         match words.as_slice() {
             ["init", id] => {
                 let timeout_ms = options.get("timeout").map(|ms| ms.parse().unwrap());
@@ -146,6 +147,7 @@ impl Script {
                     producer: producer(from),
                     is_commit: end.starts_with("commit"),
                     bumps_epoch: end.ends_with('2'),
+                    is_repeatable: !options.contains_key("once"),
                     connection,
                     fresh,
                 };

@@ -23,7 +23,17 @@ impl Handler for EndTxnRequest {
         let producer = (ProducerId(producer_id), ProducerEpoch(producer_epoch));
         let bumps_epoch = context.api_version >= EPOCH_VERSION_MIN;
         let connection = context.connection_order();
-        let end = End { producer, is_commit: committed, bumps_epoch, fresh: None, connection };
+        // KafkaJS never repeats EndTxn, and cannot continue after a failed one. Only its age identifies it.
+        let is_repeatable = context.api_version >= FENCED_VERSION_MIN
+            || context.connection.as_ref().is_some_and(|connection| connection.has_software());
+        let end = End {
+            producer,
+            is_commit: committed,
+            bumps_epoch,
+            fresh: None,
+            connection,
+            is_repeatable,
+        };
         let ended = broker.transactions.end(&transactional_id, end);
         match context.remotely(ended).await {
             Ok((producer_id, producer_epoch)) => EndTxnResponse {

@@ -131,6 +131,8 @@ struct Producer {
     connections: Option<usize>,
     /// Whether it requests a new epoch after this transaction.
     needs_epoch: bool,
+    /// An EndTxn that it has given up. The network delivers it during the next transaction.
+    held: Option<u64>,
     /// Whether it has crashed, or another producer has replaced it.
     is_gone: bool,
 }
@@ -216,6 +218,7 @@ impl Producer {
             request: None,
             connections: None,
             needs_epoch: false,
+            held: None,
             is_gone: false,
         }
     }

@@ -165,11 +165,17 @@ impl World {
         let is_end = keeps_connection && matches!(body.step, Step::End { .. });
         self.transactions.requests.push(Request { producer: index, route, body });
         let mut delay_us = self.random.skewed(self.profile.latency_us);
-        if !self.is_healed && self.random.one_in(if is_end { 5 } else { 40 }) {
+        if !self.is_healed && self.random.one_in(40) {
             delay_us += self.random.between(500_000, 2_500_000);
         }
         if keeps_connection && !self.connections.is_open(route) {
             self.connect_and_send(route, number, delay_us);
+        } else if is_end && !self.is_healed && self.random.one_in(3) {
+            self.transactions.producers[index].held = Some(number);
+            return self.transaction_event(
+                delay_us,
+                TransactionEvent::Response { number, response: None },
+            );
         } else {
             self.transaction_event(delay_us, TransactionEvent::Arrive { number });
         }
@@ -280,6 +286,9 @@ impl World {
                 producer.batch = None;
                 *producer.sequences.entry(partition).or_insert(0) += count;
                 producer.transaction.records += u64::from(count.unsigned_abs());
+                if let Some(number) = producer.held.take() {
+                    self.transaction_event(0, TransactionEvent::Arrive { number });
+                }
             }
             Step::CommitOffset { partition } => {
                 producer.transaction.offsets.insert(partition);
