@@ -132,7 +132,9 @@ impl Liveness {
             code: ErrorCode::None,
             is_caught_up,
             is_fenced: broker.is_fenced,
-            may_end: wants_shutdown && leads_nothing_movable(image, id),
+            may_end: wants_shutdown
+                && broker.in_controlled_shutdown
+                && leads_nothing_movable(image, id),
             withholds_lease: false,
         };
         let change = if wants_shutdown && !broker.in_controlled_shutdown {

@@ -8,7 +8,7 @@ use tokio::sync::{Semaphore, watch};
 use varve_config::BrokerConfig;
 use varve_coordinator::transactions::partition_of;
 use varve_metadata::topic_config::CLEANUP_PAUSED;
-use varve_metadata::{CONSUMER_OFFSETS, MetadataImage};
+use varve_metadata::{CONSUMER_OFFSETS, MetadataImage, TRANSACTION_STATE};
 use varve_net::listener::{Admission, DescriptorPlan};
 use varve_partition::consumer_fetch::session::SessionCache;
 use varve_partition::replica_fetch::ReplicationThrottle;
@@ -196,11 +196,18 @@ impl Broker {
 
     /// Like [`Self::has_latest`], for the partition that stores a group.
     pub(crate) fn has_latest_of_group(&self, group_id: &str) -> bool {
+        match self.coordinator_partition(CONSUMER_OFFSETS, group_id) {
+            Some(name) => self.partitions.get(&name).is_some_and(|handle| self.has_latest(&handle)),
+            None => self.is_up_to_date(),
+        }
+    }
+
+    /// The partition of an internal topic that stores a group or a transactional ID.
+    fn coordinator_partition(&self, topic: &str, key: &str) -> Option<TopicIdPartition> {
         let image = self.metadata.load();
-        let Some(topic) = image.topic(CONSUMER_OFFSETS) else { return self.is_up_to_date() };
-        let partition = PartitionIndex(partition_of(group_id, topic.partition_count()));
-        let handle = self.partitions.get(&TopicIdPartition { topic_id: topic.id, partition });
-        handle.is_some_and(|handle| self.has_latest(&handle))
+        let topic = image.topic(topic)?;
+        let partition = PartitionIndex(partition_of(key, topic.partition_count()));
+        Some(TopicIdPartition { topic_id: topic.id, partition })
     }
 
     /// Waits until this broker can serve the latest data, for a limited time. Check
@@ -211,10 +218,19 @@ impl Broker {
         }
     }
 
-    /// Replaces an error of a coordinator with NOT_COORDINATOR if this broker has no lease. A
+    /// Replaces an error of a coordinator with NOT_COORDINATOR if this broker has no lease, or has handed over. A
     /// replaced coordinator decides on an old state, and its errors would stop a producer.
-    pub(crate) fn redirect_without_lease(&self, code: ErrorCode) -> ErrorCode {
-        let is_valid = code == ErrorCode::None || self.is_up_to_date();
+    pub(crate) fn redirect_without_lease(
+        &self,
+        transactional_id: &str,
+        code: ErrorCode,
+    ) -> ErrorCode {
+        let has_handed_over = || {
+            let name = self.coordinator_partition(TRANSACTION_STATE, transactional_id);
+            name.and_then(|name| self.partitions.get(&name))
+                .is_some_and(|handle| handle.role().may_be_replaced)
+        };
+        let is_valid = code == ErrorCode::None || (self.is_up_to_date() && !has_handed_over());
         if is_valid { code } else { ErrorCode::NotCoordinator }
     }
 

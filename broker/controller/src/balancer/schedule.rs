@@ -106,6 +106,7 @@ pub fn why_waiting(situation: &Situation<'_>) -> Vec<String> {
                 .find(|target| !target.in_maintenance && absence(target).is_some())
             {
                 _ if partition.leader.is_none() => Some("the partition has no leader".to_owned()),
+                _ if partition.is_handover_due => Some("its leader hands over".to_owned()),
                 Some(broker) => {
                     absence(broker).map(|state| format!("broker {} {state}", broker.id))
                 }

@@ -43,6 +43,8 @@ pub enum ElectionError {
     /// The first replica is dead, in maintenance or not in sync.
     #[error("The preferred leader, broker {0}, is not in sync or not alive.")]
     PreferredNotAvailable(BrokerId),
+    #[error("The leader hands over when the in-sync replicas have caught up with it.")]
+    HandoverPending,
     #[error("No replica of the partition is alive.")]
     NoReplicaAlive,
 }
@@ -55,6 +57,7 @@ impl ElectionError {
             Self::UnknownPartition { .. } => ErrorCode::UnknownTopicOrPartition,
             Self::NotNeeded => ErrorCode::ElectionNotNeeded,
             Self::PreferredNotAvailable(_) => ErrorCode::PreferredLeaderNotAvailable,
+            Self::HandoverPending => ErrorCode::RequestTimedOut,
             Self::NoReplicaAlive => ErrorCode::EligibleLeadersNotAvailable,
         }
     }

@@ -81,6 +81,12 @@ pub fn plan_alter_partition(
     let mut next = old.clone();
     planner.set_isr(&mut next, isr, rule);
     finish_reassignment(&mut next, &planner, rule);
+    // An earlier handover may have found no successor.
+    let is_leaving = image
+        .broker(leader)
+        .is_some_and(|broker| broker.in_maintenance || broker.in_controlled_shutdown);
+    next.is_handover_due |=
+        is_leaving && next.isr.iter().any(|id| planner.broker_state(*id) == BrokerState::Ready);
     let altered = altered(old, &next);
     Ok((change(request.partition, old, &next, false).into_iter().collect(), altered))
 }

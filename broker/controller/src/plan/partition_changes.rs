@@ -191,7 +191,8 @@ pub(super) fn change(
         chosen_replicas: differs(&old.chosen_replicas, &next.chosen_replicas),
         recovery: next.recovery.filter(|_| old.recovery != next.recovery),
         is_pinned: Some(next.is_pinned).filter(|is_pinned| *is_pinned != old.is_pinned),
-        is_handover_due: Some(next.is_handover_due).filter(|is_due| *is_due != old.is_handover_due),
+        is_handover_due: Some(next.is_handover_due && next.replicas.len() > 1)
+            .filter(|is_due| *is_due != old.is_handover_due),
         ..PartitionChangeRecord::new(name.topic_id, name.partition)
     };
     (!record.is_empty()).then_some(MetadataRecord::PartitionChange(record))

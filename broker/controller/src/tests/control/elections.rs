@@ -92,4 +92,8 @@ fn a_leader_stays_if_its_successor_fails_during_the_handover() {
     hand_over(&mut image);
     check(&image, 0, "1@0 1/");
     assert!(!partition(&image, 0).is_handover_due);
+    unfence(&mut image, 2);
+    alter(&mut image, 0, &[1, 2]).unwrap();
+    hand_over(&mut image);
+    check(&image, 0, "2@1 1,2/");
 }

@@ -21,7 +21,7 @@ use crate::shard::command::{Effect, FollowerLag, Outcome, ProduceError};
 use crate::shard::partition::Partition;
 use crate::shard::replica::{
     DurableProgress, FetchPosition, Fetched, FollowerProgress, IsrResponse, IsrResult,
-    PartitionRole, REPAIR_EPOCH, ReplicaAppend, ReplicaAppendError,
+    PartitionRole, ProposalKind, ProposedIsr, REPAIR_EPOCH, ReplicaAppend, ReplicaAppendError,
 };
 
 impl<D: Disk, A> ShardCore<D, A> {
@@ -56,6 +56,17 @@ impl<D: Disk, A> ShardCore<D, A> {
             self.apply_role(PartitionRole { leader: None, ..role.clone() }, now)?;
             // The reset fails if the disk is full, or has failed.
             if needs_download(&role.remote) || self.reset_log(&tp, role.remote.end, now).is_err() {
+                if role.is_handover_due {
+                    // It has acknowledged nothing in this epoch, and loads nothing until the controller has decided.
+                    let PartitionRole { leader_epoch, partition_epoch, .. } = role;
+                    let kind = ProposalKind::Handover;
+                    self.effects.push(Effect::ProposeIsr(ProposedIsr {
+                        partition: tp,
+                        leader_epoch,
+                        partition_epoch,
+                        kind,
+                    }));
+                }
                 self.postponed_roles.insert(tp, role);
                 return Ok(());
             }

@@ -129,7 +129,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let role = self
             .postponed_roles
             .get(&uploaded.partition)
-            .filter(|role| role.leader_epoch == uploaded.leader_epoch);
+            .filter(|role| role.leader_epoch == uploaded.leader_epoch && !role.is_handover_due);
         let role = role.cloned().ok_or(ReplicaAppendError::NotFollower)?;
         let result = self.append_uploaded(uploaded, &role.remote, now);
         self.renew_partition(&role.partition);

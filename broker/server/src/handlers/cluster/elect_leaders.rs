@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use varve_controller::{ChangeError, ElectLeaders, Election, ElectionError, check_item_count};
-use varve_metadata::{MetadataImage, TopicImage};
+use varve_metadata::{MetadataImage, PartitionImage, TopicImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
@@ -85,8 +85,12 @@ async fn elect(
         false => metadata.submit(ElectLeaders { election, partitions: known.clone() }).await?,
     };
     // Tools read the new leaders right after the response. A slow handover continues without the request.
-    let _ = tokio::time::timeout(HANDOVER_WAIT, wait_for_handovers(metadata, known)).await;
-    let mut outcomes = outcomes.into_iter();
+    let _ = tokio::time::timeout(HANDOVER_WAIT, wait_for_handovers(metadata, known.clone())).await;
+    let newest = metadata.image();
+    let mut outcomes = outcomes.into_iter().zip(known).map(|(outcome, name)| {
+        let partition = newest.partition(&name).filter(|_| election == Election::Preferred);
+        outcome.and_then(|()| partition.map_or(Ok(()), check_preferred))
+    });
     let mut names = names.into_iter();
     let mut results = Vec::new();
     for (topic, partitions) in wanted {
@@ -121,6 +125,14 @@ async fn wait_for_handovers(metadata: &MetadataHandle, mut names: Vec<TopicIdPar
             return;
         }
         metadata.wait_applied(seen + 1).await;
+    }
+}
+
+fn check_preferred(partition: &PartitionImage) -> Result<(), ElectionError> {
+    match partition.replicas.first().filter(|id| partition.leader != Some(**id)) {
+        None => Ok(()),
+        Some(_) if partition.is_handover_due => Err(ElectionError::HandoverPending),
+        Some(preferred) => Err(ElectionError::PreferredNotAvailable(*preferred)),
     }
 }
 

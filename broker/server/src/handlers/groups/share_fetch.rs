@@ -251,7 +251,7 @@ impl Exchange<'_> {
                 let partition = &partitions[slot as usize];
                 watches.insert(slot, partition.watch(&waiter, slot));
                 // A replaced leader does not know what members have accepted since.
-                let is_leader = || self.broker.is_up_to_date();
+                let is_leader = || self.broker.has_latest(partition.log());
                 // The client may have lost its right while it waited.
                 let acquired = match self.find(partition.log().partition()) {
                     Ok(_) => partition.acquire(&self.id.holder, &mut demand, is_leader).await,

@@ -71,5 +71,5 @@ async fn init(
     };
     let result =
         broker.transactions.init(transactional_id, timeout_ms, expected, fresh, may_use).await;
-    result.map_err(|code| broker.redirect_without_lease(code))
+    result.map_err(|code| broker.redirect_without_lease(transactional_id, code))
 }

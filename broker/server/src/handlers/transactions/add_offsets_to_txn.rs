@@ -20,7 +20,8 @@ impl Handler for AddOffsetsToTxnRequest {
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let added = context.remotely(add(broker, context, &self)).await;
-        let error = broker.redirect_without_lease(added.err().unwrap_or(ErrorCode::None));
+        let error = broker
+            .redirect_without_lease(&self.transactional_id, added.err().unwrap_or(ErrorCode::None));
         let error = client_error(error, context.api_version);
         context.note_error_or_none(error);
         AddOffsetsToTxnResponse { error_code: error.code(), ..AddOffsetsToTxnResponse::default() }

@@ -39,7 +39,7 @@ impl Handler for AddPartitionsToTxnRequest {
                     context.connection_order(),
                 );
                 let error = context.remotely(added).await.err().unwrap_or(ErrorCode::None);
-                let error = broker.redirect_without_lease(error);
+                let error = broker.redirect_without_lease(id, error);
                 with_code(partitions, client_error(error, context.api_version))
             }
         };

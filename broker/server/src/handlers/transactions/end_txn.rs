@@ -47,7 +47,7 @@ impl Handler for EndTxnRequest {
                     tracing::debug!(transactional_id, "rejected EndTxn on an old connection");
                     context.close_connection();
                 }
-                let error = broker.redirect_without_lease(error);
+                let error = broker.redirect_without_lease(&transactional_id, error);
                 let error = fencing_error(error, context.api_version, FENCED_VERSION_MIN);
                 context.note_error(error);
                 EndTxnResponse { error_code: error.code(), ..EndTxnResponse::default() }

@@ -118,7 +118,7 @@ pub(crate) async fn check_locally(
     };
     let mut results = results.unwrap_or_else(|error| with_code(partitions, error));
     for (_, code) in &mut results {
-        *code = broker.redirect_without_lease(*code);
+        *code = broker.redirect_without_lease(&id, *code);
     }
     AddPartitionsToTxnResult { transactional_id: id, topic_results: results_by_topic(results) }
 }

@@ -51,9 +51,13 @@ impl Handler for TxnOffsetCommitRequest {
         let committed = if offsets.is_empty() {
             ErrorCode::None
         } else {
+            let transactional_id = self.transactional_id.clone();
             let committed = context.remotely(commit(broker, context.api_version, self, offsets));
             let code = committed.await.err().unwrap_or(ErrorCode::None);
-            client_error(broker.redirect_without_lease(code), context.api_version)
+            client_error(
+                broker.redirect_without_lease(&transactional_id, code),
+                context.api_version,
+            )
         };
         // All offsets that were accepted share the result of the commit.
         let topic = |(name, partitions): (String, Vec<(i32, Option<ErrorCode>)>)| {
