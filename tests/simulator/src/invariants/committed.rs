@@ -36,6 +36,10 @@ impl Committed {
         self.partitions.get(&tp).map_or(&[], |log| &log.batches)
     }
 
+    pub(super) fn partitions(&self) -> impl Iterator<Item = TopicIdPartition> {
+        self.partitions.keys().copied()
+    }
+
     /// The end of the committed batches.
     #[must_use]
     pub fn end(&self, tp: TopicIdPartition) -> i64 {

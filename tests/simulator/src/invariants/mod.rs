@@ -60,7 +60,7 @@ pub use seen::Seen;
 use seen::SeenReplica;
 pub use transactions::{TransactionalRecord, Transactions};
 pub use violation::{CheckResult, Violation};
-pub(super) use violation::{is_about_quorum, violated};
+pub(super) use violation::{is_about_lost_records, is_about_quorum, violated};
 
 use super::coverage::{Branch, Coverage};
 use crate::durable_log::DurableLogState;
@@ -91,6 +91,10 @@ pub struct Invariants {
     durable_logs: BTreeMap<BrokerId, DurableLogState>,
     last_seen: BTreeMap<BrokerId, LastSeen>,
     scratch_topics: BTreeSet<TopicId>,
+    /// The partitions with a violation. Their history may have two branches, so they are not checked again.
+    violated: BTreeSet<TopicIdPartition>,
+    /// Their violations, until [`Self::take_violations`].
+    violations: Vec<(TopicIdPartition, Violation)>,
     elections: election_safety::ElectionSafety,
     quorum: quorum_commit::QuorumCommit,
     monotonic: monotonic::Monotonic,
@@ -129,7 +133,7 @@ impl Invariants {
     /// of its replicas during the step.
     ///
     /// # Errors
-    /// The first violation.
+    /// The first violation in the metadata. [`Self::take_violations`] returns those of partitions.
     pub fn after_step(
         &mut self,
         id: BrokerId,
@@ -230,14 +234,10 @@ impl Invariants {
         // A leader may commit records right before it is deposed, when it learns that a replica
         // without them has left the ISR. A role change does not modify records, so the records from
         // before the step are still valid.
-        let role_views = seen.role_views.iter().filter(|(tp, _)| !self.caching.is_cached(*tp));
-        for (tp, view) in role_views {
-            self.leaders.check(&seen, *tp, view)?;
-            let replica = SeenReplica { seen: &seen, tp: *tp, view };
-            self.high_watermarks.check(replica, &self.replicas, &self.newest)?;
-            self.last_stable.check(&seen, *tp, view)?;
-            self.replicas.complete(*tp, seen.id, view);
-            self.committed.on_view(&seen, *tp, view, &mut self.replicas)?;
+        for (tp, view) in &seen.role_views {
+            self.check_partition(*tp, |this| {
+                this.check_role(SeenReplica { seen: &seen, tp: *tp, view })
+            });
         }
         if let Some(tps) = &seen.partitions {
             for tp in self.replicas.retain(seen.id, tps) {
@@ -250,21 +250,57 @@ impl Invariants {
         }
         for (tp, view) in &seen.replicas {
             let replica = SeenReplica { seen: &seen, tp: *tp, view };
-            if self.caching.is_cached(*tp) {
-                self.caching.check(replica, records, coverage)?;
-                continue;
-            }
-            self.check_replica(replica, records, coverage)?;
+            self.check_partition(*tp, |this| match this.caching.is_cached(*tp) {
+                true => this.caching.check(replica, records, coverage),
+                false => this.check_replica(replica, records, coverage),
+            });
         }
         let views = seen.role_views.iter().chain(&seen.replicas);
         self.changed.extend(views.map(|(tp, _)| *tp));
         if is_changed || !seen.replicas.is_empty() {
-            let changed = std::mem::take(&mut self.changed);
-            let is_changed = |tp| is_changed || changed.contains(&tp);
-            strong_isr::check(&self.newest, &self.replicas, &self.committed, is_changed)?;
+            let mut changed = std::mem::take(&mut self.changed);
+            if is_changed {
+                changed.extend(self.committed.partitions());
+            }
+            for tp in changed {
+                self.check_partition(tp, |this| {
+                    strong_isr::check(&this.newest, &this.replicas, &this.committed, tp)
+                });
+            }
         }
-
         Ok(())
+    }
+
+    /// The first violation of each partition since the last call.
+    pub fn take_violations(&mut self) -> Vec<(TopicIdPartition, Violation)> {
+        std::mem::take(&mut self.violations)
+    }
+
+    fn check_partition(
+        &mut self,
+        tp: TopicIdPartition,
+        check: impl FnOnce(&mut Self) -> CheckResult,
+    ) {
+        if !self.violated.contains(&tp)
+            && let Err(violation) = check(self)
+        {
+            self.violated.insert(tp);
+            self.violations.push((tp, violation));
+        }
+    }
+
+    fn check_role(
+        &mut self,
+        replica @ SeenReplica { seen, tp, view }: SeenReplica<'_>,
+    ) -> CheckResult {
+        if self.caching.is_cached(tp) {
+            return Ok(());
+        }
+        self.leaders.check(seen, tp, view)?;
+        self.high_watermarks.check(replica, &self.replicas, &self.newest)?;
+        self.last_stable.check(seen, tp, view)?;
+        self.replicas.complete(tp, seen.id, view);
+        self.committed.on_view(seen, tp, view, &mut self.replicas)
     }
 
     fn on_reopened_metadata(&mut self, id: BrokerId, durable_log: &DurableLogState) -> CheckResult {
@@ -367,18 +403,15 @@ impl Invariants {
         known.is_some_and(|(status, durable_log)| self.quorum.has_all(id, status, durable_log))
     }
 
-    /// Returns a leader that lacks committed records or a confirmed deletion, or that has records
+    /// Returns the leader of a partition if it lacks committed records or a confirmed deletion, or has records
     /// which no replica can read.
     #[must_use]
-    pub fn incomplete_leader(&self) -> Option<(TopicIdPartition, BrokerId)> {
-        let topics = self.newest.image.topics();
-        let partitions = topics.flat_map(|it| it.topic_id_partitions().zip(&it.partitions));
-        let mut leaders = partitions.filter_map(|(tp, partition)| Some((tp, partition.leader?)));
-        leaders.find(|(tp, id)| {
-            let has_unknown_end = self.replicas.get(*tp, *id).is_some_and(|it| it.has_unknown_end);
+    pub fn incomplete_leader(&self, tp: TopicIdPartition) -> Option<BrokerId> {
+        self.newest.image.partition(&tp)?.leader.filter(|id| {
+            let has_unknown_end = self.replicas.get(tp, *id).is_some_and(|log| log.has_unknown_end);
             has_unknown_end
-                || !self.has_all_records(*tp, *id)
-                || self.log_starts.lacks_deletion(*tp, *id)
+                || !self.has_all_records(tp, *id)
+                || self.log_starts.lacks_deletion(tp, *id)
         })
     }
 

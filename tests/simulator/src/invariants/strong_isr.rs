@@ -9,36 +9,28 @@ use super::membership::Newest;
 use super::replica_log::{ReplicaLog, Replicas};
 use super::{BatchMark, CheckResult, violated};
 
-/// Checks the partitions for which `is_changed` returns `true`.
 pub(super) fn check(
     newest: &Newest,
     replicas: &Replicas,
     committed: &Committed,
-    is_changed: impl Fn(TopicIdPartition) -> bool,
+    tp: TopicIdPartition,
 ) -> CheckResult {
-    for topic in newest.image.topics() {
-        for (tp, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
-            if !is_changed(tp) {
-                continue;
-            }
-            let eligible = partition.elr.iter().filter(|id| !replicas.is_in_doubt(tp, **id));
-            for id in partition.isr.iter().chain(eligible) {
-                let log = replicas.get(tp, *id);
-                if has_all(log, committed, tp) || log.is_some_and(|log| log.has_unknown_end) {
-                    continue;
-                }
-                let known = committed.of(tp);
-                let (agreeing, durable) =
-                    log.map_or((0, 0), |log| (agreeing(known, log), log.durable));
-                let what = format!(
-                    "{tp}: {id} matches in {agreeing} of {} batches and has {durable} of {} \
-                     durable; {partition:?}",
-                    known.len(),
-                    committed.end(tp)
-                );
-                return violated("in-sync and eligible replicas have all committed records", what);
-            }
+    let Some(partition) = newest.image.partition(&tp) else { return Ok(()) };
+    let eligible = partition.elr.iter().filter(|id| !replicas.is_in_doubt(tp, **id));
+    for id in partition.isr.iter().chain(eligible) {
+        let log = replicas.get(tp, *id);
+        if has_all(log, committed, tp) || log.is_some_and(|log| log.has_unknown_end) {
+            continue;
         }
+        let known = committed.of(tp);
+        let (agreeing, durable) = log.map_or((0, 0), |log| (agreeing(known, log), log.durable));
+        let what = format!(
+            "{tp}: {id} matches in {agreeing} of {} batches and has {durable} of {} \
+                     durable; {partition:?}",
+            known.len(),
+            committed.end(tp)
+        );
+        return violated("in-sync and eligible replicas have all committed records", what);
     }
     Ok(())
 }

@@ -17,6 +17,19 @@ pub(crate) fn is_about_quorum(violation: &Violation) -> bool {
         .contains(&violation.invariant)
 }
 
+/// Whether a violation is the first sign of a leader that lacks committed records or a deletion.
+pub(crate) fn is_about_lost_records(violation: &Violation) -> bool {
+    [
+        "in-sync and eligible replicas have all committed records",
+        "committed records never change",
+        "committed records are never truncated",
+        "deleted records do not reappear",
+        // A leader has committed records alone that it cannot read.
+        "a follower's high watermark covers only committed records",
+    ]
+    .contains(&violation.invariant)
+}
+
 /// Creates a violation of `invariant`.
 pub(crate) fn violated(invariant: &'static str, what: String) -> CheckResult {
     Err(Violation { invariant, what })

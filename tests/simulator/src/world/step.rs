@@ -63,17 +63,20 @@ impl World {
         if machine.served_run != run && broker.is_fenced(id) == Some(false) {
             machine.served_run = run;
         }
-        if self.damages.has_lost() {
+        if self.damages.has_lost_metadata() {
             return Ok(());
         }
         let wall_ms = WALL_MS + (now_us / 1_000).cast_signed() + machine.wall_skew_ms;
         let move_count = self.invariants.newest.move_count;
         let checked =
             self.invariants.after_step(id, run, wall_ms, broker, role_views, &mut self.coverage);
-        if self.invariants.newest.move_count != move_count {
+        if self.invariants.newest.move_count != move_count && !self.damages.has_lost() {
             self.damages.last_copies.on_expiry();
         }
-        checked.or_else(|violation| self.excuse(violation))?;
+        checked.or_else(|violation| self.excuse_lost_metadata(violation))?;
+        for (tp, violation) in self.invariants.take_violations() {
+            self.excuse_lost_records(tp, violation)?;
+        }
         self.check_versions(index)
     }
 

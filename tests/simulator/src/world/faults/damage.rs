@@ -79,6 +79,11 @@ impl Damages {
     pub(crate) fn has_lost(&self) -> bool {
         self.aftermath.is_some()
     }
+
+    /// Whether that loss includes committed metadata, on which all invariants rest.
+    pub(crate) fn has_lost_metadata(&self) -> bool {
+        self.aftermath.as_ref().is_some_and(|aftermath| aftermath.has_lost_metadata)
+    }
 }
 
 /// The time after an excused loss.

@@ -7,8 +7,9 @@
 //! - A disk has returned to an earlier state without a trace, and no broker that has the newer
 //!   records or entries can be reached.
 //!
-//! The history of the cluster then has two branches, so the usual invariants end. All faults end
-//! too, and the brokers run for some more seconds. They must not panic, their in-sync replicas must
+//! The history of that partition then has two branches, so its invariants end. Those of the others continue, unless
+//! metadata is lost. Faults and clients end, and the brokers run for some more seconds.
+//! They must not panic, their in-sync replicas must
 //! agree, and they must keep the last copy of each record.
 
 use varve_protocol::vocabulary::Acks;
@@ -17,7 +18,7 @@ use varve_test::simulation::WALL_MS;
 
 use super::Aftermath;
 use crate::coverage::Branch;
-use crate::invariants::{CheckResult, Violation, is_about_quorum, violated};
+use crate::invariants::{CheckResult, Violation, is_about_lost_records, is_about_quorum, violated};
 use crate::world::connections::Route;
 use crate::world::workloads::operations::anonymous_batch;
 use crate::world::{Event, World, index_of};
@@ -58,20 +59,33 @@ impl World {
         self.damages.is_exposed
     }
 
-    /// Ends the usual checks if the violation is a loss that no design can prevent.
-    ///
-    /// # Errors
-    /// The violation, if it is not excused.
-    pub(crate) fn excuse(&mut self, violation: Violation) -> CheckResult {
+    /// Returns the violation, unless it shows a loss of metadata that no design can prevent.
+    pub(crate) fn excuse_lost_metadata(&mut self, violation: Violation) -> CheckResult {
         self.note_exposure();
-        let has_lost_metadata = is_about_quorum(&violation);
-        let reason = match has_lost_metadata {
-            true => self.why_metadata_is_lost(),
-            false => self.why_records_are_lost(),
-        };
+        let reason = self.why_metadata_is_lost().filter(|_| is_about_quorum(&violation));
+        self.excuse(violation, reason)
+    }
+
+    /// Returns the violation, unless it shows a loss in this partition that no design can prevent.
+    pub(crate) fn excuse_lost_records(
+        &mut self,
+        tp: TopicIdPartition,
+        violation: Violation,
+    ) -> CheckResult {
+        self.note_exposure();
+        let reason = self.why_records_are_lost(tp).filter(|_| is_about_lost_records(&violation));
+        self.excuse(violation, reason)
+    }
+
+    fn excuse(&mut self, violation: Violation, reason: Option<Branch>) -> CheckResult {
         let Some(reason) = reason else { return Err(violation) };
         self.coverage.hit(reason);
         self.trace.line(self.now_us, format_args!("EXCUSED, {}: {violation:?}", reason.name()));
+        let has_lost_metadata = is_about_quorum(&violation);
+        if let Some(aftermath) = &mut self.damages.aftermath {
+            aftermath.has_lost_metadata |= has_lost_metadata;
+            return Ok(());
+        }
         self.add_last_copies();
         let (until_us, has_writes) = (self.now_us + AFTERMATH_US, self.random.one_in(2));
         self.damages.aftermath = Some(Aftermath { until_us, has_writes, has_lost_metadata });
@@ -92,8 +106,8 @@ impl World {
         is_excused.then_some(Branch::UnrecognisedCopy)
     }
 
-    fn why_records_are_lost(&self) -> Option<Branch> {
-        let (tp, leader) = self.invariants.incomplete_leader()?;
+    fn why_records_are_lost(&self, tp: TopicIdPartition) -> Option<Branch> {
+        let leader = self.invariants.incomplete_leader(tp)?;
         // An old copy that is the only candidate gives way to any better log, also an incomplete one.
         let elr = self.invariants.newest.image.partition(&tp).into_iter().flat_map(|it| &it.elr);
         let hides = |it: &usize| self.damages.disks.get(it).is_some_and(|it| it.may_hide_records);

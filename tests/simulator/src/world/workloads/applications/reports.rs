@@ -48,6 +48,7 @@ impl World {
                 return Ok(());
             };
             match report {
+                Report::Request(frame) => self.on_client_request(frame)?,
                 _ if self.damages.has_lost() => {}
                 Report::ProducerBuilt(producer) => self.applications.producer = Some(producer),
                 Report::ConsumerBuilt(member, it) => {
@@ -56,7 +57,6 @@ impl World {
                 Report::Delivered { record, result, took } => {
                     self.on_delivered(record, result, took)?
                 }
-                Report::Request(frame) => self.on_client_request(frame)?,
                 Report::Produced { machine, request, response } => {
                     self.on_produce_response(machine, request, response)?;
                 }
@@ -67,7 +67,9 @@ impl World {
     fn on_client_request(&mut self, frame: Bytes) -> CheckResult {
         match tap::api_of(&frame) {
             Some(ApiKey::Produce) => self.on_produce_request(&decode_request(frame).0),
-            Some(ApiKey::OffsetCommit) => return self.on_commit_request(&decode_request(frame).0),
+            Some(ApiKey::OffsetCommit) if !self.damages.has_lost() => {
+                return self.on_commit_request(&decode_request(frame).0);
+            }
             Some(ApiKey::OffsetForLeaderEpoch) => self.coverage.hit(Branch::PositionConfirmed),
             _ => {}
         }
