@@ -391,6 +391,12 @@ impl Profile {
         self.weights.iter().any(|(fault, weight)| *fault == wanted && *weight > 0)
     }
 
+    /// Whether segments expire on an isolated leader, after their retention was lifted.
+    #[must_use]
+    pub fn isolates_before_expiry(&self) -> bool {
+        self.retains && self.has(Fault::Isolate) && matches!(self.timestamps, Timestamps::Present)
+    }
+
     /// Draws the next fault.
     #[must_use]
     pub fn fault(&self, random: &mut Random) -> Fault {

@@ -189,11 +189,10 @@ impl Bug {
         in_tiering("upload no producers", Sabotage::UploadWithoutProducers, 100),
         in_tiering("trust downloaded blocks", Sabotage::TrustBlocks, 50),
         in_tiering("search only the local log", Sabotage::SearchOnlyLocally, 50),
-        code("clean up without a lease", Sabotage::CleanUpWithoutLease, 500)
-            .only_if(|run| run.retains && run.has(Fault::Isolate)),
-        code("make timestamps with a wrong clock", Sabotage::StampWithOwnClock, 500).only_if(
-            |run| run.retains && run.has(Fault::ClockJump) && run.timestamps == Timestamps::Missing,
-        ),
+        code("clean up without a lease", Sabotage::CleanUpWithoutLease, 100)
+            .only_if(Profile::isolates_before_expiry),
+        code("make timestamps with a wrong clock", Sabotage::StampWithOwnClock, 200)
+            .only_if(|run| run.groups > 0 && run.has(Fault::ClockJump)),
         code("hand over early", Sabotage::HandOverEarly, 1_000)
             .only_if(|run| run.reassigns && !run.caches && run.produce_every_us <= 10_000),
         code("respond after a handover", Sabotage::RespondAfterHandover, 100)

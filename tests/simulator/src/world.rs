@@ -101,6 +101,10 @@ pub(super) enum FaultStep {
     Silence,
     /// A wall clock is right again.
     CorrectClock(usize),
+    /// Segments expire soon. The next two steps follow.
+    ShortenRetention,
+    /// The leader of a topic with a short retention is cut off.
+    IsolateLeader,
     /// An operator reacts to a network partition.
     LiftRetention,
     /// A disk is copied.

@@ -7,6 +7,7 @@ pub(super) mod full_disks;
 use varve_protocol::vocabulary::BrokerId;
 use varve_test::simulation::Node;
 
+use super::workloads::administrator::TOPIC;
 use crate::coverage::Branch;
 use crate::invariants::CheckResult;
 use crate::process::Process;
@@ -22,6 +23,9 @@ impl World {
         let delay_us = 500_000 + self.random.skewed(self.profile.fault_every_us);
         self.after(delay_us, Event::InjectFault);
         self.begin_damage();
+        if self.profile.isolates_before_expiry() {
+            self.after(2_500_000, Event::FaultStep(FaultStep::ShortenRetention));
+        }
         // In a third of all seeds, one broker is silent for so long that others replace it.
         if self.seed.is_multiple_of(3) {
             let delay_us = self.random.between(2_000_000, self.profile.faults_us / 2);
@@ -80,10 +84,7 @@ impl World {
             }
             Fault::Isolate => {
                 self.coverage.hit(Branch::Isolation);
-                if self.profile.retains && self.random.one_in(2) {
-                    let delay_us = self.random.skewed(200_000);
-                    self.after(delay_us, Event::FaultStep(FaultStep::LiftRetention));
-                }
+
                 let others: Vec<_> =
                     (0..self.machines.len()).filter(|one| *one != target).collect();
                 let both = others.iter().flat_map(|one| [(target, *one), (*one, target)]);
@@ -197,6 +198,12 @@ impl World {
                 let is_long = self.profile.compacts && self.profile.faults_us >= 15_000_000;
                 self.pause(index, if is_long { 10_000_000 } else { 3_000_000 });
             }
+            FaultStep::ShortenRetention => {
+                self.set_topic_config(TOPIC, "segment.ms", "200");
+                self.set_topic_config(TOPIC, "retention.ms", "3000");
+                self.after(1_000_000, Event::FaultStep(FaultStep::IsolateLeader));
+            }
+            FaultStep::IsolateLeader => self.isolate_leader(),
             FaultStep::LiftRetention => self.lift_retention(),
             FaultStep::CorrectClock(index) => self.set_wall_skew(index, 0),
             FaultStep::Backup => self.take_next_backup(),
@@ -295,6 +302,23 @@ impl World {
         let machine = &mut self.machines[index];
         machine.slow_until_us = machine.slow_until_us.max(until_us);
         until_us
+    }
+
+    /// An operator lifts the retention before the records of that leader expire.
+    fn isolate_leader(&mut self) {
+        let Some(tp) = self.clients.tps().first().copied().filter(|_| !self.is_healed) else {
+            return;
+        };
+        let leader = self.look_up(tp);
+        self.trace.line(self.now_us, format_args!("FAULT the leader of {tp} is isolated"));
+        for other in (0..self.machines.len()).filter(|other| *other != leader) {
+            for (from, to) in [(leader, other), (other, leader)] {
+                self.simulation.stall(Node::Machine(from), Node::Machine(to));
+                self.after(6_000_000, Event::FaultStep(FaultStep::Flow(from, to)));
+            }
+        }
+        let delay_us = self.random.below(1_200_000);
+        self.after(delay_us, Event::FaultStep(FaultStep::LiftRetention));
     }
 
     fn fill_disk(&mut self, index: usize) {
