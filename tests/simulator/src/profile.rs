@@ -378,6 +378,12 @@ impl Profile {
         self.repeats_damage && self.damaged_disks_max == 1 && self.min_insync > 1
     }
 
+    /// Whether a voter often starts from an old copy that lacks many changes, together with all others.
+    #[must_use]
+    pub fn tests_old_voter(&self) -> bool {
+        self.tests_one_disk() && self.brokers == 3 && self.floods
+    }
+
     /// Whether two disks are damaged often, and elections do not wait long for the third.
     #[must_use]
     pub fn may_outvote_last_copy(&self) -> bool {

@@ -206,7 +206,8 @@ impl Bug {
         with_damage("elect the first report", Sabotage::ElectFirstReport, 200),
         with_damage("trust any directory", Sabotage::TrustAnyDirectory, 1_000),
         with_damage("trust damaged metadata", Sabotage::TrustDamagedMetadata, 500),
-        with_damage("trust old metadata", Sabotage::TrustOldMetadata, 500),
+        code("trust old metadata", Sabotage::TrustOldMetadata, 500)
+            .only_if(Profile::tests_old_voter),
         with_damage("vote before catching up", Sabotage::VoteBeforeCatchingUp, 500),
         code("try one address of a broker", Sabotage::TryOneAddress, 100)
             .only_if(|run| run.changes_addresses),

@@ -88,6 +88,10 @@ impl World {
         }
         let index = self.choose_disk();
         // An old copy agrees with a broker that is behind, so it is the hardest to notice.
+        if behind.is_some() && self.profile.tests_old_voter() {
+            self.damage_disk(index, Self::restore_backup);
+            return self.restart_together(index);
+        }
         let is_restored = behind.is_some() && self.random.one_in(3);
         self.damage_disk(
             index,
@@ -193,6 +197,16 @@ impl World {
         let mut others = (0..self.machines.len()).filter(|other| *other != index);
         if others.any(|other| self.machines[other].broker.is_none()) {
             self.coverage.hit(Branch::DamageWhileOthersDown);
+        }
+    }
+
+    /// All brokers crash, and start right before `last`. It can reach them all, so no loss is excused.
+    fn restart_together(&mut self, last: usize) {
+        for index in 0..self.machines.len() {
+            self.crash(index);
+            let start_us = self.now_us + 500_000 + if index == last { 1_000 } else { 0 };
+            self.machines[index].down_until_us = start_us;
+            self.at(start_us, Event::Start(index));
         }
     }
 
