@@ -196,6 +196,9 @@ impl LeaderSession {
                 }
                 ReadOutcome::Positions(response, leader_positions) => {
                     state.session.on_positions_sent(target.slot, leader_positions);
+                    if target.position.fetch_offset < target.handle.reader().log_end() {
+                        state.session.put_back(target.slot);
+                    }
                     responses.push(response);
                 }
                 ReadOutcome::Response(response) => {
@@ -446,6 +449,11 @@ pub(crate) fn read_partition<D: Disk>(
             ..accepted(tp, role, leader_positions)
         })
     };
+    let confirm_position = || {
+        confirmation().map_or_else(failed, |confirmation| {
+            ReadOutcome::Positions(confirmation, leader_positions)
+        })
+    };
     let check = check_position(view, position, |epoch| reader.end_offset_for_epoch(epoch));
     if matches!(check, PositionCheck::OutOfRange | PositionCheck::Records)
         && let Some(start) = remote_start(position, role, view)
@@ -465,9 +473,7 @@ pub(crate) fn read_partition<D: Disk>(
         }
         PositionCheck::OutOfRange => out_of_range(leader_positions.log_start),
         PositionCheck::Nothing if has_positions => ReadOutcome::Nothing,
-        PositionCheck::Nothing => confirmation().map_or_else(failed, |confirmation| {
-            ReadOutcome::Positions(confirmation, leader_positions)
-        }),
+        PositionCheck::Nothing => confirm_position(),
         PositionCheck::Records => match read(view.log_end) {
             // The records may lack tombstones after the cleaned end of the response. The change
             // marks the partition, so it is read again.
@@ -482,6 +488,14 @@ pub(crate) fn read_partition<D: Disk>(
                     ..confirmation
                 })
             }),
+            // Only a confirmed follower reports its progress, and a damaged leader gives way only when
+            // a follower has reached the unreadable range. The next response has the error.
+            Err(error @ ReadError::Corrupt(_))
+                if !has_positions && position.last_fetched_epoch < position.leader_epoch =>
+            {
+                report(&error);
+                confirm_position()
+            }
             Err(error) => failed(error),
         },
     }
