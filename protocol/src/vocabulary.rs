@@ -1,10 +1,14 @@
 //! Newtypes for ids, positions and times that several crates use.
 
+mod removal;
+
 use std::fmt;
 use std::ops::{Add, Sub};
 use std::sync::Arc;
 
 use thiserror::Error;
+
+pub use self::removal::{Disposal, LogPart, Proof, SetAsideReason};
 
 macro_rules! ids {
     ($($(#[$doc:meta])* $name:ident($inner:ty);)*) => {$(

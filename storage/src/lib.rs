@@ -52,6 +52,7 @@ mod shard;
 mod spawn;
 mod tools;
 
+pub use varve_protocol::vocabulary::SetAsideReason;
 use varve_protocol::vocabulary::TopicIdPartition;
 
 pub use config::{
@@ -86,8 +87,8 @@ pub use recovery::{CorruptLog, OpenError, RecoveryReport};
 pub use reshard::reshard;
 pub use segment::{Corruption, CorruptionKind};
 pub use set_aside::{
-    SetAside, SetAsideItem, SetAsideReason, expire_set_aside, find_set_aside, list_set_aside,
-    renew_dir, set_aside_shards,
+    SetAside, SetAsideItem, expire_set_aside, find_set_aside, list_set_aside, renew_dir,
+    set_aside_shards,
 };
 pub use shard::{
     FlushDone, FlushJob, LogSetError, LogShard, MaintenanceDone, MaintenanceJob, MaintenanceTally,

@@ -24,11 +24,14 @@ mod unsynced;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_protocol::records::{BatchHeader, EndTransactionMarker, HEADER_BYTES};
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    Disposal, LeaderEpoch, LogPart, Offset, Proof, SetAsideReason, TimestampMs, TopicIdPartition,
+};
 
 use self::active::ActiveSegment;
 use self::checkpoint::CheckpointState;
@@ -48,7 +51,6 @@ use crate::journal::checkpoint::{LogRecord, RecordedProducers};
 use crate::producers::{ProducerStates, ProducerSummary, UploadedProducers, marker_in};
 use crate::reader::{LogReader, LogShared, ReadError};
 use crate::segment::{Corruption, Segment};
-use crate::set_aside::SetAsideReason;
 
 pub(crate) use self::active::AppendedRange;
 pub(crate) use self::append::NewBatch;
@@ -603,12 +605,6 @@ impl<D: Disk> Log<D> {
         self.cleanup.set_limit(limit);
     }
 
-    /// Lets the next retention check remove the expired segments of a tiered log that end at or below `before`.
-    /// The caller has just found their records in the bucket. See [`LogReader::expired_end`].
-    pub fn allow_retention(&mut self, before: Offset) {
-        self.cleanup.allow_retention(before);
-    }
-
     pub(crate) fn set_expired_end(&self, end: Offset) {
         self.shared.set_expired_end(end);
     }
@@ -637,18 +633,8 @@ impl<D: Disk> Log<D> {
 
     /// Moves the log start to `offset` (DeleteRecords). Durable on return. The next retention
     /// removes segments below it. A lower offset has no effect.
-    ///
-    /// # Errors
-    /// [`TruncateError::OutOfRange`] past the log's end. [`TruncateError::DiskFull`] if even the
-    /// reserve is used up; nothing has changed then. [`TruncateError::DirectoryFailed`].
-    pub fn advance_log_start(&mut self, offset: Offset) -> Result<Offset, TruncateError> {
-        // After a failed write, the current start may exist only in memory.
-        self.files.disk().latch().check()?;
+    fn advance_log_start(&mut self, offset: Offset) -> Result<(), TruncateError> {
         let log_start = self.log_start();
-        let log_end = self.log_end();
-        if offset > log_end {
-            return Err(TruncateError::OutOfRange { offset, log_start, log_end });
-        }
         // Retention may have moved it this far, but only in memory.
         if offset > log_start || !self.files.state_writer().is_saved() {
             let log_start = offset.max(log_start);
@@ -657,7 +643,7 @@ impl<D: Disk> Log<D> {
             saved.map_err(|error| self.files.write_error("partition.state", &error))?;
             self.apply_log_start(log_start);
         }
-        Ok(self.log_start())
+        Ok(())
     }
 
     /// Moves the start in memory, and returns the write that makes it durable.
@@ -738,48 +724,87 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// Truncations. `log/truncate.rs` explains the order of their steps.
+/// The removal of records. `log/truncate.rs` explains the order of the steps of a truncation.
 impl<D: Disk> Log<D> {
-    /// Removes all records at and after `offset`. A batch that contains `offset` is removed
-    /// completely. Durable on return. An offset past the end changes nothing. Returns the new log
-    /// end, which is the end of the last remaining batch. It is lower than `offset` if that is
-    /// within a batch or a gap.
+    /// Removes records. Without a [`Proof`], it sets them aside first. Unreadable ranges prevent
+    /// neither.
     ///
-    /// Leader epochs that start at the new end are removed too, including epochs without records at
-    /// the current log end. Otherwise a leader that lost its leadership before it wrote anything
-    /// would reject records of earlier epochs from its successor.
-    ///
-    /// A flush that is in flight no longer reports a durable end for this log. The remaining
-    /// records count as durable.
-    ///
-    /// Unreadable ranges do not prevent a truncation. Their parts below the offset remain.
-    ///
-    /// Syncs files and directories, which takes about 1 to 2 ms.
+    /// Durable on return, which takes about 1 to 2 ms. Only [`LogPart::Expired`] waits for the next
+    /// maintenance. If the log end is cut, the remaining records count as durable, and a flush that
+    /// is in flight no longer reports a durable end for this log.
     ///
     /// # Errors
-    /// [`TruncateError::OutOfRange`] below the log start; use [`Self::reset_to`] for that.
-    /// [`TruncateError::DiskFull`], [`TruncateError::DirectoryFailed`].
-    pub fn truncate_to(
+    /// [`TruncateError::OutOfRange`] if the log would end before its start.
+    /// [`TruncateError::DiskFull`]; the log is unchanged then, or empty if its producers were to
+    /// expire. [`TruncateError::DirectoryFailed`].
+    ///
+    /// # Panics
+    /// With [`Proof::Empty`], if the part has records.
+    pub fn remove(
         &mut self,
-        offset: Offset,
+        part: LogPart,
+        disposal: Disposal,
         now: TimestampMs,
-    ) -> Result<Offset, TruncateError> {
+    ) -> Result<(), TruncateError> {
+        // After a failed write, the current positions may exist only in memory.
         self.files.disk().latch().check()?;
+        self.prepare_removal(self.offsets_of(part)?, disposal, now)?;
+        match part {
+            LogPart::From(offset) => self.truncate_to(offset, now),
+            LogPart::Before(offset) => self.advance_log_start(offset),
+            LogPart::Expired { before } => {
+                self.cleanup.allow_retention(before.min(self.log_end()));
+                Ok(())
+            }
+            LogPart::All { start, expires_producers: false } => self.reset_to(start, now),
+            LogPart::All { start, expires_producers: true } => {
+                self.reset_with(start, ProducerStates::default(), now)
+            }
+        }
+    }
+
+    fn offsets_of(&self, part: LogPart) -> Result<Range<Offset>, TruncateError> {
         let log_start = self.log_start();
         let log_end = self.log_end();
-        let is_past = offset >= log_end;
+        match part {
+            LogPart::From(offset) if offset >= log_start => Ok(offset..log_end),
+            LogPart::Before(offset) if offset <= log_end => Ok(log_start..offset),
+            LogPart::From(offset) | LogPart::Before(offset) => {
+                Err(TruncateError::OutOfRange { offset, log_start, log_end })
+            }
+            LogPart::Expired { before } => Ok(log_start..before.min(log_end)),
+            LogPart::All { .. } => Ok(log_start..log_end),
+        }
+    }
+
+    /// Precedes every removal, also that of the whole log. Durable on return.
+    pub(crate) fn prepare_removal(
+        &self,
+        offsets: Range<Offset>,
+        disposal: Disposal,
+        now: TimestampMs,
+    ) -> Result<(), TruncateError> {
+        match disposal {
+            _ if offsets.is_empty() => Ok(()),
+            Disposal::SetAside(reason) => self.set_aside(offsets, reason, now),
+            Disposal::Destroy(proof) => {
+                assert_ne!(proof, Proof::Empty, "{} has records at {offsets:?}", self.partition());
+                Ok(())
+            }
+        }
+    }
+
+    /// Also removes epochs without records at the log end. Otherwise the log would reject later
+    /// copies of batches with earlier epochs.
+    fn truncate_to(&mut self, offset: Offset, now: TimestampMs) -> Result<(), TruncateError> {
+        let log_end = self.log_end();
         let latest = self.latest_epoch();
-        if is_past && latest.is_none_or(|latest| latest.start_offset < log_end) {
-            return Ok(log_end);
+        if offset >= log_end && latest.is_none_or(|latest| latest.start_offset < log_end) {
+            return Ok(());
         }
-        let offset = if is_past { log_end } else { offset };
-        if offset < log_start || offset > log_end {
-            return Err(TruncateError::OutOfRange { offset, log_start, log_end });
-        }
-        let cut = Truncation::find(&self.shared, offset)
+        let cut = Truncation::find(&self.shared, offset.min(log_end))
             .map_err(|error| self.files.failed("read", &error))?;
-        self.cut(&cut, now)?;
-        Ok(self.log_end())
+        Ok(self.cut(&cut, now)?)
     }
 
     /// If the start has cut a damaged end, continues the log after the offsets that were durable.
@@ -848,12 +873,8 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Removes all records and starts an empty log at `offset`. A follower needs this if its log
-    /// ends before the leader's log starts. Durable on return.
-    ///
-    /// # Errors
-    /// [`TruncateError::DiskFull`], [`TruncateError::DirectoryFailed`].
-    pub fn reset_to(&mut self, offset: Offset, now: TimestampMs) -> Result<(), TruncateError> {
+    /// Removes all records and starts an empty log at `offset`. Durable on return.
+    fn reset_to(&mut self, offset: Offset, now: TimestampMs) -> Result<(), TruncateError> {
         self.files.disk().latch().check()?;
         let context = self.files.context();
         let segments = self.segments();
@@ -911,18 +932,6 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Like [`Self::reset_to`], but the earlier producers count as expired: [`Self::producers_start`] is 0.
-    ///
-    /// # Errors
-    /// [`TruncateError::DiskFull`], [`TruncateError::DirectoryFailed`]. The records may be gone then.
-    pub fn reset_and_expire_producers(
-        &mut self,
-        offset: Offset,
-        now: TimestampMs,
-    ) -> Result<(), TruncateError> {
-        self.reset_with(offset, ProducerStates::default(), now)
-    }
-
     fn reset_with(
         &mut self,
         offset: Offset,
@@ -957,20 +966,14 @@ impl<D: Disk> Log<D> {
         self.checkpoint.note_changed();
     }
 
-    /// Sets the batch that contains `offset` aside, and all later ones. Durable on return. The log
-    /// does not change, and the caller removes the records next. Whole segments need no space.
-    ///
-    /// # Errors
-    /// [`TruncateError::DiskFull`] if there is no space for the end of the first segment.
-    /// [`TruncateError::DirectoryFailed`].
-    pub fn set_aside_from(
+    fn set_aside(
         &self,
-        offset: Offset,
+        offsets: Range<Offset>,
         reason: SetAsideReason,
         now: TimestampMs,
     ) -> Result<(), TruncateError> {
         self.files.disk().latch().check()?;
-        match self.files.set_aside(&self.shared, offset, reason, now) {
+        match self.files.set_aside(&self.shared, offsets, reason, now) {
             Ok(()) => Ok(()),
             // An item expires at once if the disk needs its space.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(TruncateError::DiskFull),

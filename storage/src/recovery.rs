@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use varve_protocol::vocabulary::{BrokerEpoch, TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerEpoch, SetAsideReason, TimestampMs, TopicIdPartition};
 
 use self::evidence::ShardEvidence;
 use self::log::recover_log;
@@ -35,7 +35,7 @@ use crate::format::layout::{PARTITIONS_DIR, partition_dir, shard_dir, shard_of};
 use crate::journal::checkpoint::{Checkpoint, CheckpointCopies, CheckpointError, Lineage};
 use crate::journal::{Journal, JournalContent, JournalFault};
 use crate::log::{Log, ShardContext};
-use crate::set_aside::{SetAside, SetAsideReason, renew_dir};
+use crate::set_aside::{SetAside, renew_dir};
 use crate::spawn::in_parallel;
 
 pub(crate) use self::evidence::{LogEvidence, payload_below};

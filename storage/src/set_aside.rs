@@ -4,11 +4,10 @@
 //! and its files keep their names. The broker never reads them. [`expire_set_aside`] decides how long
 //! an item stays.
 
-use std::fmt;
 use std::io;
 use std::ops::Range;
 
-use varve_protocol::vocabulary::{Offset, TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{Offset, SetAsideReason, TimestampMs, TopicIdPartition};
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::disk::{
@@ -22,51 +21,6 @@ use crate::format::segment_header::HEADER_PAGE_BYTES;
 
 /// The size of the buffer of a copy.
 const COPY_BYTES: u64 = 256 << 10;
-
-/// Why data was set aside.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum SetAsideReason {
-    /// The leader of an unclean election does not have the records.
-    UncleanElection,
-    /// The leader does not have the records, and its log or this one was in doubt.
-    Doubt,
-    /// The metadata does not know the log.
-    UnknownLog,
-    /// The data is corrupt, or follows corrupt data.
-    Corrupt,
-    /// The cluster has replaced metadata that this broker had committed.
-    Diverged,
-    /// The bucket should have the records, but the broker has not found them there yet.
-    Uploaded,
-}
-
-impl SetAsideReason {
-    const ALL: [Self; 6] = [
-        Self::UncleanElection,
-        Self::Doubt,
-        Self::UnknownLog,
-        Self::Corrupt,
-        Self::Diverged,
-        Self::Uploaded,
-    ];
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::UncleanElection => "unclean-election",
-            Self::Doubt => "doubt",
-            Self::UnknownLog => "unknown-log",
-            Self::Corrupt => "corrupt",
-            Self::Diverged => "diverged",
-            Self::Uploaded => "uploaded",
-        }
-    }
-}
-
-impl fmt::Display for SetAsideReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
-    }
-}
 
 /// An item that is being set aside. Add files, and then call [`Self::finish`].
 ///
@@ -254,7 +208,7 @@ impl SetAsideItem {
         Some(Self {
             name: name.to_owned(),
             time: TimestampMs(time.parse().ok()?),
-            reason: SetAsideReason::ALL.into_iter().find(|known| known.name() == reason)?,
+            reason: SetAsideReason::parse(reason)?,
             source: source.to_owned(),
             files: Vec::new(),
             bytes: 0,

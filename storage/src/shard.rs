@@ -28,7 +28,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_protocol::records::ValidatedBatch;
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    Disposal, LeaderEpoch, Offset, SetAsideReason, TimestampMs, TopicIdPartition,
+};
 
 use self::cache_window::CacheWindow;
 use self::checkpoints::Checkpoints;
@@ -59,7 +61,6 @@ use crate::log::{
 };
 use crate::producers::TransactionCheck;
 use crate::recovery::{OpenError, RecoveredShard, RecoveryReport, recover_shard};
-use crate::set_aside::SetAsideReason;
 
 /// Why a log was not created, deleted or put in doubt.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -223,6 +224,12 @@ impl<D: Disk> LogShard<D> {
         self.logs.values()
     }
 
+    /// The time that the shard was given last.
+    #[must_use]
+    pub fn now(&self) -> TimestampMs {
+        TimestampMs(self.clock.now_ms())
+    }
+
     /// The failed write or sync after which nothing can be written, if there was one.
     #[must_use]
     pub fn failure(&self) -> Option<DirectoryFailed> {
@@ -273,19 +280,18 @@ impl<D: Disk> LogShard<D> {
         Ok(self.logs.get_mut(&tp).expect("it was just added"))
     }
 
-    /// Deletes a log. The deletion is durable on return. Maintenance removes the files.
+    /// Like [`Log::remove`], for whole logs and with one sync. Durable on return. Maintenance
+    /// removes the files. Returns the results in the order of `logs`.
     ///
-    /// # Errors
-    /// [`LogSetError::Unknown`]. [`LogSetError::DiskFull`] if even the reserve is used up: the log
-    /// is deleted, but not durably until maintenance finds space. [`LogSetError::DirectoryFailed`].
-    pub fn delete_log(&mut self, tp: &TopicIdPartition) -> Result<(), LogSetError> {
-        self.delete_logs(&[*tp]).pop().expect("one result a log")
-    }
-
-    /// Deletes several logs with one sync. Returns the results in the order of `tps`. See
-    /// [`Self::delete_log`].
-    pub fn delete_logs(&mut self, tps: &[TopicIdPartition]) -> Vec<Result<(), LogSetError>> {
-        let mut results: Vec<_> = tps.iter().map(|tp| self.remove_log(tp)).collect();
+    /// After [`LogSetError::DiskFull`], a log still exists if it could not be set aside. Otherwise it
+    /// is deleted, but not durably until maintenance finds space.
+    pub fn remove_logs(
+        &mut self,
+        logs: &[(TopicIdPartition, Disposal)],
+        now: TimestampMs,
+    ) -> Vec<Result<(), LogSetError>> {
+        let mut results: Vec<_> =
+            logs.iter().map(|(tp, disposal)| self.remove_log(tp, *disposal, now)).collect();
         if results.iter().any(Result::is_ok)
             && let Err(error) = self.context.disk().sync_dir(PARTITIONS_DIR)
         {
@@ -294,28 +300,10 @@ impl<D: Disk> LogShard<D> {
                 *result = Err(failed.clone().into());
             }
         }
-        let gone: HashSet<_> = tps.iter().filter(|tp| !self.logs.contains_key(tp)).collect();
+        let gone: HashSet<_> =
+            logs.iter().map(|(tp, _)| tp).filter(|tp| !self.logs.contains_key(tp)).collect();
         self.dirty.retain(|dirty| !gone.contains(dirty));
         self.marks.retain(|mark| !gone.contains(&mark.tp));
-        results
-    }
-
-    /// Like [`Self::delete_logs`], but sets the records of the logs aside first. If there is no
-    /// space for that, the log stays and its result is [`LogSetError::DiskFull`].
-    pub fn set_aside_logs(
-        &mut self,
-        tps: &[TopicIdPartition],
-        reason: SetAsideReason,
-        now: TimestampMs,
-    ) -> Vec<Result<(), LogSetError>> {
-        let mut results: Vec<_> =
-            tps.iter().map(|tp| self.set_aside_records(tp, reason, now)).collect();
-        let kept = tps.iter().zip(&results).filter(|(_, result)| result.is_ok());
-        let kept: Vec<_> = kept.map(|(tp, _)| *tp).collect();
-        let deleted = self.delete_logs(&kept);
-        for (result, deleted) in results.iter_mut().filter(|result| result.is_ok()).zip(deleted) {
-            *result = deleted;
-        }
         results
     }
 
@@ -329,15 +317,32 @@ impl<D: Disk> LogShard<D> {
         reason: SetAsideReason,
         now: TimestampMs,
     ) -> Result<(), LogSetError> {
+        self.prepare_removal(tp, Disposal::SetAside(reason), now)
+    }
+
+    fn prepare_removal(
+        &self,
+        tp: &TopicIdPartition,
+        disposal: Disposal,
+        now: TimestampMs,
+    ) -> Result<(), LogSetError> {
         let log = self.logs.get(tp).ok_or(LogSetError::Unknown)?;
-        log.set_aside_from(log.log_start(), reason, now).map_err(|error| match error {
-            TruncateError::DirectoryFailed(failed) => failed.into(),
-            _ => LogSetError::DiskFull,
+        log.prepare_removal(log.log_start()..log.log_end(), disposal, now).map_err(|error| {
+            match error {
+                TruncateError::DirectoryFailed(failed) => failed.into(),
+                _ => LogSetError::DiskFull,
+            }
         })
     }
 
     /// Removes one log and renames its directory. The rename is durable after a sync.
-    fn remove_log(&mut self, tp: &TopicIdPartition) -> Result<(), LogSetError> {
+    fn remove_log(
+        &mut self,
+        tp: &TopicIdPartition,
+        disposal: Disposal,
+        now: TimestampMs,
+    ) -> Result<(), LogSetError> {
+        self.prepare_removal(tp, disposal, now)?;
         let log = self.logs.remove(tp).ok_or(LogSetError::Unknown)?;
         log.files().release();
         log.segments().iter().for_each(|segment| segment.retire());

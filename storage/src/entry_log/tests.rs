@@ -1,8 +1,8 @@
-use varve_protocol::vocabulary::TimestampMs;
+use varve_protocol::vocabulary::{SetAsideReason, TimestampMs};
 
 use super::*;
 use crate::disk::SimDisk;
-use crate::set_aside::{SetAside, SetAsideReason, list_set_aside};
+use crate::set_aside::{SetAside, list_set_aside};
 
 fn entry(index: u64, term: u64, size: usize) -> Entry {
     let byte = u8::try_from(index % 250).unwrap() + 1;

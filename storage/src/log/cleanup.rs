@@ -9,7 +9,7 @@ pub(crate) struct Cleanup {
     limit: Option<Offset>,
     /// See [`Log::set_leader`](super::Log::set_leader).
     is_leader: bool,
-    /// See [`Log::allow_retention`](super::Log::allow_retention).
+    /// The next retention check may remove the expired segments below this offset.
     allowed_end: Option<Offset>,
     retention_due_ms: i64,
     compaction_due_ms: i64,

@@ -4,7 +4,9 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    LeaderEpoch, Offset, SetAsideReason, TimestampMs, TopicIdPartition,
+};
 
 use super::guarded_dir::GuardedDir;
 use super::prepared::Preparation;
@@ -19,7 +21,7 @@ use crate::format::segment_header::{FIRST_POSITION, SegmentHeader};
 use crate::producers::{ProducerStates, SegmentTransactions};
 use crate::reader::LogShared;
 use crate::segment::{Segment, SegmentStart, create_segment_file, producers_at};
-use crate::set_aside::{SetAside, SetAsideReason};
+use crate::set_aside::SetAside;
 
 /// Identifies one log of a partition, as opposed to earlier and later ones. The result of a job
 /// applies only to the log that it was created for.
@@ -274,18 +276,21 @@ impl<D: Disk> LogFiles<D> {
         Ok(InstalledSegment { segment, replaced, replaced_file })
     }
 
-    /// Sets the batch that contains `offset` aside, and all later ones. Durable on return.
+    /// Sets aside at least the batches with these offsets. Whole segments need no space.
     pub(super) fn set_aside(
         &self,
         shared: &LogShared<D>,
-        offset: Offset,
+        offsets: Range<Offset>,
         reason: SetAsideReason,
         now: TimestampMs,
     ) -> io::Result<()> {
         let segments = shared.segments();
-        let from = offset.max(shared.log_start()).0;
-        let is_cut =
-            |segment: &&Arc<Segment<D>>| segment.next_offset() > from && segment.size_bytes() > 0;
+        let from = offsets.start.0;
+        let is_cut = |segment: &&Arc<Segment<D>>| {
+            segment.next_offset() > from
+                && segment.base_offset < offsets.end.0
+                && segment.size_bytes() > 0
+        };
         let cut: Vec<_> = segments.iter().filter(is_cut).collect();
         if cut.is_empty() {
             return Ok(());
@@ -293,7 +298,8 @@ impl<D: Disk> LogFiles<D> {
         let mut item = SetAside::create(self.disk(), reason, self.dir.path(), now)?;
         for segment in cut {
             // A segment that stays in the log gets a new seal, so the item cannot share it.
-            let is_kept = segment.base_offset < from && offset > shared.log_start();
+            let is_kept = (segment.base_offset < from && offsets.start > shared.log_start())
+                || segment.next_offset() > offsets.end.0;
             let added = match is_kept {
                 true => item.copy_batches(&segment.path, positions_from(segment, from)),
                 false => item.link(&segment.path),

@@ -15,7 +15,7 @@ const READ_BYTES_MAX: usize = 1 << 20;
 
 impl<D: Disk> LogReader<D> {
     /// The end of the segments that the last retention check has chosen. A tiered log keeps them until
-    /// [`Log::allow_retention`](crate::Log::allow_retention).
+    /// [`Log::remove`](crate::Log::remove).
     #[must_use]
     pub fn expired_end(&self) -> Offset {
         self.shared.expired_end()

@@ -10,7 +10,7 @@ use varve_storage::{
 
 use crate::fixture::files::{content, first_dir, segments};
 use crate::fixture::shard::append_batch;
-use crate::fixture::{Fixture, batch, partition, read_all, tiny_config, tiny_options};
+use crate::fixture::{Destroy, Fixture, batch, partition, read_all, tiny_config, tiny_options};
 use crate::repair::repair;
 
 fn open(disk: &SimDisk) -> (LogShard<SimDisk>, RecoveryReport) {
@@ -155,7 +155,7 @@ fn a_truncation_within_a_missing_segment_keeps_the_range_before_it() {
         disk.remove(&segments(&disk)[0]).unwrap();
         let (mut shard, _) = open(&disk);
         let log = shard.log_mut(&partition(0)).unwrap();
-        assert_eq!(log.truncate_to(Offset(end), TimestampMs(30_000)), Ok(Offset(end)));
+        assert_eq!(log.destroy_from(Offset(end), TimestampMs(30_000)), Ok(Offset(end)));
         assert_eq!(log.has_unreadable_range(), end > 0);
         for mut shard in [open(&disk.after_power_cut(1)).0, shard] {
             repair(&mut shard, &whole).unwrap();
@@ -196,7 +196,7 @@ fn a_missing_directory_is_an_unreadable_range_until_its_files_are_back_or_given_
     assert_eq!(report.corrupt, []);
     assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()).len(), 40);
     let (mut shard, _) = open(&given_up);
-    shard.log_mut(&partition(0)).unwrap().advance_log_start(Offset(400)).unwrap();
+    shard.log_mut(&partition(0)).unwrap().destroy_before(Offset(400)).unwrap();
     assert_eq!(repair(&mut shard, &[]), Ok(0));
     let (shard, report) = open(&given_up.after_power_cut(1));
     assert_eq!(report.corrupt, []);
@@ -348,7 +348,7 @@ fn a_failed_deletion_does_not_succeed_later() {
     fixture.disk.fail_sync_at(0);
     for _ in 0..2 {
         let log = fixture.shard().log_mut(&partition(0)).unwrap();
-        assert!(log.advance_log_start(Offset(3)).is_err());
+        assert!(log.destroy_before(Offset(3)).is_err());
     }
 }
 

@@ -12,7 +12,7 @@ use varve_storage::{
 };
 
 use crate::fixture::files::{content, segments};
-use crate::fixture::{Fixture, partition, read_all, tiny_options};
+use crate::fixture::{Destroy, Fixture, partition, read_all, tiny_options};
 use crate::repair::repair;
 
 /// The position of the first batch in a segment (FORMAT.md).
@@ -251,7 +251,7 @@ fn a_truncation_at_a_corrupt_header_keeps_the_earlier_records() {
     file.write_at(starts[starts.len() - 1], &[&[0; 61]]).unwrap();
     let Err(ReadError::Corrupt(corruption)) = scrub(&log.reader()) else { panic!("intact") };
     assert!(corruption.position > starts[0], "{corruption}");
-    assert_eq!(log.truncate_to(corruption.offset, TimestampMs(30_000)), Ok(corruption.offset));
+    assert_eq!(log.destroy_from(corruption.offset, TimestampMs(30_000)), Ok(corruption.offset));
     assert!(!log.has_unreadable_range());
     assert_eq!(scrub(&log.reader()).unwrap(), corruption.offset);
 }
@@ -416,7 +416,7 @@ fn a_batch_overwritten_behind_its_header_is_detected() {
                 assert!(scrub(&reader).is_err(), "{context}");
                 // A truncation must not include the corrupt data in the new seal.
                 let behind = rejected.last().unwrap().offset + 30;
-                let cut = log.truncate_to(behind.min(reader.log_end()), TimestampMs(30_000));
+                let cut = log.destroy_from(behind.min(reader.log_end()), TimestampMs(30_000));
                 assert!(cut.is_ok() && scrub(&reader).is_err(), "{context}: {cut:?}");
                 repair(&mut shard, &whole).unwrap();
                 let left = read_all(&reader);

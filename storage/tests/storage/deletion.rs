@@ -5,7 +5,7 @@ use varve_storage::config::{CleanupPolicy, LogConfig, ShardId};
 use varve_storage::{Disk, LogShard, RealDisk, SimDisk};
 
 use crate::fixture::shard::{append_batch, maintain};
-use crate::fixture::{Fixture, Random, batch, partition, tiny_config, tiny_options};
+use crate::fixture::{DESTROY, Fixture, Random, batch, partition, tiny_config, tiny_options};
 
 const LOGS: i32 = 8;
 
@@ -36,18 +36,21 @@ fn deletes_beside_jobs<D: Disk>(disk: D, seed: u64) {
         now.0 += i64::try_from(random.below(3_000)).unwrap();
         let flush = if turn % 3 == 0 { None } else { shard.take_flush() };
         let jobs = if turn % 2 == 0 { shard.maintain(now) } else { Vec::new() };
-        let gone: Vec<_> = (0..LOGS).filter(|_| random.below(3) == 0).map(partition).collect();
+        let gone: Vec<_> = (0..LOGS)
+            .filter(|_| random.below(3) == 0)
+            .map(|number| (partition(number), DESTROY))
+            .collect();
         // The deletion happens before, between or after the jobs.
         let at = usize::try_from(random.below(jobs.len() as u64 + 2)).unwrap();
         let mut done = Vec::new();
         for (position, job) in jobs.into_iter().enumerate() {
             if position == at {
-                let _ = shard.delete_logs(&gone);
+                let _ = shard.remove_logs(&gone, TimestampMs(0));
             }
             done.push(job.run());
         }
         if at >= done.len() {
-            let _ = shard.delete_logs(&gone);
+            let _ = shard.remove_logs(&gone, TimestampMs(0));
         }
         if let Some(flush) = flush {
             let _ = shard.finish_flush(flush.run()).unwrap();

@@ -10,7 +10,9 @@ use varve_storage::{
 
 use crate::fixture::files::{content, first_dir, segments};
 use crate::fixture::shard::maintain;
-use crate::fixture::{Fixture, Random, batch, partition, read_all, run, tiny_config, tiny_options};
+use crate::fixture::{
+    Destroy, Fixture, Random, batch, partition, read_all, run, tiny_config, tiny_options,
+};
 
 const NOW: TimestampMs = TimestampMs(90_000);
 const CHECKPOINTS: [&str; 2] = ["shard-0/checkpoint", "shard-0/checkpoint-copy"];
@@ -434,7 +436,7 @@ fn a_flipped_epoch_at_or_below_the_log_start_is_not_adopted() {
     let mut shard = open(&intact);
     let log = shard.log_mut(&partition(0)).unwrap();
     log.set_config(tiny_config());
-    log.advance_log_start(Offset(3)).unwrap();
+    log.destroy_before(Offset(3)).unwrap();
     shard.close().unwrap();
     for (position, is_checkpoint_lost) in [(0, true), (1, true), (1, false)] {
         let disk = intact.after_kill();
@@ -462,7 +464,7 @@ fn a_lowered_offset_behind_a_truncation_does_not_shorten_the_segment() {
     let mut shard = open(&disk);
     let log = shard.log_mut(&partition(0)).unwrap();
     log.set_config(tiny_config());
-    log.truncate_to(Offset(8), NOW).unwrap();
+    log.destroy_from(Offset(8), NOW).unwrap();
     shard.close().unwrap();
     let disk = disk.after_kill();
     disk.flip_bit(&path, positions[4] + 7, 3);
@@ -518,7 +520,7 @@ fn a_log_that_has_lost_the_segment_of_a_truncation_is_damaged() {
     let mut shard = open(&disk);
     let log = shard.log_mut(&partition(0)).unwrap();
     log.set_config(tiny_config());
-    log.truncate_to(Offset(4), NOW).unwrap();
+    log.destroy_from(Offset(4), NOW).unwrap();
     let large = batch(1, 2, 800, None);
     shard.append(&partition(0), &large, LeaderEpoch(4), AppendOrigin::Leader, None, NOW).unwrap();
     for _ in 0..2 {

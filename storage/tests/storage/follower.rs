@@ -6,7 +6,7 @@ use varve_protocol::records::{BatchError, BatchHeader};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::{AppendBatchesError, AppendOrigin};
 
-use crate::fixture::{Fixture, batch, partition, read_all, tiny_options};
+use crate::fixture::{Destroy, Fixture, batch, partition, read_all, tiny_options};
 
 const NOW: TimestampMs = TimestampMs(10_000);
 
@@ -139,10 +139,10 @@ fn a_flush_in_flight_never_reports_past_a_truncation() {
             let mut done = runs_before.then(|| job.take().unwrap().run());
             let log = fixture.shard().log_mut(&partition(0)).unwrap();
             let end = if is_reset {
-                log.reset_to(Offset(70), NOW).unwrap();
+                log.destroy_all(Offset(70), NOW).unwrap();
                 70
             } else {
-                assert_eq!(log.truncate_to(Offset(12), NOW), Ok(Offset(10)));
+                assert_eq!(log.destroy_from(Offset(12), NOW), Ok(Offset(10)));
                 10
             };
             assert_eq!(ends(&mut fixture), (end, end));
@@ -184,7 +184,7 @@ fn ends_of_epochs_follow_kip_279() {
     assert_eq!(end(-1), None);
     let log = fixture.shard().log_mut(&partition(0)).unwrap();
     // The log ends with its last batch.
-    assert_eq!(log.truncate_to(Offset(30), NOW), Ok(Offset(25)));
+    assert_eq!(log.destroy_from(Offset(30), NOW), Ok(Offset(25)));
     let found = reader.end_offset_for_epoch(LeaderEpoch(2));
     assert_eq!(found, Some((LeaderEpoch(2), Offset(25))));
     assert_eq!(reader.end_offset_for_epoch(LeaderEpoch(5)), None);
@@ -205,7 +205,7 @@ fn the_high_watermark_is_kept_lazily() {
         let mut after = Fixture::open(disk, tiny_options()).unwrap();
         let log = after.shard().log_mut(&partition(0)).unwrap();
         assert_eq!(log.recovered_high_watermark(), Offset(expected));
-        log.truncate_to(Offset(5), NOW).unwrap();
+        log.destroy_from(Offset(5), NOW).unwrap();
         after.shard().close().unwrap();
         after.reopen().unwrap();
         let log = after.shard().log(&partition(0)).unwrap();
@@ -233,9 +233,9 @@ fn epochs_without_records_are_cut_at_the_end() {
         let rejected = append(&mut fixture, &[fetched(end, 3, 0, None)]);
         assert!(matches!(rejected, Err(AppendBatchesError::StaleLeaderEpoch { .. })));
         let log = fixture.shard().log_mut(&partition(0)).unwrap();
-        assert_eq!(log.truncate_to(Offset(end), NOW), Ok(Offset(end)));
+        assert_eq!(log.destroy_from(Offset(end), NOW), Ok(Offset(end)));
         // There is nothing left to truncate, so nothing changes.
-        assert_eq!(log.truncate_to(Offset(end + 9), NOW), Ok(Offset(end)));
+        assert_eq!(log.destroy_from(Offset(end + 9), NOW), Ok(Offset(end)));
         append(&mut fixture, &[fetched(end, 3, 0, None), fetched(end + 3, 1, 3, None)]).unwrap();
         assert_eq!(flush(&mut fixture), [end + 4]);
         for seed in 0..8 {

@@ -9,7 +9,7 @@ use varve_storage::{
 };
 
 use crate::fixture::shard::append_batch;
-use crate::fixture::{Fixture, batch, partition};
+use crate::fixture::{Destroy, Fixture, batch, partition};
 
 /// Journal entries that were found at a start are neither overwritten nor followed by new ones
 /// before a checkpoint covers them. So a power failure loses no acknowledged records, and leaves
@@ -78,12 +78,12 @@ fn delete_records_without_room_is_rejected_and_can_be_repeated() {
     let mut fixture = Fixture::filled();
     fixture.disk.set_capacity(Some(fixture.disk.bytes_used()));
     let log = fixture.shard().log_mut(&partition(0)).unwrap();
-    assert_eq!(log.advance_log_start(Offset(150)), Err(TruncateError::DiskFull));
+    assert_eq!(log.destroy_before(Offset(150)), Err(TruncateError::DiskFull));
     assert_eq!(log.log_start(), Offset(0), "a rejected deletion has moved the start");
     assert_eq!(fixture.shard().failure(), None);
     fixture.disk.set_capacity(None);
     let log = fixture.shard().log_mut(&partition(0)).unwrap();
-    assert_eq!(log.advance_log_start(Offset(150)), Ok(Offset(150)));
+    assert_eq!(log.destroy_before(Offset(150)), Ok(Offset(150)));
 }
 
 /// Regression: the files of a deleted log were removed only after a checkpoint, for which a full

@@ -7,7 +7,7 @@ use varve_storage::config::ShardId;
 use varve_storage::{AppendOrigin, DirectoryFailed, Disk, Log, LogShard, ReadError, SimDisk};
 
 use crate::corruption::{batches_of, scrub};
-use crate::fixture::{Fixture, partition, read_all, tiny_config, tiny_options};
+use crate::fixture::{Destroy, Fixture, partition, read_all, tiny_config, tiny_options};
 
 const NOW: TimestampMs = TimestampMs(20_000);
 
@@ -256,7 +256,7 @@ fn corruption_below_the_log_start_hides_no_new_records() {
         if !is_deleted_first {
             scrub(&log(&mut shard).reader()).unwrap_err();
         }
-        log(&mut shard).advance_log_start(Offset(3)).unwrap();
+        log(&mut shard).destroy_before(Offset(3)).unwrap();
         let batch = validate_batch(batch, &ValidationLimits::default()).unwrap();
         shard
             .append(&partition(0), &batch, LeaderEpoch(9), AppendOrigin::Leader, None, NOW)
@@ -276,7 +276,7 @@ fn corruption_below_the_log_start_hides_no_records_of_a_closed_segment() {
     }
     fixture.flush().unwrap();
     let batch = read_all(&log(fixture.shard()).reader()).remove(0);
-    log(fixture.shard()).advance_log_start(Offset(2)).unwrap();
+    log(fixture.shard()).destroy_before(Offset(2)).unwrap();
     fixture.shard().close().unwrap();
     let disk = fixture.disk.after_kill();
     let (path, starts) = &batches_of(&disk)[0];

@@ -6,7 +6,7 @@ use varve_storage::{AppendBatchesError, AppendError, AppendOrigin, LogShard, Sim
 
 use crate::fixture::files::segments;
 use crate::fixture::shard::{append_batch, maintain};
-use crate::fixture::{batch_at, partition, read_all, tiny_config, tiny_options};
+use crate::fixture::{Destroy, batch_at, partition, read_all, tiny_config, tiny_options};
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 const NOW_MS: i64 = 20_000 * DAY_MS;
@@ -221,7 +221,7 @@ fn deleted_records_stay_deleted_beside_retention() {
     let jobs = shard.maintain(TimestampMs(NOW_MS + 11_000));
     let start = shard.log(&partition(0)).unwrap().log_start();
     assert!(start.0 > 0);
-    shard.log_mut(&partition(0)).unwrap().advance_log_start(start).unwrap();
+    shard.log_mut(&partition(0)).unwrap().destroy_before(start).unwrap();
     drop(jobs);
     for seed in 0..8 {
         assert_eq!(log_start(&open(&disk.after_power_cut(seed))), start.0);

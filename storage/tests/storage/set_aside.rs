@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use varve_protocol::vocabulary::{Offset, TimestampMs};
+use varve_protocol::vocabulary::{Disposal, LogPart, Offset, Proof, TimestampMs};
 use varve_storage::config::ShardId;
 use varve_storage::{
     Disk, LogShard, SetAsideReason, SimDisk, SpaceLimits, TruncateError, dump, dump_records,
@@ -13,6 +13,7 @@ use crate::fixture::{Fixture, partition, tiny_options};
 
 const NOW: TimestampMs = TimestampMs(90_000);
 const REASON: SetAsideReason = SetAsideReason::UncleanElection;
+const KEEP: Disposal = Disposal::SetAside(REASON);
 
 fn open(disk: &SimDisk) -> LogShard<SimDisk> {
     LogShard::open(disk.clone(), ShardId(0), tiny_options(), NOW).unwrap().0
@@ -62,21 +63,48 @@ fn truncated_records_are_set_aside() {
     for offset in [0, 35, 400] {
         check(offset / 10 * 10, |shard| {
             let log = shard.log_mut(&partition(0)).unwrap();
-            log.set_aside_from(Offset(offset), REASON, NOW).is_ok()
-                && log.truncate_to(Offset(offset), NOW).is_ok()
+            log.remove(LogPart::From(Offset(offset)), KEEP, NOW).is_ok()
         });
     }
 }
 
 #[test]
+fn every_part_is_set_aside_unless_there_is_a_proof() {
+    let all = |expires_producers| LogPart::All { start: Offset(500), expires_producers };
+    for (part, removed) in [
+        (LogPart::From(Offset(35)), 30..400),
+        (LogPart::Before(Offset(205)), 0..205),
+        (LogPart::Expired { before: Offset(205) }, 0..205),
+        (all(false), 0..400),
+        (all(true), 0..400),
+    ] {
+        let kept_after = |disposal| {
+            let mut fixture = Fixture::filled();
+            fixture.shard().log_mut(&partition(0)).unwrap().remove(part, disposal, NOW).unwrap();
+            set_aside_batches(&fixture.disk.after_power_cut(0))
+        };
+        assert!(kept_after(KEEP).is_superset(&removed.step_by(10).collect()), "{part:?}");
+        assert!(kept_after(Disposal::Destroy(Proof::NeverCommitted)).is_empty(), "{part:?}");
+    }
+}
+
+#[test]
+#[should_panic(expected = "has records")]
+fn records_are_not_destroyed_as_an_empty_part() {
+    let mut fixture = Fixture::filled();
+    let log = fixture.shard().log_mut(&partition(0)).unwrap();
+    let _ = log.remove(LogPart::From(Offset(399)), Disposal::Destroy(Proof::Empty), NOW);
+}
+
+#[test]
 fn a_removed_log_is_set_aside() {
-    check(0, |shard| shard.set_aside_logs(&[partition(0)], REASON, NOW) == [Ok(())]);
+    check(0, |shard| shard.remove_logs(&[(partition(0), KEEP)], NOW) == [Ok(())]);
 }
 
 #[test]
 fn the_records_after_corrupt_bytes_can_be_printed() {
     let mut fixture = Fixture::filled();
-    assert_eq!(fixture.shard().set_aside_logs(&[partition(0)], REASON, NOW), [Ok(())]);
+    assert_eq!(fixture.shard().remove_logs(&[(partition(0), KEEP)], NOW), [Ok(())]);
     let files = list_set_aside(&fixture.disk).unwrap().remove(0).files;
     fixture.disk.flip_bit(&files[0], 4096 + 200, 0);
     let mut offsets = Vec::new();
@@ -96,9 +124,9 @@ fn a_full_disk_prevents_a_copy_but_not_the_removal_of_a_log() {
     let disk = fixture.disk.clone();
     disk.set_capacity(Some(disk.bytes_used()));
     let log = fixture.shard().log_mut(&partition(0)).unwrap();
-    assert_eq!(log.set_aside_from(Offset(35), REASON, NOW), Err(TruncateError::DiskFull));
+    assert_eq!(log.remove(LogPart::From(Offset(35)), KEEP, NOW), Err(TruncateError::DiskFull));
     assert_eq!((log.log_end(), list_set_aside(&disk).unwrap()), (Offset(400), Vec::new()));
-    assert_eq!(fixture.shard().set_aside_logs(&[partition(0)], REASON, NOW), [Ok(())]);
+    assert_eq!(fixture.shard().remove_logs(&[(partition(0), KEEP)], NOW), [Ok(())]);
     assert_eq!(set_aside_batches(&disk).len(), 40);
 }
 
@@ -108,8 +136,7 @@ fn items_stay_until_they_expire_or_the_disk_needs_their_space() {
     let disk = fixture.disk.clone();
     for (offset, time) in [(395, 1_000), (385, 2_000), (375, 3_000)] {
         let log = fixture.shard().log_mut(&partition(0)).unwrap();
-        log.set_aside_from(Offset(offset), REASON, TimestampMs(time)).unwrap();
-        log.truncate_to(Offset(offset), NOW).unwrap();
+        log.remove(LogPart::From(Offset(offset)), KEEP, TimestampMs(time)).unwrap();
     }
     let item = list_set_aside(&disk).unwrap().remove(0);
     assert_eq!((item.reason, item.partition()), (REASON, Some(partition(0))));

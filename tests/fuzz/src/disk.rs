@@ -7,8 +7,8 @@ use varve_protocol::records::{
     BatchBuilder, Compression, NewRecord, ValidatedBatch, ValidationLimits, validate_batch,
 };
 use varve_protocol::vocabulary::{
-    LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TimestampMs, TopicId,
-    TopicIdPartition,
+    Disposal, LeaderEpoch, LogPart, Offset, PartitionIndex, ProducerEpoch, ProducerId, Proof,
+    TimestampMs, TopicId, TopicIdPartition,
 };
 use varve_storage::{
     AppendOrigin, Disk, DiskFile, Entry, EntryLog, LogConfig, LogShard, OpenMode, ShardId,
@@ -192,7 +192,12 @@ fn fill(disk: &SimDisk) {
         }
         if round == 20 {
             let log = shard.log_mut(&tp).expect("it is there");
-            log.advance_log_start(Offset(9)).expect("a disk that works");
+            log.remove(
+                LogPart::Before(Offset(9)),
+                Disposal::Destroy(Proof::DeletedByPolicy),
+                now(round.into()),
+            )
+            .expect("a disk that works");
         }
     }
     let (mut entries, _) = EntryLog::open(disk.clone(), ENTRIES_DIR).expect("a new one");

@@ -54,11 +54,7 @@ pub enum Command<A> {
     /// Creates logs. A log that exists already is not an error.
     Create { logs: Vec<NewLog>, response: A },
     /// Deletes logs. A log that does not exist is not an error.
-    Delete { partitions: Vec<TopicIdPartition>, response: A },
-    /// Like `Delete`, but sets the records aside.
-    SetAside { partitions: Vec<TopicIdPartition>, response: A },
-    /// Sets aside the records of logs that may have the last copy of some.
-    SetAsideLastCopies { replicas: Vec<super::RemovedReplica>, response: A },
+    Delete { replicas: Vec<super::RemovedReplica>, response: A },
     /// These logs should exist at the start, but do not.
     ReportMissing { partitions: Vec<TopicIdPartition>, response: A },
     /// Every log of the metadata exists, so later logs are not in doubt.
@@ -76,7 +72,8 @@ pub enum Command<A> {
     /// Deletes committed records of a tiered partition from this replica, as far as the bucket has them or
     /// they are deleted there. It has no response.
     DeleteLocally { partition: TopicIdPartition, before: Offset },
-    /// See [`varve_storage::Log::allow_retention`]. It has no response.
+    /// Removes the expired segments below `before`, which are verified in the bucket.
+    /// It has no response.
     AllowRetention { partition: TopicIdPartition, before: Offset },
     /// Gives a log the producers from the manifest of `remote`, if it lacks them. It has no response.
     CompleteProducers {

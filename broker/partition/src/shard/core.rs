@@ -15,6 +15,7 @@ mod deletions;
 mod elections;
 mod pending_deletion;
 mod position;
+mod removal;
 mod repair;
 mod replicas;
 mod tiering;
@@ -27,7 +28,8 @@ use pending_deletion::PendingDeletion;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{
-    Acks, BrokerId, LeaderEpoch, MonotonicMs, Now, Offset, TopicIdPartition,
+    Acks, BrokerId, Disposal, LeaderEpoch, LogPart, MonotonicMs, Now, Offset, Proof,
+    TopicIdPartition,
 };
 use varve_replication::{Effect as ReplicaEffect, IsrProposal, LeaderReplica};
 use varve_sabotage::{self as sabotage, Sabotage};
@@ -173,19 +175,8 @@ impl<D: Disk, A> ShardCore<D, A> {
                 let results = logs.into_iter().map(|log| self.create(log)).collect();
                 self.respond(response, Outcome::LogsChanged(results));
             }
-            Command::Delete { partitions, response } => {
-                let results = self.remove(&partitions, LogShard::delete_logs);
-                self.respond(response, Outcome::LogsChanged(results));
-            }
-            Command::SetAside { partitions, response } => {
-                let results = self.remove(&partitions, |logs, tps| {
-                    logs.set_aside_logs(tps, varve_storage::SetAsideReason::UnknownLog, now.wall)
-                });
-                self.respond(response, Outcome::LogsChanged(results));
-            }
-            Command::SetAsideLastCopies { replicas, response } => {
-                let results =
-                    replicas.iter().map(|replica| self.set_aside_last_copy(replica, now)).collect();
+            Command::Delete { replicas, response } => {
+                let results = self.remove_replicas(&replicas, now);
                 self.respond(response, Outcome::LogsChanged(results));
             }
             Command::ReportMissing { partitions, response } => {
@@ -201,15 +192,17 @@ impl<D: Disk, A> ShardCore<D, A> {
                 self.respond(response, Outcome::LogsChanged(results));
             }
             Command::DeleteRecords { partition, before, deadline, response } => {
-                self.on_delete_records(&partition, before, deadline, response);
+                self.on_delete_records(&partition, before, deadline, response, now);
             }
             Command::AllowRetention { partition, before } => {
                 if let Some(log) = self.logs.log_mut(&partition) {
-                    log.allow_retention(before);
+                    let disposal = Disposal::Destroy(Proof::VerifiedInBucket);
+                    // After an error, the caller asks again.
+                    let _ = log.remove(LogPart::Expired { before }, disposal, now.wall);
                 }
             }
             Command::DeleteLocally { partition, before } => {
-                self.on_delete_locally(&partition, before)
+                self.on_delete_locally(&partition, before, now)
             }
             Command::CompleteProducers { partition, remote, producers } => {
                 self.on_complete_producers(&partition, &remote, &producers);
@@ -599,31 +592,6 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.partitions.insert(tp, partition);
         self.effects.push(Effect::Opened { partition: tp });
         Ok(())
-    }
-
-    /// Closes partitions, and removes their logs with `remove_logs`.
-    fn remove(
-        &mut self,
-        tps: &[TopicIdPartition],
-        remove_logs: impl FnOnce(&mut LogShard<D>, &[TopicIdPartition]) -> Vec<Result<(), LogSetError>>,
-    ) -> Vec<Result<(), LogSetError>> {
-        for tp in tps {
-            self.postponed_roles.remove(tp);
-            if let Some(mut partition) = self.partitions.remove(tp) {
-                self.effects.push(Effect::Closed { partition: *tp });
-                if partition.is_fetching() {
-                    self.effects.push(Effect::Unfollow { partition: *tp });
-                }
-                while let Some(waiting) = partition.waiting.pop() {
-                    self.decide(waiting.request, waiting.index, Err(ProduceError::Deleted));
-                }
-            }
-        }
-        let unknown_is_done = |result| match result {
-            Err(LogSetError::Unknown) => Ok(()),
-            other => other,
-        };
-        remove_logs(&mut self.logs, tps).into_iter().map(unknown_is_done).collect()
     }
 
     fn set_config(

@@ -224,7 +224,8 @@ impl PartitionHandle {
         let _ = self.shared.queue.try_send(Message::Command(command));
     }
 
-    /// See [`varve_storage::Log::allow_retention`]. It never waits: if the queue is full, nothing happens.
+    /// Removes the expired segments below `before`, which are verified in the bucket.
+    /// It never waits: if the queue is full, nothing happens.
     pub fn allow_retention(&self, before: Offset) {
         let command = Command::AllowRetention { partition: self.partition(), before };
         let _ = self.shared.queue.try_send(Message::Command(command));
@@ -465,19 +466,6 @@ impl Partitions {
         .await
     }
 
-    /// Deletes logs and all their records. A log that does not exist is not an error.
-    pub(crate) async fn delete(
-        &self,
-        partitions: Vec<TopicIdPartition>,
-    ) -> Vec<Result<(), LogSetError>> {
-        self.change(
-            partitions,
-            |partition| *partition,
-            |partitions, response| Command::Delete { partitions, response },
-        )
-        .await
-    }
-
     /// Changes the settings of logs.
     pub(crate) async fn set_config(
         &self,
@@ -664,17 +652,8 @@ impl PartitionHost for Partitions {
         Box::pin(async move { host_errors(Partitions::create(self, logs).await) })
     }
 
-    fn delete(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {
-        Box::pin(async move { host_errors(Partitions::delete(self, partitions).await) })
-    }
-
-    fn set_aside(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {
-        let command = |partitions, response| Command::SetAside { partitions, response };
-        Box::pin(async move { host_errors(self.change(partitions, |name| *name, command).await) })
-    }
-
-    fn set_aside_last_copies(&self, replicas: Vec<super::RemovedReplica>) -> HostResults<'_> {
-        let command = |replicas, response| Command::SetAsideLastCopies { replicas, response };
+    fn delete(&self, replicas: Vec<super::RemovedReplica>) -> HostResults<'_> {
+        let command = |replicas, response| Command::Delete { replicas, response };
         Box::pin(async move {
             host_errors(self.change(replicas, |replica| replica.partition, command).await)
         })

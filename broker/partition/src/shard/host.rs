@@ -15,14 +15,33 @@ pub type HostFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// The result for each log of a call, in the order of the call.
 pub type HostResults<'a> = HostFuture<'a, Vec<Result<(), HostError>>>;
 
-/// What the cluster may have lost of a partition that this broker no longer replicates.
+/// A partition that this broker no longer replicates.
 #[derive(Clone, Debug)]
 pub struct RemovedReplica {
     pub partition: TopicIdPartition,
-    /// The last election that may have lost records.
-    pub election: Option<LeaderEpoch>,
+    pub cause: RemovalCause,
     /// The uploaded records, which the other replicas need not have.
     pub remote: RemoteLog,
+}
+
+impl RemovedReplica {
+    #[cfg(test)]
+    pub(crate) fn of_deleted_topic(partition: TopicIdPartition) -> Self {
+        Self { partition, cause: RemovalCause::TopicDeleted, remote: RemoteLog::default() }
+    }
+}
+
+/// Why a replica leaves this broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RemovalCause {
+    TopicDeleted,
+    /// The partition continues on other brokers.
+    Moved {
+        /// The last election that may have lost records.
+        election: Option<LeaderEpoch>,
+    },
+    /// The metadata does not have the replica, but this process has not seen its removal.
+    Unknown,
 }
 
 /// The owner of the logs of this broker.
@@ -31,15 +50,9 @@ pub trait PartitionHost: Send + Sync + 'static {
     /// success the partition accepts reads and writes.
     fn create(&self, logs: Vec<HostedLog>) -> HostResults<'_>;
 
-    /// Deletes logs with their records. A log that does not exist is no error.
-    fn delete(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_>;
-
-    /// Like [`Self::delete`], for logs that the metadata does not know. Their records are set aside.
-    fn set_aside(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_>;
-
-    /// Sets aside the records of those logs that may have the last copy of some. A log that does not
-    /// exist is no error.
-    fn set_aside_last_copies(&self, replicas: Vec<RemovedReplica>) -> HostResults<'_>;
+    /// Deletes logs. Sets aside those that may have the last copy of a record, and keeps them if that
+    /// fails. A log that does not exist is no error.
+    fn delete(&self, replicas: Vec<RemovedReplica>) -> HostResults<'_>;
 
     /// Reports logs that should exist at the start, but do not. They are in doubt once they are
     /// created.

@@ -45,7 +45,9 @@ pub use command::FollowerLag;
 pub use command::{AppendResponse, DeleteRecordsError, ProduceError};
 pub use deletion::StartedDeletion;
 pub use handle::{AttachedOutbox, PartitionHandle, Partitions};
-pub use host::{HostError, HostFuture, HostResults, HostedLog, PartitionHost, RemovedReplica};
+pub use host::{
+    HostError, HostFuture, HostResults, HostedLog, PartitionHost, RemovalCause, RemovedReplica,
+};
 pub use observer::{Replicas, ShardObserver};
 pub use partition::Partition;
 pub(crate) use replica::REPAIR_EPOCH;

@@ -16,6 +16,7 @@ use varve_storage::{AppendError, AppendOrigin, Disk, LogShard, SimDisk, SpaceLim
 use super::command::{AppendItem, Command, Effect, NewLog, Outcome, ProduceError};
 use super::core::{CoreSettings, ShardCore};
 use super::replica::PartitionRole;
+use crate::shard::RemovedReplica;
 
 fn tp(partition: i32) -> TopicIdPartition {
     TopicIdPartition { topic_id: TopicId(7), partition: PartitionIndex(partition) }
@@ -239,7 +240,8 @@ fn a_failed_sync_fails_pending_and_later_appends() {
 fn deleting_a_partition_fails_pending_requests() {
     let mut world = world();
     world.append(7, Acks::All, vec![(0, batch(1))]);
-    world.command(Command::Delete { partitions: vec![tp(0), tp(5)], response: 8 });
+    let replicas = [tp(0), tp(5)].map(RemovedReplica::of_deleted_topic).to_vec();
+    world.command(Command::Delete { replicas, response: 8 });
     assert_eq!(world.output(), "closed0 7:[the partition was deleted] 8:done");
     world.flush();
     assert_eq!(world.output(), "");

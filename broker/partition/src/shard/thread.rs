@@ -158,8 +158,9 @@ impl ShardThread {
             self.core.on_command(command, now);
             return observer.on_roles(self.number, Replicas(&self.core), &partitions);
         }
-        if let (Some(observer), Command::Delete { partitions, .. }) = (&self.observer, &command) {
-            observer.on_roles(self.number, Replicas(&self.core), partitions);
+        if let (Some(observer), Command::Delete { replicas, .. }) = (&self.observer, &command) {
+            let partitions: Vec<_> = replicas.iter().map(|replica| replica.partition).collect();
+            observer.on_roles(self.number, Replicas(&self.core), &partitions);
         }
         if !matches!(command, Command::ReplicaAppend { .. }) {
             return self.core.on_command(command, now);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, PartitionImage, TopicImage};
-use varve_partition::shard::{HostError, HostedLog, PartitionHost, RemovedReplica};
+use varve_partition::shard::{HostError, HostedLog, PartitionHost, RemovalCause, RemovedReplica};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::LogConfig;
@@ -46,60 +46,42 @@ pub(super) fn missing_logs(
     wanted.map(|(name, _)| name).filter(|name| !found.contains(name)).collect()
 }
 
-/// Deletes the logs of removed topics and replicas, after [`keep_last_copies`].
+/// Deletes the logs of removed topics and replicas. An election does not concern a replica that
+/// `was_copy` in an unfinished move.
 pub(super) async fn delete_logs(
-    mut gone: Vec<TopicIdPartition>,
+    gone: Vec<TopicIdPartition>,
     image: &MetadataImage,
     was_copy: impl Fn(&TopicIdPartition) -> bool,
     host: &dyn PartitionHost,
 ) -> Vec<HostError> {
-    let mut errors = keep_last_copies(&mut gone, image, was_copy, host).await;
-    errors.extend(host.delete(gone).await.into_iter().filter_map(Result::err));
-    errors
-}
-
-/// Sets aside the logs that the metadata does not know. Those items expire, so uploaded records get another one.
-pub(super) async fn set_aside_logs(
-    mut unknown: Vec<TopicIdPartition>,
-    image: &MetadataImage,
-    host: &dyn PartitionHost,
-) -> Vec<HostError> {
-    let mut errors = keep_last_copies(&mut unknown, image, |_| true, host).await;
-    errors.extend(host.set_aside(unknown).await.into_iter().filter_map(Result::err));
-    errors
-}
-
-/// Sets aside the records that an election or the bucket may have lost. An election does not concern a replica
-/// that `was_copy` in an unfinished move. Takes a log out of `gone` if that fails.
-async fn keep_last_copies(
-    gone: &mut Vec<TopicIdPartition>,
-    image: &MetadataImage,
-    was_copy: impl Fn(&TopicIdPartition) -> bool,
-    host: &dyn PartitionHost,
-) -> Vec<HostError> {
-    let at_risk = |name: &_| {
-        let known = image.partition(name)?;
-        let election = known.recovery.filter(|_| !was_copy(name)).map(|recovery| recovery.epoch);
-        let remote = known.remote.served();
-        (election.is_some() || remote.has_records()).then_some(RemovedReplica {
-            partition: *name,
-            election,
-            remote,
-        })
+    let cause = |name: &_| match image.partition(name) {
+        Some(known) => RemovalCause::Moved {
+            election: known.recovery.filter(|_| !was_copy(name)).map(|recovery| recovery.epoch),
+        },
+        None => RemovalCause::TopicDeleted,
     };
-    let replicas: Vec<_> = gone.iter().filter_map(at_risk).collect();
-    let mut errors = Vec::new();
-    if !replicas.is_empty() {
-        for (replica, result) in
-            replicas.iter().zip(host.set_aside_last_copies(replicas.clone()).await)
-        {
-            if let Err(error) = result {
-                gone.retain(|other| *other != replica.partition);
-                errors.push(error);
-            }
-        }
-    }
-    errors
+    let replicas = gone.iter().map(|name| removed_replica(*name, cause(name), image)).collect();
+    host.delete(replicas).await.into_iter().filter_map(Result::err).collect()
+}
+
+/// Sets aside the logs that the metadata does not know.
+pub(super) async fn set_aside_logs(
+    unknown: Vec<TopicIdPartition>,
+    image: &MetadataImage,
+    host: &dyn PartitionHost,
+) -> Vec<HostError> {
+    let replicas =
+        unknown.iter().map(|name| removed_replica(*name, RemovalCause::Unknown, image)).collect();
+    host.delete(replicas).await.into_iter().filter_map(Result::err).collect()
+}
+
+fn removed_replica(
+    partition: TopicIdPartition,
+    cause: RemovalCause,
+    image: &MetadataImage,
+) -> RemovedReplica {
+    let remote = image.partition(&partition).map(|known| known.remote.served()).unwrap_or_default();
+    RemovedReplica { partition, cause, remote }
 }
 
 /// Whether `broker` has a replica of a partition.

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use varve_protocol::vocabulary::TimestampMs;
+use varve_protocol::vocabulary::{SetAsideReason, TimestampMs};
 
 use super::expected::Expected;
 use super::files::{SegmentFile, SegmentFiles};
@@ -16,7 +16,7 @@ use crate::format::doubt::Doubt;
 use crate::format::layout::index_path;
 use crate::format::scan::is_damage;
 use crate::format::segment_header::{FIRST_POSITION, HEADER_PAGE_BYTES, Seal, SegmentHeader};
-use crate::set_aside::{SetAside, SetAsideReason};
+use crate::set_aside::SetAside;
 
 /// Why a phase of recovery did not finish.
 #[derive(Debug, thiserror::Error)]

@@ -4,7 +4,7 @@ use varve_protocol::records::{
     BatchBuilder, Compression, NewRecord, ValidatedBatch, ValidationLimits, validate_batch,
 };
 use varve_protocol::vocabulary::{
-    LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId,
+    Disposal, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Proof, TopicId,
 };
 
 use super::*;
@@ -127,7 +127,8 @@ fn only_logs_with_compaction_are_searched_for_it() {
     shard.log_mut(&tp(0)).unwrap().set_config(LogConfig::default());
     maintain(&mut shard, 64);
     assert_eq!(searched(&shard), [2]);
-    shard.delete_log(&tp(2)).unwrap();
+    let deleted = [(tp(2), Disposal::Destroy(Proof::DeletedByPolicy))];
+    assert_eq!(shard.remove_logs(&deleted, TimestampMs(0)), [Ok(())]);
     maintain(&mut shard, 65);
     assert!(searched(&shard).is_empty());
 }

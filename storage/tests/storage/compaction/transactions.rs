@@ -10,7 +10,7 @@ use varve_storage::{AbortedTransaction, AppendOrigin, Disk, SimDisk};
 
 use super::model::{DELETE_RETENTION_MS, Run, config, tp};
 use crate::fixture::files::first_dir;
-use crate::fixture::{marker, read_all, tiny_options, transactional_batch, verified_from};
+use crate::fixture::{Destroy, marker, read_all, tiny_options, transactional_batch, verified_from};
 
 const PRODUCER: i64 = 20;
 
@@ -165,6 +165,6 @@ fn an_old_snapshot_opens_no_compacted_transaction() {
     let end = Offset(run.reader().log_end().0 - 1);
     let now = TimestampMs(run.now);
     let log = run.shard().log_mut(&tp()).unwrap();
-    assert_eq!(log.truncate_to(end, now), Ok(end));
+    assert_eq!(log.destroy_from(end, now), Ok(end));
     assert_eq!(log.first_unstable_offset(end), None);
 }

@@ -117,8 +117,8 @@ fn a_deleted_partition_is_not_checked() {
     let mut cluster = ShardCluster::new();
     cluster.tick(500);
     assert_eq!(cluster.node(1).core.unsettled(), [TIP], "no follower has fetched yet");
-    let partitions = vec![TIP];
-    cluster.node(1).command(Command::Delete { partitions, response: NOBODY }, 500);
+    let replicas = vec![crate::shard::RemovedReplica::of_deleted_topic(TIP)];
+    cluster.node(1).command(Command::Delete { replicas, response: NOBODY }, 500);
     assert!(cluster.node(1).core.unsettled().is_empty());
     cluster.tick(10_000);
     assert!(cluster.node(1).proposals.is_empty());

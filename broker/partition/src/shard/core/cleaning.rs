@@ -11,7 +11,7 @@
 //! A log can still be older than the cleaned end, for example one from a backup. Such a follower
 //! detects this from the leader's response, and copies the log again.
 
-use varve_protocol::vocabulary::{BrokerId, Now, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, Disposal, LogPart, Now, Offset, TopicIdPartition};
 use varve_replication::FollowerReplica;
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{Disk, Doubt, Log, SetAsideReason};
@@ -96,15 +96,16 @@ impl<D: Disk, A> ShardCore<D, A> {
         };
         let log_start = log.log_start();
         let log_end = log.log_end();
+        let cleaned_end = log.cleaned_end();
+        let all = LogPart::All { start: log_start, expires_producers: false };
+        log.remove(all, Disposal::SetAside(SetAsideReason::Doubt), now.wall)?;
         if log_start < log_end {
-            log.set_aside_from(log_start, SetAsideReason::Doubt, now.wall)?;
             tracing::warn!(
-                partition = %tp, %log_end, cleaned_end = %log.cleaned_end(),
+                partition = %tp, %log_end, %cleaned_end,
                 leader_cleaned_end = %leader_end,
                 "set aside log that may have missed tombstones, copying it again from the leader"
             );
         }
-        log.reset_to(log_start, now.wall)?;
         follower.on_reset(log_start);
         Ok(log.set_cleaned_end(leader_end)?)
     }

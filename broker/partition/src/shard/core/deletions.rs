@@ -1,7 +1,9 @@
 //! DeleteRecords: the leader advances its log start, and responds once all in-sync replicas have
 //! done the same. So no later leader returns deleted records.
 
-use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    Disposal, LeaderEpoch, LogPart, MonotonicMs, Now, Offset, Proof, TopicIdPartition,
+};
 use varve_replication::LeaderReplica;
 use varve_storage::Disk;
 
@@ -16,8 +18,9 @@ impl<D: Disk, A> ShardCore<D, A> {
         before: Option<Offset>,
         deadline: MonotonicMs,
         response: A,
+        now: Now,
     ) {
-        match self.delete_records(tp, before) {
+        match self.delete_records(tp, before, now) {
             Ok((leader_epoch, log_start)) => {
                 let partition = *tp;
                 self.effects.push(Effect::LogStartAdvanced { partition });
@@ -33,6 +36,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         &mut self,
         tp: &TopicIdPartition,
         before: Option<Offset>,
+        now: Now,
     ) -> Result<(LeaderEpoch, Offset), DeleteRecordsError> {
         let unknown = DeleteRecordsError::UnknownPartition;
         let partition = self.partitions.get_mut(tp).ok_or(unknown.clone())?;
@@ -44,7 +48,8 @@ impl<D: Disk, A> ShardCore<D, A> {
             return Err(DeleteRecordsError::OutOfRange { offset, high_watermark });
         }
         let log = self.logs.log_mut(tp).ok_or(unknown)?;
-        let log_start = log.advance_log_start(offset)?;
+        log.remove(LogPart::Before(offset), Disposal::Destroy(Proof::DeletedByPolicy), now.wall)?;
+        let log_start = log.log_start();
         partition.on_log_start(log_start);
         // Each replica of a tiered log has its own start.
         let is_tiered = log.config().is_some_and(|config| config.is_tiered);

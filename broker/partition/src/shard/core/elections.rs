@@ -1,14 +1,12 @@
 //! A replica's part in elections: it reports its log, and gives up records only if the election
 //! allows it.
 
-use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{Disposal, Now, Offset, Proof, TopicIdPartition};
 use varve_replication::{Divergence, LogReport, choose_divergence};
 use varve_storage::{Disk, Doubt, LogSetError, SetAsideReason};
 
 use super::ShardCore;
-use super::tiering::has_uploaded_records;
 use super::truncation::truncate;
-use crate::shard::RemovedReplica;
 use crate::shard::command::Effect;
 use crate::shard::partition::{Partition, StoredLog};
 use crate::shard::replica::{ProposalKind, ProposedIsr, ReplicaAppendError};
@@ -114,16 +112,19 @@ impl<D: Disk, A> ShardCore<D, A> {
         let epoch = log.reader().epoch_at(end);
         match choose_divergence(epoch, end < high_watermark, state, recovery) {
             Divergence::Keep => return Err(ReplicaAppendError::LeaderLacksRecords(end)),
-            Divergence::Truncate => tracing::info!(
-                partition = %tp, offset = %end, %log_end,
-                "truncating uncommitted records of an earlier leader"
-            ),
+            Divergence::Truncate => {
+                truncate(log, partition, end, Disposal::Destroy(Proof::NeverCommitted), now)?;
+                tracing::info!(
+                    partition = %tp, offset = %end, %log_end,
+                    "truncating uncommitted records of an earlier leader"
+                );
+            }
             Divergence::SetAside => {
                 let reason = match log.doubt() {
                     Some(_) => SetAsideReason::Doubt,
                     None => SetAsideReason::UncleanElection,
                 };
-                log.set_aside_from(end, reason, now.wall)?;
+                truncate(log, partition, end, Disposal::SetAside(reason), now)?;
                 tracing::warn!(
                     partition = %tp, offset = %end, %log_end, %high_watermark,
                     "set aside records that the leader does not have and that may have been \
@@ -131,31 +132,6 @@ impl<D: Disk, A> ShardCore<D, A> {
                 );
             }
         }
-        Ok(truncate(log, partition, end, now)?)
-    }
-
-    /// Precedes the removal of a replica. One that has never followed the winner of the election has
-    /// not been compared with it. It can also have the last copy of records that the bucket has lost.
-    pub(super) fn set_aside_last_copy(
-        &mut self,
-        RemovedReplica { partition: tp, election, remote }: &RemovedReplica,
-        now: Now,
-    ) -> Result<(), LogSetError> {
-        let Some(log) = self.logs.log(tp) else { return Ok(()) };
-        let start = log.log_start();
-        let end = log.log_end();
-        let followed = log.confirmed_epoch().max(log.latest_epoch().map(|latest| latest.epoch));
-        if has_uploaded_records(log, remote) {
-            self.logs.set_aside_records(tp, SetAsideReason::Uploaded, now.wall)?;
-        }
-        if followed >= *election || start >= end {
-            return Ok(());
-        }
-        tracing::warn!(
-            partition = %tp, log_end = %end,
-            "setting aside a removed replica that may have acknowledged records that the leader \
-             lacks; varve storage set-aside lists them"
-        );
-        self.logs.set_aside_records(tp, SetAsideReason::UncleanElection, now.wall)
+        Ok(())
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::{BatchError, BatchHeader};
 use varve_protocol::vocabulary::{
-    BrokerEpoch, BrokerId, LeaderEpoch, Now, Offset, TopicIdPartition,
+    BrokerEpoch, BrokerId, Disposal, LeaderEpoch, LogPart, Now, Offset, Proof, TopicIdPartition,
 };
 use varve_replication::{
     FollowerFetch, FollowerStep, LeaderReplica, LeaderResponse, LeaderResponseError, RoleChange,
@@ -94,7 +94,8 @@ impl<D: Disk, A> ShardCore<D, A> {
             RoleChange::BecameFollower => {
                 if sabotage::is_on(Sabotage::TruncateToHighWatermark) {
                     // Errors are ignored, because only the simulator uses this branch.
-                    let _ = truncate(log, partition, partition.high_watermark(), now);
+                    let disposal = Disposal::Destroy(Proof::NeverCommitted);
+                    let _ = truncate(log, partition, partition.high_watermark(), disposal, now);
                 }
             }
         }
@@ -216,11 +217,13 @@ impl<D: Disk, A> ShardCore<D, A> {
                         "discarding log that ends before the leader's log start"
                     );
                 }
-                if has_uploaded_records(log, &remote) {
-                    log.set_aside_from(log.log_start(), SetAsideReason::Uploaded, now.wall)?;
-                }
+                let disposal = match has_uploaded_records(log, &remote) {
+                    true => Disposal::SetAside(SetAsideReason::Uploaded),
+                    false => Disposal::Destroy(Proof::DeletedByPolicy),
+                };
+                let all = LogPart::All { start: log_start, expires_producers: false };
                 self.check_committed_end(&tp, log_start)?;
-                self.logs.log_mut(&tp).ok_or(gone.clone())?.reset_to(log_start, now.wall)?;
+                self.logs.log_mut(&tp).ok_or(gone.clone())?.remove(all, disposal, now.wall)?;
                 let follower = self.partitions.get_mut(&tp).and_then(Partition::follower_mut);
                 match follower.ok_or(gone.clone())? {
                     follower if is_tiered => follower.on_reset_unconfirmed(log_start),
@@ -270,7 +273,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         {
             // This broker led an epoch in which it wrote no records. Remove that epoch from the
             // log, because it is newer than the epoch of the fetched records.
-            truncate(log, partition, log.log_end(), now)?;
+            truncate(log, partition, log.log_end(), Disposal::Destroy(Proof::Empty), now)?;
             result = self.logs.append_batches(tp, records, now.wall);
         }
         let partition = self.partitions.get_mut(tp).ok_or(ReplicaAppendError::NotFollower)?;
@@ -303,7 +306,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         let log_end = log.log_end();
         let is_within = first.base_offset < log_end && log_end < first.next_offset();
         if log.log_start() == log_end && is_within {
-            log.reset_to(first.base_offset, now.wall)?;
+            let all = LogPart::All { start: first.base_offset, expires_producers: false };
+            log.remove(all, Disposal::Destroy(Proof::Empty), now.wall)?;
             let follower = self.partitions.get_mut(tp).and_then(Partition::follower_mut);
             let follower = follower.ok_or(ReplicaAppendError::NotFollower)?;
             follower.on_lower_start(first.base_offset);
@@ -318,10 +322,12 @@ impl<D: Disk, A> ShardCore<D, A> {
         tp: &TopicIdPartition,
     ) -> Result<(), ReplicaAppendError> {
         let Some(partition) = self.partitions.get_mut(tp) else { return Ok(()) };
+        let now = self.logs.now();
         if let Some(log_start) = partition.pending_log_start()
             && let Some(log) = self.logs.log_mut(tp)
         {
-            partition.on_log_start(log.advance_log_start(log_start)?);
+            log.remove(LogPart::Before(log_start), Disposal::Destroy(Proof::DeletedByPolicy), now)?;
+            partition.on_log_start(log.log_start());
             self.effects.push(Effect::LogStartAdvanced { partition: *tp });
             self.report_progress(tp);
         }

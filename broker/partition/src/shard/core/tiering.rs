@@ -3,7 +3,7 @@
 
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::BatchHeader;
-use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{Disposal, LogPart, Now, Offset, Proof, TopicIdPartition};
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{Disk, Log, LogConfig, SetAsideReason, TruncateError, UploadedProducers};
 
@@ -28,7 +28,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
     }
 
-    pub(super) fn on_delete_locally(&mut self, tp: &TopicIdPartition, before: Offset) {
+    pub(super) fn on_delete_locally(&mut self, tp: &TopicIdPartition, before: Offset, now: Now) {
         let (Some(partition), Some(log)) = (self.partitions.get_mut(tp), self.logs.log_mut(tp))
         else {
             return;
@@ -37,11 +37,15 @@ impl<D: Disk, A> ShardCore<D, A> {
             .min(partition.remote().served().deletable_end(log.log_start()))
             .min(partition.high_watermark())
             .min(log.durable_end());
+        let proof = match before <= partition.remote().log_start {
+            true => Proof::DeletedByPolicy,
+            false => Proof::VerifiedInBucket,
+        };
         // After an error, the caller asks again.
         if before > log.log_start()
-            && let Ok(log_start) = log.advance_log_start(before)
+            && log.remove(LogPart::Before(before), Disposal::Destroy(proof), now.wall).is_ok()
         {
-            partition.on_log_start(log_start);
+            partition.on_log_start(log.log_start());
             self.effects.push(Effect::LogStartAdvanced { partition: *tp });
             self.report_progress(tp);
         }
@@ -101,12 +105,15 @@ impl<D: Disk, A> ShardCore<D, A> {
         let Some(log) = self.logs.log_mut(tp) else { return Ok(()) };
         let log_start = log.log_start();
         let log_end = log.log_end();
+        // The uploaded state of the producers is older than what they have sent, and would reject their next batches.
+        let all = LogPart::All { start, expires_producers: true };
+        let result = log.remove(all, Disposal::SetAside(SetAsideReason::UncleanElection), now.wall);
+        if log.log_start() < log.log_end() {
+            return result;
+        }
         if log_start < log_end {
-            log.set_aside_from(log_start, SetAsideReason::UncleanElection, now.wall)?;
             tracing::warn!(partition = %tp, %log_end, "local log is behind the remote log, moved it aside");
         }
-        // The uploaded state of the producers is older than what they have sent, and would reject their next batches.
-        let result = log.reset_and_expire_producers(start, now.wall);
         self.renew_partition(tp);
         result
     }

@@ -9,7 +9,8 @@ use varve_metadata::record::MetadataRecord;
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, decode_batch};
 use varve_partition::shard::{
-    HostError, HostFuture, HostResults, HostedLog, PartitionHost, PartitionRole,
+    HostError, HostFuture, HostResults, HostedLog, PartitionHost, PartitionRole, RemovalCause,
+    RemovedReplica,
 };
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 use varve_replication::quorum::{
@@ -131,30 +132,21 @@ impl PartitionHost for MemoryHost {
         })
     }
 
-    fn delete(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {
-        self.note_call(partitions.len());
+    fn delete(&self, replicas: Vec<RemovedReplica>) -> HostResults<'_> {
+        self.note_call(replicas.len());
         Box::pin(async move {
-            let remove = |partition: TopicIdPartition| {
+            let remove = |RemovedReplica { partition, cause, .. }| {
+                if cause == RemovalCause::Unknown {
+                    self.set_aside.lock().extend([partition]);
+                }
                 if *self.rejects.lock() {
                     return Err(HostError("no space left".to_owned()));
                 }
                 self.logs.lock().remove(&partition);
                 Ok(())
             };
-            partitions.into_iter().map(remove).collect()
+            replicas.into_iter().map(remove).collect()
         })
-    }
-
-    fn set_aside(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {
-        self.set_aside.lock().extend(&partitions);
-        self.delete(partitions)
-    }
-
-    fn set_aside_last_copies(
-        &self,
-        replicas: Vec<varve_partition::shard::RemovedReplica>,
-    ) -> HostResults<'_> {
-        Box::pin(async move { vec![Ok(()); replicas.len()] })
     }
 
     fn report_missing(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {
