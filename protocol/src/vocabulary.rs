@@ -1,6 +1,7 @@
 //! Newtypes for ids, positions and times that several crates use.
 
 mod removal;
+mod tiering;
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -8,7 +9,8 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-pub use self::removal::{Disposal, LogPart, Proof, SetAsideReason};
+pub use self::removal::{Disposal, LogPart, Proof, Retention, SetAsideReason};
+pub use self::tiering::Tiering;
 
 macro_rules! ids {
     ($($(#[$doc:meta])* $name:ident($inner:ty);)*) => {$(

@@ -53,13 +53,6 @@ pub struct LogConfig {
     pub compression_level: Option<i32>,
     /// `write.caching`: acknowledge from the page cache instead of from the disk.
     pub write_caching: bool,
-    /// `remote.storage.enable`: older records are in a bucket. Each replica then applies the retention
-    /// settings by itself, and the caller keeps the cleanup limit at the end of the uploaded records.
-    pub is_tiered: bool,
-    /// The leader of this compacted log uploads a copy, which must get each tombstone. Such a log is not tiered.
-    pub is_copied: bool,
-    /// `remote.log.copy.disable`: the retention settings are those of the whole log, not the local ones.
-    pub is_upload_disabled: bool,
     /// A producer's state is removed after this time without a write (`producer.id.expiration.ms`).
     pub producer_expiration_ms: i64,
     /// The maximum number of producers in one log. The least recently used ones are removed first.
@@ -90,9 +83,6 @@ impl Default for LogConfig {
             compression: None,
             compression_level: None,
             write_caching: false,
-            is_tiered: false,
-            is_copied: false,
-            is_upload_disabled: false,
             producer_expiration_ms: DAY_MS,
             producers_max: 10_000,
         }

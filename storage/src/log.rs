@@ -30,7 +30,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use varve_protocol::records::{BatchHeader, EndTransactionMarker, HEADER_BYTES};
 use varve_protocol::vocabulary::{
-    Disposal, LeaderEpoch, LogPart, Offset, Proof, SetAsideReason, TimestampMs, TopicIdPartition,
+    Disposal, LeaderEpoch, LogPart, Offset, Proof, Retention, SetAsideReason, TimestampMs,
+    TopicIdPartition,
 };
 
 use self::active::ActiveSegment;
@@ -598,21 +599,15 @@ impl<D: Disk> Log<D> {
 
 /// Retention and compaction.
 impl<D: Disk> Log<D> {
-    /// Retention and compaction must not touch `limit` and later offsets: it is the high watermark.
-    /// Until this is called, the limit is the durable end. Compaction also leaves undecided
-    /// transactions alone, which the log knows itself.
-    pub fn set_cleanup_limit(&mut self, limit: Offset) {
-        self.cleanup.set_limit(limit);
+    /// Retention and compaction must not touch `limit` and later offsets. Compaction also leaves
+    /// undecided transactions alone, which the log knows itself. Until this is called, the log
+    /// applies its settings up to the durable end.
+    pub fn set_cleanup(&mut self, limit: Offset, retention: Retention) {
+        self.cleanup.set(limit, retention);
     }
 
     pub(crate) fn set_expired_end(&self, end: Offset) {
         self.shared.set_expired_end(end);
-    }
-
-    /// Only a leader applies `retention.ms` and `retention.bytes`. Other logs delete only what is
-    /// below their start. A log counts as a leader until this is called.
-    pub fn set_leader(&mut self, is_leader: bool) {
-        self.cleanup.set_leader(is_leader);
     }
 
     /// The wall clock was wrong or unchecked, and is right now.

@@ -13,13 +13,28 @@ pub enum LogPart {
     /// The records below this offset, which becomes the log start.
     Before(Offset),
     /// The whole segments below an offset that the next retention check finds expired.
-    Expired { before: Offset },
-    /// All records. The empty log continues at `start`.
+    Expired {
+        /// A segment that contains this offset stays.
+        before: Offset,
+    },
+    /// All records.
     All {
+        /// Where the empty log continues.
         start: Offset,
         /// Whether the producers of earlier batches count as expired instead of unknown.
         expires_producers: bool,
     },
+}
+
+/// What a log does with the segments that exceed its retention settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Retention {
+    /// It deletes only the segments below its start.
+    Keep,
+    /// It publishes their end, and keeps them until they are removed as [`LogPart::Expired`].
+    Report,
+    /// It deletes them.
+    Delete,
 }
 
 /// What happens to the records that leave a log.
@@ -27,6 +42,7 @@ pub enum LogPart {
 pub enum Disposal {
     /// They stay on the disk, where an operator can inspect them.
     SetAside(SetAsideReason),
+    /// Maintenance frees their space.
     Destroy(Proof),
 }
 

@@ -1,14 +1,13 @@
 //! What retention and compaction may do to one log, and when.
 
-use varve_protocol::vocabulary::Offset;
+use varve_protocol::vocabulary::{Offset, Retention};
 
 /// The limits of retention and compaction. Times are on the shard's clock.
 #[derive(Debug)]
 pub(crate) struct Cleanup {
-    /// See [`Log::set_cleanup_limit`](super::Log::set_cleanup_limit).
+    /// See [`Log::set_cleanup`](super::Log::set_cleanup).
     limit: Option<Offset>,
-    /// See [`Log::set_leader`](super::Log::set_leader).
-    is_leader: bool,
+    retention: Retention,
     /// The next retention check may remove the expired segments below this offset.
     allowed_end: Option<Offset>,
     retention_due_ms: i64,
@@ -19,7 +18,7 @@ impl Cleanup {
     pub(super) fn new() -> Self {
         Self {
             limit: None,
-            is_leader: true,
+            retention: Retention::Delete,
             allowed_end: None,
             retention_due_ms: 0,
             compaction_due_ms: 0,
@@ -30,16 +29,13 @@ impl Cleanup {
         self.limit.map_or(durable_end, |limit| limit.min(durable_end))
     }
 
-    pub(super) fn set_limit(&mut self, limit: Offset) {
+    pub(crate) fn retention(&self) -> Retention {
+        self.retention
+    }
+
+    pub(super) fn set(&mut self, limit: Offset, retention: Retention) {
         self.limit = Some(limit);
-    }
-
-    pub(crate) fn is_leader(&self) -> bool {
-        self.is_leader
-    }
-
-    pub(super) fn set_leader(&mut self, is_leader: bool) {
-        if std::mem::replace(&mut self.is_leader, is_leader) != is_leader {
+        if std::mem::replace(&mut self.retention, retention) != retention {
             self.request_retention();
         }
     }

@@ -1,12 +1,12 @@
 //! Retention removes records only by the configured settings of their log.
 
-use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
+use varve_protocol::vocabulary::{LeaderEpoch, LogPart, Retention, TimestampMs};
 use varve_storage::config::{CleanupPolicy, LogConfig, ShardId};
 use varve_storage::{AppendBatchesError, AppendError, AppendOrigin, LogShard, SimDisk};
 
 use crate::fixture::files::segments;
 use crate::fixture::shard::{append_batch, maintain};
-use crate::fixture::{Destroy, batch_at, partition, read_all, tiny_config, tiny_options};
+use crate::fixture::{DESTROY, Destroy, batch_at, partition, read_all, tiny_config, tiny_options};
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 const NOW_MS: i64 = 20_000 * DAY_MS;
@@ -226,4 +226,25 @@ fn deleted_records_stay_deleted_beside_retention() {
     for seed in 0..8 {
         assert_eq!(log_start(&open(&disk.after_power_cut(seed))), start.0);
     }
+}
+
+#[test]
+fn expired_segments_stay_until_the_owner_allows_their_removal() {
+    let config = LogConfig { retention_ms: DAY_MS, ..tiny_config() };
+    let (_, mut shard) = filled(config, 12, NOW_MS);
+    let reader = shard.log(&partition(0)).unwrap().reader();
+    let end = reader.log_end();
+    let now_ms = NOW_MS + 2 * DAY_MS;
+    for (retention, expired_end) in [(Retention::Keep, 0), (Retention::Report, end.0)] {
+        shard.log_mut(&partition(0)).unwrap().set_cleanup(end, retention);
+        for _ in 0..2 {
+            shard.close().unwrap();
+            maintain(&mut shard, now_ms);
+        }
+        assert_eq!((log_start(&shard), reader.expired_end().0), (0, expired_end));
+    }
+    let part = LogPart::Expired { before: reader.log_start() + 13 };
+    shard.log_mut(&partition(0)).unwrap().remove(part, DESTROY, TimestampMs(now_ms)).unwrap();
+    maintain(&mut shard, now_ms);
+    assert!((1..13).contains(&log_start(&shard)));
 }

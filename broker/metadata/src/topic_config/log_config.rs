@@ -1,6 +1,9 @@
 //! Converts the configuration of a topic to the settings of its logs.
 
+use std::sync::Arc;
+
 use varve_protocol::records::Compression;
+use varve_protocol::vocabulary::Tiering;
 use varve_storage::{CleanupPolicy, LogConfig, TimestampType};
 
 use super::ConfigMap;
@@ -9,7 +12,30 @@ use super::describe::ConfigLayers;
 use super::topic::INTERNAL_SEGMENT_BYTES;
 use super::topic_values::TopicValues;
 
+/// The settings of a replica. They change together, because the retention of `log` is the local one
+/// with [`Tiering::Tiered`].
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct PartitionConfig {
+    pub log: Arc<LogConfig>,
+    pub tiering: Tiering,
+}
+
+impl From<LogConfig> for PartitionConfig {
+    fn from(log: LogConfig) -> Self {
+        Self { log: Arc::new(log), tiering: Tiering::Off }
+    }
+}
+
 impl ConfigLayers<'_> {
+    /// Returns the settings for the replicas of a topic with these overrides.
+    #[must_use]
+    pub fn partition_config(&self, overrides: &ConfigMap) -> PartitionConfig {
+        PartitionConfig {
+            log: Arc::new(self.log_config(overrides)),
+            tiering: self.topic_values(overrides).tiering(),
+        }
+    }
+
     /// Returns the log settings of a topic with these overrides. All layers are included.
     #[must_use]
     pub fn log_config(&self, overrides: &ConfigMap) -> LogConfig {
@@ -24,16 +50,14 @@ impl ConfigLayers<'_> {
         let is_log_append_time = values.text("message.timestamp.type") == "LogAppendTime";
         let is_paused = self.broker_boolean(CLEANUP_PAUSED);
         let unless_paused = |name, never| if is_paused { never } else { values.integer(name) };
-        let is_uploaded = values.boolean(super::REMOTE_ENABLE);
         let compact = values.has_policy("compact");
-        let is_tiered = is_uploaded && !compact;
-        let is_upload_disabled = values.boolean(super::REMOTE_COPY_DISABLE);
+        let tiering = values.tiering();
         // -2 stands for the limit of the whole log, and -1 for none.
         let retention = |total: &'static str, local: &str| match (
             unless_paused(total, -1),
             values.integer(local),
         ) {
-            (total, local) if !is_tiered || is_upload_disabled || is_paused || local < 0 => total,
+            (total, local) if tiering != Tiering::Tiered || is_paused || local < 0 => total,
             (total, local) => {
                 if total < 0 {
                     local
@@ -44,9 +68,6 @@ impl ConfigLayers<'_> {
         };
         LogConfig {
             segment_bytes,
-            is_tiered,
-            is_copied: is_uploaded && compact && !is_upload_disabled,
-            is_upload_disabled,
             segment_ms: values.integer("segment.ms"),
             segment_index_bytes: values.unsigned("segment.index.bytes"),
             retention_ms: retention("retention.ms", "local.retention.ms"),
@@ -72,6 +93,22 @@ impl ConfigLayers<'_> {
             write_caching: values.boolean("write.caching"),
             producer_expiration_ms: self.broker_integer("producer.id.expiration.ms"),
             ..LogConfig::default()
+        }
+    }
+}
+
+impl TopicValues<'_> {
+    /// How the partitions of the topic use the bucket.
+    #[must_use]
+    pub fn tiering(&self) -> Tiering {
+        if !self.boolean(super::REMOTE_ENABLE) {
+            return Tiering::Off;
+        }
+        match (self.has_policy("compact"), self.boolean(super::REMOTE_COPY_DISABLE)) {
+            (false, false) => Tiering::Tiered,
+            (false, true) => Tiering::ReadOnly,
+            (true, false) => Tiering::Copied,
+            (true, true) => Tiering::Off,
         }
     }
 }

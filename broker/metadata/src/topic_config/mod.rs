@@ -42,6 +42,7 @@ pub use cluster_settings::IgnoredSetting;
 pub use definition::{ConfigDefinition, ConfigKind, ConfigScope, Support, Validator};
 pub use describe::{ConfigEntry, ConfigLayers, ConfigSource, ConfigSynonym};
 pub use group::{GROUP_CONFIGS, GroupValues, group_config};
+pub use log_config::PartitionConfig;
 pub use min_in_sync::{MIN_INSYNC_REPLICAS, MinInSync};
 pub use offset_reset::OffsetReset;
 pub use static_config::StaticConfig;

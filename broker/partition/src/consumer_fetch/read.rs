@@ -209,7 +209,7 @@ pub fn is_for_bucket(handle: &PartitionHandle, offset: Offset, error: &ReadError
 /// Whether an offset is not deleted, but below the local log.
 pub fn is_only_remote(handle: &PartitionHandle, offset: Offset) -> bool {
     // A follower can have the start of its leader before it has the pointer.
-    let may_lag = || !handle.is_leader() && handle.config().is_some_and(|config| config.is_tiered);
+    let may_lag = || !handle.is_leader() && handle.tiering().is_tiered();
     let remote = handle.remote().log;
     (remote.log_start..handle.log_start()).contains(&offset) && (remote.has_records() || may_lag())
 }

@@ -104,7 +104,7 @@ impl Node {
         let progress = Vec::new();
         let proposals = Vec::new();
         let mut node = Self { disk, core, position: None, progress, proposals, output: Vec::new() };
-        let log = NewLog { partition: TIP, config: Arc::new(LogConfig::default()) };
+        let log = NewLog { partition: TIP, config: LogConfig::default().into() };
         node.command(Command::Create { logs: vec![log], response: NOBODY }, 0);
         node.flush();
         node.output.clear();

@@ -1,15 +1,13 @@
 //! Commands, responses and effects of a log shard.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use thiserror::Error;
+use varve_metadata::topic_config::PartitionConfig;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::{BatchHeader, ValidatedBatch};
 use varve_protocol::vocabulary::{
     Acks, BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Offset, TimestampMs, TopicIdPartition,
 };
-use varve_storage::config::LogConfig;
 use varve_storage::{
     AppendError, AppendOrigin, Corruption, DirectoryFailed, LogSetError, ProducerSummary,
     TransactionCheck, TruncateError, UploadedProducers,
@@ -34,7 +32,7 @@ pub struct AppendItem {
 #[derive(Clone, Debug)]
 pub struct NewLog {
     pub partition: TopicIdPartition,
-    pub config: Arc<LogConfig>,
+    pub config: PartitionConfig,
 }
 
 /// A command for a shard. `A` identifies the receiver of the response. The shard does not look into
@@ -60,7 +58,7 @@ pub enum Command<A> {
     /// Every log of the metadata exists, so later logs are not in doubt.
     ReportComplete,
     /// Changes the settings of logs.
-    SetConfig { configs: Vec<(TopicIdPartition, Arc<LogConfig>)>, response: A },
+    SetConfig { configs: Vec<(TopicIdPartition, PartitionConfig)>, response: A },
     /// Advances the start of a log to an offset, at most to the last stable offset. `None` stands
     /// for the last stable offset.
     DeleteRecords {
@@ -259,7 +257,7 @@ pub enum Effect<A> {
     /// A partition is ready for use.
     Opened { partition: TopicIdPartition },
     /// The settings of a partition have changed.
-    Configured { partition: TopicIdPartition, config: Arc<LogConfig> },
+    Configured { partition: TopicIdPartition, config: PartitionConfig },
     /// A partition was deleted.
     Closed { partition: TopicIdPartition },
     /// The role of a partition has changed. Publish it, then wake the waiting tasks.

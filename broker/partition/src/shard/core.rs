@@ -25,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pending_deletion::PendingDeletion;
+use varve_metadata::topic_config::PartitionConfig;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{
@@ -33,7 +34,6 @@ use varve_protocol::vocabulary::{
 };
 use varve_replication::{Effect as ReplicaEffect, IsrProposal, LeaderReplica};
 use varve_sabotage::{self as sabotage, Sabotage};
-use varve_storage::config::LogConfig;
 use varve_storage::{
     AppendError, AppendOrigin, DirectoryFailed, Disk, FlushDone, FlushJob, Log, LogReader,
     LogSetError, LogShard, MaintenanceDone, MaintenanceJob, TrackedMap,
@@ -117,6 +117,9 @@ impl<D: Disk, A> ShardCore<D, A> {
         let CoreSettings { broker, lag_ms_max } = self.settings;
         let config = log.config().map(Arc::as_ref);
         let mut partition = Partition::new(broker, lag_ms_max, config, recovered);
+        if let Some(earlier) = self.partitions.get(&log.partition()) {
+            partition.tiering = earlier.tiering;
+        }
         partition.on_first_unstable(first_unstable(&partition, log, partition.high_watermark()));
         partition
     }
@@ -131,8 +134,9 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     /// Returns the settings of a partition's log. `None` until they are known.
-    pub(crate) fn config(&self, partition: &TopicIdPartition) -> Option<Arc<LogConfig>> {
-        self.logs.log(partition)?.config().cloned()
+    pub(crate) fn config(&self, partition: &TopicIdPartition) -> Option<PartitionConfig> {
+        let log = Arc::clone(self.logs.log(partition)?.config()?);
+        Some(PartitionConfig { log, tiering: self.partitions.get(partition)?.tiering })
     }
 
     pub(crate) fn partitions(&self) -> impl Iterator<Item = TopicIdPartition> + '_ {
@@ -306,9 +310,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
         for tp in &changed {
             if let (Some(partition), Some(log)) = (self.partitions.get(tp), self.logs.log_mut(tp)) {
-                log.set_cleanup_limit(Self::cleanup_limit(partition, log));
+                log.set_cleanup(Self::cleanup_limit(partition, log), Self::retention(partition));
                 log.note_high_watermark(partition.high_watermark());
-                log.set_leader(partition.leader().is_some());
             }
             self.advance_cleaned_end(tp);
         }
@@ -583,12 +586,13 @@ impl<D: Disk, A> ShardCore<D, A> {
 
     fn create(&mut self, new: NewLog) -> Result<(), LogSetError> {
         let tp = new.partition;
-        match self.logs.create_log(tp, Arc::clone(&new.config)) {
+        match self.logs.create_log(tp, Arc::clone(&new.config.log)) {
             Ok(_) => {}
             Err(LogSetError::Exists) => return self.set_config(tp, new.config),
             Err(error) => return Err(error),
         }
-        let partition = self.take_over(self.logs.log(&tp).expect("it was just made"));
+        let mut partition = self.take_over(self.logs.log(&tp).expect("it was just made"));
+        partition.tiering = new.config.tiering;
         self.partitions.insert(tp, partition);
         self.effects.push(Effect::Opened { partition: tp });
         Ok(())
@@ -597,16 +601,13 @@ impl<D: Disk, A> ShardCore<D, A> {
     fn set_config(
         &mut self,
         tp: TopicIdPartition,
-        config: Arc<LogConfig>,
+        config: PartitionConfig,
     ) -> Result<(), LogSetError> {
         let log = self.logs.log_mut(&tp).ok_or(LogSetError::Unknown)?;
-        log.set_config(Arc::clone(&config));
+        log.set_config(Arc::clone(&config.log));
         if let Some(partition) = self.partitions.get_mut(&tp) {
-            partition.on_config(&config);
-            // The settings of a tiered log must not apply beyond the uploaded records.
-            if config.is_tiered {
-                log.set_cleanup_limit(Self::cleanup_limit(partition, log));
-            }
+            partition.on_config(&config.log);
+            partition.tiering = config.tiering;
         }
         self.effects.push(Effect::Configured { partition: tp, config });
         self.advance(&tp);

@@ -8,9 +8,12 @@ use std::task::{Wake, Waker};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::RwLock;
 use tokio::sync::mpsc;
+use varve_metadata::topic_config::PartitionConfig;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::BatchHeader;
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    BrokerEpoch, BrokerId, LeaderEpoch, Offset, Tiering, TopicIdPartition,
+};
 use varve_replication::Positions;
 use varve_runtime::Executor;
 use varve_runtime::metrics::{Metrics, TopicMetrics};
@@ -44,7 +47,7 @@ struct PartitionShared {
     role: ArcSwap<RoleView>,
     high_watermark: AtomicI64,
     last_stable: AtomicI64,
-    config: ArcSwapOption<LogConfig>,
+    config: ArcSwapOption<PartitionConfig>,
     reader: varve_storage::LogReader<AnyDisk>,
     watch: Watch,
     outboxes: Outboxes,
@@ -73,7 +76,7 @@ impl PartitionHandle {
         reader: varve_storage::LogReader<AnyDisk>,
         role: RoleView,
         positions: &Positions,
-        config: Option<Arc<LogConfig>>,
+        config: Option<PartitionConfig>,
         ShardQueue { queue, queue_capacity, shard }: ShardQueue,
     ) -> Self {
         let shared = PartitionShared {
@@ -81,7 +84,7 @@ impl PartitionHandle {
             role: ArcSwap::from_pointee(role),
             high_watermark: AtomicI64::new(positions.high_watermark.0),
             last_stable: AtomicI64::new(positions.last_stable.0),
-            config: ArcSwapOption::new(config),
+            config: ArcSwapOption::from_pointee(config),
             reader,
             watch: Watch::default(),
             outboxes: Outboxes::default(),
@@ -293,7 +296,13 @@ impl PartitionHandle {
     /// The settings of the log. `None` while the broker is starting and has not applied them yet.
     #[must_use]
     pub fn config(&self) -> Option<Arc<LogConfig>> {
-        self.shared.config.load_full()
+        self.shared.config.load().as_ref().map(|config| Arc::clone(&config.log))
+    }
+
+    /// How the partition uses the bucket. It is off until the settings are known.
+    #[must_use]
+    pub fn tiering(&self) -> Tiering {
+        self.shared.config.load().as_ref().map_or(Tiering::Off, |config| config.tiering)
     }
 
     /// The metrics of the partition's topic. The caller provides the name of the topic.
@@ -348,8 +357,8 @@ impl PartitionHandle {
         self.shared.last_stable.store(last_stable.0, Ordering::SeqCst);
     }
 
-    pub(super) fn publish_config(&self, config: Arc<LogConfig>) {
-        self.shared.config.store(Some(config));
+    pub(super) fn publish_config(&self, config: PartitionConfig) {
+        self.shared.config.store(Some(Arc::new(config)));
     }
 
     pub(super) fn publish_role(&self, role: RoleView) {
@@ -455,9 +464,8 @@ impl Partitions {
     /// Creates logs. A log that exists already is not an error. The logs are ready for use on
     /// return.
     pub async fn create(&self, logs: Vec<HostedLog>) -> Vec<Result<(), LogSetError>> {
-        let new = logs
-            .into_iter()
-            .map(|log| NewLog { partition: log.partition, config: Arc::new(log.config) });
+        let new =
+            logs.into_iter().map(|log| NewLog { partition: log.partition, config: log.config });
         self.change(
             new.collect(),
             |log| log.partition,
@@ -469,11 +477,10 @@ impl Partitions {
     /// Changes the settings of logs.
     pub(crate) async fn set_config(
         &self,
-        configs: Vec<(TopicIdPartition, LogConfig)>,
+        configs: Vec<(TopicIdPartition, PartitionConfig)>,
     ) -> Vec<Result<(), LogSetError>> {
-        let configs = configs.into_iter().map(|(name, config)| (name, Arc::new(config)));
         self.change(
-            configs.collect(),
+            configs,
             |(name, _)| *name,
             |configs, response| Command::SetConfig { configs, response },
         )
@@ -673,7 +680,7 @@ impl PartitionHost for Partitions {
         })
     }
 
-    fn set_config(&self, configs: Vec<(TopicIdPartition, LogConfig)>) -> HostResults<'_> {
+    fn set_config(&self, configs: Vec<(TopicIdPartition, PartitionConfig)>) -> HostResults<'_> {
         Box::pin(async move { host_errors(Partitions::set_config(self, configs).await) })
     }
 

@@ -3,9 +3,9 @@
 use std::future::Future;
 use std::pin::Pin;
 
+use varve_metadata::topic_config::PartitionConfig;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
-use varve_storage::LogConfig;
 
 use crate::shard::PartitionRole;
 
@@ -63,7 +63,7 @@ pub trait PartitionHost: Send + Sync + 'static {
     fn report_complete(&self) -> HostFuture<'_, ()>;
 
     /// Changes the settings of logs.
-    fn set_config(&self, configs: Vec<(TopicIdPartition, LogConfig)>) -> HostResults<'_>;
+    fn set_config(&self, configs: Vec<(TopicIdPartition, PartitionConfig)>) -> HostResults<'_>;
 
     /// Sets the roles of partitions with a replica on this broker: whether it leads, or which
     /// broker it follows. A role that is older than the current one is ignored.
@@ -77,7 +77,7 @@ pub trait PartitionHost: Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq)]
 pub struct HostedLog {
     pub partition: TopicIdPartition,
-    pub config: LogConfig,
+    pub config: PartitionConfig,
 }
 
 /// Why a log could not be created, deleted or configured. The host has logged the details.

@@ -1,7 +1,5 @@
 //! Steps the core over a simulated disk: acknowledgements, crashes, restarts.
 
-use std::sync::Arc;
-
 use varve_protocol::records::{
     BatchBuilder, BatchOrigin, Compression, NewRecord, ValidatedBatch, ValidationLimits,
     validate_batch,
@@ -72,8 +70,7 @@ impl TestShard {
         let settings = CoreSettings { broker: BrokerId(1), lag_ms_max: 1_000 };
         let mut core = ShardCore::new(settings, logs);
         let found: Vec<_> = core.partitions().collect();
-        let config = Arc::new(LogConfig::default());
-        let configs = found.iter().map(|tp| (*tp, Arc::clone(&config))).collect();
+        let configs = found.iter().map(|tp| (*tp, LogConfig::default().into())).collect();
         core.on_command(Command::SetConfig { configs, response: 0 }, now);
         let roles = found.into_iter().map(|tp| single_replica(tp.partition.0)).collect();
         core.on_command(Command::SetRoles { roles, response: 0 }, now);
@@ -85,7 +82,7 @@ impl TestShard {
     }
 
     fn create(&mut self, partition: i32, config: LogConfig) {
-        let log = NewLog { partition: tp(partition), config: Arc::new(config) };
+        let log = NewLog { partition: tp(partition), config: config.into() };
         self.command(Command::Create { logs: vec![log], response: 0 });
         let roles = vec![single_replica(partition)];
         self.command(Command::SetRoles { roles, response: 0 });

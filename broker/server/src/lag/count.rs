@@ -86,7 +86,7 @@ impl Scans {
                 backlog.first_timestamp.map(|time| now.wall.0.saturating_sub(time.0).max(0));
             let time_to_loss_ms = log
                 .config()
-                .filter(|config| !config.is_tiered)
+                .filter(|_| !log.tiering().is_tiered())
                 .and_then(|config| log.reader().time_to_loss_ms(&backlog, &config, now.wall));
             Unread {
                 records,

@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use varve_metadata::topic_config::StaticConfig;
+use varve_metadata::topic_config::{PartitionConfig, StaticConfig};
 use varve_metadata::{MetadataImage, PartitionImage, TopicImage};
 use varve_partition::shard::{HostError, HostedLog, PartitionHost, RemovalCause, RemovedReplica};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 use varve_sabotage::{self as sabotage, Sabotage};
-use varve_storage::LogConfig;
 
 /// The logs of those partitions of which `broker` has a replica.
 pub(super) fn hosted_logs(
@@ -17,7 +16,7 @@ pub(super) fn hosted_logs(
     fixed: &StaticConfig,
 ) -> Vec<HostedLog> {
     let layers = image.config_layers(Some(broker), fixed);
-    let mut configs: BTreeMap<TopicId, LogConfig> = BTreeMap::new();
+    let mut configs: BTreeMap<TopicId, PartitionConfig> = BTreeMap::new();
     let mut logs = Vec::new();
     for name in partitions {
         let topic = image.topic_by_id(name.topic_id);
@@ -28,7 +27,7 @@ pub(super) fn hosted_logs(
         };
         if partition.replicas.contains(&broker) {
             let config = configs.entry(topic.id);
-            let config = config.or_insert_with(|| layers.log_config(&topic.configs)).clone();
+            let config = config.or_insert_with(|| layers.partition_config(&topic.configs)).clone();
             logs.push(HostedLog { partition: *name, config });
         }
     }

@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 use varve_controller::FailedLogs;
+use varve_metadata::topic_config::PartitionConfig;
 use varve_metadata::{Delta, MetadataImage, TopicImage};
 use varve_partition::shard::PartitionHost;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 use varve_runtime::clock;
-use varve_storage::LogConfig;
 
 use super::handle::{MetadataHandle, MetadataState, MetadataUpdate};
 use super::hosted::{delete_logs, hosted_logs, hosted_partitions, is_hosted, missing_logs};
@@ -325,7 +325,7 @@ fn changed_configs(
     image: &MetadataImage,
     delta: &Delta,
     shared: &MetadataState,
-) -> Vec<(TopicIdPartition, LogConfig)> {
+) -> Vec<(TopicIdPartition, PartitionConfig)> {
     let topics: Vec<_> = if delta.broker_configs_changed {
         image.topics().collect()
     } else {
@@ -336,8 +336,8 @@ fn changed_configs(
     let mut changed = Vec::new();
     for topic in topics {
         let Some(old) = previous.topic_by_id(topic.id) else { continue };
-        let config = after.log_config(&topic.configs);
-        if config != before.log_config(&old.configs) {
+        let config = after.partition_config(&topic.configs);
+        if config != before.partition_config(&old.configs) {
             let here = hosted_partitions(topic, shared.broker_id);
             changed.extend(here.map(|(name, _)| (name, config.clone())));
         }

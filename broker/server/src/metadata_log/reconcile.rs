@@ -86,7 +86,7 @@ pub async fn reconcile(
     let layers = image.config_layers(Some(broker), handle.fixed());
     let mut configs = Vec::new();
     for topic in image.topics() {
-        let config = layers.log_config(&topic.configs);
+        let config = layers.partition_config(&topic.configs);
         let here = hosted_partitions(topic, broker).map(|(name, _)| name);
         let existing = here.filter(|name| found.contains(name));
         configs.extend(existing.map(|name| (name, config.clone())));

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use varve_protocol::vocabulary::Offset;
-use varve_sabotage::{self as sabotage, Sabotage};
+use varve_protocol::vocabulary::{Offset, Retention};
 
 use crate::config::LogConfig;
 use crate::disk::Disk;
@@ -12,13 +11,11 @@ use crate::log::{Log, PreparationStep};
 use crate::shard::job::{RetainJob, Work};
 use crate::shard::retention::{RetentionInput, SegmentSummary, choose_retention};
 
-/// The settings of a log, without the rules that this replica must not apply now. Only the leader
-/// decides where the log starts, and nothing expires by a clock that may be wrong.
+/// The settings of a log, without the rules that must not apply now. Nothing expires by a clock
+/// that may be wrong.
 pub(super) fn active_rules<D: Disk>(log: &Log<D>, is_clock_trusted: bool) -> Option<LogConfig> {
     let mut config = LogConfig::clone(log.config()?);
-    config.cleanup.delete &= log.cleanup().is_leader()
-        || config.is_tiered
-        || sabotage::is_on(Sabotage::RetainOnFollowers);
+    config.cleanup.delete &= log.cleanup().retention() != Retention::Keep;
     if !is_clock_trusted {
         config.retention_ms = -1;
         config.max_compaction_lag_ms = i64::MAX;
@@ -108,7 +105,7 @@ pub(super) fn retain<D: Disk>(
     let waits_for_checkpoint = choice.rolls_active || choice.segments > behind;
     let mut count = choice.segments.min(behind);
     log.set_expired_end(Offset(segments[count].base_offset));
-    if config.is_tiered && !config.is_upload_disabled {
+    if log.cleanup().retention() == Retention::Report {
         let allowed = log.cleanup_mut().take_allowed_end().unwrap_or_default().max(log.log_start());
         count = segments[..count].partition_point(|segment| segment.next_offset() <= allowed.0);
     }

@@ -4,7 +4,8 @@ use varve_protocol::records::{
     BatchBuilder, Compression, NewRecord, ValidatedBatch, ValidationLimits, validate_batch,
 };
 use varve_protocol::vocabulary::{
-    Disposal, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Proof, TopicId,
+    Disposal, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Proof, Retention,
+    TopicId,
 };
 
 use super::*;
@@ -62,7 +63,7 @@ fn due(shard: &mut LogShard<SimDisk>, second: i64) -> Vec<i32> {
 fn idle_logs_are_skipped() {
     let mut shard = shard(&LogConfig { retention_check_ms: 1_000, ..LogConfig::default() });
     assert!(due(&mut shard, 100).is_empty());
-    shard.log_mut(&tp(2)).unwrap().set_cleanup_limit(Offset(0));
+    shard.log_mut(&tp(2)).unwrap().set_cleanup(Offset(0), Retention::Delete);
     assert_eq!(due(&mut shard, 100), [2]);
     // The producer expires after a day, and the record after seven.
     assert!(due(&mut shard, 24 * 3_600 - 1).is_empty());

@@ -21,7 +21,7 @@ fn compacted() -> LogConfig {
 
 fn configure(cluster: &mut ShardCluster, config: &LogConfig) {
     for node in cluster.nodes.values_mut() {
-        let configs = vec![(TIP, Arc::new(config.clone()))];
+        let configs = vec![(TIP, config.clone().into())];
         node.command(Command::SetConfig { configs, response: NOBODY }, cluster.now_ms);
     }
 }

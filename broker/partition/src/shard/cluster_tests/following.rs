@@ -55,9 +55,10 @@ fn check_corrupt(corrupt: fn(&mut [u8])) {
 fn many_roles_come_in_one_command() {
     let mut node = Node::new(1, SimDisk::new(9));
     let tp = |index| TopicIdPartition { topic_id: TopicId(8), partition: PartitionIndex(index) };
-    let config = Arc::new(LogConfig::default());
+    let config = LogConfig::default();
     let count = 300;
-    let logs = (0..count).map(|index| NewLog { partition: tp(index), config: config.clone() });
+    let logs =
+        (0..count).map(|index| NewLog { partition: tp(index), config: config.clone().into() });
     node.command(Command::Create { logs: logs.collect(), response: NOBODY }, 0);
     let role = |index| PartitionRole::single_replica(tp(index), BrokerId(1), LeaderEpoch(0));
     let roles = (0..count).map(role).collect();

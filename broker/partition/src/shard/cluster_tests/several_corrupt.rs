@@ -71,9 +71,9 @@ impl Cluster {
     }
 
     fn configure(&mut self) {
-        let config = Arc::new(LogConfig { segment_bytes: 25_000, ..LogConfig::default() });
+        let config = LogConfig { segment_bytes: 25_000, ..LogConfig::default() };
         for node in self.cluster.nodes.values_mut() {
-            let configs = vec![(TIP, Arc::clone(&config))];
+            let configs = vec![(TIP, config.clone().into())];
             node.command(Command::SetConfig { configs, response: NOBODY }, 0);
         }
     }

@@ -11,7 +11,9 @@
 //! A log can still be older than the cleaned end, for example one from a backup. Such a follower
 //! detects this from the leader's response, and copies the log again.
 
-use varve_protocol::vocabulary::{BrokerId, Disposal, LogPart, Now, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    BrokerId, Disposal, LogPart, Now, Offset, Tiering, TopicIdPartition,
+};
 use varve_replication::FollowerReplica;
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{Disk, Doubt, Log, SetAsideReason};
@@ -26,8 +28,9 @@ impl<D: Disk, A> ShardCore<D, A> {
     pub(super) fn advance_cleaned_end(&mut self, tp: &TopicIdPartition) {
         let leader = self.partitions.get(tp).and_then(Partition::leader);
         let (Some(leader), Some(log)) = (leader, self.logs.log(tp)) else { return };
-        let is_copied = log.config().is_some_and(|config| config.is_copied)
-            && !sabotage::is_on(Sabotage::CopyWithoutTombstones);
+        let is_copied =
+            self.partitions.get(tp).is_some_and(|partition| partition.tiering == Tiering::Copied)
+                && !sabotage::is_on(Sabotage::CopyWithoutTombstones);
         let copied_end =
             self.partitions.get(tp).filter(|_| is_copied).map(|partition| partition.remote().end);
         let cleaned_end = leader

@@ -52,7 +52,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let log_start = log.log_start();
         partition.on_log_start(log_start);
         // Each replica of a tiered log has its own start.
-        let is_tiered = log.config().is_some_and(|config| config.is_tiered);
+        let is_tiered = partition.tiering.is_tiered();
         Ok((epoch, if is_tiered { offset } else { log_start }))
     }
 

@@ -176,6 +176,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let log = self.logs.log_mut(&tp).ok_or(gone.clone())?;
         let reader = log.reader();
         let remote = partition.remote().served();
+        let is_tiered = partition.tiering.is_tiered();
         let follower = partition.follower_mut().ok_or(gone.clone())?;
         let was_reconciled = follower.is_reconciled();
         let producers = match &fetched {
@@ -186,7 +187,6 @@ impl<D: Disk, A> ShardCore<D, A> {
         if !producers.is_empty() && follower.epoch() == leader_epoch {
             log.install_producers(&producers, now.wall)?;
         }
-        let is_tiered = log.config().is_some_and(|config| config.is_tiered);
         let (mut response, records, cleaned_end) = parse(fetched);
         if let LeaderResponse::Records { log_start, .. } = &mut response
             && *log_start == log.log_end()

@@ -3,9 +3,11 @@
 
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::BatchHeader;
-use varve_protocol::vocabulary::{Disposal, LogPart, Now, Offset, Proof, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    Disposal, LogPart, Now, Offset, Proof, Retention, Tiering, TopicIdPartition,
+};
 use varve_sabotage::{self as sabotage, Sabotage};
-use varve_storage::{Disk, Log, LogConfig, SetAsideReason, TruncateError, UploadedProducers};
+use varve_storage::{Disk, Log, SetAsideReason, TruncateError, UploadedProducers};
 
 use super::{ShardCore, lacks_producers};
 use crate::shard::command::Effect;
@@ -15,16 +17,28 @@ use crate::shard::replica::{PartitionRole, ReplicaAppendError, UploadedBatches};
 impl<D: Disk, A> ShardCore<D, A> {
     /// Retention and compaction must not touch this offset and later ones.
     pub(super) fn cleanup_limit(partition: &Partition, log: &Log<D>) -> Offset {
-        // Without uploads, retention continues on the disk once it has emptied the bucket.
-        let has_ended =
-            |config: &LogConfig| config.is_upload_disabled && !partition.remote().has_records();
-        let waits_for_uploads =
-            log.config().is_some_and(|config| config.is_tiered && !has_ended(config));
+        let waits_for_uploads = match partition.tiering {
+            Tiering::Tiered => true,
+            // Retention continues on the disk once it has emptied the bucket.
+            Tiering::ReadOnly => partition.remote().has_records(),
+            Tiering::Off | Tiering::Copied => false,
+        };
         match waits_for_uploads && !sabotage::is_on(Sabotage::DeleteBeforeUpload) {
             true => partition.high_watermark().min(
                 partition.remote().served().deletable_end(log.log_start()).max(log.log_start()),
             ),
             false => partition.high_watermark(),
+        }
+    }
+
+    /// Only the leader decides where a log starts, unless the partition is tiered.
+    pub(super) fn retention(partition: &Partition) -> Retention {
+        let decides = partition.leader().is_some() || sabotage::is_on(Sabotage::RetainOnFollowers);
+        match partition.tiering {
+            Tiering::Tiered => Retention::Report,
+            Tiering::ReadOnly => Retention::Delete,
+            Tiering::Off | Tiering::Copied if decides => Retention::Delete,
+            Tiering::Off | Tiering::Copied => Retention::Keep,
         }
     }
 

@@ -11,7 +11,7 @@ mod repair;
 mod waiting;
 
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, MonotonicMs, Offset};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, MonotonicMs, Offset, Tiering};
 use varve_replication::{
     AckRule, Assignment, Durability, Effect, FollowerReplica, LeaderReplica, Positions, Replica,
     ReplicaSettings, Role, RoleChange,
@@ -33,6 +33,7 @@ pub struct Partition {
     pub(crate) waiting: Waiting,
     pub(crate) rejections: Rejections,
     pub(crate) candidacy: Candidacy,
+    pub(crate) tiering: Tiering,
     /// Present while the log has an unreadable range.
     pub(crate) repair: Option<Repair>,
     /// The leader in the latest metadata.
@@ -82,6 +83,7 @@ impl Partition {
             waiting: Waiting::default(),
             rejections: Rejections::default(),
             candidacy: Candidacy::new(broker, log.newest_epoch),
+            tiering: Tiering::Off,
             repair: None,
             leader: None,
             isr: Vec::new(),

@@ -89,7 +89,7 @@ async fn host(
     let index = PartitionIndex(partition_of(ID, topic.partition_count()));
     let partition = TopicIdPartition { topic_id: topic.id, partition: index };
     let epoch = topic.partition(index).unwrap().leader_epoch;
-    let log = HostedLog { partition, config: LogConfig::default() };
+    let log = HostedLog { partition, config: LogConfig::default().into() };
     partitions.create(vec![log]).await.remove(0).unwrap();
     lead(partitions, partition, epoch).await;
     (partition, epoch)

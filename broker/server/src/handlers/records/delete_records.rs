@@ -86,7 +86,7 @@ async fn finish(
     };
     // The followers of a tiered log take its start from the metadata.
     if let Some(before) =
-        before.filter(|offset| is_tiered(&handle) && *offset <= handle.high_watermark())
+        before.filter(|offset| handle.tiering().is_tiered() && *offset <= handle.high_watermark())
     {
         commit(before).await?;
     }
@@ -96,10 +96,6 @@ async fn finish(
     })?;
     commit(before.unwrap_or(local_start)).await?;
     Ok(handle.remote().log.first_offset(local_start))
-}
-
-fn is_tiered(handle: &PartitionHandle) -> bool {
-    handle.config().is_some_and(|config| config.is_tiered)
 }
 
 async fn begin(
@@ -125,7 +121,7 @@ async fn begin(
         return Err(ErrorCode::PolicyViolation);
     }
     let before = match wanted.offset {
-        HIGH_WATERMARK => is_tiered(&handle).then(|| handle.high_watermark()),
+        HIGH_WATERMARK => handle.tiering().is_tiered().then(|| handle.high_watermark()),
         offset if offset < 0 => return Err(ErrorCode::OffsetOutOfRange),
         offset => Some(Offset(offset)),
     };

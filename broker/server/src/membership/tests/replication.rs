@@ -301,7 +301,7 @@ impl Node {
         // The records are from 1970. Retention would move the start of each replica at another time.
         let config = LogConfig { retention_ms: -1, ..LogConfig::default() };
         let logs = (0..PARTITIONS)
-            .map(|partition| HostedLog { partition: tp(partition), config: config.clone() });
+            .map(|partition| HostedLog { partition: tp(partition), config: config.clone().into() });
         for created in partitions.create(logs.collect()).await {
             created.unwrap();
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use varve_controller::{NewTopic, PlanSettings};
 use varve_metadata::record::MetadataRecord;
-use varve_metadata::topic_config::StaticConfig;
+use varve_metadata::topic_config::{PartitionConfig, StaticConfig};
 use varve_metadata::{MetadataImage, decode_batch};
 use varve_partition::shard::{
     HostError, HostFuture, HostResults, HostedLog, PartitionHost, PartitionRole, RemovalCause,
@@ -99,7 +99,7 @@ impl QuorumLog for MemoryLog {
 /// A host that only records calls. `rejects` makes the creation and deletion of logs fail.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryHost {
-    pub(crate) logs: Mutex<BTreeMap<TopicIdPartition, LogConfig>>,
+    pub(crate) logs: Mutex<BTreeMap<TopicIdPartition, Arc<LogConfig>>>,
     pub(crate) rejects: Mutex<bool>,
     /// The logs that received a role.
     pub(crate) led: Mutex<BTreeSet<TopicIdPartition>>,
@@ -125,7 +125,7 @@ impl PartitionHost for MemoryHost {
                 return logs.iter().map(|_| Err(HostError("no space left".to_owned()))).collect();
             }
             let insert = |log: HostedLog| {
-                self.logs.lock().insert(log.partition, log.config);
+                self.logs.lock().insert(log.partition, log.config.log);
                 Ok(())
             };
             logs.into_iter().map(insert).collect()
@@ -158,10 +158,10 @@ impl PartitionHost for MemoryHost {
         Box::pin(async {})
     }
 
-    fn set_config(&self, configs: Vec<(TopicIdPartition, LogConfig)>) -> HostResults<'_> {
+    fn set_config(&self, configs: Vec<(TopicIdPartition, PartitionConfig)>) -> HostResults<'_> {
         Box::pin(async move {
-            let set = |(partition, config)| {
-                let found = self.logs.lock().insert(partition, config).is_some();
+            let set = |(partition, PartitionConfig { log, .. })| {
+                let found = self.logs.lock().insert(partition, log).is_some();
                 if found { Ok(()) } else { Err(HostError("no such log".to_owned())) }
             };
             configs.into_iter().map(set).collect()
