@@ -53,7 +53,7 @@ impl Bench {
     fn append(&mut self, index: usize, batch: &ValidatedBatch) {
         let partition = self.partitions[index];
         self.shard
-            .append(&partition, batch, LeaderEpoch(0), AppendOrigin::Leader, None, NOW)
+            .append(&partition, batch, LeaderEpoch(0), AppendOrigin::Client, None, NOW)
             .expect("appended");
     }
 

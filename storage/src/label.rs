@@ -28,7 +28,7 @@ pub fn read_label(disk: &impl Disk, tp: &TopicIdPartition) -> Option<Bytes> {
 /// # Errors
 /// An error of the disk, or `StorageFull` while it rejects records.
 pub fn write_label(disk: &impl Disk, tp: &TopicIdPartition, label: &[u8]) -> io::Result<()> {
-    if disk.space_guard().refuses(AppendOrigin::Leader) {
+    if disk.space_guard().refuses(AppendOrigin::Client) {
         return Err(io::ErrorKind::StorageFull.into());
     }
     let path = path_of(tp);

@@ -49,7 +49,7 @@ use crate::format::epochs::{EpochCache, EpochStart};
 use crate::format::partition_state::StateWrite;
 use crate::format::segment_header::{FIRST_POSITION, SegmentHeader};
 use crate::journal::checkpoint::{LogRecord, RecordedProducers};
-use crate::producers::{ProducerStates, ProducerSummary, UploadedProducers, marker_in};
+use crate::producers::{ProducerHistory, ProducerStates, ProducerSummary, marker_in};
 use crate::reader::{LogReader, LogShared, ReadError};
 use crate::segment::{Corruption, Segment};
 
@@ -323,7 +323,7 @@ impl<D: Disk> Log<D> {
         self.files.disk().latch().check()?;
         let config = Arc::clone(self.config().ok_or(AppendError::NotConfigured)?);
         let marker = marker_in(&batch.header, &batch.bytes);
-        if origin != AppendOrigin::Follower
+        if origin != AppendOrigin::Replication
             && let Some(duplicate) =
                 new.check(marker, &self.producers, &self.shared, &config, now)?
         {
@@ -333,7 +333,7 @@ impl<D: Disk> Log<D> {
         if self.files.disk().space_guard().refuses(origin) {
             return Err(AppendError::SpaceLow);
         }
-        if origin != AppendOrigin::Follower && self.cleaned_end() > self.log_end() {
+        if origin != AppendOrigin::Replication && self.cleaned_end() > self.log_end() {
             // New records must not be below the cleaned end. An unclean election can choose a leader
             // whose log ends there.
             self.store_cleaned_end(self.log_end())?;
@@ -373,7 +373,7 @@ impl<D: Disk> Log<D> {
     ) -> Result<AppendedBatches, AppendBatchesError> {
         self.files.disk().latch().check()?;
         let config = Arc::clone(self.config().ok_or(AppendBatchesError::NotConfigured)?);
-        if self.files.disk().space_guard().refuses(AppendOrigin::Follower) {
+        if self.files.disk().space_guard().refuses(AppendOrigin::Replication) {
             return Err(AppendBatchesError::SpaceLow);
         }
         let headers = check_fetched(records, &self.shared)?;
@@ -897,8 +897,8 @@ impl<D: Disk> Log<D> {
 
     /// Adds the producers before [`Self::producers_start`], which is 0 afterwards. The log stores them with its
     /// next checkpoint. It can lack them again after an earlier crash, a truncation or a repair.
-    pub fn complete_producers(&mut self, uploaded: &UploadedProducers) {
-        self.producers.complete(uploaded);
+    pub fn complete_producers(&mut self, history: &ProducerHistory) {
+        self.producers.complete(history);
         self.shared.set_producers_start(self.producers.start());
         self.checkpoint.note_changed();
     }

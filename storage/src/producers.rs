@@ -15,8 +15,8 @@
 //! snapshot at the end of a segment therefore contains what readers of the segment need.
 
 mod encoding;
+mod history;
 mod transactions;
-mod uploaded;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -29,12 +29,12 @@ use varve_sabotage::{self as sabotage, Sabotage};
 use crate::disk::DiskFile;
 use crate::format::scan::{ScanError, ScannedBatch};
 use crate::format::segment_header::HEADER_PAGE_BYTES;
+pub use history::ProducerHistory;
 use transactions::{
     ABORTED_IN_SEGMENT_MAX, UnknownTransactions, UnstableTransactions, read_marker,
 };
 pub use transactions::{AbortedTransaction, TransactionCheck};
 pub(crate) use transactions::{SegmentTransactions, marker_in};
-pub use uploaded::UploadedProducers;
 
 /// The number of batches that are remembered for each producer. A client has at most this many in
 /// flight.

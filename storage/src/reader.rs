@@ -14,7 +14,7 @@ mod headers;
 mod offsets_checksum;
 mod shared;
 mod slice;
-mod tiering;
+mod summary;
 mod timestamps;
 
 use std::io;
@@ -183,7 +183,7 @@ impl<D: Disk> LogReader<D> {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub fn read_for_follower(
+    pub fn read_for_replication(
         &self,
         from: Offset,
         max_bytes: usize,
@@ -194,11 +194,11 @@ impl<D: Disk> LogReader<D> {
         self.replicate(from, request)
     }
 
-    /// Like [`Self::read_for_follower`], but checks all batches.
+    /// Like [`Self::read_for_replication`], but checks all batches.
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub fn read_checked_for_follower(
+    pub fn read_checked_for_replication(
         &self,
         from: Offset,
         max_bytes: usize,
@@ -507,7 +507,7 @@ struct ReadRequest {
     max_bytes: usize,
     upper: Offset,
     at_least_one: bool,
-    /// See [`LogReader::read_for_follower`].
+    /// See [`LogReader::read_for_replication`].
     is_for_replica: bool,
 }
 

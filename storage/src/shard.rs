@@ -257,7 +257,9 @@ impl<D: Disk> LogShard<D> {
         let disk = self.context.disk();
         let dir = partition_dir(&tp);
         // The remaining space is reserved for operations that free space.
-        if disk.space_guard().refuses(AppendOrigin::Follower) || self.removals.is_name_taken(&dir) {
+        if disk.space_guard().refuses(AppendOrigin::Replication)
+            || self.removals.is_name_taken(&dir)
+        {
             return Err(LogSetError::DiskFull);
         }
         let generation = self.context.take_generation();

@@ -110,7 +110,7 @@ impl Broker {
         sampled.slow_peers.extend(self.partitions.stalled_followers());
         HealthReport {
             has_failed: self.disk.latch().is_closed(),
-            is_full: self.disk.space_guard().refuses(AppendOrigin::Leader),
+            is_full: self.disk.space_guard().refuses(AppendOrigin::Client),
             free_bytes: self.metrics.storage.disk_free_bytes.value(),
             total_bytes: self.metrics.storage.disk_total_bytes.value(),
             unfinished_sync_ms: i64::try_from(unfinished.as_millis()).unwrap_or(i64::MAX),

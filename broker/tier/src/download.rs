@@ -9,7 +9,7 @@ use varve_protocol::records::{
     patch_base_offset_and_epoch,
 };
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerId, TimestampMs};
-use varve_storage::{ProducerSummary, UploadedProducers};
+use varve_storage::{ProducerHistory, ProducerSummary};
 
 use crate::format::{MANIFEST, Manifest, OpenTransaction, PAGE, SEGMENT, from_offset, object_path};
 use crate::store::{RemoteError, RemotePartition, Store, retry};
@@ -95,7 +95,7 @@ impl Store {
     ///
     /// # Errors
     /// If reading the manifest fails several times.
-    pub async fn producers(&self, at: &RemotePartition) -> Result<UploadedProducers, RemoteError> {
+    pub async fn producers(&self, at: &RemotePartition) -> Result<ProducerHistory, RemoteError> {
         decode_producers(at, &*retry(|| self.manifest(at)).await?)
     }
 
@@ -228,8 +228,8 @@ impl Store {
 pub(crate) fn decode_producers(
     at: &RemotePartition,
     manifest: &Manifest,
-) -> Result<UploadedProducers, RemoteError> {
-    UploadedProducers::decode(&manifest.producers, &at.name).map_err(|error| {
+) -> Result<ProducerHistory, RemoteError> {
+    ProducerHistory::decode(&manifest.producers, &at.name).map_err(|error| {
         RemoteError::corrupt(&object_path(&at.name, manifest.id, MANIFEST), error.to_string())
     })
 }

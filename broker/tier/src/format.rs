@@ -30,7 +30,7 @@ message! {
         /// Of a copy: it may lack the tombstones and markers below this offset, and needs none of them.
         cleaned_end: Offset = Offset(0), 0..;
     } tagged {
-        // Encoded `UploadedProducers` of all segments. A copy has none.
+        // Encoded `ProducerHistory` of all segments. A copy has none.
         0 => producers: Bytes = Bytes::new(), 0..;
     }
 

@@ -11,7 +11,7 @@ use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
 use varve_protocol::records::{BatchError, Batches};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerId, TimestampMs, TopicIdPartition};
 use varve_runtime::random;
-use varve_storage::{AbortedTransaction, Disk, LogReader, ReadError, UploadedProducers};
+use varve_storage::{AbortedTransaction, Disk, LogReader, ProducerHistory, ReadError};
 
 use crate::backups::OwnerError;
 use crate::bucket::PutMode;
@@ -34,7 +34,7 @@ pub struct NewSegment {
     epochs: Vec<EpochStart>,
     /// For each transactional producer in it: the transaction that is open at its end.
     open: BTreeMap<ProducerId, Option<OpenTransaction>>,
-    producers: UploadedProducers,
+    producers: ProducerHistory,
 }
 
 impl NewSegment {
@@ -130,7 +130,7 @@ impl NewSegment {
         let mut blocks = Vec::<BlockEntry>::new();
         let mut epochs = Vec::new();
         let mut open = BTreeMap::new();
-        let mut producers = UploadedProducers::default();
+        let mut producers = ProducerHistory::default();
         for batch in Batches::new(batches.clone()) {
             let batch = batch?;
             batch.check_crc()?;
@@ -338,7 +338,7 @@ pub struct Upload<'a> {
     /// It has the old manifest until the end.
     log: RemoteLog,
     next: Manifest,
-    producers: UploadedProducers,
+    producers: ProducerHistory,
     /// The paths of its objects.
     written: Vec<String>,
 }
@@ -365,7 +365,7 @@ impl Upload<'_> {
     }
 
     /// The producers that the manifest gets.
-    pub fn producers_mut(&mut self) -> &mut UploadedProducers {
+    pub fn producers_mut(&mut self) -> &mut ProducerHistory {
         &mut self.producers
     }
 

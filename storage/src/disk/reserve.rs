@@ -137,7 +137,7 @@ mod tests {
         let guard = disk.space_guard();
         let _ = guard.measure(disk).unwrap();
         assert!(!guard.refuses(AppendOrigin::Coordinator));
-        match (guard.refuses(AppendOrigin::Leader), guard.refuses(AppendOrigin::Follower)) {
+        match (guard.refuses(AppendOrigin::Client), guard.refuses(AppendOrigin::Replication)) {
             (false, false) => "nobody",
             (true, false) => "leaders",
             (true, true) => "all",
@@ -241,10 +241,10 @@ mod tests {
         let disk = open(LIMITS);
         let file = disk.open("log", OpenMode::Replace).unwrap();
         for size in 1..=16 {
-            assert!(!disk.space_guard().refuses(AppendOrigin::Leader), "before {size}0 KiB");
+            assert!(!disk.space_guard().refuses(AppendOrigin::Client), "before {size}0 KiB");
             file.allocate(size * 10 * KIB).unwrap();
             disk.space_guard().on_allocated(&disk, 10 * KIB);
         }
-        assert!(disk.space_guard().refuses(AppendOrigin::Leader));
+        assert!(disk.space_guard().refuses(AppendOrigin::Client));
     }
 }

@@ -39,10 +39,10 @@ pub struct DiskSpace {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AppendOrigin {
-    /// The partition's leader appends a client's batch. It assigns offsets and checks everything.
-    Leader,
-    /// A follower appends fetched batches. Offsets and epochs stay, and nothing is checked again.
-    Follower,
+    /// A client's batch. The log assigns offsets and checks everything.
+    Client,
+    /// Batches of another log. Offsets and epochs stay, and nothing is checked again.
+    Replication,
     /// A coordinator of this broker appends records. It assigns offsets, and is responsible for its
     /// control batches.
     Coordinator,
@@ -62,8 +62,8 @@ pub struct SpaceGuard {
 
 #[derive(Debug)]
 struct SpaceState {
-    rejects_leaders: AtomicBool,
-    rejects_followers: AtomicBool,
+    rejects_clients: AtomicBool,
+    rejects_replication: AtomicBool,
     /// The last measurement, minus what logs have allocated since; [`UNKNOWN`] before the first
     /// one.
     free_bytes: AtomicU64,
@@ -91,8 +91,8 @@ impl Reserve {
 impl Default for SpaceState {
     fn default() -> Self {
         Self {
-            rejects_leaders: AtomicBool::new(false),
-            rejects_followers: AtomicBool::new(false),
+            rejects_clients: AtomicBool::new(false),
+            rejects_replication: AtomicBool::new(false),
             free_bytes: AtomicU64::new(UNKNOWN),
             resume_bytes: AtomicU64::new(0),
             reserve: Mutex::default(),
@@ -106,8 +106,8 @@ impl SpaceGuard {
     #[must_use]
     pub fn refuses(&self, origin: AppendOrigin) -> bool {
         match origin {
-            AppendOrigin::Leader => self.shared.rejects_leaders.load(Ordering::Relaxed),
-            AppendOrigin::Follower => self.shared.rejects_followers.load(Ordering::Relaxed),
+            AppendOrigin::Client => self.shared.rejects_clients.load(Ordering::Relaxed),
+            AppendOrigin::Replication => self.shared.rejects_replication.load(Ordering::Relaxed),
             AppendOrigin::Coordinator | AppendOrigin::MarkerInNewEpoch => false,
         }
     }
@@ -116,7 +116,7 @@ impl SpaceGuard {
     pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
         let free = self.shared.free_bytes.load(Ordering::Relaxed);
         let least = self.shared.resume_bytes.load(Ordering::Relaxed);
-        !self.refuses(AppendOrigin::Leader) && free.saturating_sub(bytes) >= least
+        !self.refuses(AppendOrigin::Client) && free.saturating_sub(bytes) >= least
     }
 
     /// Whether so little is free that records are rejected, or soon will be.
@@ -142,8 +142,8 @@ impl SpaceGuard {
             let least = if rejects.load(Ordering::Relaxed) { with_margin(least) } else { least };
             rejects.store(free_bytes < least + missing, Ordering::Relaxed);
         };
-        decide(&self.shared.rejects_leaders, reserve.limits.free_bytes_min);
-        decide(&self.shared.rejects_followers, reserve.limits.free_bytes_min / 2);
+        decide(&self.shared.rejects_clients, reserve.limits.free_bytes_min);
+        decide(&self.shared.rejects_replication, reserve.limits.free_bytes_min / 2);
         self.shared.free_bytes.store(free_bytes, Ordering::Relaxed);
     }
 
@@ -153,13 +153,13 @@ impl SpaceGuard {
         let take = |free: u64| (free != UNKNOWN).then(|| free.saturating_sub(bytes));
         let free_bytes = &self.shared.free_bytes;
         let taken = free_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
-        taken.is_ok() && !self.refuses(AppendOrigin::Leader) && !self.has_room_for(0)
+        taken.is_ok() && !self.refuses(AppendOrigin::Client) && !self.has_room_for(0)
     }
 
     /// Rejects the records of leaders and followers until the next measurement.
     pub(crate) fn reject_records(&self) {
-        self.shared.rejects_leaders.store(true, Ordering::Relaxed);
-        self.shared.rejects_followers.store(true, Ordering::Relaxed);
+        self.shared.rejects_clients.store(true, Ordering::Relaxed);
+        self.shared.rejects_replication.store(true, Ordering::Relaxed);
     }
 }
 

@@ -201,7 +201,7 @@ impl NewBatch<'_> {
         let header = &self.batch.header;
         let transaction = self.transaction;
         match (self.origin, marker) {
-            (AppendOrigin::Leader, _) => producers.check_records(header, transaction),
+            (AppendOrigin::Client, _) => producers.check_records(header, transaction),
             (AppendOrigin::Coordinator, Some(marker)) => {
                 producers.check_marker(header, marker, false)
             }
@@ -223,7 +223,7 @@ impl NewBatch<'_> {
     ) -> Result<([u8; HEADER_BYTES], Option<TimestampMs>), AppendError> {
         let Self { batch, leader_epoch, origin, .. } = *self;
         let log_end = log.log_end();
-        let (head, found, log_append_time) = if origin == AppendOrigin::Follower {
+        let (head, found, log_append_time) = if origin == AppendOrigin::Replication {
             let found = batch.header.base_offset;
             if !may_follow(&batch.header, log_end) {
                 return Err(AppendError::OffsetGap { expected: log_end, found });
@@ -256,14 +256,14 @@ fn check_limits(
 ) -> Result<(), AppendError> {
     let size = batch.bytes.len();
     let size_max = config.max_message_bytes.min(config.segment_bytes) as usize;
-    if size > size_max && origin == AppendOrigin::Leader {
+    if size > size_max && origin == AppendOrigin::Client {
         return Err(AppendError::TooLarge { size, size_max });
     }
-    if config.cleanup.compact && batch.has_keyless && origin == AppendOrigin::Leader {
+    if config.cleanup.compact && batch.has_keyless && origin == AppendOrigin::Client {
         return Err(AppendError::KeylessRecord);
     }
     let by_producer = config.message_timestamp_type == TimestampType::CreateTime;
-    if by_producer && origin == AppendOrigin::Leader && !batch.header.attributes.is_control() {
+    if by_producer && origin == AppendOrigin::Client && !batch.header.attributes.is_control() {
         let before = now.0.saturating_sub(batch.min_timestamp.0);
         let after = batch.max_timestamp.0.saturating_sub(now.0);
         // −1 means that the record has no timestamp.

@@ -75,9 +75,9 @@ fn uploaded_producers_complete_a_log_without_snapshots() {
     };
     let mut expected = ProducerStates::default();
     replay(&mut expected, 0..end);
-    let mut uploaded = UploadedProducers::default();
+    let mut uploaded = ProducerHistory::default();
     for uploaded_end in 1..=end {
-        let mut segment = UploadedProducers::default();
+        let mut segment = ProducerHistory::default();
         headers(uploaded_end - 2..uploaded_end)
             .for_each(|header| segment.apply(&header, &bytes::Bytes::new(), TimestampMs(1)));
         uploaded.merge(&segment);

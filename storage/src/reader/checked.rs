@@ -4,7 +4,7 @@
 //! save work, but would prove nothing: pages leave the page cache and are read again from a disk
 //! that may have become corrupt. There is one exception: a follower receives batches that this
 //! process has just appended without a check, because it checks what it appends
-//! ([`super::LogReader::read_for_follower`]).
+//! ([`super::LogReader::read_for_replication`]).
 //!
 //! A batch's CRC does not cover its base offset, length and leader epoch. A wrong length makes the
 //! CRC wrong. The leader epoch is compared with the log's epochs. The base offset must not be lower

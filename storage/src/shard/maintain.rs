@@ -84,7 +84,7 @@ impl<D: Disk> LogShard<D> {
     fn maintain_logs(&mut self, now_ms: i64) -> Vec<Work<D>> {
         let mut work = Vec::new();
         let elapsed_ms = self.clock.elapsed_ms();
-        let is_space_low = self.context.disk().space_guard().refuses(AppendOrigin::Leader);
+        let is_space_low = self.context.disk().space_guard().refuses(AppendOrigin::Client);
         self.new_starts.clear();
         // Without a mark, recovery takes a corrupt last batch for a torn write, and removes it.
         self.are_marks_due = !self.marks.is_empty();

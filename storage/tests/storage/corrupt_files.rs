@@ -69,7 +69,7 @@ fn corruption_after_the_checkpoint_is_set_aside() {
         assert!(items.iter().any(|item| item.bytes > 4096 + 4_000), "{nth}: {items:?}");
         log.set_config(tiny_config());
         let epoch = LeaderEpoch(9);
-        let origin = AppendOrigin::Leader;
+        let origin = AppendOrigin::Client;
         shard.append(&partition(0), &batch(1, 1, 10, None), epoch, origin, None, now).unwrap();
         assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()).len(), 3);
         if is_complete {

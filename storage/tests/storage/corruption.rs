@@ -287,7 +287,7 @@ fn followers_receive_unchecked_only_batches_of_this_process() {
     while from < end {
         for max_bytes in [1, 700, 1 << 20] {
             let checked = reader.read(from, max_bytes, end, true).unwrap();
-            let trusted = reader.read_for_follower(from, max_bytes, end, true).unwrap();
+            let trusted = reader.read_for_replication(from, max_bytes, end, true).unwrap();
             assert_eq!((trusted.len, trusted.next_offset), (checked.len, checked.next_offset));
             let sent = checked.slices.iter().flat_map(|slice| slice.bytes().unwrap());
             let received = OffsetsChecksum::of(&sent.collect::<Vec<_>>());
@@ -301,13 +301,13 @@ fn followers_receive_unchecked_only_batches_of_this_process() {
     fixture.disk.flip_bit(&path, starts.last().unwrap() + 100, 3);
     let from = Offset(end.0 - 10);
     assert!(matches!(reader.read(from, 1, end, true), Err(ReadError::Corrupt(_))));
-    let given = reader.read_for_follower(from, 1 << 20, end, true).unwrap();
+    let given = reader.read_for_replication(from, 1 << 20, end, true).unwrap();
     let mut batches = Batches::new(given.slices[0].bytes().unwrap());
     assert!(batches.next().unwrap().unwrap().check_crc().is_err());
     // This process has not appended the batches.
     let shard = open(&fixture.disk.after_power_cut(1));
     let reader = shard.log(&partition(0)).unwrap().reader();
-    let read = reader.read_for_follower(from, 1, reader.log_end(), true);
+    let read = reader.read_for_replication(from, 1, reader.log_end(), true);
     assert!(matches!(read, Err(ReadError::Corrupt(_))), "{read:?}");
 }
 
@@ -320,7 +320,7 @@ fn followers_never_receive_a_last_batch_with_a_corrupt_offset() {
         (0..reader.log_end().0).step_by(10).flat_map(|from| {
             [1, 700, 1 << 20].map(|max_bytes| {
                 let read = reader
-                    .read_for_follower(Offset(from), max_bytes, reader.log_end(), true)
+                    .read_for_replication(Offset(from), max_bytes, reader.log_end(), true)
                     .ok()?;
                 let last = Batches::new(read.slices.last()?.bytes().unwrap()).last()?;
                 Some(last.unwrap().header().base_offset.0)

@@ -506,7 +506,7 @@ fn the_check_reports_a_flipped_offset_epoch_or_jump_after_the_checkpoint() {
     let mut shard = open(&intact);
     shard.log_mut(&partition(0)).unwrap().set_config(tiny_config());
     let small = batch(1, 1, 10, None);
-    shard.append(&partition(0), &small, LeaderEpoch(3), AppendOrigin::Leader, None, NOW).unwrap();
+    shard.append(&partition(0), &small, LeaderEpoch(3), AppendOrigin::Client, None, NOW).unwrap();
     shard.close().unwrap();
     intact.flip_bit(&path, positions[1] + 15, 1);
     let problems = check(&intact, 1, |_| {}).unwrap().problems;
@@ -522,7 +522,7 @@ fn a_log_that_has_lost_the_segment_of_a_truncation_is_damaged() {
     log.set_config(tiny_config());
     log.destroy_from(Offset(4), NOW).unwrap();
     let large = batch(1, 2, 800, None);
-    shard.append(&partition(0), &large, LeaderEpoch(4), AppendOrigin::Leader, None, NOW).unwrap();
+    shard.append(&partition(0), &large, LeaderEpoch(4), AppendOrigin::Client, None, NOW).unwrap();
     for _ in 0..2 {
         let done = shard.take_flush().unwrap().run();
         shard.finish_flush(done).unwrap();

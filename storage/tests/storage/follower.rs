@@ -67,7 +67,7 @@ fn batches_stay_as_they_are_across_segments_and_gaps() {
     let next = batch(1, 1, 10, Some((7, 0, 1000)));
     let epoch = LeaderEpoch(10);
     let appended =
-        fixture.shard().append(&partition(0), &next, epoch, AppendOrigin::Leader, None, NOW);
+        fixture.shard().append(&partition(0), &next, epoch, AppendOrigin::Client, None, NOW);
     assert_eq!(appended.unwrap().base_offset.0, end);
 }
 

@@ -187,7 +187,7 @@ fn space_can_be_freed_on_a_full_disk() {
             }
         }
         let mut turns = 0;
-        while guard.refuses(AppendOrigin::Leader) {
+        while guard.refuses(AppendOrigin::Client) {
             turns += 1;
             assert!(
                 turns <= 6,

@@ -173,7 +173,7 @@ fn the_page_cache_contains_the_newest_data_of_all_logs() {
             assert!(reader.is_hot(last) && reader.read(last, 1, end, true).is_ok());
             // Followers receive recent data unchecked, but not released data.
             assert!(!reader.is_hot(first));
-            let read = reader.read_for_follower(first, 1, end, true);
+            let read = reader.read_for_replication(first, 1, end, true);
             assert!(matches!(read, Err(ReadError::Corrupt(_))), "{read:?}");
         }
     }
@@ -207,7 +207,7 @@ fn consume(log: &LogReader<SimDisk>, from: i64) {
 }
 
 fn follow(log: &LogReader<SimDisk>, from: i64) {
-    assert!(log.read_for_follower(Offset(from.max(0)), 1, log.log_end(), true).is_ok());
+    assert!(log.read_for_replication(Offset(from.max(0)), 1, log.log_end(), true).is_ok());
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn a_log_without_consumers_does_not_displace_other_data() {
     assert_eq!(cached_batches(|log| follow(log, log.log_end().0 - 1)), [1, 1]);
     let check = |log: &LogReader<SimDisk>| {
         let last = Offset(log.log_end().0 - 1);
-        assert!(log.read_checked_for_follower(last, 1, log.log_end(), true).is_ok());
+        assert!(log.read_checked_for_replication(last, 1, log.log_end(), true).is_ok());
     };
     assert_eq!(cached_batches(check), [1, 1]);
 }

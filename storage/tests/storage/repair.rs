@@ -259,7 +259,7 @@ fn corruption_below_the_log_start_hides_no_new_records() {
         log(&mut shard).destroy_before(Offset(3)).unwrap();
         let batch = validate_batch(batch, &ValidationLimits::default()).unwrap();
         shard
-            .append(&partition(0), &batch, LeaderEpoch(9), AppendOrigin::Leader, None, NOW)
+            .append(&partition(0), &batch, LeaderEpoch(9), AppendOrigin::Client, None, NOW)
             .unwrap();
         shard.close().unwrap();
         assert_eq!(read_all(&log(&mut open(&disk.after_power_cut(1))).reader()).len(), 1);
@@ -286,7 +286,7 @@ fn corruption_below_the_log_start_hides_no_records_of_a_closed_segment() {
     let batch = validate_batch(batch, &ValidationLimits::default()).unwrap();
     // The segment is old by then, so this closes it.
     let later = TimestampMs(1 << 40);
-    shard.append(&partition(0), &batch, LeaderEpoch(9), AppendOrigin::Leader, None, later).unwrap();
+    shard.append(&partition(0), &batch, LeaderEpoch(9), AppendOrigin::Client, None, later).unwrap();
     shard.close().unwrap();
     assert!(disk.files().iter().any(|path| path.ends_with(".index")));
     for seed in 0..20 {

@@ -64,7 +64,7 @@ fn a_log_without_settings_keeps_everything() {
     let batch = batch_at(1, 2, 10, None, NOW_MS);
     let epoch = LeaderEpoch(0);
     let now = TimestampMs(NOW_MS);
-    let appended = shard.append(&partition(0), &batch, epoch, AppendOrigin::Leader, None, now);
+    let appended = shard.append(&partition(0), &batch, epoch, AppendOrigin::Client, None, now);
     assert_eq!(appended, Err(AppendError::NotConfigured));
     let appended = shard.append_batches(&partition(0), &batch.bytes, now);
     assert_eq!(appended, Err(AppendBatchesError::NotConfigured));

@@ -18,7 +18,7 @@ fn append(
 ) -> Result<Appended, AppendError> {
     let check = verified_at.map(Offset).map(verified_from);
     let is_marker = batch.header.attributes.is_control();
-    let origin = if is_marker { AppendOrigin::Coordinator } else { AppendOrigin::Leader };
+    let origin = if is_marker { AppendOrigin::Coordinator } else { AppendOrigin::Client };
     fixture.shard().append(&partition(0), batch, LeaderEpoch(0), origin, check, NOW)
 }
 

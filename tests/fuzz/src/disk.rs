@@ -180,7 +180,7 @@ fn fill(disk: &SimDisk) {
     shard.create_log(tp, config).expect("a new log");
     for round in 0..40 {
         let size = if round % 5 == 0 { 900 } else { 60 };
-        let (epoch, origin) = (LeaderEpoch(round / 15), AppendOrigin::Leader);
+        let (epoch, origin) = (LeaderEpoch(round / 15), AppendOrigin::Client);
         shard
             .append(&tp, &batch(round, size), epoch, origin, None, now(round.into()))
             .expect("room for it");

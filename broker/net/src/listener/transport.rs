@@ -268,7 +268,7 @@ mod tests {
         builder.push(record).unwrap();
         let limits = ValidationLimits::default();
         let batch = validate_batch(builder.build().unwrap(), &limits).unwrap();
-        let origin = AppendOrigin::Leader;
+        let origin = AppendOrigin::Client;
         let _ = shard.append(tp, &batch, LeaderEpoch(0), origin, None, now).unwrap();
         let done = shard.take_flush().unwrap().run();
         let _ = shard.finish_flush(done).unwrap();

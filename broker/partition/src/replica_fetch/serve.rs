@@ -527,8 +527,8 @@ fn read(
     // No CRC covers the leader epoch of a batch. A follower can check it only if one value is possible.
     let has_one_epoch = position.last_fetched_epoch == position.leader_epoch;
     match *has_positions && has_one_epoch {
-        true => reader.read_for_follower(from, bytes_max, log_end, is_first),
-        false => reader.read_checked_for_follower(from, bytes_max, log_end, is_first),
+        true => reader.read_for_replication(from, bytes_max, log_end, is_first),
+        false => reader.read_checked_for_replication(from, bytes_max, log_end, is_first),
     }
 }
 

@@ -93,7 +93,7 @@ pub fn start_append(
         }
     }
     for (handle, items, indexes) in by_shard {
-        let queued = if origin == AppendOrigin::Leader {
+        let queued = if origin == AppendOrigin::Client {
             let bytes =
                 items.iter().map(|item| item.batch.bytes.len().max(BATCH_BYTES_MIN) as u64).sum();
             let Some(queued) = handle.queue_capacity().take(bytes) else {

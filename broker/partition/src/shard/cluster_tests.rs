@@ -183,7 +183,7 @@ impl Node {
 
     fn read(&self, from: Offset, bytes_max: usize) -> Result<Bytes, ReadError> {
         let reader = self.core.reader(&TIP).unwrap();
-        let read = reader.read_for_follower(from, bytes_max, reader.log_end(), true)?;
+        let read = reader.read_for_replication(from, bytes_max, reader.log_end(), true)?;
         let mut bytes = BytesMut::new();
         for slice in read.slices {
             bytes.extend_from_slice(&slice.bytes().unwrap());
@@ -314,7 +314,7 @@ impl ShardCluster {
 
     fn produce_batch(&mut self, at: i32, response: u32, acks: Acks, batch: ValidatedBatch) {
         let items = vec![AppendItem { partition: TIP, batch, epoch: None, transaction: None }];
-        let origin = AppendOrigin::Leader;
+        let origin = AppendOrigin::Client;
         let deadline = MonotonicMs(self.now_ms + 10_000);
         self.command(at, Command::Append { items, origin, acks, deadline, response });
     }

@@ -9,8 +9,8 @@ use varve_protocol::vocabulary::{
     Acks, BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Offset, TimestampMs, TopicIdPartition,
 };
 use varve_storage::{
-    AppendError, AppendOrigin, Corruption, DirectoryFailed, LogSetError, ProducerSummary,
-    TransactionCheck, TruncateError, UploadedProducers,
+    AppendError, AppendOrigin, Corruption, DirectoryFailed, LogSetError, ProducerHistory,
+    ProducerSummary, TransactionCheck, TruncateError,
 };
 
 use super::replica::{
@@ -77,7 +77,7 @@ pub enum Command<A> {
     CompleteProducers {
         partition: TopicIdPartition,
         remote: Box<RemoteLog>,
-        producers: Box<UploadedProducers>,
+        producers: Box<ProducerHistory>,
     },
     /// Appends batches from the bucket to a log whose leadership waits for them.
     AppendUploaded { uploaded: UploadedBatches, response: A },

@@ -419,7 +419,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             let tp = item.partition;
             let header = item.batch.header;
             let result = self.append(item, origin, acks, now);
-            if origin == AppendOrigin::Leader
+            if origin == AppendOrigin::Client
                 && let Err(error) = &result
             {
                 self.on_rejected(&tp, &header, error, now);
@@ -472,7 +472,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             return Err(ProduceError::NotLeader);
         }
         let may_be_duplicated =
-            origin == AppendOrigin::Leader && acks != Acks::None && !batch.header.has_producer();
+            origin == AppendOrigin::Client && acks != Acks::None && !batch.header.has_producer();
         if may_be_duplicated && leader.pauses_appends(now.monotonic) {
             return Err(ProduceError::NotLeader);
         }

@@ -18,9 +18,7 @@ use varve_replication::Positions;
 use varve_runtime::Executor;
 use varve_runtime::metrics::{Metrics, TopicMetrics};
 use varve_storage::config::LogConfig;
-use varve_storage::{
-    AnyDisk, LogSetError, ProducerSummary, ReadError, UploadedProducers, shard_of,
-};
+use varve_storage::{AnyDisk, LogSetError, ProducerHistory, ProducerSummary, ReadError, shard_of};
 use varve_tier::RemotePartition;
 
 use super::command::{Command, FollowerLag, NewLog, Outcome, ProduceError};
@@ -220,7 +218,7 @@ impl PartitionHandle {
     }
 
     /// Takes the producers from the manifest of `remote`. It never waits: if the queue is full, nothing happens.
-    pub fn complete_producers(&self, remote: RemoteLog, producers: UploadedProducers) {
+    pub fn complete_producers(&self, remote: RemoteLog, producers: ProducerHistory) {
         let remote = Box::new(remote);
         let producers = Box::new(producers);
         let command = Command::CompleteProducers { partition: self.partition(), remote, producers };

@@ -102,7 +102,7 @@ impl TestShard {
             .collect();
         let command = Command::Append {
             items,
-            origin: AppendOrigin::Leader,
+            origin: AppendOrigin::Client,
             acks,
             deadline: MonotonicMs(self.now_ms + 100),
             response,

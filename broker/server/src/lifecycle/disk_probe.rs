@@ -28,7 +28,7 @@ pub(super) async fn probe_disk(
         }
         // On a full copy-on-write file system, the sync could fail the directory.
         if syncs.finished() == before
-            && !disk.space_guard().refuses(AppendOrigin::Leader)
+            && !disk.space_guard().refuses(AppendOrigin::Client)
             && let (Err(error), _) = syncs.measure(|| probe.run()).await
         {
             // The shards report a failure of the directory.

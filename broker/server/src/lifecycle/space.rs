@@ -54,7 +54,7 @@ pub(super) async fn monitor_disk_space(
         match measured {
             Ok(space) => {
                 has_failed = false;
-                let rejects = disk.space_guard().refuses(AppendOrigin::Leader);
+                let rejects = disk.space_guard().refuses(AppendOrigin::Client);
                 note(&broker.metrics.storage, space, free_bytes_min, rejects);
                 let free_bytes = space.free_bytes;
                 if rejects && !is_low {

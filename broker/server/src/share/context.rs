@@ -121,7 +121,7 @@ impl ShareContext {
             leader_partition(&self.metadata.load(), &self.partitions, &destination(&request), -1)?;
         let batch = validate_batch(request.batch, &ValidationLimits::default())
             .map_err(|_| ErrorCode::CorruptMessage)?;
-        let appended = log.append(batch, log.leader_epoch(), AppendOrigin::Leader, Acks::All).await;
+        let appended = log.append(batch, log.leader_epoch(), AppendOrigin::Client, Acks::All).await;
         appended.map(drop).map_err(|error| produce_error(&error))
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt};
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_partition::shard::PartitionHandle;
-use varve_storage::UploadedProducers;
+use varve_storage::ProducerHistory;
 
 use super::backups::check_newest_backup;
 use super::uploads::UNCLEAN_ELECTION;
@@ -75,7 +75,7 @@ async fn load(
                 ));
             }
             tracing::error!(partition = %at.name, %error, "lost producer state because of a damaged manifest, retries can create duplicates");
-            UploadedProducers::default()
+            ProducerHistory::default()
         }
         Err(error) => return Err(format!("{name}: {error}")),
     };

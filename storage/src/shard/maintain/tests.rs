@@ -36,7 +36,7 @@ fn shard(config: &LogConfig) -> LogShard<SimDisk> {
         let _ = shard.create_log(tp(partition), config.clone()).unwrap();
     }
     let epoch = LeaderEpoch(0);
-    let origin = AppendOrigin::Leader;
+    let origin = AppendOrigin::Client;
     let _ = shard.append(&tp(1), &batch(), epoch, origin, None, start).unwrap();
     for second in [60, 61, 62] {
         maintain(&mut shard, second);
@@ -102,7 +102,7 @@ fn producers_and_records_of_idle_logs_expire_in_time() {
 fn cached_records_are_synced_without_another_append() {
     let mut shard = shard(&LogConfig { write_caching: true, ..LogConfig::default() });
     let epoch = LeaderEpoch(0);
-    let origin = AppendOrigin::Leader;
+    let origin = AppendOrigin::Client;
     let now = TimestampMs(START_MS);
     let _ = shard.append(&tp(0), &batch(), epoch, origin, None, now).unwrap();
     assert!(shard.log(&tp(0)).unwrap().unsynced().has_cached());

@@ -38,7 +38,7 @@ fn the_first_batch_of_each_leader_epoch_stays() {
     for number in 0..300 {
         let batch = keyed(&record, None, now.0);
         let epoch = LeaderEpoch((number / 5).min(3));
-        run.shard().append(&tp(), &batch, epoch, AppendOrigin::Leader, None, now).unwrap();
+        run.shard().append(&tp(), &batch, epoch, AppendOrigin::Client, None, now).unwrap();
     }
     run.flush().unwrap();
     run.compact();

@@ -187,7 +187,7 @@ impl Run {
     /// Appends a batch to the log, but not to the model.
     pub(super) fn try_append(&mut self, batch: &ValidatedBatch) -> Result<Appended, AppendError> {
         let now = TimestampMs(self.now);
-        self.shard().append(&tp(), batch, LeaderEpoch(0), AppendOrigin::Leader, None, now)
+        self.shard().append(&tp(), batch, LeaderEpoch(0), AppendOrigin::Client, None, now)
     }
 
     /// Appends a record and makes it durable.

@@ -20,7 +20,7 @@ fn append(run: &mut Run, sequence: i32, is_commit: bool) -> i64 {
     let now = TimestampMs(run.now);
     let check = verified_from(run.reader().log_end());
     let batch = transactional_batch(PRODUCER, 0, sequence, now);
-    let origin = AppendOrigin::Leader;
+    let origin = AppendOrigin::Client;
     let appended = run.shard().append(&tp(), &batch, epoch, origin, Some(check), now).unwrap();
     let end = marker(
         PRODUCER,
@@ -137,7 +137,7 @@ fn an_old_snapshot_opens_no_compacted_transaction() {
     let check = verified_from(Offset(0));
     let batch = transactional_batch(PRODUCER, 0, 0, now);
     let _ =
-        run.shard().append(&tp(), &batch, epoch, AppendOrigin::Leader, Some(check), now).unwrap();
+        run.shard().append(&tp(), &batch, epoch, AppendOrigin::Client, Some(check), now).unwrap();
     // Different keys, so that the segments are not merged. Each has two records, and the marker
     // comes between two, because the last batch of a segment stays.
     for number in 0..9 {

@@ -22,7 +22,7 @@ impl ShardCluster {
         let bytes = builder.build().unwrap();
         let check =
             TransactionCheck { verified_from, coordinator_epoch: i32::MAX, starts_at_zero: true };
-        self.append(bytes, AppendOrigin::Leader, Some(check));
+        self.append(bytes, AppendOrigin::Client, Some(check));
     }
 
     /// Appends an abort marker to the leader's log.

@@ -7,7 +7,7 @@ use varve_protocol::vocabulary::{
     Disposal, LogPart, Now, Offset, Proof, Retention, Tiering, TopicIdPartition,
 };
 use varve_sabotage::{self as sabotage, Sabotage};
-use varve_storage::{Disk, Log, SetAsideReason, TruncateError, UploadedProducers};
+use varve_storage::{Disk, Log, ProducerHistory, SetAsideReason, TruncateError};
 
 use super::{ShardCore, lacks_producers};
 use crate::shard::command::Effect;
@@ -70,7 +70,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         &mut self,
         tp: &TopicIdPartition,
         remote: &RemoteLog,
-        producers: &UploadedProducers,
+        producers: &ProducerHistory,
     ) {
         if let Some(log) = self.logs.log_mut(tp).filter(|log| lacks_producers(log, remote)) {
             log.complete_producers(producers);

@@ -140,7 +140,7 @@ impl ProducedBatches {
             let unverified = UnverifiedBatches { producer, check, batches, acks, timeout };
             return StartedBatches::Unverified(Box::new(unverified));
         }
-        let appends = start_append(batches, None, AppendOrigin::Leader, acks, timeout);
+        let appends = start_append(batches, None, AppendOrigin::Client, acks, timeout);
         StartedBatches::Sent { appends, producer_id: producer.map(|producer| producer.0) }
     }
 }
@@ -276,7 +276,7 @@ impl UnverifiedBatches {
         let batches = self.batches.into_iter().zip(&rejections);
         let batches = batches.filter(|(_, rejection)| rejection.is_none()).map(|(batch, _)| batch);
         let appends =
-            start_append(batches.collect(), None, AppendOrigin::Leader, self.acks, self.timeout);
+            start_append(batches.collect(), None, AppendOrigin::Client, self.acks, self.timeout);
         (appends, rejections)
     }
 }

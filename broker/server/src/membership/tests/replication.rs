@@ -336,7 +336,7 @@ impl Node {
     async fn append(&self, partition: i32, number: usize, acks: Acks) -> Offset {
         let handle = self.handle(partition);
         let epoch = handle.leader_epoch();
-        let appended = handle.append(batch(number), epoch, AppendOrigin::Leader, acks);
+        let appended = handle.append(batch(number), epoch, AppendOrigin::Client, acks);
         let appended =
             tokio::time::timeout(TEST_TIMEOUT, appended).await.expect("it is acknowledged");
         appended.unwrap().base_offset

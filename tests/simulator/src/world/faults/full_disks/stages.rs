@@ -125,7 +125,7 @@ impl World {
         for machine in &self.machines {
             machine.disk.set_capacity(Some(machine.disk.bytes_used()));
         }
-        let rejects = |machine: &Machine| machine.disk.space_guard().refuses(AppendOrigin::Leader);
+        let rejects = |machine: &Machine| machine.disk.space_guard().refuses(AppendOrigin::Client);
         if !self.machines.iter().all(rejects) {
             return false;
         }

@@ -1,4 +1,4 @@
-//! What the leader of a tiered partition needs to know about its log.
+//! Facts about a range of a log: its size, its producers, and whether it has expired.
 
 use std::io;
 use std::ops::Range;
@@ -14,8 +14,8 @@ use crate::producers::{ProducerStates, marker_in};
 const READ_BYTES_MAX: usize = 1 << 20;
 
 impl<D: Disk> LogReader<D> {
-    /// The end of the segments that the last retention check has chosen. A tiered log keeps them until
-    /// [`Log::remove`](crate::Log::remove).
+    /// The end of the segments that the last retention check has found expired. See
+    /// [`Log::set_cleanup`](crate::Log::set_cleanup).
     #[must_use]
     pub fn expired_end(&self) -> Offset {
         self.shared.expired_end()

@@ -1,4 +1,4 @@
-//! The producers of the batches in a bucket. A log that has lost its snapshots completes its states with them.
+//! The producers of batches outside a log. A log that has lost its snapshots completes its states with them.
 
 use bytes::Bytes;
 use varve_protocol::records::BatchHeader;
@@ -7,11 +7,11 @@ use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 use super::{LastMarker, ProducerEntry, ProducerStates, marker_in};
 use crate::format::fields::EnvelopeError;
 
-/// The epoch, the last batches and the last marker of each producer in a range of uploaded batches.
+/// The epoch, the last batches and the last marker of each producer in a range of stable batches.
 #[derive(Debug, Default)]
-pub struct UploadedProducers(ProducerStates);
+pub struct ProducerHistory(ProducerStates);
 
-impl UploadedProducers {
+impl ProducerHistory {
     /// Adds the next batch of the range.
     pub fn apply(&mut self, header: &BatchHeader, batch: &Bytes, now: TimestampMs) {
         self.0.apply(header, marker_in(header, batch), now.0);
@@ -45,12 +45,12 @@ impl UploadedProducers {
 
 impl ProducerStates {
     /// Adds the batches before [`Self::start`]. The log has the later ones, or gets them before it leads.
-    pub(crate) fn complete(&mut self, uploaded: &UploadedProducers) {
-        self.merge(&uploaded.0, self.start());
+    pub(crate) fn complete(&mut self, history: &ProducerHistory) {
+        self.merge(&history.0, self.start());
         self.complete_end = self.complete_end.max(0);
     }
 
-    /// Adds the batches and markers before an offset. Opens no transaction, because uploaded ones have ended.
+    /// Adds the batches and markers before an offset. Opens no transaction, because stable ones have ended.
     fn merge(&mut self, other: &Self, end: i64) {
         for (id, entry) in &other.producers {
             if let Some(entry) = entry.before(end) {
