@@ -2,7 +2,8 @@
 //!
 //! - [`shard`]: the threads that own the logs, and decide what each replica does.
 //! - [`replica_fetch`]: carries records from leaders to followers.
-//! - [`consumer_fetch`]: reads records for consumers.
+//! - [`reader`]: reads a partition from the disk or from the bucket.
+//! - [`consumer_fetch`]: serves the fetches of consumers.
 //! - [`leadership`]: finds the partition of a request, if this broker may serve it.
 //! - [`cluster_clock`]: decides whether retention may trust the clock of this broker.
 #![forbid(unsafe_code)]
@@ -11,5 +12,6 @@ pub mod cluster_clock;
 pub mod consumer_fetch;
 pub mod leadership;
 pub mod metadata_lease;
+pub mod reader;
 pub mod replica_fetch;
 pub mod shard;

@@ -101,6 +101,31 @@ pub fn critical_on(
     executor.spawn(name, guarded(name, Box::pin(task), AbortOnPanic));
 }
 
+/// Like [`critical_on`], for a task with a result. The task ends when the result is dropped.
+pub fn run_on<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+    executor: &dyn Executor,
+    name: &'static str,
+    task: F,
+) -> impl Future<Output = T> + use<T, F> {
+    let (mut sender, done) = oneshot::channel();
+    let running = async move {
+        let result = tokio::select! {
+            biased;
+            () = sender.closed() => return,
+            result = task => result,
+        };
+        drop(sender.send(result));
+    };
+    critical_on(executor, name, running);
+    async move {
+        match done.await {
+            Ok(result) => result,
+            // The broker is shutting down.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
 /// Starts a task that the broker can run without. A panic in it is logged.
 pub fn noncritical(name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
     executor().spawn(name, guarded(name, Box::pin(task), ReportPanic));

@@ -39,7 +39,6 @@ mod ports;
 pub mod recovery;
 mod remote;
 mod response_cache;
-mod search;
 mod secrets;
 mod security;
 mod share;

@@ -7,14 +7,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 use varve_metadata::topic_config::REMOTE_URL;
+use varve_partition::reader::ReadResources;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Offset};
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::metrics::{Exposition, Gauge, Kind, seconds};
 use varve_runtime::spawn::Thread;
-use varve_runtime::{Executor, ThreadKind, clock};
+use varve_runtime::{ThreadKind, clock};
 use varve_tier::{Bucket, RemoteReader, SEARCHES_MAX, Store, TierLimits, TierMetrics, open_bucket};
 
 use crate::metadata_log::MetadataHandle;
@@ -38,7 +39,7 @@ pub(crate) struct RemoteStorage {
     /// For the records in responses.
     memory: MemoryBudget,
     /// For the local part of searches by time.
-    pub(crate) searches: Arc<Semaphore>,
+    searches: Arc<Semaphore>,
     /// For the requests that read a backup or verify objects.
     pub(crate) inspections: Semaphore,
     /// Replaces the bucket of every URL.
@@ -76,8 +77,7 @@ struct State {
 pub(crate) struct Tier {
     pub(crate) url: String,
     pub(crate) store: Arc<Store>,
-    pub(crate) reader: Arc<RemoteReader>,
-    executor: Arc<dyn Executor>,
+    reader: Arc<RemoteReader>,
 }
 
 impl Tier {
@@ -87,23 +87,7 @@ impl Tier {
         &self,
         task: F,
     ) -> impl Future<Output = T> + use<T, F> {
-        let (mut sender, done) = oneshot::channel();
-        let running = async move {
-            let result = tokio::select! {
-                biased;
-                () = sender.closed() => return,
-                result = task => result,
-            };
-            drop(sender.send(result));
-        };
-        varve_runtime::spawn::critical_on(&*self.executor, "remote request", running);
-        async move {
-            match done.await {
-                Ok(result) => result,
-                // The broker is shutting down.
-                Err(_) => std::future::pending().await,
-            }
-        }
+        varve_runtime::spawn::run_on(self.reader.executor(), "remote request", task)
     }
 }
 
@@ -160,10 +144,6 @@ impl RemoteStorage {
         opened.ok()
     }
 
-    pub(crate) fn reader(&self) -> Option<Arc<RemoteReader>> {
-        self.tier().map(|tier| Arc::clone(&tier.reader))
-    }
-
     /// Opens a bucket for one test.
     pub(crate) fn open(&self, url: &str) -> Result<Arc<Tier>, String> {
         self.open_with(&mut self.state.lock(), url)
@@ -213,12 +193,8 @@ impl RemoteStorage {
                 .executor(),
         };
         let store = Arc::new(Store::new(bucket, self.limits, Arc::clone(&self.metrics)));
-        let reader = Arc::new(RemoteReader::new(
-            Arc::clone(&store),
-            Arc::clone(&executor),
-            self.memory.clone(),
-        ));
-        Ok(Arc::new(Tier { url: url.to_owned(), store, reader, executor }))
+        let reader = Arc::new(RemoteReader::new(Arc::clone(&store), executor, self.memory.clone()));
+        Ok(Arc::new(Tier { url: url.to_owned(), store, reader }))
     }
 
     /// Records the result of an activity, and logs the start and the end of its failures.
@@ -357,5 +333,15 @@ impl RemoteStorage {
             help,
             seconds(self.backup_age_ms.value()),
         );
+    }
+}
+
+impl ReadResources for RemoteStorage {
+    fn bucket(&self) -> Option<Arc<RemoteReader>> {
+        self.tier().map(|tier| Arc::clone(&tier.reader))
+    }
+
+    fn searches(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.searches)
     }
 }

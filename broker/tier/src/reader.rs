@@ -115,6 +115,12 @@ impl RemoteReader {
         }
     }
 
+    /// Runs the requests to the bucket.
+    #[must_use]
+    pub fn executor(&self) -> &dyn Executor {
+        &*self.executor
+    }
+
     #[must_use]
     pub fn cached_bytes(&self) -> usize {
         self.state.lock().blocks.bytes()

@@ -17,34 +17,34 @@ use crate::segment::Segment;
 const STEP_BYTES: usize = 32 << 10;
 
 impl<D: Disk> LogReader<D> {
-    /// The first record below `upper` whose timestamp is `timestamp` or later.
+    /// The first record within `offsets` whose timestamp is `timestamp` or later.
     ///
     /// # Errors
     /// As for [`Self::read`], and [`ReadError::Batch`].
     pub fn offset_for_timestamp(
         &self,
         timestamp: TimestampMs,
-        upper: Offset,
+        offsets: Range<Offset>,
     ) -> Result<Option<TimestampOffset>, ReadError> {
         const ATTEMPTS_MAX: usize = 8;
         for _ in 1..ATTEMPTS_MAX {
-            match self.look_up_timestamp(timestamp, upper) {
+            match self.look_up_timestamp(timestamp, offsets.clone()) {
                 // The segment was removed or replaced during the search. The next attempt uses the
                 // new list of segments.
                 Err(ReadError::OutOfRange { .. }) => {}
                 other => return other,
             }
         }
-        self.look_up_timestamp(timestamp, upper)
+        self.look_up_timestamp(timestamp, offsets)
     }
 
     fn look_up_timestamp(
         &self,
         timestamp: TimestampMs,
-        upper: Offset,
+        offsets: Range<Offset>,
     ) -> Result<Option<TimestampOffset>, ReadError> {
-        let upper = upper.0.min(self.log_end().0);
-        let log_start = self.log_start();
+        let upper = offsets.end.0.min(self.log_end().0);
+        let log_start = self.log_start().max(offsets.start);
         for segment in self.shared.segments().iter() {
             if segment.base_offset >= upper {
                 break;
@@ -114,16 +114,19 @@ impl<D: Disk> LogReader<D> {
         Ok(None)
     }
 
-    /// The record with the latest timestamp below `upper`. If there are several, the first one.
+    /// The record with the latest timestamp within `offsets`. If there are several, the first one.
     ///
     /// # Errors
     /// As for [`Self::offset_for_timestamp`].
-    pub fn max_timestamp(&self, upper: Offset) -> Result<Option<TimestampOffset>, ReadError> {
+    pub fn max_timestamp(
+        &self,
+        offsets: Range<Offset>,
+    ) -> Result<Option<TimestampOffset>, ReadError> {
         for source in [TimestampSource::Summaries, TimestampSource::Batches] {
-            let offsets = self.log_start()..upper;
+            let offsets = self.log_start().max(offsets.start)..offsets.end;
             let mut segments = self.shared.segments().to_vec();
             segments.retain(|segment| {
-                segment.base_offset < upper.0 && offsets.start.0 < segment.next_offset()
+                segment.base_offset < offsets.end.0 && offsets.start.0 < segment.next_offset()
             });
             segments.sort_by_cached_key(|segment| Reverse(segment.max_timestamp()));
             let mut max = MaxTimestamp::NONE;
@@ -133,7 +136,7 @@ impl<D: Disk> LogReader<D> {
                 }
             }
             let Some(max) = max.get() else { break };
-            if let Some(found) = self.offset_for_timestamp(TimestampMs(max), upper)? {
+            if let Some(found) = self.offset_for_timestamp(TimestampMs(max), offsets)? {
                 return Ok(Some(found));
             }
         }

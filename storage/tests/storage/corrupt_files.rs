@@ -367,9 +367,9 @@ fn a_corrupt_header_gives_no_wrong_result_for_a_timestamp() {
     for (position, bit) in [(0, 7), (7, 6), (41, 5), (38, 0)] {
         fixture.disk.flip_bit(&path, 4096 + position, bit);
         fixture.disk.evict_all();
-        let first = reader.offset_for_timestamp(TimestampMs(10_000), Offset(9));
+        let first = reader.offset_for_timestamp(TimestampMs(10_000), Offset(0)..Offset(9));
         assert!(matches!(first, Err(ReadError::Corrupt(_))), "{position}: {first:?}");
-        match reader.max_timestamp(Offset(6)) {
+        match reader.max_timestamp(Offset(0)..Offset(6)) {
             Err(ReadError::Corrupt(_)) => {}
             max => {
                 assert_eq!(max.unwrap().map(|record| record.offset), Some(Offset(3)), "{position}")
@@ -391,7 +391,8 @@ fn timestamps_find_the_first_record_at_or_after() {
     fixture.flush().unwrap();
     let reader = fixture.reader(0);
     let find = |timestamp| {
-        let found = reader.offset_for_timestamp(TimestampMs(timestamp), Offset(180)).unwrap();
+        let found =
+            reader.offset_for_timestamp(TimestampMs(timestamp), Offset(0)..Offset(180)).unwrap();
         found.map(|found| (found.offset.0, found.timestamp.0))
     };
     assert_eq!(find(0), Some((0, 10_000)));
@@ -400,9 +401,9 @@ fn timestamps_find_the_first_record_at_or_after() {
         assert_eq!(find(9_995 + number * 10), Some((number * 3, 10_000 + number * 10)));
     }
     assert_eq!(find(10_591), None);
-    let max = reader.max_timestamp(Offset(180)).unwrap().unwrap();
+    let max = reader.max_timestamp(Offset(0)..Offset(180)).unwrap().unwrap();
     assert_eq!((max.offset, max.timestamp), (Offset(177), TimestampMs(10_590)));
-    let max = reader.max_timestamp(Offset(90)).unwrap().unwrap();
+    let max = reader.max_timestamp(Offset(0)..Offset(90)).unwrap().unwrap();
     assert_eq!((max.offset, max.timestamp), (Offset(87), TimestampMs(10_290)));
 }
 

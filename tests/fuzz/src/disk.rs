@@ -132,8 +132,8 @@ fn read(disk: &SimDisk, path: &str, is_forged: bool) {
             }
             from = read.next_offset;
         }
-        let _ = reader.offset_for_timestamp(TimestampMs(1_500), reader.log_end());
-        let _ = reader.max_timestamp(reader.log_end());
+        let _ = reader.offset_for_timestamp(TimestampMs(1_500), Offset(0)..reader.log_end());
+        let _ = reader.max_timestamp(Offset(0)..reader.log_end());
     }
 }
 

@@ -9,14 +9,11 @@ use std::task::Poll;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::{AbortedTransaction, EpochEndOffset, PartitionData};
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
-use varve_protocol::wire::{RecordPiece, RecordSet};
 use varve_runtime::spawn;
 use varve_sabotage::{self as sabotage, Sabotage};
-use varve_storage::{AnyDisk, Disk, LogReader, ReadError, ReadSlices};
-use varve_tier::{RemoteError, RemoteReader, RemoteRecords};
 
 use super::session::{MarkedPartition, RequestedPartition};
-use crate::shard::error_codes::read_error;
+use crate::reader::{PartitionReader, ReadRequest, ReadResources};
 use crate::shard::{PartitionHandle, ReplicaRole};
 
 /// A partition to read, or the error code to return for it.
@@ -26,8 +23,6 @@ pub struct Target {
     pub partition: Result<PartitionHandle, ErrorCode>,
     /// The replica that the client should read from instead, if one is nearer.
     pub nearest: Option<BrokerId>,
-    /// Present if the offset may be in the bucket, and this broker can open that.
-    pub remote: Option<Arc<RemoteReader>>,
 }
 
 /// The limits of a whole fetch.
@@ -55,11 +50,16 @@ pub struct Pass {
     pub is_urgent: bool,
 }
 
-pub async fn read(targets: Vec<Target>, bounds: Bounds) -> Pass {
+pub async fn read(
+    targets: Vec<Target>,
+    bounds: Bounds,
+    resources: &Arc<impl ReadResources + 'static>,
+) -> Pass {
     if targets.iter().all(|target| is_hot(target, bounds)) {
-        return read_all(targets, bounds);
+        return read_all(targets, bounds, &**resources);
     }
-    spawn::blocking(move || read_all(targets, bounds)).await
+    let resources = Arc::clone(resources);
+    spawn::blocking(move || read_all(targets, bounds, &*resources)).await
 }
 
 fn is_hot(target: &Target, bounds: Bounds) -> bool {
@@ -76,7 +76,7 @@ fn upper(handle: &PartitionHandle, bounds: Bounds) -> Offset {
     if bounds.is_read_committed { handle.last_stable_offset() } else { handle.high_watermark() }
 }
 
-fn read_all(targets: Vec<Target>, bounds: Bounds) -> Pass {
+fn read_all(targets: Vec<Target>, bounds: Bounds, resources: &dyn ReadResources) -> Pass {
     let mut pass =
         Pass { partitions: Vec::with_capacity(targets.len()), bytes: 0, is_urgent: false };
     let mut remote_bytes = 0;
@@ -84,7 +84,10 @@ fn read_all(targets: Vec<Target>, bounds: Bounds) -> Pass {
         let room = bounds.bytes_max.saturating_sub(pass.bytes);
         let is_first = pass.bytes == 0;
         let data = match &target.partition {
-            Ok(handle) => read_one(handle, &target, bounds, room, is_first, &mut remote_bytes),
+            Ok(handle) => {
+                let reader = PartitionReader::new(handle, resources);
+                read_one(reader, &target, bounds, room, is_first, &mut remote_bytes)
+            }
             Err(code) => rejected(*code),
         };
         pass.bytes += data.records.len();
@@ -109,13 +112,14 @@ pub fn rejected(code: ErrorCode) -> PartitionData {
 
 /// Adds the size of the records that it reads from the bucket to `remote_bytes`.
 fn read_one(
-    handle: &PartitionHandle,
+    reader: PartitionReader<'_>,
     target: &Target,
     bounds: Bounds,
     room: usize,
     is_first: bool,
     remote_bytes: &mut usize,
 ) -> PartitionData {
+    let handle = reader.handle();
     let requested = target.marked.requested;
     let checked = check_leader_epoch(handle, requested.current_leader_epoch);
     if let Err(code) = checked.and_then(|()| check_role(handle, bounds.allows_follower)) {
@@ -134,7 +138,7 @@ fn read_one(
         aborted_transactions: bounds.is_read_committed.then(Vec::new),
         ..PartitionData::default()
     };
-    match diverging_epoch(handle, requested) {
+    match diverging_epoch(reader, requested) {
         Ok(None) => {}
         Ok(Some(diverging)) => {
             data.diverging_epoch = diverging;
@@ -144,7 +148,7 @@ fn read_one(
     }
     if let Some(nearest) = target.nearest
         && requested.fetch_offset <= high_watermark
-        && !is_only_remote(handle, requested.fetch_offset)
+        && !reader.is_only_remote(requested.fetch_offset)
     {
         data.preferred_read_replica = nearest.0;
         return data;
@@ -153,160 +157,33 @@ fn read_one(
     let Ok(bytes_max) = usize::try_from(requested.bytes_max) else {
         return rejected(ErrorCode::UnknownServerError);
     };
-    let bytes_max = room.min(bytes_max);
-    let error = match records(handle, requested, bounds, bytes_max, is_first) {
-        Ok((records, aborted)) => {
-            data.records = records;
-            data.aborted_transactions = bounds.is_read_committed.then_some(aborted);
-            return data;
-        }
-        Err(error) => error,
+    let readable_end = upper(handle, bounds);
+    let request = ReadRequest {
+        offsets: requested.fetch_offset..readable_end,
+        readable_end,
+        bytes_max: room.min(bytes_max),
+        at_least_one: is_first,
+        lists_aborted: bounds.is_read_committed,
+        downloaded_bytes: *remote_bytes,
     };
-    let offset = requested.fetch_offset;
-    let failed = |code| PartitionData { log_start_offset: log_start.0, ..rejected(code) };
-    handle.report(&error);
-    if !is_for_bucket(handle, offset, &error) {
-        if error.is_unexpected() {
-            let partition = handle.partition();
-            tracing::error!(%partition, offset = offset.0, %error, "failed to read records");
-        }
-        return failed(rejection(handle, &error));
-    }
-    let reader = target.remote.as_ref();
-    let room = reader.map_or(0, |reader| reader.response_bytes_max()).saturating_sub(*remote_bytes);
-    let offsets = offset..upper(handle, bounds);
-    match poll_remote(handle, reader, offsets, bytes_max.min(room), is_first) {
+    match reader.poll_read(&request) {
         Poll::Pending => data,
         Poll::Ready(Ok(read)) => {
-            *remote_bytes += read.batches.len();
-            data.aborted_transactions = bounds
-                .is_read_committed
-                .then(|| read.aborted.into_iter().map(aborted_entry).collect());
-            if !read.batches.is_empty() {
-                data.records = read.batches.into();
-            }
+            *remote_bytes += read.downloaded_bytes();
+            data.aborted_transactions =
+                bounds.is_read_committed.then(|| read.aborted.iter().map(aborted_entry).collect());
+            data.records = read.into_record_set();
             data
         }
-        Poll::Ready(Err(remote)) => failed(match error {
-            // Another replica may still have the records.
-            ReadError::Corrupt(_) if handle.role().isr.len() > 1 => ErrorCode::KafkaStorageError,
-            _ if handle.is_leader() => remote_error(remote.as_ref(), bounds.has_lease),
-            _ => ErrorCode::NotLeaderOrFollower,
-        }),
+        Poll::Ready(Err(failure)) => PartitionData {
+            log_start_offset: log_start.0,
+            ..rejected(reader.error_code(&failure, bounds.has_lease))
+        },
     }
 }
 
-/// Whether a read that has failed on the local log should go to the bucket.
-pub fn is_for_bucket(handle: &PartitionHandle, offset: Offset, error: &ReadError) -> bool {
-    match error {
-        ReadError::OutOfRange { .. } => is_only_remote(handle, offset),
-        // A repair replaces whole segments, so it may wait for later records that nobody has.
-        ReadError::Corrupt(_) => handle.remote().log.contains(offset),
-        _ => false,
-    }
-}
-
-/// Whether an offset is not deleted, but below the local log.
-pub fn is_only_remote(handle: &PartitionHandle, offset: Offset) -> bool {
-    // A follower can have the start of its leader before it has the pointer.
-    let may_lag = || !handle.is_leader() && handle.tiering().is_tiered();
-    let remote = handle.remote().log;
-    (remote.log_start..handle.log_start()).contains(&offset) && (remote.has_records() || may_lag())
-}
-
-/// Reads from the bucket. While that is pending, the end of the download wakes the partition's watches.
-///
-/// # Errors
-/// `None` if this broker cannot open the bucket, or its pointer lacks the offset for the moment.
-pub fn poll_remote(
-    handle: &PartitionHandle,
-    reader: Option<&Arc<RemoteReader>>,
-    offsets: std::ops::Range<Offset>,
-    bytes_max: usize,
-    at_least_one: bool,
-) -> Poll<Result<RemoteRecords, Option<RemoteError>>> {
-    let at = handle.remote();
-    match reader.filter(|_| at.log.contains(offsets.start)) {
-        Some(reader) => {
-            let bytes_max = bytes_max.min(reader.response_bytes_max());
-            reader.poll_read(&at, offsets, bytes_max, at_least_one, &handle.waker()).map_err(Some)
-        }
-        None => Poll::Ready(Err(None)),
-    }
-}
-
-/// Clients retry after KAFKA_STORAGE_ERROR, and report CORRUPT_MESSAGE to their users.
-#[must_use]
-pub fn remote_error(error: Option<&RemoteError>, has_lease: bool) -> ErrorCode {
-    match error {
-        Some(error) if error.is_damage() && has_lease => ErrorCode::CorruptMessage,
-        _ => ErrorCode::KafkaStorageError,
-    }
-}
-
-/// If other replicas are in sync, the corrupt records are repaired, and the client should retry.
-/// KAFKA_STORAGE_ERROR makes it look up the next leader. Otherwise the client gets CORRUPT_MESSAGE,
-/// which it reports to its user.
-pub fn rejection(handle: &PartitionHandle, error: &ReadError) -> ErrorCode {
-    match error {
-        ReadError::Corrupt(_) if handle.role().isr.len() <= 1 => ErrorCode::CorruptMessage,
-        error => read_error(error),
-    }
-}
-
-/// Returns the records, and for `read_committed` the aborted transactions among them.
-fn records(
-    handle: &PartitionHandle,
-    requested: RequestedPartition,
-    bounds: Bounds,
-    bytes_max: usize,
-    is_first: bool,
-) -> Result<(RecordSet, Vec<AbortedTransaction>), ReadError> {
-    let reader = handle.reader();
-    let from = requested.fetch_offset;
-    let upper = upper(handle, bounds);
-    let log_end = reader.log_end();
-    // Between the high watermark and the log end there is nothing to return yet.
-    if from >= upper && from <= log_end && from >= reader.log_start() {
-        return Ok((RecordSet::default(), Vec::new()));
-    }
-    let read = || reader.read(from, bytes_max, upper, is_first);
-    if !bounds.is_read_committed {
-        return Ok((record_set(read()?), Vec::new()));
-    }
-    reader.read_consistently(|| {
-        let read = read()?;
-        let aborted = aborted_transactions(reader, from, read.next_offset)?;
-        Ok((record_set(read), aborted))
-    })
-}
-
-/// Returns the aborted transactions with records or markers in `from..end`, which was just read.
-fn aborted_transactions(
-    reader: &LogReader<AnyDisk>,
-    from: Offset,
-    end: Offset,
-) -> Result<Vec<AbortedTransaction>, ReadError> {
-    let aborted = reader.aborted_transactions(from, end)?;
-    // The log forgets aborted transactions below its start. If retention has passed `from` since
-    // the read, some may be missing, and the consumer would take their records for committed ones.
-    let log_start = reader.log_start();
-    if log_start > from {
-        return Err(ReadError::OutOfRange { offset: from, log_start, log_end: reader.log_end() });
-    }
-    Ok(aborted.into_iter().map(aborted_entry).collect())
-}
-
-fn aborted_entry(aborted: varve_storage::AbortedTransaction) -> AbortedTransaction {
+fn aborted_entry(aborted: &varve_storage::AbortedTransaction) -> AbortedTransaction {
     AbortedTransaction { producer_id: aborted.producer_id.0, first_offset: aborted.first_offset.0 }
-}
-
-/// Converts the result of a read for a response. The data is in the page cache, because it was just
-/// read for verification, or just appended. So `sendfile` on a network worker does not wait for the
-/// disk.
-pub fn record_set<D: Disk>(read: ReadSlices<D>) -> RecordSet {
-    let piece = |slice| RecordPiece::Source(Arc::new(slice));
-    RecordSet { pieces: read.slices.into_iter().map(piece).collect() }
 }
 
 /// Returns where the client's log diverges from this one, if the client sends the epoch of its last
@@ -316,11 +193,12 @@ pub fn record_set<D: Disk>(read: ReadSlices<D>) -> RecordSet {
 /// OFFSET_OUT_OF_RANGE if this log has no epoch up to that one, or starts after the requested
 /// offset.
 fn diverging_epoch(
-    handle: &PartitionHandle,
+    reader: PartitionReader<'_>,
     requested: RequestedPartition,
 ) -> Result<Option<EpochEndOffset>, ErrorCode> {
+    let handle = reader.handle();
     // Uploaded records are never truncated.
-    if requested.last_fetched_epoch < 0 || is_only_remote(handle, requested.fetch_offset) {
+    if requested.last_fetched_epoch < 0 || reader.is_only_remote(requested.fetch_offset) {
         return Ok(None);
     }
     let last_fetched = LeaderEpoch(requested.last_fetched_epoch);

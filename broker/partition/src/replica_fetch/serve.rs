@@ -21,7 +21,7 @@ use super::session::{
     FetchSession, FollowerPosition, LeaderPositions, LeaderView, PositionCheck, check_position,
 };
 use super::throttle::FetchLimits;
-use crate::consumer_fetch::read::record_set;
+use crate::reader::record_set;
 use crate::shard::error_codes::read_error;
 use crate::shard::{AttachedOutbox, PartitionHandle, Partitions, RoleView};
 

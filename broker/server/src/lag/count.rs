@@ -122,8 +122,9 @@ impl Scans {
         let from = match position.offset {
             0.. => Offset(position.offset).max(log_start),
             _ => {
-                let found =
-                    reader.offset_for_timestamp(TimestampMs(position.since_ms), end).ok()?;
+                let found = reader
+                    .offset_for_timestamp(TimestampMs(position.since_ms), Offset(0)..end)
+                    .ok()?;
                 found.map_or(end, |found| found.offset)
             }
         };

@@ -5,12 +5,12 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use varve_coordinator::window::{FailedRecords, Failure};
+use varve_partition::reader::Records;
 use varve_protocol::records::{
     BatchBuilder, Batches, Compression, DecompressLimits, Header, NewRecord, Record,
 };
-use varve_protocol::vocabulary::{Offset, TimestampMs};
-use varve_storage::{AnyDisk, LogReader, ReadError};
-use varve_tier::RemoteRecords;
+use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
+use varve_storage::ReadError;
 
 /// Only a single letter makes a larger batch.
 const BATCH_BYTES: usize = 256 << 10;
@@ -23,11 +23,9 @@ const HEADERS_MAX: usize = 10_000;
 pub(super) struct Source {
     pub(super) group: String,
     pub(super) topic: String,
-    pub(super) reader: LogReader<AnyDisk>,
-    pub(super) copies_records: bool,
-    /// The first failed record that is not deleted, and its batch if only the bucket has it.
-    pub(super) first: Offset,
-    pub(super) remote: Option<RemoteRecords>,
+    pub(super) partition: TopicIdPartition,
+    /// The batch of the first failed record that is not deleted, if the letters copy their records.
+    pub(super) originals: Option<Records>,
     /// Of the dead-letter topic.
     pub(super) batch_bytes_max: usize,
 }
@@ -40,9 +38,9 @@ pub(super) fn build(
     failed: &[FailedRecords],
     now: TimestampMs,
 ) -> Result<(Bytes, Vec<Range<i64>>), ReadError> {
-    let (mut originals, read_end) = match source.copies_records {
-        true => read_originals(source, failed)?,
-        false => (BTreeMap::new(), i64::MAX),
+    let (mut originals, read_end) = match &source.originals {
+        Some(read) => (find_originals(read, source.partition, failed)?, read.next_offset.0),
+        None => (BTreeMap::new(), i64::MAX),
     };
     let mut builder = BatchBuilder::new(Compression::None);
     let mut bytes = 0;
@@ -64,7 +62,7 @@ pub(super) fn build(
         };
         let added = [
             ("topic", source.topic.clone()),
-            ("partition", source.reader.partition().partition.to_string()),
+            ("partition", source.partition.partition.to_string()),
             ("offset", offset.to_string()),
             ("group", source.group.clone()),
             ("delivery.count", records.delivery_count.to_string()),
@@ -90,35 +88,18 @@ pub(super) fn build(
     Ok((builder.build().expect("it has a record, and LZ4 is built in"), covered))
 }
 
-/// The failed records in the next batches, and the offset after those.
-fn read_originals(
-    source: &Source,
+/// The failed records among some batches.
+fn find_originals(
+    read: &Records,
+    partition: TopicIdPartition,
     failed: &[FailedRecords],
-) -> Result<(BTreeMap<i64, Record>, i64), ReadError> {
-    let reader = &source.reader;
-    let from = source.first;
-    let (pieces, read_end) = match &source.remote {
-        Some(read) => (vec![read.batches.clone()], read.next_offset),
-        None => {
-            let read = reader.read(from, 1, reader.log_end(), true)?;
-            let pieces: Result<_, _> = read.slices.iter().map(|slice| slice.bytes()).collect();
-            (
-                pieces.map_err(|source| ReadError::Io { partition: reader.partition(), source })?,
-                read.next_offset,
-            )
-        }
-    };
+) -> Result<BTreeMap<i64, Record>, ReadError> {
     let mut originals = BTreeMap::new();
-    let undecodable = |source| ReadError::Batch { offset: from, source };
-    for bytes in pieces {
+    read.visit(partition, |bytes| {
         for batch in Batches::new(bytes) {
-            let batch = batch.map_err(undecodable)?;
-            for record in batch
-                .records(&DecompressLimits::STORED)
-                .map_err(undecodable)?
-                .headers_max(HEADERS_MAX)
-            {
-                let record = record.map_err(undecodable)?;
+            let batch = batch?;
+            for record in batch.records(&DecompressLimits::STORED)?.headers_max(HEADERS_MAX) {
+                let record = record?;
                 let offset = batch.offset_of(&record).0;
                 let run = failed.get(failed.partition_point(|run| run.offsets.end <= offset));
                 originals.extend(
@@ -127,6 +108,7 @@ fn read_originals(
                 );
             }
         }
-    }
-    Ok((originals, read_end.0))
+        Ok(())
+    })?;
+    Ok(originals)
 }

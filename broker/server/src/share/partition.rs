@@ -13,10 +13,7 @@ use varve_coordinator::window::{
 };
 use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::OffsetReset;
-use varve_partition::consumer_fetch::read::rejection;
-use varve_partition::consumer_fetch::read::{
-    is_for_bucket, is_only_remote, poll_remote, remote_error,
-};
+use varve_partition::reader::{PartitionReader, ReadFailure, ReadRequest};
 use varve_partition::shard::{PartitionHandle, Waiter, Watch, WatchGuard};
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
@@ -32,8 +29,7 @@ use varve_storage::ReadError;
 
 use super::context::ShareContext;
 use super::dead_letters::{self, Source};
-use super::read::{self, Wanted};
-use crate::search::search;
+use super::read;
 
 const STORE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 const DEAD_LETTER_BACKOFF: Backoff =
@@ -209,41 +205,24 @@ impl SharePartition {
             else {
                 break;
             };
-            let wanted = Wanted {
-                offsets: candidates.offsets.clone(),
+            let request = ReadRequest {
+                offsets: Offset(candidates.offsets.start)..Offset(candidates.offsets.end),
                 readable_end,
                 bytes_max: demand.bytes,
-                skips_aborted,
+                at_least_one: true,
+                lists_aborted: skips_aborted,
+                downloaded_bytes: 0,
             };
-            let reader = self.log.reader().clone();
-            let batches = match reader.is_hot(Offset(wanted.offsets.start)) {
-                true => read::read(&reader, &wanted),
-                false => {
-                    let wanted = wanted.clone();
-                    spawn::blocking(move || read::read(&reader, &wanted)).await
-                }
-            };
-            let offset = Offset(wanted.offsets.start);
-            let batches = match batches.inspect_err(|error| self.log.report(error)) {
+            let Poll::Ready(batches) = self.read(request).await else { break };
+            let batches = match batches {
                 Ok(batches) => batches,
-                Err(error) if is_for_bucket(&self.log, offset, &error) => {
-                    let reader = self.context.remote.reader();
-                    let offsets = offset..Offset(wanted.offsets.end).min(readable_end);
-                    match poll_remote(&self.log, reader.as_ref(), offsets, wanted.bytes_max, true) {
-                        Poll::Pending => break,
-                        Poll::Ready(read) => {
-                            let read = read.map_err(|error| remote_error(error.as_ref(), false))?;
-                            read::of_remote(read, &wanted).map_err(|_| ErrorCode::CorruptMessage)?
-                        }
-                    }
-                }
                 // The next update finishes the deleted records.
-                Err(ReadError::OutOfRange { offset, log_start, .. })
+                Err(ReadFailure::Disk(ReadError::OutOfRange { offset, log_start, .. }))
                     if offset < log_start && offset < self.log.first_offset() =>
                 {
                     continue;
                 }
-                Err(error) => return Err(rejection(&self.log, &error)),
+                Err(failure) => return Err(self.reader().error_code(&failure, is_leader())),
             };
             let is_too_large = !demand.is_first && batches.records.len() > demand.bytes;
             if batches.records.is_empty() || is_too_large || !is_leader() {
@@ -268,6 +247,21 @@ impl SharePartition {
             return Ok(Some((batches.records, acquired)));
         }
         Ok(None)
+    }
+
+    fn reader(&self) -> PartitionReader<'_> {
+        PartitionReader::new(&self.log, &*self.context.remote)
+    }
+
+    /// Waits for the disk, but not for the bucket.
+    async fn read(&self, request: ReadRequest) -> Poll<Result<read::Batches, ReadFailure>> {
+        if self.log.reader().is_hot(request.offsets.start) {
+            return read::poll_read(self.reader(), &request);
+        }
+        let log = self.log.clone();
+        let remote = Arc::clone(&self.context.remote);
+        spawn::blocking(move || read::poll_read(PartitionReader::new(&log, &*remote), &request))
+            .await
     }
 
     /// Adds delivered records to the metrics, and returns their number.
@@ -435,7 +429,9 @@ impl SharePartition {
             OffsetReset::Latest => Ok(end),
             OffsetReset::ByDuration { ms } => {
                 let time = TimestampMs((self.context.metadata.now().wall.0 - ms).max(0));
-                let found = search(&self.context.remote, &self.log, Some(time), end, false).await?;
+                let reader = self.reader();
+                let found = reader.search(Some(time), end).await;
+                let found = found.map_err(|failure| reader.error_code(&failure, false))?;
                 Ok(found.map_or(end, |record| record.offset))
             }
         }
@@ -564,35 +560,25 @@ impl SharePartition {
         let copies_records =
             image.group_values(&self.group).boolean("errors.deadletterqueue.copy.record.enable");
         let first = Offset(failed[0].offsets.start).max(self.log.first_offset());
-        let remote = match copies_records && is_only_remote(&self.log, first) {
-            true => {
-                let reader = self.context.remote.reader();
-                let at = self.log.remote();
-                let reader = reader
-                    .filter(|_| at.log.contains(first))
-                    .ok_or("the bucket is not available")?;
-                Some(reader.read(&at, first, 1).await.map_err(|error| error.to_string())?)
-            }
+        *from = failed[0].offsets.start + 1;
+        let originals = match copies_records {
+            true => Some(self.reader().read_batch(first).await.map_err(|error| error.to_string())?),
             false => None,
         };
         let source = Source {
-            remote,
-            first,
+            originals,
             group: self.group.to_string(),
             topic: image
                 .topic_by_id(name.topic_id)
                 .ok_or("the source was deleted")?
                 .name
                 .to_string(),
-            reader: self.log.reader().clone(),
-            copies_records,
+            partition: name,
             batch_bytes_max: batch_bytes_max.try_into().unwrap_or(0),
         };
         let now = self.context.metadata.now().wall;
-        *from = failed[0].offsets.start + 1;
         let built = spawn::blocking(move || dead_letters::build(&source, &failed, now)).await;
-        let (batch, covered) =
-            built.inspect_err(|error| self.log.report(error)).map_err(|error| error.to_string())?;
+        let (batch, covered) = built.map_err(|error| error.to_string())?;
         let request = AppendDeadLettersRequest {
             topic_id: target.id,
             partition: name.partition.0 % target.partition_count(),

@@ -123,6 +123,7 @@ fn what_the_broker_compressed_itself_is_compacted() {
     let found = run.records();
     assert!(!found.contains_key(&0) && found.contains_key(&1), "the older of two is gone");
     let reader = run.reader();
-    let first = reader.offset_for_timestamp(TimestampMs(0), reader.log_end()).unwrap().unwrap();
+    let first =
+        reader.offset_for_timestamp(TimestampMs(0), Offset(0)..reader.log_end()).unwrap().unwrap();
     assert_eq!(first.offset, Offset(1));
 }

@@ -241,6 +241,29 @@ impl Scene {
         call(&mut stream, 11, &request).await.unwrap().responses.remove(0).partitions.remove(0)
     }
 
+    /// For the group `mailers`.
+    async fn copy_dead_letters(&self) {
+        let letters =
+            NewTopic::new("dlq.orders").config("errors.deadletterqueue.group.enable", "true");
+        self.admin.create_topic(letters).await.unwrap();
+        let settings = [
+            ("share.auto.offset.reset", "earliest"),
+            ("errors.deadletterqueue.topic.name", "dlq.orders"),
+            ("errors.deadletterqueue.copy.record.enable", "true"),
+        ];
+        crate::configure_group(&self.client, "mailers", &settings).await;
+    }
+
+    async fn assert_dead_letter(&self, value: &str) {
+        sleep(3 * SECOND).await;
+        let mut page = self
+            .client
+            .read_records(&TopicPartition::new("dlq.orders", 0), 0, 1 << 20)
+            .await
+            .unwrap();
+        assert_eq!(page.next_record().unwrap().unwrap().value_str().unwrap().trim(), value);
+    }
+
     /// The topic must not be tiered.
     async fn compact(&self) {
         self.set(ConfigResource::Cluster, &[("log.cleaner.backoff.ms", "100")]).await.unwrap();
@@ -614,15 +637,7 @@ fn many_partitions_advance_with_a_small_cache() {
 #[test]
 fn a_share_group_reads_the_bucket_and_copies_its_dead_letters_from_there() {
     check(&[], async |it| {
-        let letters =
-            NewTopic::new("dlq.orders").config("errors.deadletterqueue.group.enable", "true");
-        it.admin.create_topic(letters).await.unwrap();
-        let settings = [
-            ("share.auto.offset.reset", "earliest"),
-            ("errors.deadletterqueue.topic.name", "dlq.orders"),
-            ("errors.deadletterqueue.copy.record.enable", "true"),
-        ];
-        crate::configure_group(&it.client, "mailers", &settings).await;
+        it.copy_dead_letters().await;
         it.send(0..40).await;
         it.until_remote().await;
         let queue = it.client.share_consumer("mailers").subscribe([TOPIC]).build().await.unwrap();
@@ -635,13 +650,7 @@ fn a_share_group_reads_the_bucket_and_copies_its_dead_letters_from_there() {
                 record.accept().await.unwrap()
             }
         }
-        sleep(3 * SECOND).await;
-        let mut page = it
-            .client
-            .read_records(&TopicPartition::new("dlq.orders", 0), 0, 1 << 20)
-            .await
-            .unwrap();
-        assert_eq!(page.next_record().unwrap().unwrap().value_str().unwrap().trim(), "7");
+        it.assert_dead_letter("7").await;
     });
 }
 

@@ -85,15 +85,17 @@ impl Handler for FetchRequest {
         };
         let count = partitions.len();
         let held = hold(count);
-        let find = |partitions| {
-            find_targets(broker, &context.gate, &session, partitions, is_replica, &rack)
+        let read = |partitions| {
+            let targets =
+                find_targets(broker, &context.gate, &session, partitions, is_replica, &rack);
+            read::read(targets, bounds, &broker.remote)
         };
         let until = WaitUntil {
             bytes_min,
             timeout: wait,
             memory: held.as_ref().map(|_| &broker.memory.requests),
         };
-        let outcomes = read_until(context, &session, partitions, find, bounds, until).await;
+        let outcomes = read_until(context, &session, partitions, read, until).await;
         let _held_for_changed = hold(outcomes.len().saturating_sub(count));
         let mut results = Vec::with_capacity(outcomes.len());
         let mut hints = LeaderHints::default();
@@ -164,11 +166,7 @@ fn find_targets(
             session.keep_watch(slot, handle.watch(session.waiter(), slot));
         }
         let nearest = partition.as_ref().ok().and_then(|handle| nearest(&image, handle, rack));
-        let is_tiered = partition
-            .as_ref()
-            .is_ok_and(|partition| partition.remote().log.contains(marked.requested.fetch_offset));
-        let remote = is_tiered.then(|| broker.remote.reader()).flatten();
-        Target { marked, partition, nearest, remote }
+        Target { marked, partition, nearest }
     };
     partitions.into_iter().map(target).collect()
 }
@@ -275,12 +273,11 @@ impl WaitUntil<'_> {
 
 /// Reads until there are `bytes_min` bytes or an error, or until the time is over. After the first
 /// pass, reads only partitions that have changed.
-async fn read_until(
+async fn read_until<F: Future<Output = read::Pass>>(
     context: &RequestContext,
     session: &RequestSession,
     mut partitions: Vec<MarkedPartition>,
-    find: impl Fn(Vec<MarkedPartition>) -> Vec<Target>,
-    bounds: Bounds,
+    read: impl Fn(Vec<MarkedPartition>) -> F,
     until: WaitUntil<'_>,
 ) -> Vec<(Target, PartitionData)> {
     let time_over = until.time_over();
@@ -288,7 +285,7 @@ async fn read_until(
     let mut is_over = until.timeout.is_zero() || session.is_empty();
     let mut results: BTreeMap<u64, ReadResult> = BTreeMap::new();
     loop {
-        let pass = read::read(find(partitions), bounds).await;
+        let pass = read(partitions).await;
         for (target, data) in pass.partitions {
             let slot = target.marked.slot;
             let bytes = data.records.len();

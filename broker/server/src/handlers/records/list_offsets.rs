@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use varve_partition::leadership::leader_partition;
+use varve_partition::reader::PartitionReader;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
@@ -18,7 +19,6 @@ use varve_storage::TimestampOffset;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::search::search;
 
 /// The end of the records that a consumer with this isolation level can read.
 const LATEST: i64 = -1;
@@ -175,10 +175,12 @@ async fn find(
         LATEST_TIERED => Ok(nothing),
         timestamp => {
             let wanted = (timestamp != MAX_TIMESTAMP).then_some(TimestampMs(timestamp));
-            let searching =
-                search(&broker.remote, &handle, wanted, upper, broker.has_latest(&handle));
+            let reader = PartitionReader::new(&handle, &*broker.remote);
+            let searching = reader.search(wanted, upper);
             let found = context.remotely(tokio::time::timeout_at(deadline.into(), searching)).await;
-            let found = found.map_err(|_| ErrorCode::RequestTimedOut)??;
+            let found = found
+                .map_err(|_| ErrorCode::RequestTimedOut)?
+                .map_err(|failure| reader.error_code(&failure, broker.has_latest(&handle)))?;
             match found {
                 Some(found) if is_current || timestamp != MAX_TIMESTAMP => Ok(found),
                 None if is_current => Ok(nothing),

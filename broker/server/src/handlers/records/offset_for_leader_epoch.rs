@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use varve_partition::consumer_fetch::read::is_only_remote;
 use varve_partition::leadership::leader_partition;
+use varve_partition::reader::PartitionReader;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
@@ -68,18 +68,9 @@ async fn find(
         let end = handle.high_watermark().max(handle.role().epoch_start);
         return Ok((epoch, end));
     }
-    let undefined = (LeaderEpoch(-1), Offset(-1));
-    let local = handle.reader().end_offset_for_epoch(epoch).unwrap_or(undefined);
-    // The local log knows the end of every epoch from its first one on.
-    let is_older =
-        handle.reader().epochs().first().is_some_and(|first| (0..first.epoch.0).contains(&epoch.0));
-    let at = handle.remote();
-    if !is_older || !is_only_remote(&handle, at.log.log_start) {
-        return Ok(local);
+    let reader = PartitionReader::new(&handle, &*broker.remote);
+    match reader.end_of_epoch(epoch).await {
+        Ok(found) => Ok(found.unwrap_or((LeaderEpoch(-1), Offset(-1)))),
+        Err(failure) => Err(reader.error_code(&failure, broker.has_latest(&handle))),
     }
-    let tier = broker.remote.tier().ok_or(ErrorCode::KafkaStorageError)?;
-    let reader = Arc::clone(&tier.reader);
-    let found = tier.run(async move { reader.end_of_epoch(&at, epoch).await }).await;
-    let (epoch, end) = found.map_err(|_| ErrorCode::KafkaStorageError)?;
-    Ok((epoch, end.unwrap_or(local.1)))
 }

@@ -1,5 +1,9 @@
 //! Tiered partitions whose local records are corrupt or lost.
 
+use varve_protocol::messages::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+
 use super::*;
 
 const KEEPS_ALL: (&str, &str) = ("local.retention.ms", "-2");
@@ -51,6 +55,17 @@ impl Scene {
         for path in self.files(".snapshot") {
             self.cluster.disk(BrokerId(4)).lose_file(&path);
         }
+    }
+
+    /// Asks once for the record with the latest timestamp. A retry could come after a repair.
+    async fn search_latest(&self) -> (ErrorCode, i64) {
+        let partitions = vec![ListOffsetsPartition { timestamp: -3, ..Default::default() }];
+        let topics = vec![ListOffsetsTopic { name: TOPIC.to_owned(), partitions }];
+        let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
+        let mut stream = self.cluster.dial(self.leader()).await.unwrap();
+        let found =
+            call(&mut stream, 7, &request).await.unwrap().topics.remove(0).partitions.remove(0);
+        (ErrorCode::from_code(found.error_code), found.offset)
     }
 
     async fn assert_readable(&self, offsets: std::ops::Range<i64>) {
@@ -216,6 +231,40 @@ fn uploaded_records_are_readable_if_the_rest_of_their_segment_is_lost() {
         assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0, "nothing is deleted");
         assert_eq!(it.fetch(10).await.error_code, ErrorCode::CorruptMessage.code());
     });
+}
+
+/// Regression: a share group delivered such a record from the bucket, but never wrote its dead letter.
+#[test]
+fn a_dead_letter_copies_an_uploaded_record_that_the_disk_has_lost() {
+    check(&[KEEPS_ALL, ONE_REPLICA], async |it| {
+        it.move_to(&[4]).await;
+        it.send(0..10).await;
+        it.lose_all_replicas().await;
+        it.copy_dead_letters().await;
+        let queue = it.client.share_consumer("mailers").subscribe([TOPIC]).build().await.unwrap();
+        timeout(10 * SECOND, queue.recv()).await.unwrap().unwrap().unwrap().reject().await.unwrap();
+        it.assert_dead_letter("0").await;
+    });
+}
+
+/// Regression: the search failed although the bucket had the record. If no tier had it, the search
+/// returned an error that clients retry forever.
+#[test]
+fn a_search_by_time_treats_corrupt_records_as_a_fetch_does() {
+    for (is_disabled, expected) in
+        [("false", (ErrorCode::None, 15)), ("true", (ErrorCode::CorruptMessage, -1))]
+    {
+        check(&[KEEPS_ALL, ONE_REPLICA, ("remote.log.copy.disable", is_disabled)], async |it| {
+            it.move_to(&[4]).await;
+            it.send(0..15).await;
+            sleep(SECOND).await;
+            it.send(15..16).await;
+            sleep(5 * SECOND).await;
+            it.flip_bit(4_200);
+            assert_eq!(it.search_latest().await, expected);
+            assert_eq!(it.fetch(15).await.error_code, expected.0.code());
+        });
+    }
 }
 
 /// Regression: the last stable offset stayed before uploaded records, while later ones were missing.
