@@ -67,6 +67,29 @@ pub struct ReadSlices<D: Disk> {
     pub offsets_checksum: OffsetsChecksum,
 }
 
+impl<D: Disk> ReadSlices<D> {
+    /// Copies the batches into a buffer of their size. The caller must check their CRCs again.
+    ///
+    /// # Errors
+    /// An error of the disk. `InvalidData` if an offset or a leader epoch has changed since the
+    /// read, which no CRC would show.
+    pub fn copy_into(&self, buffer: &mut [u8]) -> io::Result<()> {
+        let mut rest = &mut *buffer;
+        for slice in &self.slices {
+            let (part, later) = rest.split_at_mut(slice.len_bytes());
+            slice.read_into(part)?;
+            rest = later;
+        }
+        if OffsetsChecksum::of(buffer) != self.offsets_checksum {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "batches changed after their check",
+            ));
+        }
+        Ok(())
+    }
+}
+
 /// Why a read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {

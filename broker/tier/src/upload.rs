@@ -64,14 +64,13 @@ impl NewSegment {
             }
             size += read.len;
             end = read.next_offset;
-            parts.extend(read.slices);
+            parts.push(read);
         }
         let mut batches = BytesMut::zeroed(size);
         let mut rest = &mut batches[..];
-        for slice in parts {
-            let (part, later) = rest.split_at_mut(slice.len_bytes());
-            slice
-                .read_into(part)
+        for read in parts {
+            let (part, later) = rest.split_at_mut(read.len);
+            read.copy_into(part)
                 .map_err(|source| ReadError::Io { partition: reader.partition(), source })?;
             rest = later;
         }

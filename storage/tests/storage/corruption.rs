@@ -427,3 +427,18 @@ fn a_batch_overwritten_behind_its_header_is_detected() {
     }
     assert!(corrupted > 20, "{corrupted}");
 }
+
+/// Regression: an upload copied batches after their check, and stored a changed offset or epoch with
+/// a new checksum.
+#[test]
+fn a_copy_fails_if_an_offset_or_an_epoch_has_changed_since_its_read() {
+    for position in [7, 15] {
+        let fixture = Fixture::filled();
+        let read = fixture.reader(0).read(Offset(0), 1 << 20, Offset(400), true).unwrap();
+        let mut buffer = vec![0; read.len];
+        read.copy_into(&mut buffer).unwrap();
+        let (path, starts) = batches_of(&fixture.disk).pop().unwrap();
+        fixture.disk.flip_bit(&path, starts.last().unwrap() + position, 0);
+        assert!(read.copy_into(&mut buffer).is_err());
+    }
+}
