@@ -141,17 +141,20 @@ async fn narrow_damage(
     let mut rest = at.log.lost();
     while !rest.is_empty() {
         let first = verify(rest.start).await?;
+        assert!(first.end > rest.start, "a verification covers its offset");
         let Some(error) = first.damage else {
             rest.start = first.end;
             continue;
         };
         while rest.end > first.end {
             let last = verify(Offset(rest.end.0 - 1)).await?;
+            assert!(last.start < rest.end, "a verification covers its offset");
             if last.damage.is_some() {
                 break;
             }
             rest.end = last.start.max(first.end);
         }
+        assert!(!rest.is_empty(), "replicas keep the records of a damaged segment");
         return Ok(Some((error, rest)));
     }
     Ok(None)

@@ -256,6 +256,7 @@ async fn write_next(
 ) -> Result<TimestampMs, BackupError> {
     let begin = BeginBackup { url: tier.url.clone(), newest_sequence };
     let image = broker.metadata.submit(begin).await?.ok_or(OwnerError::Ahead)?;
+    assert!(image.bucket().sequence > newest_sequence, "a backup is newer than the one before it");
     let now = broker.metadata.now().wall;
     tier.store.write_backup(number, &image, now).await?;
     broker.metadata.submit(SetBucketOwner { url: tier.url.clone(), owned: Ok(number) }).await?;
@@ -277,6 +278,9 @@ async fn collect_garbage(broker: &Broker, tier: &Tier, mut due: watch::Receiver<
         collected.retain(|name, _| listed.contains(name) && !is_full);
         let planning = async {
             let kept = tier.store.expire_backups(number, &image).await?;
+            // Only the image of this backup is known to be newer than the listing.
+            assert_eq!(kept.last(), Some(&number), "new topics do not count as deleted");
+            assert_eq!(kept.len(), broker.remote.limits.backups_kept, "all kept backups count");
             Ok::<_, OwnerError>(
                 tier.store.plan_collection(&kept, image.bucket().sequence, listed).await?,
             )

@@ -1,5 +1,6 @@
 //! Moves the pointers of partitions that this broker leads.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use varve_controller::CommitRemoteLogs;
@@ -45,6 +46,12 @@ pub(super) async fn commit(
     broker: &Broker,
     pointers: &[RemotePartition],
 ) -> Vec<Result<(), ErrorCode>> {
+    let mut names = BTreeSet::new();
+    for RemotePartition { name, log, .. } in pointers {
+        assert!(names.insert(name), "a request moves each pointer once");
+        // The controller would ignore the records, and still report success.
+        assert!(log.manifest.version > 0 || !log.has_records(), "records need a manifest");
+    }
     let metadata = &broker.metadata;
     let own = broker.metadata.broker_id();
     let commit = |pointer: &RemotePartition| RemoteCommit {

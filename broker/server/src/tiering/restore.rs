@@ -103,6 +103,7 @@ async fn run(
 
     check_restore(&metadata.committed(), &source)?;
     let backup = store.take_over(order.number, image.cluster_id()).await?;
+    assert_eq!(backup.cluster_id, image.cluster_id(), "the takeover precedes the metadata");
     tracing::info!(
         backup = order.number,
         former_cluster = source.cluster_id(),
@@ -191,9 +192,14 @@ async fn write_offsets(
         let segment =
             NewSegment::build(Bytes::from(batches), upload.end(), &[], limits.block_bytes_max, now);
         upload.add(Vec::from_iter(segment.expect("the batches are new"))).await?;
+        assert_eq!(upload.end(), end, "the segment has all its records");
     }
     let end = upload.end();
-    Ok(upload.finish(end).await?)
+    let log = upload.finish(end).await?;
+    assert!(log.log_start >= old.log.end, "no offset is used twice");
+    assert!(log.manifest.version > old.log.manifest.version, "the new objects are not garbage");
+    assert!(log.is_copy, "the coordinator loads all offsets from the bucket");
+    Ok(log)
 }
 
 /// Returns the number of records that it has added.

@@ -146,7 +146,9 @@ struct Uploader {
 }
 
 pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
-    let memory = Semaphore::new(broker.remote.limits.upload_bytes_max.div_ceil(1_024));
+    let limits = broker.remote.limits;
+    assert!(limits.segment_bytes_max <= limits.upload_bytes_max, "a segment can get its memory");
+    let memory = Semaphore::new(limits.upload_bytes_max.div_ceil(1_024));
     let uploader = Uploader {
         broker,
         tier,
@@ -193,6 +195,7 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
         };
         for (name, error) in ended {
             let state = partitions.entry(name).or_default();
+            assert!(state.is_busy, "a partition has one job at a time");
             state.failures = if error.is_some() { state.failures.saturating_add(1) } else { 0 };
             let backoff = if error.is_some() {
                 BACKOFF.delay_after(state.failures, Jitter::NONE)
@@ -363,6 +366,7 @@ impl Uploader {
     /// A job can wait and upload for minutes. It deletes records only if the settings are the same after that.
     async fn run_job(&self, handle: &PartitionHandle, job: Job) -> Result<RetentionPlan, JobError> {
         let plan = self.retain_and_upload(handle, job).await?;
+        job.check_result(&plan.log);
         if job.rules.retention.is_none()
             || job.rules.limits == [None; 2]
             || plan.log.log_start <= job.at.log.log_start
@@ -419,6 +423,9 @@ impl Uploader {
             return Ok(RetentionPlan { log: log.unwrap_or(at.log), first: None });
         }
         let plan = store.plan_retention(&at, rules.retention.unwrap_or_default()).await?;
+        if rules.retention.is_none() {
+            assert_eq!(plan.log.log_start, at.log.log_start, "paused cleanup deletes nothing");
+        }
         at.log = plan.log;
         if !uploads {
             return Ok(plan);
@@ -590,6 +597,8 @@ impl Uploader {
                 Err(error) if segments.is_empty() => return Err(error),
                 Ok(None) | Err(_) => break,
             };
+            assert!(from < segment.end(), "a segment has offsets");
+            assert!(segment.end() <= end, "an upload has only stable records");
             from = segment.end();
             segments.push(segment);
             permits.push(permit);
@@ -618,6 +627,25 @@ impl Uploader {
                 .map(|(at, result)| (at.name, result.err().map(explain)))
                 .collect()
         })
+    }
+}
+
+impl Job {
+    /// Asserts that `next` can follow the pointer that the job has started from.
+    fn check_result(&self, next: &RemoteLog) {
+        let old = &self.at.log;
+        assert!(next.log_start >= old.log_start, "deleted records stay deleted");
+        assert!(next.log_start <= next.end, "a remote log does not end before its start");
+        if next.manifest == old.manifest {
+            assert_eq!(next.end, old.end.max(next.log_start), "new records need a new manifest");
+            return;
+        }
+        assert!(self.uploads, "retention alone writes no manifest");
+        // The rule for garbage depends on this.
+        assert_eq!(next.manifest.version, old.manifest.version + 1, "versions are consecutive");
+        if next.replaced_at == old.replaced_at {
+            assert!(next.end > old.end, "an upload adds or replaces records");
+        }
     }
 }
 
