@@ -4,7 +4,8 @@
 //! [entered](enter) another one. Timers are tokio's in both cases, and a simulator pauses tokio's
 //! clock.
 //!
-//! The crate also has what all parts of a broker share: [`metrics`] and the budgets for [`memory`].
+//! The crate also has what all parts of a broker share: [`vitals`], [`metrics`] and the budgets
+//! for [`memory`].
 #![forbid(unsafe_code)]
 
 pub mod clock;
@@ -17,6 +18,7 @@ mod os;
 pub mod random;
 pub mod spawn;
 pub mod turns;
+pub mod vitals;
 
 pub use current::{enter, with_environment};
 pub use environment::{

@@ -19,6 +19,7 @@ use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::turns::Turns;
+use varve_runtime::vitals::Vitals;
 use varve_runtime::{Executor, clock};
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{AnyDisk, AppendOrigin, Disk};
@@ -61,6 +62,7 @@ pub struct Broker {
     /// The transactions that this broker coordinates.
     pub transactions: TransactionCoordinator,
     pub metrics: Arc<Metrics>,
+    pub(crate) vitals: Arc<Vitals>,
     /// The memory budgets for requests and responses.
     pub memory: Memory,
     pub(crate) disk: AnyDisk,
@@ -105,24 +107,29 @@ pub struct Broker {
 impl Broker {
     /// The state of this broker's disk and links. Does not use the disk.
     pub(crate) fn health_report(&self) -> HealthReport {
-        let unfinished = self.metrics.storage.syncs.unfinished();
+        let unfinished = self.vitals.syncs.unfinished();
+        let disk = self.vitals.disk();
         let mut sampled = self.health_samples.lock().summary();
         sampled.slow_peers.extend(self.partitions.stalled_followers());
         HealthReport {
-            has_failed: self.disk.latch().is_closed(),
+            has_failed: self.has_failed_disk(),
             is_full: self.disk.space_guard().refuses(AppendOrigin::Client),
-            free_bytes: self.metrics.storage.disk_free_bytes.value(),
-            total_bytes: self.metrics.storage.disk_total_bytes.value(),
+            free_bytes: disk.free_bytes,
+            total_bytes: disk.total_bytes,
             unfinished_sync_ms: i64::try_from(unfinished.as_millis()).unwrap_or(i64::MAX),
             ..sampled
         }
     }
 
+    /// Whether a write or a sync has failed. Only a restart ends this.
+    pub(crate) fn has_failed_disk(&self) -> bool {
+        self.disk.latch().is_closed()
+    }
+
     /// Whether the data directory has failed, and other brokers must take over. The metadata of this
     /// broker no longer changes.
     pub(crate) fn must_hand_over(&self) -> bool {
-        self.metrics.storage.failed_directories.value() > 0
-            && self.metadata.load().brokers().count() > 1
+        self.has_failed_disk() && self.metadata.load().brokers().count() > 1
     }
 
     /// Whether neither this broker nor the cluster has paused cleanup, and this broker would have learned of a pause.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use varve_protocol::messages::broker_heartbeat::HealthReport;
 use varve_protocol::vocabulary::BrokerId;
-use varve_runtime::metrics::FinishedSyncs;
+use varve_runtime::vitals::FinishedSyncs;
 
 /// The interval between two samples.
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);

@@ -266,6 +266,7 @@ impl RemoteStorage {
             .collect()
     }
 
+    #[expect(clippy::disallowed_methods, reason = "exports metrics")]
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {
         let metrics = &self.metrics;
         for (name, help, counters) in [

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -14,7 +15,7 @@ use varve_protocol::wire::EncodedFrame;
 use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::memory::bytes_in_memory;
 use varve_runtime::memory::{MemoryBudget, MemoryPermit, Share};
-use varve_runtime::metrics::{ConnectionMetrics, Counter, RejectReason};
+use varve_runtime::metrics::{ConnectionMetrics, RejectReason};
 use varve_runtime::spawn::Tasks;
 use varve_runtime::turns::{CallQueue, Place};
 use varve_runtime::{Executor, Socket, clock};
@@ -570,20 +571,21 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             .then(|| (memory.responses.hold(held), self.share.hold(held)));
         let is_in_memory = bytes_in_memory(response) > SMALL_RESPONSE_BYTES;
         let total = &self.shared.connections().of(self.peer.transport).sent_bytes;
-        let sent = Counter::default();
-        let mut counted = 0;
+        let sent = AtomicU64::new(0);
+        let on_sent = |bytes| {
+            sent.fetch_add(bytes, Ordering::Relaxed);
+            total.add(bytes);
+        };
         let mut transfer_progress = None;
         let written = {
-            let mut writing = std::pin::pin!(self.outgoing.send(response, &sent));
+            let mut writing = std::pin::pin!(self.outgoing.send(response, &on_sent));
             loop {
                 tokio::select! {
                     biased;
                     written = &mut writing => break written.map_err(Ended::Write),
                     () = tokio::time::sleep(CHECK_INTERVAL) => {}
                 }
-                let moved = sent.value();
-                total.add(moved - counted);
-                counted = moved;
+                let moved = sent.load(Ordering::Relaxed);
                 let now = clock::monotonic();
                 let transfer_progress =
                     transfer_progress.get_or_insert_with(|| TransferProgress::begin(now));
@@ -610,7 +612,6 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 }
             }
         };
-        total.add(sent.value() - counted);
         written?;
         service.on_sent(api_key, clock::since(began));
         if self.waiting.is_empty() { self.check_session(true) } else { Ok(()) }

@@ -9,8 +9,10 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use varve_protocol::wire::{EncodedFrame, FramePiece, RecordSource};
 use varve_runtime::memory::bytes_in_memory;
-use varve_runtime::metrics::Counter;
 use varve_storage::{AnyDisk, DiskFile, FileSlice};
+
+/// Receives the number of bytes of each write.
+pub type OnSent<'a> = &'a (dyn Fn(u64) + Sync);
 
 /// Records of at least this size are sent with `sendfile`. For smaller ones, a single gathered
 /// write of the header and the mapped records costs less than two system calls.
@@ -35,7 +37,7 @@ pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 pub(crate) async fn write(
     stream: &TcpStream,
     frame: &EncodedFrame,
-    sent: &Counter,
+    on_sent: OnSent<'_>,
 ) -> io::Result<()> {
     let mut gathered: Vec<Bytes> = Vec::with_capacity(frame.pieces.len().min(GATHERED_MAX));
     let mut gathered_bytes = 0;
@@ -44,9 +46,9 @@ pub(crate) async fn write(
             FramePiece::Bytes(bytes) => gathered.push(bytes.clone()),
             FramePiece::Source(source) => match file_range(source.as_ref()) {
                 Some((slice, position)) if source.len() >= SENDFILE_BYTES_MIN => {
-                    write_gathered(stream, &mut gathered, sent).await?;
+                    write_gathered(stream, &mut gathered, on_sent).await?;
                     gathered_bytes = 0;
-                    send_file(stream, slice, position, sent).await?;
+                    send_file(stream, slice, position, on_sent).await?;
                 }
                 _ => {
                     gathered_bytes += source.len();
@@ -55,11 +57,11 @@ pub(crate) async fn write(
             },
         }
         if gathered.len() == GATHERED_MAX || gathered_bytes >= GATHERED_BYTES_MAX {
-            write_gathered(stream, &mut gathered, sent).await?;
+            write_gathered(stream, &mut gathered, on_sent).await?;
             gathered_bytes = 0;
         }
     }
-    write_gathered(stream, &mut gathered, sent).await
+    write_gathered(stream, &mut gathered, on_sent).await
 }
 
 /// The maximum memory that writing `frame` holds, in bytes.
@@ -79,7 +81,7 @@ fn file_range(source: &dyn RecordSource) -> Option<(&FileSlice<AnyDisk>, u64)> {
 async fn write_gathered(
     stream: &TcpStream,
     pieces: &mut Vec<Bytes>,
-    sent: &Counter,
+    on_sent: OnSent<'_>,
 ) -> io::Result<()> {
     pieces.retain(|piece| !piece.is_empty());
     let mut first = 0;
@@ -87,7 +89,7 @@ async fn write_gathered(
         let slices: Vec<IoSlice<'_>> =
             pieces[first..].iter().map(|piece| IoSlice::new(piece)).collect();
         let mut written = write_some(stream, || Ok(rustix::io::writev(stream, &slices)?)).await?;
-        sent.add(written as u64);
+        on_sent(written as u64);
         while first < pieces.len() && written >= pieces[first].len() {
             written -= pieces[first].len();
             first += 1;
@@ -104,7 +106,7 @@ async fn send_file(
     stream: &TcpStream,
     slice: &FileSlice<AnyDisk>,
     mut position: u64,
-    sent: &Counter,
+    on_sent: OnSent<'_>,
 ) -> io::Result<()> {
     let mut left = slice.len_bytes();
     while left > 0 {
@@ -117,7 +119,7 @@ async fn send_file(
         match written.await? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             written => {
-                sent.add(written as u64);
+                on_sent(written as u64);
                 left -= written;
                 if left > 0 {
                     // A fast reader could otherwise delay the other tasks of this thread until it

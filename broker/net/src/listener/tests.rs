@@ -212,6 +212,7 @@ fn a_request_may_arrive_byte_by_byte() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "tests the metrics")]
 fn sizes_out_of_bounds_close_the_connection() {
     for size in [-1, 0, 7, (1 << 20) + 1, i32::MAX, i32::from_be_bytes(*b"GET ")] {
         let metrics = with_server(limits(), move |address| {

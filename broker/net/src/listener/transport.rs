@@ -14,11 +14,10 @@ use tokio::io::{
 use tokio::net::TcpStream;
 use varve_protocol::wire::{EncodedFrame, FramePiece, RecordSource};
 use varve_runtime::memory::bytes_in_memory;
-use varve_runtime::metrics::Counter;
 use varve_runtime::spawn;
 use varve_storage::{AnyDisk, FileSlice};
 
-use super::{response_writer, wake_threshold};
+use super::{OnSent, response_writer, wake_threshold};
 
 /// How many bytes of a response are read and encrypted at once.
 const PIECE_BYTES: usize = 128 << 10;
@@ -39,11 +38,11 @@ pub trait Incoming: Send {
 
 /// The sending half of a connection.
 pub trait Outgoing: Send {
-    /// Writes the whole frame, and adds the sent bytes to `sent`.
+    /// Writes the whole frame.
     fn send(
         &mut self,
         frame: &EncodedFrame,
-        sent: &Counter,
+        on_sent: OnSent<'_>,
     ) -> impl Future<Output = io::Result<()>> + Send;
 
     /// The maximum memory that sending `frame` holds, in bytes. Records are read and encrypted
@@ -73,9 +72,9 @@ impl<T: Outgoing> Outgoing for &mut T {
     fn send(
         &mut self,
         frame: &EncodedFrame,
-        sent: &Counter,
+        on_sent: OnSent<'_>,
     ) -> impl Future<Output = io::Result<()>> + Send {
-        T::send(self, frame, sent)
+        T::send(self, frame, on_sent)
     }
 
     fn bytes_held(&self, frame: &EncodedFrame) -> u64 {
@@ -120,8 +119,8 @@ fn read_available(stream: &TcpStream, buffer: &mut BytesMut) -> io::Result<usize
 }
 
 impl Outgoing for &TcpStream {
-    async fn send(&mut self, frame: &EncodedFrame, sent: &Counter) -> io::Result<()> {
-        response_writer::write(self, frame, sent).await
+    async fn send(&mut self, frame: &EncodedFrame, on_sent: OnSent<'_>) -> io::Result<()> {
+        response_writer::write(self, frame, on_sent).await
     }
 
     fn bytes_held(&self, frame: &EncodedFrame) -> u64 {
@@ -136,11 +135,11 @@ impl Incoming for quinn::RecvStream {
 }
 
 impl Outgoing for quinn::SendStream {
-    async fn send(&mut self, frame: &EncodedFrame, sent: &Counter) -> io::Result<()> {
+    async fn send(&mut self, frame: &EncodedFrame, on_sent: OnSent<'_>) -> io::Result<()> {
         for piece in &frame.pieces {
             let mut rest = Pieces::new(piece);
             while let Some(bytes) = rest.next().await? {
-                sent.add(bytes.len() as u64);
+                on_sent(bytes.len() as u64);
                 // The bytes stay in memory until the peer has acknowledged them. The send window
                 // limits them.
                 self.write_chunk(bytes).await?;
@@ -162,12 +161,12 @@ impl<T: AsyncRead + AsyncWrite + Send> Incoming for ReadHalf<T> {
 }
 
 impl<T: AsyncRead + AsyncWrite + Send> Outgoing for WriteHalf<T> {
-    async fn send(&mut self, frame: &EncodedFrame, sent: &Counter) -> io::Result<()> {
+    async fn send(&mut self, frame: &EncodedFrame, on_sent: OnSent<'_>) -> io::Result<()> {
         let mut gathered = BytesMut::with_capacity(frame.len.min(GATHERED_BYTES_MAX));
         for piece in &frame.pieces {
             let mut rest = Pieces::new(piece);
             while let Some(bytes) = rest.next().await? {
-                sent.add(bytes.len() as u64);
+                on_sent(bytes.len() as u64);
                 if gathered.len() + bytes.len() <= GATHERED_BYTES_MAX {
                     gathered.extend_from_slice(&bytes);
                     continue;

@@ -413,7 +413,7 @@ async fn write_queued(
             together.len += frame.len;
             together.pieces.extend(frame.pieces);
         }
-        if let Err(error) = outgoing.send(&together, sent).await {
+        if let Err(error) = outgoing.send(&together, &|bytes| sent.add(bytes)).await {
             return format!("failed to write: {error}");
         }
     }

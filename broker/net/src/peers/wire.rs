@@ -13,13 +13,12 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use varve_protocol::vocabulary::BrokerId;
 use varve_protocol::wire::EncodedFrame;
-use varve_runtime::metrics::Counter;
 use varve_runtime::{Socket, Stream, with_environment};
 
 use super::dial_error::DialError;
 use super::hello::HelloError;
 use super::trust::PeerTrust;
-use crate::listener::{Incoming, Outgoing};
+use crate::listener::{Incoming, OnSent, Outgoing};
 
 /// A connection that lanes share. It is closed when the last lane is dropped.
 #[derive(Debug)]
@@ -75,11 +74,11 @@ pub enum PeerOutgoing {
 }
 
 impl Outgoing for PeerOutgoing {
-    async fn send(&mut self, frame: &EncodedFrame, sent: &Counter) -> io::Result<()> {
+    async fn send(&mut self, frame: &EncodedFrame, on_sent: OnSent<'_>) -> io::Result<()> {
         match self {
-            PeerOutgoing::Tcp(stream) => (&**stream).send(frame, sent).await,
-            PeerOutgoing::Stream(half) => half.send(frame, sent).await,
-            PeerOutgoing::Quic { stream, .. } => stream.send(frame, sent).await,
+            PeerOutgoing::Tcp(stream) => (&**stream).send(frame, on_sent).await,
+            PeerOutgoing::Stream(half) => half.send(frame, on_sent).await,
+            PeerOutgoing::Quic { stream, .. } => stream.send(frame, on_sent).await,
         }
     }
 }

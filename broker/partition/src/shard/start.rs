@@ -8,6 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use varve_protocol::vocabulary::BrokerId;
 use varve_runtime::metrics::{CrcSource, Metrics};
 use varve_runtime::spawn::Thread;
+use varve_runtime::vitals::Vitals;
 use varve_runtime::{ThreadKind, clock, spawn};
 use varve_storage::config::{ShardId, ShardOptions};
 use varve_storage::{AnyDisk, CorruptLog, LogShard, OpenError, RecoveryReport, reshard};
@@ -54,6 +55,7 @@ pub struct ShardSettings {
     /// A follower that has not caught up for this long leaves the ISR.
     pub lag_ms_max: i64,
     pub metrics: Arc<Metrics>,
+    pub vitals: Arc<Vitals>,
     pub observer: Option<Arc<dyn ShardObserver>>,
 }
 
@@ -76,16 +78,18 @@ impl Shards {
         let partitions =
             Partitions::new(queues.clone(), threads.iter().map(Thread::executor).collect());
         let metrics = &settings.metrics;
+        let vitals = &settings.vitals;
         let workers = spawn::executor();
         // The shards limit how many jobs they start.
         let (compaction, jobs) = mpsc::unbounded_channel();
-        let compacting = run_compaction(jobs, Arc::clone(metrics));
+        let compacting = run_compaction(jobs, Arc::clone(vitals));
         Thread::start("compaction", ThreadKind::Background)?.run("compaction", compacting);
 
         let parts = logs.into_iter().zip(receivers).zip(threads);
         for (number, ((logs, queue), thread)) in parts.enumerate() {
             let (sync, jobs) = mpsc::channel(1);
-            let flushing = run_flushes(jobs, queues[number].clone(), Arc::clone(metrics));
+            let flushing =
+                run_flushes(jobs, queues[number].clone(), Arc::clone(metrics), Arc::clone(vitals));
             Thread::start(&format!("sync-{number}"), ThreadKind::Disk)?.run("sync", flushing);
             let core_settings =
                 CoreSettings { broker: settings.broker, lag_ms_max: settings.lag_ms_max };
@@ -99,6 +103,7 @@ impl Shards {
                 clock: Arc::clone(&settings.clock),
                 metadata_lease: Arc::clone(&settings.metadata_lease),
                 metrics: Arc::clone(metrics),
+                vitals: Arc::clone(vitals),
                 workers: Arc::clone(&workers),
                 observer: settings.observer.clone(),
                 responses: Some(Responses::start(&*workers)?),

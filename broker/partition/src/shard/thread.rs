@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use varve_protocol::vocabulary::{MonotonicMs, Now, TopicIdPartition};
 use varve_runtime::metrics::{CrcSource, Metrics};
+use varve_runtime::vitals::Vitals;
 use varve_runtime::{Executor, clock, spawn};
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{
@@ -67,6 +68,7 @@ pub(super) struct ShardThread {
     pub(super) clock: Arc<ClusterClock>,
     pub(super) metadata_lease: Arc<MetadataLease>,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) vitals: Arc<Vitals>,
     /// Its blocking threads run maintenance.
     pub(super) workers: Arc<dyn Executor>,
     pub(super) observer: Option<Arc<dyn ShardObserver>>,
@@ -79,7 +81,7 @@ pub(super) struct ShardThread {
     pub(super) handles: HashMap<TopicIdPartition, PartitionHandle>,
     /// The number of maintenance jobs that are running.
     pub(super) maintenance_jobs: usize,
-    /// This shard's part of the gauge.
+    /// What this shard has reported to `vitals`.
     pub(super) unreadable_logs: u64,
     pub(super) maintained_at: MonotonicMs,
     pub(super) has_failed: bool,
@@ -166,14 +168,14 @@ impl ShardThread {
             return self.core.on_command(command, now);
         }
         let began = clock::now();
-        self.metrics.storage.appended_bytes.add(command.record_bytes());
+        self.vitals.on_appended(command.record_bytes());
         self.core.on_command(command, now);
         self.metrics.storage.append_duration.observe(clock::since(began));
     }
 
     fn on_append(&mut self, command: Command<Responder>, stamps: &AppendStamps, now: Now) {
         let taken = clock::now();
-        self.metrics.storage.appended_bytes.add(command.record_bytes());
+        self.vitals.on_appended(command.record_bytes());
         self.core.on_command(command, now);
         let appended = clock::now();
         self.metrics.storage.append_duration.observe(appended - taken);
@@ -195,7 +197,7 @@ impl ShardThread {
                 self.deliver(moved);
                 tokio::task::yield_now().await;
             }
-            let (done, time) = run_flush(job, &self.metrics).await;
+            let (done, time) = run_flush(job, &self.metrics, &self.vitals).await;
             self.on_flushed(done, time);
         }
     }
@@ -238,7 +240,6 @@ impl ShardThread {
     fn note_failure(&mut self, failed: &DirectoryFailed) {
         if !self.has_failed {
             self.has_failed = true;
-            self.metrics.storage.failed_directories.set(1);
             tracing::error!(
                 shard = self.number, error = %failed,
                 "log directory failed, rejecting writes; other brokers take over if there are any. \
@@ -248,7 +249,7 @@ impl ShardThread {
     }
 
     fn on_tick(&mut self, now: Now) {
-        self.metrics.storage.syncs.on_shard_tick(self.number);
+        self.vitals.syncs.on_shard_tick(self.number);
         self.core.on_tick(now);
         // An append can fail the directory too.
         if let Some(failed) = self.core.failure() {
@@ -268,11 +269,8 @@ impl ShardThread {
         for job in self.core.poll_maintenance(self.clock.correct(now)) {
             self.start(job);
         }
-        let gauge = &self.metrics.storage.unreadable_logs;
         let count = self.core.unreadable_log_count() as u64;
-        gauge.add(count.saturating_sub(self.unreadable_logs));
-        gauge.subtract(self.unreadable_logs.saturating_sub(count));
-        self.unreadable_logs = count;
+        self.vitals.on_unreadable_logs(&mut self.unreadable_logs, count);
     }
 
     fn start(&mut self, job: MaintenanceJob<AnyDisk>) {
@@ -449,14 +447,14 @@ async fn return_result(queue: &mpsc::Sender<Message>, done: MaintenanceDone<AnyD
 /// Runs the compaction jobs of all shards, on the compaction thread.
 pub(super) async fn run_compaction(
     mut jobs: mpsc::UnboundedReceiver<SentJob>,
-    metrics: Arc<Metrics>,
+    vitals: Arc<Vitals>,
 ) {
     while let Some(SentJob { job, queue }) = jobs.recv().await {
         let mut resumed = clock::now();
-        let mut flushes = metrics.storage.fsync_duration.count();
+        let mut flushes = vitals.flush_count();
         let done = job.run_paced(&mut || {
             // Pause only if there were flushes, because they compete for the disk.
-            let flushes_now = metrics.storage.fsync_duration.count();
+            let flushes_now = vitals.flush_count();
             if flushes_now != std::mem::replace(&mut flushes, flushes_now) {
                 let pause = clock::since(resumed).saturating_mul(COMPACTION_PAUSE_FACTOR);
                 std::thread::sleep(pause.min(COMPACTION_PAUSE_MAX));
@@ -501,9 +499,10 @@ pub(super) async fn run_flushes(
     mut jobs: mpsc::Receiver<FlushJob<AnyDisk>>,
     queue: mpsc::Sender<Message>,
     metrics: Arc<Metrics>,
+    vitals: Arc<Vitals>,
 ) {
     while let Some(job) = jobs.recv().await {
-        let (done, time) = run_flush(job, &metrics).await;
+        let (done, time) = run_flush(job, &metrics, &vitals).await;
         if queue.send(Message::Flushed(done, time)).await.is_err() {
             return;
         }
@@ -511,10 +510,15 @@ pub(super) async fn run_flushes(
 }
 
 /// Runs a flush on the calling thread. The time is `None` if there were no records to sync.
-async fn run_flush(job: FlushJob<AnyDisk>, metrics: &Metrics) -> (FlushDone, Option<FlushTime>) {
+async fn run_flush(
+    job: FlushJob<AnyDisk>,
+    metrics: &Metrics,
+    vitals: &Vitals,
+) -> (FlushDone, Option<FlushTime>) {
     let began = clock::now();
     let log_count = job.log_count();
-    let (done, duration) = metrics.storage.syncs.measure(|| job.run()).await;
+    let (done, duration) = vitals.syncs.measure(|| job.run()).await;
+    vitals.on_flushed();
     metrics.storage.fsync_duration.observe(duration);
     metrics.storage.committed_partitions.add(log_count as u64);
     (done, (log_count > 0).then_some(FlushTime { began, duration }))

@@ -15,7 +15,7 @@ impl Counter {
         self.add(1);
     }
 
-    /// Returns the current value.
+    /// Only for the export of metrics.
     #[must_use]
     pub fn value(&self) -> u64 {
         self.0.load(Ordering::Relaxed)

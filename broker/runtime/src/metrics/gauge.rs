@@ -22,7 +22,12 @@ impl Gauge {
         self.0.store(value, Ordering::Relaxed);
     }
 
-    /// Returns the current value.
+    /// Keeps the highest value.
+    pub fn raise_to(&self, value: u64) {
+        self.0.fetch_max(value, Ordering::Relaxed);
+    }
+
+    /// Only for the export of metrics.
     #[must_use]
     pub fn value(&self) -> u64 {
         self.0.load(Ordering::Relaxed)

@@ -76,8 +76,7 @@ impl Durations {
 }
 
 impl Histogram {
-    #[must_use]
-    pub fn durations(&self) -> Durations {
+    pub(super) fn durations(&self) -> Durations {
         let buckets = self.buckets.each_ref().map(|bucket| bucket.load(Ordering::Relaxed));
         Durations { buckets, sum_ns: self.sum_ns.load(Ordering::Relaxed) }
     }
@@ -88,12 +87,6 @@ impl Histogram {
         self.buckets[bucket].fetch_add(1, Ordering::Relaxed);
         let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.sum_ns.fetch_add(nanoseconds, Ordering::Relaxed);
-    }
-
-    /// The number of counted durations.
-    #[must_use]
-    pub fn count(&self) -> u64 {
-        self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum()
     }
 
     /// Writes the buckets, the sum and the count under `name`.

@@ -3,6 +3,10 @@
 //! Updates only use atomics, so no request waits for a lock. (A partition looks up the metrics of
 //! its topic once and keeps them.) Offsets, sizes and group states are not counted here. They are
 //! read at each scrape: see [`Exposition`] and the `http` module.
+//!
+//! Metrics are outputs only. Clippy refuses a read, except in the functions that export them. State
+//! on which the broker decides belongs to its owner, or to [`Vitals`](crate::vitals::Vitals).
+#![expect(clippy::disallowed_methods, reason = "exports metrics")]
 
 mod counter;
 mod exposition;
@@ -11,7 +15,6 @@ mod histogram;
 mod process;
 mod requests;
 mod software;
-mod syncs;
 mod topics;
 mod transport_kind;
 mod users;
@@ -20,9 +23,6 @@ mod users;
 mod tests;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use varve_storage::config::RecoveredLogs;
 
 pub use counter::Counter;
 use exposition::float;
@@ -32,7 +32,6 @@ pub use gauge::Gauge;
 pub use histogram::{Durations, Histogram, SizeHistogram};
 pub use requests::{Phase, RequestMetrics};
 pub use software::{ClientSoftware, NamedConnection};
-pub use syncs::{FinishedSyncs, Syncs};
 pub use topics::{TopicMetrics, TopicRegistry};
 pub use transport_kind::TransportKind;
 pub use users::{UserMetrics, UserRegistry};
@@ -130,10 +129,6 @@ pub struct StorageMetrics {
     /// The time to append the records of one produce request, or of one fetch response from a
     /// leader. It does not include the sync.
     pub append_duration: Histogram,
-    /// The size of the batches that clients and leaders have sent to the shards.
-    pub appended_bytes: Counter,
-    /// Group commits, and probes of the disk.
-    pub syncs: Syncs,
     /// The time of one group commit: the journal write and the syncs.
     pub fsync_duration: Histogram,
     /// The time to write and sync entries or a vote to the log of the metadata quorum.
@@ -143,21 +138,10 @@ pub struct StorageMetrics {
     crc_failures: [Counter; CrcSource::ALL.len()],
     /// Logs whose unreadable ranges have all ended.
     pub logs_repaired: Counter,
-    /// Logs that have an unreadable range now.
-    pub unreadable_logs: Gauge,
-    /// Log directories that failed and accept no writes until a restart.
-    pub failed_directories: Gauge,
     /// Produced batches that were rejected because the disk was full.
     pub disk_full: Counter,
-    /// Free space of the data directory's file system, in bytes.
-    pub disk_free_bytes: Gauge,
-    /// Total size of that file system, in bytes.
-    pub disk_total_bytes: Gauge,
-    /// 0 if there is enough space, 1 if it is low, 2 while records are rejected.
-    pub disk_space_alert: Gauge,
-    pub set_aside_items: Gauge,
-    /// The total length of their files, in bytes.
-    pub set_aside_bytes: Gauge,
+    /// The duration of the recovery at the start. Set when it is finished.
+    pub recovery_ms: Gauge,
     /// Segments deleted by retention or DeleteRecords.
     pub segments_deleted: Counter,
     pub compaction_runs: Counter,
@@ -184,28 +168,6 @@ impl CrcSource {
 impl StorageMetrics {
     pub fn crc_failed(&self, source: CrcSource, count: u64) {
         self.crc_failures[source as usize].add(count);
-    }
-}
-
-/// The progress of log recovery at the start.
-#[derive(Debug, Default)]
-pub struct RecoveryProgress {
-    pub logs: RecoveredLogs,
-    /// The duration of the recovery in milliseconds. Set when it is finished.
-    pub took_ms: Gauge,
-    finished: AtomicBool,
-}
-
-impl RecoveryProgress {
-    /// Marks the recovery as finished.
-    pub fn finish(&self) {
-        self.finished.store(true, Ordering::Release);
-    }
-
-    /// Whether the recovery is finished.
-    #[must_use]
-    pub fn is_finished(&self) -> bool {
-        self.finished.load(Ordering::Acquire)
     }
 }
 
@@ -253,8 +215,6 @@ pub struct ReplicaMetrics {
 /// The health of the runtime that handles requests.
 #[derive(Debug, Default)]
 pub struct RuntimeMetrics {
-    /// When the runtime last recorded that it is running, in milliseconds of the monotonic clock.
-    pub runtime_heartbeat_ms: Gauge,
     /// The longest time that the runtime was blocked, in milliseconds.
     pub stall_ms_max: Gauge,
     /// 1 if the last reload of the configuration failed.
@@ -272,8 +232,6 @@ pub struct Metrics {
     /// Records and bytes by topic.
     pub topics: TopicRegistry,
     pub storage: StorageMetrics,
-    /// The recovery at start.
-    pub recovery: RecoveryProgress,
     pub groups: GroupMetrics,
     pub transactions: TransactionMetrics,
     pub replicas: ReplicaMetrics,
@@ -418,22 +376,10 @@ impl Metrics {
             out.one(name, Kind::Counter, help, float(value));
         }
         out.one(
-            "varve_offline_log_directories",
-            Kind::Gauge,
-            "Log directories that failed and reject writes until the broker restarts.",
-            float(storage.failed_directories.value()),
-        );
-        out.one(
-            "varve_unfinished_sync_seconds",
-            Kind::Gauge,
-            "Age of the oldest sync that is running.",
-            storage.syncs.unfinished_with_pauses().as_secs_f64(),
-        );
-        out.one(
             "varve_log_recovery_seconds",
             Kind::Gauge,
             "Duration of log recovery at the last start.",
-            seconds(self.recovery.took_ms.value()),
+            seconds(storage.recovery_ms.value()),
         );
     }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use varve_protocol::vocabulary::Offset;
-use varve_runtime::metrics::{Exposition, Kind, StorageMetrics};
+use varve_runtime::metrics::{Exposition, Kind};
+use varve_runtime::vitals::{DiskState, SpaceLevel};
 
 use super::Detail;
 use crate::overview::{ClusterOverview, PartitionState};
@@ -156,40 +157,41 @@ pub fn write_cluster(overview: &ClusterOverview, out: &mut Exposition) {
 }
 
 /// Writes the size and the free space of the data directory's file system, as last measured.
-pub fn write_disk(data_dir: &Path, storage: &StorageMetrics, out: &mut Exposition) {
+pub fn write_disk(data_dir: &Path, disk: DiskState, out: &mut Exposition) {
     let dir = data_dir.display().to_string();
     let labels = [("dir", dir.as_str())];
     let alert = "0 if there is enough space, 1 if it is low, 2 while the broker rejects records.";
-    for (name, help, gauge) in [
+    let level = match disk.space {
+        SpaceLevel::Enough => 0,
+        SpaceLevel::Low => 1,
+        SpaceLevel::Full => 2,
+    };
+    for (name, help, value) in [
         (
             "varve_disk_free_bytes",
             "Free space of the file system with the data directory.",
-            &storage.disk_free_bytes,
+            disk.free_bytes,
         ),
         (
             "varve_disk_total_bytes",
             "Size of the file system with the data directory.",
-            &storage.disk_total_bytes,
+            disk.total_bytes,
         ),
-        ("varve_disk_space_alert", alert, &storage.disk_space_alert),
+        ("varve_disk_space_alert", alert, level),
         (
             "varve_unreadable_logs",
             "Logs with records that cannot be read and are not repaired yet.",
-            &storage.unreadable_logs,
+            disk.unreadable_logs,
         ),
         (
             "varve_set_aside_items",
             "Items that the broker has set aside instead of deleting them.",
-            &storage.set_aside_items,
+            disk.set_aside.items,
         ),
-        (
-            "varve_set_aside_bytes",
-            "Size of the items that are set aside.",
-            &storage.set_aside_bytes,
-        ),
+        ("varve_set_aside_bytes", "Size of the items that are set aside.", disk.set_aside.bytes),
     ] {
         out.family(name, Kind::Gauge, help);
-        out.count(name, &labels, gauge.value());
+        out.count(name, &labels, value);
     }
 }
 

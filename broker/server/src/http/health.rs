@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use varve_runtime::metrics::Metrics;
+use super::MonitoredBroker;
 
 /// A broker is not ready while a sync has run for this long.
 const HUNG_SYNC_MIN: Duration = Duration::from_secs(3);
@@ -52,13 +52,13 @@ impl Health {
         self.draining.store(true, Ordering::Release);
     }
 
-    /// Evaluates all conditions for readiness. `fenced` is the reason if the broker may be fenced.
+    /// Evaluates all conditions for readiness.
     #[must_use]
-    pub fn checks(&self, metrics: &Metrics, fenced: Option<&str>) -> Vec<Check> {
-        let recovery = &metrics.recovery;
-        let failed = metrics.storage.failed_directories.value();
+    pub fn checks(&self, observed: &dyn MonitoredBroker) -> Vec<Check> {
+        let recovery = &observed.vitals().recovery;
+        let fenced = observed.fenced();
         let lagging = self.lagging_replicas.load(Ordering::Acquire);
-        let unfinished = metrics.storage.syncs.unfinished_with_pauses();
+        let unfinished = observed.vitals().syncs.unfinished_with_pauses();
         let check = |name, passed: bool, good: &str, bad: String| Check {
             name,
             passed,
@@ -91,9 +91,9 @@ impl Health {
             ),
             check(
                 "log_directories",
-                failed == 0,
+                !observed.has_failed_disk(),
                 "all log directories accept writes",
-                format!("{failed} failed; check the disk and restart the broker"),
+                "1 failed; check the disk and restart the broker".to_owned(),
             ),
             check(
                 "disk",

@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use varve_partition::shard::FollowerLag;
+use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::BoxFuture;
 use varve_runtime::metrics::{Exposition, Metrics};
+use varve_runtime::vitals::Vitals;
 
 use super::access::{Rejection, Viewer, Visitor};
 use super::health::Health;
@@ -25,14 +27,20 @@ pub enum Detail {
 pub trait MonitoredBroker: Send + Sync + 'static {
     fn metrics(&self) -> &Metrics;
 
+    fn vitals(&self) -> &Vitals;
+
+    /// Whether a write or a sync has failed.
+    fn has_failed_disk(&self) -> bool {
+        self.broker().is_some_and(|broker| broker.has_failed_disk())
+    }
+
     /// Decides what a client may see beyond the probes.
     fn admit(&self, visitor: Visitor) -> BoxFuture<Result<Viewer, Rejection>>;
 
     /// The health of this broker.
     fn health(&self) -> &Health;
 
-    /// The current time of the clock that `runtime_heartbeat_ms` uses, in milliseconds.
-    fn monotonic_ms(&self) -> u64;
+    fn now(&self) -> MonotonicMs;
 
     /// Why the broker may be fenced. `None` if it is not. Must not block.
     fn fenced(&self) -> Option<&'static str>;

@@ -70,10 +70,10 @@ async fn index() -> &'static str {
 
 /// For how long the request runtime has been blocked, if that is too long.
 pub(crate) fn blocked_ms(observed: &dyn MonitoredBroker) -> Option<u64> {
-    let last = observed.metrics().runtime.runtime_heartbeat_ms.value();
-    let silent_ms = observed.monotonic_ms().saturating_sub(last);
     // Before the first heartbeat the broker is still starting, which `/startupz` reports.
-    (last > 0 && silent_ms > STALL_MS_MAX).then_some(silent_ms)
+    let last = observed.vitals().runtime_heartbeat()?;
+    let silent_ms = u64::try_from(observed.now() - last).ok()?;
+    (silent_ms > STALL_MS_MAX).then_some(silent_ms)
 }
 
 async fn livez(State(observed): BrokerState) -> Response {
@@ -85,7 +85,7 @@ async fn livez(State(observed): BrokerState) -> Response {
 }
 
 async fn readyz(State(observed): BrokerState, RawQuery(query): RawQuery) -> Response {
-    let checks = observed.health().checks(observed.metrics(), observed.fenced());
+    let checks = observed.health().checks(&*observed);
     let is_ready = checks.iter().all(|check| check.passed);
     let status = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let verbose =
@@ -108,7 +108,7 @@ async fn readyz(State(observed): BrokerState, RawQuery(query): RawQuery) -> Resp
 }
 
 async fn startupz(State(observed): BrokerState) -> Response {
-    let recovery = &observed.metrics().recovery;
+    let recovery = &observed.vitals().recovery;
     let is_finished = recovery.is_finished();
     let status = if is_finished { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let body = json!({

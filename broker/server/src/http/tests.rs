@@ -1,13 +1,15 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use varve_partition::shard::FollowerLag;
+use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::BoxFuture;
 use varve_runtime::metrics::{Exposition, Kind, Metrics};
+use varve_runtime::vitals::Vitals;
 
 use super::*;
 use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview, SelfReport};
@@ -15,8 +17,9 @@ use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview, SelfRe
 #[derive(Default)]
 struct Node {
     metrics: Metrics,
+    vitals: Vitals,
     health: Health,
-    now_ms: AtomicU64,
+    now_ms: AtomicI64,
     is_fenced: AtomicBool,
     /// Makes a scrape signal that it has begun, then wait until the other sender is dropped.
     slow_scrape: Mutex<Option<(mpsc::Sender<()>, mpsc::Receiver<()>)>>,
@@ -32,8 +35,11 @@ impl MonitoredBroker for Node {
     fn health(&self) -> &Health {
         &self.health
     }
-    fn monotonic_ms(&self) -> u64 {
-        self.now_ms.load(Ordering::Relaxed)
+    fn vitals(&self) -> &Vitals {
+        &self.vitals
+    }
+    fn now(&self) -> MonotonicMs {
+        MonotonicMs(self.now_ms.load(Ordering::Relaxed))
     }
     fn fenced(&self) -> Option<&'static str> {
         self.is_fenced.load(Ordering::Relaxed).then_some("fenced for a test")
@@ -114,7 +120,7 @@ fn the_endpoints_report_health_and_metrics() {
         assert!(body.contains("recovery: 0 of 0 logs"), "{body}");
         assert_eq!(ask(address, "/startupz").0, 503);
 
-        node.metrics.recovery.finish();
+        node.vitals.recovery.finish();
         node.health.set_registered(true);
         node.health.set_listening(true);
         assert_eq!(ask(address, "/startupz").0, 200);
@@ -145,7 +151,7 @@ fn the_endpoints_report_health_and_metrics() {
         assert_eq!(ask(address, "/v1/partitions?state=leaderless").1, "[]\n");
         assert_eq!(ask(address, "/v1/partitions?state=x").0, 400);
 
-        node.metrics.runtime.runtime_heartbeat_ms.set(1);
+        node.vitals.on_runtime_heartbeat(MonotonicMs(1));
         node.now_ms.store(10_002, Ordering::Relaxed);
         assert_eq!(ask(address, "/healthz").0, 503);
     });

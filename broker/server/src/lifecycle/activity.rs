@@ -12,7 +12,8 @@ use varve_protocol::messages::describe_activity::{
 };
 use varve_protocol::messages::describe_lag::GroupLag;
 use varve_protocol::vocabulary::MonotonicMs;
-use varve_runtime::metrics::{Durations, FinishedSyncs, Phase};
+use varve_runtime::metrics::{Durations, Phase};
+use varve_runtime::vitals::FinishedSyncs;
 use varve_runtime::{clock, spawn};
 
 use crate::broker::Broker;
@@ -63,6 +64,7 @@ struct Totals {
     syncs: FinishedSyncs,
 }
 
+#[expect(clippy::disallowed_methods, reason = "exports metrics through DescribeActivity")]
 impl Totals {
     fn sample(&mut self, broker: &Broker, lag_before: &Measurement) {
         let metrics = &broker.metrics;
@@ -70,7 +72,7 @@ impl Totals {
         let produce = [None, Some(Phase::Remote)];
         let produce = produce.map(|phase| metrics.requests.durations(ApiKey::Produce, phase));
         let [whole, remote] = [0, 1].map(|index| produce[index].since(&self.produce[index]));
-        let syncs = metrics.storage.syncs.finished();
+        let syncs = broker.vitals.syncs.finished();
         let sync_us = (syncs.duration - self.syncs.duration).as_micros() as u64;
         let mut sample = ActivitySample {
             time_ms: now.wall.0,
@@ -163,7 +165,7 @@ fn record_conditions(broker: &Broker) {
         record(SLOW_SYNCS, "");
     }
     report.slow_peers.iter().for_each(|peer| record(SLOW_LINK, &peer.to_string()));
-    if broker.metrics.storage.unreadable_logs.value() > 0 {
+    if broker.vitals.disk().unreadable_logs > 0 {
         record(UNREADABLE, "");
     }
     let budgets = [

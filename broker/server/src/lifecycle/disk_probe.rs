@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use varve_runtime::metrics::Metrics;
+use varve_runtime::vitals::Vitals;
 use varve_storage::{AnyDisk, AppendOrigin, Disk, DiskProbe};
 
 /// The disk is probed after an interval in which no sync has finished.
@@ -14,10 +14,10 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// Runs until the broker shuts down. It blocks on the disk, so it needs its own thread.
 pub(super) async fn probe_disk(
     disk: AnyDisk,
-    metrics: Arc<Metrics>,
+    vitals: Arc<Vitals>,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let syncs = &metrics.storage.syncs;
+    let syncs = &vitals.syncs;
     let mut probe = DiskProbe::new(disk.clone());
     while !disk.latch().is_closed() {
         let before = syncs.finished();

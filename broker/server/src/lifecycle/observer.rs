@@ -5,8 +5,9 @@ use std::sync::{Arc, OnceLock};
 
 use axum::http::StatusCode;
 use varve_partition::shard::FollowerLag;
-use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, MonotonicMs, TopicIdPartition};
 use varve_runtime::metrics::{Exposition, Kind, Metrics};
+use varve_runtime::vitals::Vitals;
 use varve_runtime::{BoxFuture, clock, spawn};
 
 use crate::broker::Broker;
@@ -21,10 +22,30 @@ use crate::security::AclMode;
 #[derive(Debug)]
 pub(super) struct BrokerMonitor {
     pub(super) metrics: Arc<Metrics>,
+    pub(super) vitals: Arc<Vitals>,
     pub(super) health: Arc<Health>,
     /// Whether any listener authenticates its clients.
     pub(super) authenticates: bool,
     pub(super) broker: OnceLock<Arc<Broker>>,
+}
+
+impl BrokerMonitor {
+    fn write_readiness(&self, out: &mut Exposition) {
+        let is_ready = self.health.checks(self).iter().all(|check| check.passed);
+        out.one("varve_broker_ready", Kind::Gauge, "1 if /readyz returns 200.", is_ready.into());
+        out.one(
+            "varve_offline_log_directories",
+            Kind::Gauge,
+            "Log directories that failed and reject writes until the broker restarts.",
+            self.has_failed_disk().into(),
+        );
+        out.one(
+            "varve_unfinished_sync_seconds",
+            Kind::Gauge,
+            "Age of the oldest sync that is running.",
+            self.vitals.syncs.unfinished_with_pauses().as_secs_f64(),
+        );
+    }
 }
 
 impl MonitoredBroker for BrokerMonitor {
@@ -51,8 +72,12 @@ impl MonitoredBroker for BrokerMonitor {
         })
     }
 
-    fn monotonic_ms(&self) -> u64 {
-        u64::try_from(clock::monotonic().0).unwrap_or(0)
+    fn vitals(&self) -> &Vitals {
+        &self.vitals
+    }
+
+    fn now(&self) -> MonotonicMs {
+        clock::monotonic()
     }
 
     fn fenced(&self) -> Option<&'static str> {
@@ -128,14 +153,7 @@ impl MonitoredBroker for BrokerMonitor {
     fn gauges(&self, detail: Detail, lags: Vec<FollowerLag>) -> Exposition {
         let mut out = Exposition::default();
         if detail == Detail::Topics {
-            let is_ready =
-                self.health.checks(&self.metrics, self.fenced()).iter().all(|check| check.passed);
-            out.one(
-                "varve_broker_ready",
-                Kind::Gauge,
-                "1 if /readyz returns 200.",
-                is_ready.into(),
-            );
+            self.write_readiness(&mut out);
         }
         let Some(broker) = self.broker.get() else { return out };
         broker.gauges(&lags).write(detail, &mut out);
@@ -153,7 +171,7 @@ impl MonitoredBroker for BrokerMonitor {
             if let Some(overview) = self.overview() {
                 http::write_cluster(&overview, &mut out);
             }
-            http::write_disk(&broker.config.data_dir, &self.metrics.storage, &mut out);
+            http::write_disk(&broker.config.data_dir, self.vitals.disk(), &mut out);
         }
         out
     }
@@ -175,6 +193,7 @@ impl Broker {
         out.count(name, &[], self.descriptors.connections_max as u64);
     }
 
+    #[expect(clippy::disallowed_methods, reason = "exports metrics")]
     fn write_replication(&self, lags: &[FollowerLag], out: &mut Exposition) {
         let accepted = &self.metrics.peer_connections;
         let dialed = self.forwarder.as_ref().map(|forwarder| &forwarder.peers().dialer().shared);

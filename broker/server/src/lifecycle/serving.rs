@@ -8,8 +8,8 @@ use tokio::sync::{oneshot, watch};
 use varve_net::listener::{self, ServeOptions, ServerLimits, ServerMemory};
 use varve_partition::shard::Shards;
 use varve_runtime::clock;
-use varve_runtime::metrics::Syncs;
 use varve_runtime::spawn::Tasks;
+use varve_runtime::vitals::Syncs;
 use varve_storage::DataDir;
 
 use super::activity::record_activity;
@@ -151,14 +151,10 @@ async fn record_runtime_heartbeats(broker: Arc<Broker>, mut stopped: watch::Rece
             _ = beats.tick() => {}
         }
         let now = clock::monotonic();
-        broker.metrics.storage.syncs.on_heartbeat();
-        let runtime = &broker.metrics.runtime;
-        runtime.runtime_heartbeat_ms.set(u64::try_from(now.0).unwrap_or(0).max(1));
+        broker.vitals.on_runtime_heartbeat(now);
         let beat_ms = i64::try_from(RUNTIME_HEARTBEAT_INTERVAL.as_millis()).unwrap_or(i64::MAX);
         let stall_ms = u64::try_from(now - last - beat_ms).unwrap_or(0);
-        if stall_ms > runtime.stall_ms_max.value() {
-            runtime.stall_ms_max.set(stall_ms);
-        }
+        broker.metrics.runtime.stall_ms_max.raise_to(stall_ms);
         last = now;
     }
 }

@@ -1,12 +1,12 @@
-//! Watches the data that is set aside: logs new items, removes expired ones, and updates the
-//! metrics.
+//! Watches the data that is set aside: logs new items, removes expired ones, and measures the
+//! others.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use varve_metadata::MetadataImage;
 use varve_protocol::vocabulary::TimestampMs;
-use varve_runtime::metrics::StorageMetrics;
+use varve_runtime::vitals::{SetAsideSize, Vitals};
 use varve_storage::{Disk, SetAsideItem, SetAsideReason, expire_set_aside, list_set_aside};
 
 /// An item may have been incomplete when it was measured, so it is measured again after this time.
@@ -38,10 +38,10 @@ impl SetAsideMonitor {
         &mut self,
         disk: &impl Disk,
         image: &MetadataImage,
-        metrics: &StorageMetrics,
+        vitals: &Vitals,
         now: TimestampMs,
     ) {
-        let checked = self.try_check(disk, image, metrics, now);
+        let checked = self.try_check(disk, image, vitals, now);
         if let Some(error) = checked.as_ref().err().filter(|_| !self.has_failed) {
             tracing::warn!(%error, "failed to check the data that is set aside");
         }
@@ -52,7 +52,7 @@ impl SetAsideMonitor {
         &mut self,
         disk: &impl Disk,
         image: &MetadataImage,
-        metrics: &StorageMetrics,
+        vitals: &Vitals,
         now: TimestampMs,
     ) -> io::Result<()> {
         let (removed, count) =
@@ -75,8 +75,8 @@ impl SetAsideMonitor {
                 "data set aside; inspect it with `varve storage set-aside`"
             );
         }
-        metrics.set_aside_items.set(items.len() as u64);
-        metrics.set_aside_bytes.set(items.iter().map(|item| item.bytes).sum());
+        let bytes = items.iter().map(|item| item.bytes).sum();
+        vitals.on_set_aside_measured(SetAsideSize { items: items.len() as u64, bytes });
         self.known = items.into_iter().map(|item| item.name).collect();
         self.measured = now;
         Ok(())

@@ -1,5 +1,5 @@
 //! Watches the free disk space of the data directory. A [`SpaceGuard`](varve_storage::SpaceGuard)
-//! decides whether the broker accepts records. This task logs changes, updates the metrics, and
+//! decides whether the broker accepts records. This task logs changes, updates the vitals, and
 //! retries the creation of logs once there is space again. It also logs when the disk waits for file
 //! descriptors, and runs the [`SetAsideMonitor`], which can free space.
 
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use varve_runtime::metrics::StorageMetrics;
+use varve_runtime::vitals::SpaceLevel;
 use varve_runtime::{clock, spawn};
 use varve_storage::{AnyDisk, AppendOrigin, Disk, DiskSpace};
 
@@ -43,10 +43,10 @@ pub(super) async fn monitor_disk_space(
         let measured;
         (set_aside, measured) = {
             let disk = disk.clone();
-            let metrics = Arc::clone(&broker.metrics);
+            let vitals = Arc::clone(&broker.vitals);
             let image = broker.metadata.image();
             spawn::blocking(move || {
-                set_aside.check(&disk, &image, &metrics.storage, clock::wall());
+                set_aside.check(&disk, &image, &vitals, clock::wall());
                 (set_aside, disk.space_guard().measure(&disk))
             })
             .await
@@ -55,7 +55,7 @@ pub(super) async fn monitor_disk_space(
             Ok(space) => {
                 has_failed = false;
                 let rejects = disk.space_guard().refuses(AppendOrigin::Client);
-                note(&broker.metrics.storage, space, free_bytes_min, rejects);
+                broker.vitals.on_space_measured(space, space_level(space, free_bytes_min, rejects));
                 let free_bytes = space.free_bytes;
                 if rejects && !is_low {
                     tracing::warn!(
@@ -84,18 +84,15 @@ pub(super) async fn monitor_disk_space(
     }
 }
 
-fn note(metrics: &StorageMetrics, space: DiskSpace, free_bytes_min: u64, rejects: bool) {
-    metrics.disk_free_bytes.set(space.free_bytes);
-    metrics.disk_total_bytes.set(space.total_bytes);
-    metrics.disk_space_alert.set(space_alert(space, free_bytes_min, rejects));
-}
-
-/// The value of the alert metric: 2 while records are rejected, 1 while less than 5 % of the disk
-/// or less than twice the configured minimum is free, and 0 otherwise.
-fn space_alert(space: DiskSpace, free_bytes_min: u64, rejects: bool) -> u64 {
+/// Space is low while less than 5 % of the disk, or less than twice the minimum, is free.
+fn space_level(space: DiskSpace, free_bytes_min: u64, rejects: bool) -> SpaceLevel {
     let DiskSpace { free_bytes, total_bytes } = space;
     let is_low = free_bytes < (total_bytes / 20).max(free_bytes_min.saturating_mul(2));
-    if rejects { 2 } else { u64::from(is_low) }
+    match (rejects, is_low) {
+        (true, _) => SpaceLevel::Full,
+        (false, true) => SpaceLevel::Low,
+        (false, false) => SpaceLevel::Enough,
+    }
 }
 
 #[cfg(test)]
@@ -106,12 +103,12 @@ mod tests {
     fn a_disk_that_fills_raises_an_alert() {
         const GIB: u64 = 1 << 30;
         let alert = |free_bytes, total_bytes, rejects| {
-            space_alert(DiskSpace { free_bytes, total_bytes }, GIB / 16, rejects)
+            space_level(DiskSpace { free_bytes, total_bytes }, GIB / 16, rejects)
         };
-        assert_eq!(alert(100 * GIB, 1_000 * GIB, false), 0);
-        assert_eq!(alert(40 * GIB, 1_000 * GIB, false), 1);
-        assert_eq!(alert(GIB / 8, GIB, false), 0);
-        assert_eq!(alert(GIB / 9, GIB, false), 1);
-        assert_eq!(alert(GIB / 20, GIB, true), 2);
+        assert_eq!(alert(100 * GIB, 1_000 * GIB, false), SpaceLevel::Enough);
+        assert_eq!(alert(40 * GIB, 1_000 * GIB, false), SpaceLevel::Low);
+        assert_eq!(alert(GIB / 8, GIB, false), SpaceLevel::Enough);
+        assert_eq!(alert(GIB / 9, GIB, false), SpaceLevel::Low);
+        assert_eq!(alert(GIB / 20, GIB, true), SpaceLevel::Full);
     }
 }

@@ -209,6 +209,7 @@ impl Bound {
         let health = Arc::default();
         let monitor = Arc::new(BrokerMonitor {
             metrics,
+            vitals: Arc::default(),
             health,
             authenticates: config.listeners.authenticate(),
             broker: OnceLock::new(),
@@ -395,8 +396,8 @@ impl Joined {
             MarkerSender::new(marker_writer.clone(), peers),
         );
         let took_ms = clock::monotonic() - bound.began_at;
-        metrics.recovery.took_ms.set(u64::try_from(took_ms).unwrap_or(0));
-        metrics.recovery.finish();
+        metrics.storage.recovery_ms.set(u64::try_from(took_ms).unwrap_or(0));
+        bound.monitor.vitals.recovery.finish();
         let sessions_max = config.limits.fetch_sessions_max as usize;
         let processors = bound.resources.processors;
         let descriptors = bound.descriptors;
@@ -424,6 +425,7 @@ impl Joined {
             verified_partitions: Arc::clone(&marker_writer.verified),
             marker_writer,
             metrics,
+            vitals: Arc::clone(&bound.monitor.vitals),
             memory,
             forwarder,
             throttle: cluster
@@ -469,7 +471,7 @@ impl Joined {
             broker_epoch,
             broker_epoch_min,
             is_cleanup_paused: self.is_cleanup_paused,
-            recovered_logs: monitor.metrics.recovery.logs.clone(),
+            recovered_logs: monitor.vitals.recovery.logs.clone(),
             // The journal consists of two files, which are used in turns.
             journal_file_bytes: config.storage.journal_bytes.0 / 2,
             journal_append_bytes_max: config.storage.journal_append_bytes_max.as_usize(),
@@ -493,6 +495,7 @@ impl Joined {
             queue_bytes_max: config.memory.shard_queue_bytes_max.0,
             lag_ms_max: i64::try_from(config.cluster.replica_lag_max_ms.0).unwrap_or(i64::MAX),
             metrics: Arc::clone(&monitor.metrics),
+            vitals: Arc::clone(&monitor.vitals),
             observer: setup.shard_observer.clone(),
         }
     }
@@ -530,7 +533,7 @@ impl Recovered {
         };
         let kafka_addr = bound.ports[0].bound;
         let (stop, stopped) = watch::channel(false);
-        let probing = probe_disk(broker.disk.clone(), Arc::clone(&broker.metrics), stopped.clone());
+        let probing = probe_disk(broker.disk.clone(), Arc::clone(&broker.vitals), stopped.clone());
         Thread::start("disk-probe", ThreadKind::Disk)?.run("disk probe", probing);
         let mut listeners = Vec::new();
         for port in bound.ports {
@@ -551,7 +554,7 @@ impl Recovered {
             http = http.map(tracing::field::display),
             partitions = broker.partitions.count(), created = reconciled.created,
             removed = reconciled.removed, set_aside = reconciled.set_aside,
-            duration_ms = broker.metrics.recovery.took_ms.value(),
+            duration_ms = clock::monotonic() - bound.began_at,
             "broker started"
         );
         Ok(Launched { broker, monitor: bound.monitor, kafka_addr, stop, ended })

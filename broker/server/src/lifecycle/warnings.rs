@@ -17,9 +17,9 @@ impl Broker {
 
     fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        let storage = &self.metrics.storage;
-        let items = storage.set_aside_items.value();
-        let bytes = storage.set_aside_bytes.value();
+        let disk = self.vitals.disk();
+        let items = disk.set_aside.items;
+        let bytes = disk.set_aside.bytes;
         if items > 0 {
             let noun = if items == 1 { "item" } else { "items" };
             let dir = self.config.data_dir.display();
@@ -27,7 +27,7 @@ impl Broker {
                 "has set aside {items} {noun} of {bytes} bytes; see `varve storage set-aside {dir}`"
             ));
         }
-        let count = storage.unreadable_logs.value();
+        let count = disk.unreadable_logs;
         if count > 0 {
             let noun = if count == 1 { "partition" } else { "partitions" };
             warnings.push(format!(

@@ -22,7 +22,6 @@ pub(super) async fn take_samples(
 ) {
     let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let storage = &broker.metrics.storage;
     let own = broker.metadata.broker_id();
     let mut pings = Tasks::new();
     // Brokers start their turns at different peers.
@@ -41,8 +40,8 @@ pub(super) async fn take_samples(
             Duration::from_millis(layers.broker_integer(EJECTION_ROUND_TRIP).unsigned_abs());
 
         let mut samples = broker.health_samples.lock();
-        let syncs = &storage.syncs;
-        samples.on_disk(syncs.finished(), syncs.unfinished(), storage.appended_bytes.value());
+        let syncs = &broker.vitals.syncs;
+        samples.on_disk(syncs.finished(), syncs.unfinished(), broker.vitals.appended_bytes());
         samples.retain_peers(&others);
         for (index, peer) in others.iter().copied().enumerate() {
             if index == turn % others.len() || samples.suspects(peer) {

@@ -6,6 +6,7 @@ use super::handle::MetadataHandle;
 
 impl MetadataHandle {
     /// Writes the series of the quorum.
+    #[expect(clippy::disallowed_methods, reason = "exports metrics")]
     pub fn write_quorum(&self, out: &mut Exposition) {
         let status = self.quorum_status();
         let metrics = &self.shared.metrics;

@@ -108,6 +108,7 @@ mod tests {
         let records =
             plan_election(&image, &fixed, &Default::default(), Election::Unclean, name).unwrap();
         step(&mut image, &records);
+        #[expect(clippy::disallowed_methods, reason = "tests the metrics")]
         let read = |metrics: &ReplicaMetrics| {
             [
                 metrics.elections.value(),

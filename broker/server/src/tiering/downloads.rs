@@ -150,7 +150,7 @@ fn with_epoch(batches: &[u8], epoch: LeaderEpoch) -> Bytes {
 pub(super) async fn repair_logs(broker: Arc<Broker>, tier: Arc<Tier>) {
     loop {
         tokio::time::sleep(REPAIR_INTERVAL).await;
-        if broker.metrics.storage.unreadable_logs.value() == 0 {
+        if broker.vitals.disk().unreadable_logs == 0 {
             broker.remote.end(REPAIR);
             continue;
         }

@@ -101,7 +101,7 @@ async fn apply_retention(deleter: &Deleter<'_>) {
                 if log_start > handle.log_start() {
                     handle.delete_locally(log_start);
                 }
-                let end = choose_end(&handle, is_space_low(broker)).filter(|_| is_owner);
+                let end = choose_end(&handle, broker.vitals.is_space_low()).filter(|_| is_owner);
                 let Some(end) = end else { continue };
                 let last = before.remove(&name);
                 let earlier = last.as_ref().and_then(Check::error).cloned();
@@ -126,7 +126,7 @@ async fn remove_set_aside(deleter: &Deleter<'_>) {
     let broker = deleter.broker;
     loop {
         tokio::time::sleep(SET_ASIDE_INTERVAL).await;
-        if !broker.may_clean_up(&broker.metadata.image()) && !is_space_low(broker) {
+        if !broker.may_clean_up(&broker.metadata.image()) && !broker.vitals.is_space_low() {
             broker.remote.end(SET_ASIDE);
             continue;
         }
@@ -181,7 +181,7 @@ impl Deleter<'_> {
         let result = self.check(&handle.remote(), handle.log_start()..end).await;
         let at = clock::monotonic();
         match result {
-            Ok(()) if is_space_low(self.broker) => handle.delete_locally(end),
+            Ok(()) if self.broker.vitals.is_space_low() => handle.delete_locally(end),
             Ok(()) => handle.allow_retention(end),
             Err(error) => return (handle.partition(), Check::Failed { error, at }),
         }
@@ -222,10 +222,6 @@ impl Deleter<'_> {
             _ => check_newest_backup(self.broker, self.tier).await,
         }
     }
-}
-
-fn is_space_low(broker: &Broker) -> bool {
-    broker.metrics.storage.disk_space_alert.value() > 0
 }
 
 fn explain(topic: &str, name: TopicIdPartition, error: &OwnerError) -> String {

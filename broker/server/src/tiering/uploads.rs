@@ -226,7 +226,7 @@ impl Uploader {
         let broker = &self.broker;
         let image = self.broker.metadata.image();
         let now = clock::monotonic();
-        let is_space_low = broker.metrics.storage.disk_space_alert.value() > 0;
+        let is_space_low = broker.vitals.is_space_low();
         let mut jobs = Vec::new();
         let mut lag_bytes = 0;
         let mut before = std::mem::take(partitions);

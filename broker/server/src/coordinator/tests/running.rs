@@ -143,6 +143,7 @@ fn the_runtime_hosts_any_state_machine() {
             queue_bytes_max: 1 << 20,
             lag_ms_max: 30_000,
             metrics: Arc::new(Metrics::new()),
+            vitals: Arc::default(),
             observer: None,
         };
         let (shards, partitions) = Shards::start(settings).await.unwrap();

@@ -37,7 +37,9 @@ impl Handler for DescribeActivityRequest {
         });
         let window_ms = u64::try_from(self.window_ms).unwrap_or(0);
         let (topics, window_ms) = spawn::long_work(|| describe_topics(broker, window_ms));
-        let metrics = &broker.metrics;
+        let disk = broker.vitals.disk();
+        #[expect(clippy::disallowed_methods, reason = "exports a metric")]
+        let connections = broker.metrics.connections.sum(|transport| transport.open.value());
         let samples = broker.history.lock().samples();
         let activity = BrokerActivity {
             now_ms: clock::wall().0,
@@ -48,10 +50,10 @@ impl Handler for DescribeActivityRequest {
             followers: followers.collect(),
             certificates: certificates.collect(),
             move_bytes_left,
-            disk_free_bytes: metrics.storage.disk_free_bytes.value(),
-            disk_total_bytes: metrics.storage.disk_total_bytes.value(),
+            disk_free_bytes: disk.free_bytes,
+            disk_total_bytes: disk.total_bytes,
             open_files_max: broker.descriptors.open_files_max,
-            connections: metrics.connections.sum(|transport| transport.open.value()),
+            connections,
             connections_max: broker.descriptors.connections_max as u64,
             partitions: broker.partitions.count() as u64,
             partitions_max: broker.config.limits.partitions_max.into(),

@@ -238,6 +238,7 @@ impl Node {
             queue_bytes_max: 64 << 20,
             lag_ms_max: 300_000,
             metrics: Arc::clone(&metrics),
+            vitals: Arc::default(),
             observer: None,
         };
         let (shards, partitions) = Shards::start(settings).await.unwrap();

@@ -1,0 +1,134 @@
+//! The state of a broker's disk and threads, on which the broker decides.
+//!
+//! Metrics export some of it, but nothing is read back from them. No method uses the disk.
+
+mod syncs;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use varve_protocol::vocabulary::MonotonicMs;
+use varve_storage::DiskSpace;
+use varve_storage::config::RecoveredLogs;
+
+pub use syncs::{FinishedSyncs, Syncs};
+
+/// All threads of a broker share one.
+#[derive(Debug, Default)]
+pub struct Vitals {
+    /// Group commits, and probes of the disk.
+    pub syncs: Syncs,
+    pub recovery: RecoveryProgress,
+    appended_bytes: AtomicU64,
+    flush_count: AtomicU64,
+    /// Held for a copy or an assignment.
+    disk: Mutex<DiskState>,
+    /// Held for a copy or an assignment.
+    runtime_heartbeat: Mutex<Option<MonotonicMs>>,
+}
+
+/// The data directory, as last measured.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskState {
+    pub free_bytes: u64,
+    pub total_bytes: u64,
+    pub space: SpaceLevel,
+    /// The number of logs with an unreadable range.
+    pub unreadable_logs: u64,
+    pub set_aside: SetAsideSize,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SetAsideSize {
+    pub items: u64,
+    pub bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SpaceLevel {
+    #[default]
+    Enough,
+    Low,
+    /// The broker rejects records.
+    Full,
+}
+
+/// The progress of log recovery at the start.
+#[derive(Debug, Default)]
+pub struct RecoveryProgress {
+    pub logs: RecoveredLogs,
+    is_finished: AtomicBool,
+}
+
+impl Vitals {
+    #[must_use]
+    pub fn disk(&self) -> DiskState {
+        *self.disk.lock()
+    }
+
+    /// Whether tiered records must leave the disk early.
+    #[must_use]
+    pub fn is_space_low(&self) -> bool {
+        self.disk().space != SpaceLevel::Enough
+    }
+
+    pub fn on_space_measured(&self, space: DiskSpace, level: SpaceLevel) {
+        let mut disk = self.disk.lock();
+        disk.free_bytes = space.free_bytes;
+        disk.total_bytes = space.total_bytes;
+        disk.space = level;
+    }
+
+    pub fn on_set_aside_measured(&self, size: SetAsideSize) {
+        self.disk.lock().set_aside = size;
+    }
+
+    /// Replaces the number that one shard has `reported` with `count`.
+    pub fn on_unreadable_logs(&self, reported: &mut u64, count: u64) {
+        let total = &mut self.disk.lock().unreadable_logs;
+        *total = *total + count - std::mem::replace(reported, count);
+    }
+
+    pub fn on_appended(&self, bytes: u64) {
+        self.appended_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// The size of all batches that clients and leaders have sent to the shards.
+    #[must_use]
+    pub fn appended_bytes(&self) -> u64 {
+        self.appended_bytes.load(Ordering::Relaxed)
+    }
+
+    pub fn on_flushed(&self) {
+        self.flush_count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The number of group commits. Probes of the disk do not count.
+    #[must_use]
+    pub fn flush_count(&self) -> u64 {
+        self.flush_count.load(Ordering::Relaxed)
+    }
+
+    /// The runtime that handles requests calls this at each [`Syncs::HEARTBEAT_INTERVAL`].
+    pub fn on_runtime_heartbeat(&self, now: MonotonicMs) {
+        self.syncs.on_heartbeat();
+        *self.runtime_heartbeat.lock() = Some(now);
+    }
+
+    /// The time of the last such call. `None` while the broker starts.
+    #[must_use]
+    pub fn runtime_heartbeat(&self) -> Option<MonotonicMs> {
+        *self.runtime_heartbeat.lock()
+    }
+}
+
+impl RecoveryProgress {
+    pub fn finish(&self) {
+        self.is_finished.store(true, Ordering::Release);
+    }
+
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        self.is_finished.load(Ordering::Acquire)
+    }
+}
