@@ -1,6 +1,8 @@
 //! The text format for Prometheus.
 
-use std::fmt::Write;
+use std::fmt::{Display, Write};
+
+use varve_protocol::acl::Resource;
 
 /// The type of a metric family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,13 +15,21 @@ pub enum Kind {
     Histogram,
 }
 
+type Filter = Box<dyn Fn(Resource<'_>) -> bool + Send>;
+
 /// Builds a text in the Prometheus exposition format 0.0.4.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Exposition {
     text: String,
+    filter: Option<Filter>,
 }
 
 impl Exposition {
+    /// Leaves out the samples whose label `topic` or `group` names a resource that is not shown.
+    pub fn filtered(is_shown: impl Fn(Resource<'_>) -> bool + Send + 'static) -> Self {
+        Self { text: String::new(), filter: Some(Box::new(is_shown)) }
+    }
+
     /// Starts a metric family. Its samples must follow before the next family starts.
     pub fn family(&mut self, name: &str, kind: Kind, help: &str) {
         let kind = match kind {
@@ -31,20 +41,17 @@ impl Exposition {
     }
 
     pub fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: f64) {
-        self.labelled(name, labels);
-        let _ = writeln!(self.text, " {value}");
+        self.line(name, labels, &value);
     }
 
     /// Writes one sample with an integer value, without rounding.
     pub fn count(&mut self, name: &str, labels: &[(&str, &str)], value: u64) {
-        self.labelled(name, labels);
-        let _ = writeln!(self.text, " {value}");
+        self.line(name, labels, &value);
     }
 
     /// Writes one sample with an integer value that may be negative, such as an offset.
     pub fn position(&mut self, name: &str, labels: &[(&str, &str)], value: i64) {
-        self.labelled(name, labels);
-        let _ = writeln!(self.text, " {value}");
+        self.line(name, labels, &value);
     }
 
     /// Writes a family with a single sample and no labels.
@@ -53,17 +60,20 @@ impl Exposition {
         self.sample(name, &[], value);
     }
 
-    /// Appends the families of another exposition.
-    pub fn append(&mut self, other: Exposition) {
-        self.text.push_str(&other.text);
-    }
-
     #[must_use]
     pub fn into_text(self) -> String {
         self.text
     }
 
-    fn labelled(&mut self, name: &str, labels: &[(&str, &str)]) {
+    fn line(&mut self, name: &str, labels: &[(&str, &str)], value: &dyn Display) {
+        let mut resources = labels.iter().filter_map(|(label, value)| match *label {
+            "topic" => Some(Resource::topic(value)),
+            "group" => Some(Resource::group(value)),
+            _ => None,
+        });
+        if self.filter.as_ref().is_some_and(|is_shown| !resources.all(is_shown)) {
+            return;
+        }
         self.text.push_str(name);
         for (index, (label, value)) in labels.iter().enumerate() {
             self.text.push(if index == 0 { '{' } else { ',' });
@@ -82,6 +92,7 @@ impl Exposition {
         if !labels.is_empty() {
             self.text.push('}');
         }
+        let _ = writeln!(self.text, " {value}");
     }
 }
 

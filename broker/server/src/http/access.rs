@@ -71,21 +71,6 @@ impl Viewer {
     pub(super) fn sees(&self, resource: Resource<'_>) -> bool {
         self.0.as_ref().is_none_or(|gate| gate.shows(Operation::Describe, resource))
     }
-
-    /// Removes the samples about topics and groups that the client may not describe.
-    pub(super) fn filter_metrics(&self, text: String) -> String {
-        if self.sees_everything() {
-            return text;
-        }
-        let is_shown = |line: &&str| {
-            labels(line).all(|(name, value)| match name {
-                "topic" => self.sees(Resource::topic(&value)),
-                "group" => self.sees(Resource::group(&value)),
-                _ => true,
-            })
-        };
-        text.split_inclusive('\n').filter(is_shown).collect()
-    }
 }
 
 /// A password or a token.
@@ -135,28 +120,6 @@ async fn check_header(security: &Security, header: &Secret) -> Result<Proof, Ref
     Credentials::parse(header)?.check(security).await
 }
 
-/// The labels of a line in the text format for Prometheus.
-fn labels(line: &str) -> impl Iterator<Item = (&str, String)> {
-    let mut rest =
-        line.split_once('{').filter(|_| !line.starts_with('#')).map(|(_, labels)| labels);
-    std::iter::from_fn(move || {
-        let (name, after) = rest?.split_once("=\"")?;
-        let mut value = String::new();
-        let mut characters = after.chars();
-        loop {
-            match characters.next()? {
-                '"' => break,
-                '\\' => value.push(
-                    characters.next().map(|escaped| if escaped == 'n' { '\n' } else { escaped })?,
-                ),
-                character => value.push(character),
-            }
-        }
-        rest = characters.as_str().strip_prefix(',');
-        Some((name, value))
-    })
-}
-
 /// The names at which the port may be reached. A web page cannot read it through a name of its own
 /// that resolves to this machine (DNS rebinding).
 #[derive(Debug, Default)]
@@ -190,15 +153,4 @@ fn without_port(authority: &str) -> &str {
         .rsplit_once(':')
         .filter(|(_, port)| port.parse::<u16>().is_ok())
         .map_or(authority, |(host, _)| host)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_name_cannot_imitate_another_label() {
-        let found: Vec<_> = labels(r#"a{group="x\",topic=\"y\n",topic="t"} 1"#).collect();
-        assert_eq!(found, [("group", "x\",topic=\"y\n".to_owned()), ("topic", "t".to_owned())]);
-    }
 }

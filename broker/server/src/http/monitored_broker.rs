@@ -59,7 +59,7 @@ pub trait MonitoredBroker: Send + Sync + 'static {
 
     /// Metrics that are read from their owners: offsets, sizes, group states. May block on the disk
     /// and on locks.
-    fn gauges(&self, detail: Detail, lags: Vec<FollowerLag>) -> Exposition;
+    fn write_gauges(&self, detail: Detail, lags: Vec<FollowerLag>, out: &mut Exposition);
 }
 
 /// The broker, as an argument of a request handler.

@@ -12,7 +12,9 @@ pub(super) fn json_response(status: StatusCode, body: &Value) -> Response {
 }
 
 /// Creates a response with metrics in the text format for Prometheus.
-pub(super) fn exposition(viewer: &Viewer, out: Exposition) -> Response {
+pub(super) fn exposition(viewer: Viewer, write: impl FnOnce(&mut Exposition)) -> Response {
+    let mut out = Exposition::filtered(move |resource| viewer.sees(resource));
+    write(&mut out);
     let kind = "text/plain; version=0.0.4; charset=utf-8";
-    ([(header::CONTENT_TYPE, kind)], viewer.filter_metrics(out.into_text())).into_response()
+    ([(header::CONTENT_TYPE, kind)], out.into_text()).into_response()
 }

@@ -10,7 +10,6 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use serde_json::json;
 use tower_service::Service;
-use varve_runtime::metrics::Exposition;
 use varve_runtime::spawn;
 
 use super::access::Viewer;
@@ -122,10 +121,10 @@ async fn startupz(State(observed): BrokerState) -> Response {
 async fn metrics(State(observed): BrokerState, Extension(viewer): Extension<Viewer>) -> Response {
     let lags = observed.follower_lags(Detail::Topics).await;
     spawn::blocking(move || {
-        let mut out = Exposition::default();
-        observed.metrics().write(&mut out);
-        out.append(observed.gauges(Detail::Topics, lags));
-        exposition(&viewer, out)
+        exposition(viewer, |out| {
+            observed.metrics().write(out);
+            observed.write_gauges(Detail::Topics, lags, out);
+        })
     })
     .await
 }
@@ -135,5 +134,8 @@ async fn partition_metrics(
     Extension(viewer): Extension<Viewer>,
 ) -> Response {
     let lags = observed.follower_lags(Detail::Partitions).await;
-    spawn::blocking(move || exposition(&viewer, observed.gauges(Detail::Partitions, lags))).await
+    spawn::blocking(move || {
+        exposition(viewer, |out| observed.write_gauges(Detail::Partitions, lags, out))
+    })
+    .await
 }

@@ -70,16 +70,14 @@ impl MonitoredBroker for Node {
     fn follower_lags(&self, _: Detail) -> BoxFuture<Vec<FollowerLag>> {
         Box::pin(std::future::ready(Vec::new()))
     }
-    fn gauges(&self, detail: Detail, _: Vec<FollowerLag>) -> Exposition {
+    fn write_gauges(&self, detail: Detail, _: Vec<FollowerLag>, out: &mut Exposition) {
         if let Some((begun, released)) = self.slow_scrape.lock().take() {
             begun.send(()).expect("the test waits for it");
             released.recv().expect_err("nothing is sent");
         }
-        let mut out = Exposition::default();
         if detail == Detail::Partitions {
             out.one("varve_partition_high_watermark", Kind::Gauge, "x", 7.0);
         }
-        out
     }
 }
 

@@ -150,30 +150,28 @@ impl MonitoredBroker for BrokerMonitor {
         })
     }
 
-    fn gauges(&self, detail: Detail, lags: Vec<FollowerLag>) -> Exposition {
-        let mut out = Exposition::default();
+    fn write_gauges(&self, detail: Detail, lags: Vec<FollowerLag>, out: &mut Exposition) {
         if detail == Detail::Topics {
-            self.write_readiness(&mut out);
+            self.write_readiness(out);
         }
-        let Some(broker) = self.broker.get() else { return out };
-        broker.gauges(&lags).write(detail, &mut out);
-        http::write_groups(&broker.lag.latest().groups, detail, &mut out);
+        let Some(broker) = self.broker.get() else { return };
+        broker.gauges(&lags).write(detail, out);
+        http::write_groups(&broker.lag.latest().groups, detail, out);
         if detail == Detail::Topics {
-            broker.write_identity(&mut out);
-            broker.write_replication(&lags, &mut out);
-            broker.security.tenants.users.write(&mut out);
-            broker.memory.write(&mut out);
-            broker.remote.write_metrics(&mut out);
-            broker.metadata.write_quorum(&mut out);
-            broker.write_clock(&mut out);
-            broker.write_expiries(&mut out);
-            broker.security.audit.write_metrics(&mut out);
+            broker.write_identity(out);
+            broker.write_replication(&lags, out);
+            broker.security.tenants.users.write(out);
+            broker.memory.write(out);
+            broker.remote.write_metrics(out);
+            broker.metadata.write_quorum(out);
+            broker.write_clock(out);
+            broker.write_expiries(out);
+            broker.security.audit.write_metrics(out);
             if let Some(overview) = self.overview() {
-                http::write_cluster(&overview, &mut out);
+                http::write_cluster(&overview, out);
             }
-            http::write_disk(&broker.config.data_dir, self.vitals.disk(), &mut out);
+            http::write_disk(&broker.config.data_dir, self.vitals.disk(), out);
         }
-        out
     }
 }
 
