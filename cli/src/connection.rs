@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use varve_client::{Admin, Client, ClientConfig, ConfigError, ConnectError, Secret};
+use varve_client::{Admin, Client, ClientConfig, ConfigError, ConnectError, ConnectHint, Secret};
 
 use super::exit::{CliError, is_connect_unreachable};
 use super::profile::{Profile, Profiles};
@@ -284,25 +284,23 @@ pub(crate) fn connect_failed(error: &ConnectError, target: &Target) -> CliError 
         target.config.bootstrap_servers.join(","),
         target.origin
     );
-    let reason = error.to_string();
-    // The TLS alert `certificate_required` (RFC 8446, section 6.2), as rustls and quinn print it.
-    if reason.contains("CertificateRequired") || reason.contains("error 116") {
-        return CliError::unreachable(format!(
-            "the broker requires a client certificate {brokers}"
-        ))
-        .help("set --tls-cert FILE and --tls-key FILE");
-    }
-    let message = format!("{reason} {brokers}");
-    if reason.contains("may require a login") {
-        return CliError::unreachable(message)
-            .help("set --user NAME, and VARVE_PASSWORD or --password-file FILE");
-    }
-    if reason.contains("may require TLS") {
-        return CliError::unreachable(message).help("write tls://host:port, and set --ca FILE");
-    }
-    if reason.contains("with TLS:") {
-        return CliError::unreachable(message)
-            .help("set --ca FILE, and use a host name of the certificate");
+    let message = match error.hint() {
+        Some(ConnectHint::ClientCertificateRequired) => {
+            format!("the broker requires a client certificate {brokers}")
+        }
+        _ => format!("{error} {brokers}"),
+    };
+    if let Some(hint) = error.hint() {
+        return CliError::unreachable(message).help(match hint {
+            ConnectHint::BrokerCertificateExpired => "replace the certificate of the broker",
+            ConnectHint::ClientCertificateExpired => "replace the file of --tls-cert",
+            ConnectHint::ClientCertificateRequired => "set --tls-cert FILE and --tls-key FILE",
+            ConnectHint::MayRequireLogin => {
+                "set --user NAME, and VARVE_PASSWORD or --password-file FILE"
+            }
+            ConnectHint::MayRequireTls => "write tls://host:port, and set --ca FILE",
+            _ => "set --ca FILE, and use a host name of the certificate",
+        });
     }
     if is_connect_unreachable(error) {
         return CliError::unreachable(message).help(

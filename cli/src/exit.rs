@@ -166,11 +166,17 @@ mod tests {
         let api = "ListGroups".to_owned();
         let reason = "for this test".to_owned();
 
-        let unreachable =
-            ConnectError::Unreachable { address: address.clone(), reason: reason.clone() };
+        let unreachable = ConnectError::Unreachable {
+            address: address.clone(),
+            reason: reason.clone(),
+            hint: None,
+        };
         assert_eq!(exit_code(unreachable), EXIT_UNREACHABLE);
-        let disconnected =
-            RequestError::Disconnected { address: address.clone(), reason: reason.clone() };
+        let disconnected = RequestError::Disconnected {
+            address: address.clone(),
+            reason: reason.clone(),
+            hint: None,
+        };
         assert_eq!(exit_code(disconnected), EXIT_UNREACHABLE);
         let timed_out = RequestError::TimedOut {
             address: address.clone(),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use varve_client::{Client, TopicPartition};
+use varve_client::{Client, ConnectHint, TopicPartition};
 use varve_inspect::timestamp::readable;
 use varve_inspect::units::span;
 use varve_inspect::{Facts, Finding};
@@ -110,10 +110,9 @@ async fn connect(
         }
         Err(error) => error,
     };
-    // As rustls prints its own error, and the alert of the other side.
-    let owner = match error.to_string() {
-        reason if reason.contains("certificate expired") => "the broker",
-        reason if reason.contains("CertificateExpired") => "this client",
+    let owner = match error.hint() {
+        Some(ConnectHint::BrokerCertificateExpired) => "the broker",
+        Some(ConnectHint::ClientCertificateExpired) => "this client",
         _ => return Err(connect_failed(&error, &target)),
     };
     let finding = Finding {

@@ -162,8 +162,8 @@ pub use consumer::{
     Events, RecordPage, RunError, ShareConsumer, ShareConsumerBuilder, ShareRecord,
 };
 pub use error::{
-    AcknowledgeError, AdminError, CommitError, ConnectError, ConsumeError, ErrorContext,
-    FenceReason, ProduceError, RequestError, TransactionError, TryEnqueueError,
+    AcknowledgeError, AdminError, CommitError, ConnectError, ConnectHint, ConsumeError,
+    ErrorContext, FenceReason, ProduceError, RequestError, TransactionError, TryEnqueueError,
 };
 pub use exactly_once::{ExactlyOnce, ExactlyOnceError};
 pub use net::{Dial, Dialing, Stream, Token};

@@ -1,5 +1,6 @@
 //! Failures of connections, and of single requests over them. Each can be the cause of the other.
 
+use super::ConnectHint;
 use crate::config::ConfigError;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +32,8 @@ pub enum ConnectError {
         address: String,
         /// What was found.
         reason: String,
+        /// See [`ConnectError::hint`].
+        hint: Option<ConnectHint>,
     },
     /// One broker could not be reached.
     #[error(
@@ -42,6 +45,8 @@ pub enum ConnectError {
         address: String,
         /// Why, for example the error of the operating system.
         reason: String,
+        /// See [`ConnectError::hint`].
+        hint: Option<ConnectHint>,
     },
     /// None of the bootstrap brokers could be reached.
     #[error("failed to connect to any broker: {}; check the address and that a broker listens \
@@ -50,6 +55,8 @@ pub enum ConnectError {
     NoBroker {
         /// Each address with what happened.
         tried: Vec<(String, String)>,
+        /// See [`ConnectError::hint`].
+        hint: Option<ConnectHint>,
     },
     /// The peer is not a Kafka broker, or the version handshake failed.
     #[error(
@@ -129,6 +136,20 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    pub(crate) fn unreachable(address: impl ToString, reason: String) -> Self {
+        Self::Unreachable { address: address.to_string(), reason, hint: None }
+    }
+
+    /// What is probably wrong with the security settings, if the failure points to them.
+    pub fn hint(&self) -> Option<ConnectHint> {
+        match self {
+            ConnectError::Tls { hint, .. } => hint.or(Some(ConnectHint::TlsFailed)),
+            ConnectError::Unreachable { hint, .. } | ConnectError::NoBroker { hint, .. } => *hint,
+            ConnectError::Setup { source, .. } => source.hint(),
+            _ => None,
+        }
+    }
+
     /// Kafka's code, if a broker gave one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
@@ -189,6 +210,8 @@ pub enum RequestError {
         address: String,
         /// Why, for example the error of the operating system.
         reason: String,
+        /// See [`ConnectError::hint`].
+        hint: Option<ConnectHint>,
     },
     /// The response timed out. The broker may have processed the request.
     #[error("{address} did not respond to {api} within {timeout:?}")]
@@ -260,6 +283,15 @@ pub enum RequestError {
 }
 
 impl RequestError {
+    /// See [`ConnectError::hint`].
+    pub(crate) fn hint(&self) -> Option<ConnectHint> {
+        match self {
+            RequestError::Connect(error) => error.hint(),
+            RequestError::Disconnected { hint, .. } => *hint,
+            _ => None,
+        }
+    }
+
     /// Whether the same request may succeed later.
     pub fn is_retriable(&self) -> bool {
         match self {

@@ -287,7 +287,7 @@ mod tests {
     fn an_outage_is_no_error_of_recv() {
         let address = || "localhost:9092".to_owned();
         let reason = || "connection reset".to_owned();
-        check(ConnectError::Unreachable { address: address(), reason: reason() }, true);
+        check(ConnectError::unreachable(address(), reason()), true);
         check(ConnectError::Handshake { address: address(), code: None, reason: reason() }, true);
         let rejected = |code| ConnectError::Rejected { what: "the heartbeat", code, message: None };
         check(rejected(ErrorCode::UnknownServerError), true);

@@ -7,6 +7,7 @@ mod commit;
 mod connect;
 mod consume;
 mod context;
+mod hint;
 mod produce;
 mod transaction;
 
@@ -16,5 +17,6 @@ pub use commit::CommitError;
 pub use connect::{ConnectError, RequestError};
 pub use consume::{ConsumeError, FenceReason};
 pub use context::ErrorContext;
+pub use hint::ConnectHint;
 pub use produce::{ProduceError, TryEnqueueError};
 pub use transaction::TransactionError;

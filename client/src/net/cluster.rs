@@ -15,7 +15,7 @@ use super::erased::{ErasedRequest, ErasedResponse};
 use super::metadata::{LeaderHint, MetadataCache};
 use crate::clock::{self, Instant};
 use crate::config::{ClientConfig, Transport};
-use crate::error::{ConnectError, RequestError};
+use crate::error::{ConnectError, ConnectHint, RequestError};
 use crate::watch;
 use futures_core::future::BoxFuture;
 use parking_lot::Mutex;
@@ -141,13 +141,14 @@ impl Cluster {
         });
         cluster.refresh(Some(&BTreeSet::new()), false).await.map_err(|error| match error {
             RequestError::Connect(error) => error,
-            RequestError::Disconnected { address, reason }
+            RequestError::Disconnected { address, reason, hint }
                 if cluster.connector.authenticator.is_none() =>
             {
                 let reason = format!(
                     "disconnected at the first request, the listener may require a login: {reason}"
                 );
-                ConnectError::Unreachable { address, reason }
+                let hint = hint.or(Some(ConnectHint::MayRequireLogin));
+                ConnectError::Unreachable { address, reason, hint }
             }
             error => {
                 ConnectError::Setup { what: "fetching cluster metadata", source: Arc::new(error) }

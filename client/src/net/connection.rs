@@ -208,8 +208,8 @@ impl Connection {
     ) -> Result<PendingResponse, RequestError> {
         let (answer, receiver) = oneshot::channel();
         let mut state = self.shared.state.lock();
-        if let Some(reason) = &state.closed {
-            return Err(self.shared.disconnected(reason));
+        if let Some(error) = &state.closed {
+            return Err(error.clone());
         }
         state.waiting.push_back(Waiting { correlation_id, answer, abandoned_until: None });
         if let Err(error) = self.send(&mut state, Outgoing::new(pieces, None)) {
@@ -228,8 +228,8 @@ impl Connection {
     ) -> Result<PendingWrite, RequestError> {
         let (_, pieces) = self.encode(version, request)?;
         let mut state = self.shared.state.lock();
-        if let Some(reason) = &state.closed {
-            return Err(self.shared.disconnected(reason));
+        if let Some(error) = &state.closed {
+            return Err(error.clone());
         }
         let (notify, written) = oneshot::channel();
         self.send(&mut state, Outgoing::new(pieces, Some(notify)))?;
@@ -260,8 +260,8 @@ impl Connection {
         let (answer, receiver) = oneshot::channel();
         {
             let mut state = self.shared.state.lock();
-            if let Some(reason) = &state.closed {
-                return Err(self.shared.disconnected(reason));
+            if let Some(error) = &state.closed {
+                return Err(error.clone());
             }
             let position = state
                 .waiting

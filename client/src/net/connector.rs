@@ -8,6 +8,8 @@ use super::socket_addresses::resolve;
 use super::transport::{Halves, Writing};
 use crate::config::{ClientConfig, ConfigError, Transport};
 use crate::error::ConnectError;
+#[cfg(feature = "tls")]
+use crate::error::ConnectHint;
 use std::fmt;
 #[cfg(feature = "tls")]
 use std::io;
@@ -107,7 +109,11 @@ impl Connector {
             TransportConnector::Tls(connector) => {
                 use rustls::pki_types::ServerName;
                 let name = ServerName::try_from(address.host.clone()).map_err(|error| {
-                    ConnectError::Tls { address: address.to_string(), reason: error.to_string() }
+                    ConnectError::Tls {
+                        address: address.to_string(),
+                        reason: error.to_string(),
+                        hint: None,
+                    }
                 })?;
                 let failed = |error: io::Error| handshake_error(address, &error);
                 if let Some(dial) = &self.dial {
@@ -140,18 +146,21 @@ fn split(stream: impl Stream + 'static) -> Halves {
 fn handshake_error(address: &Address, error: &io::Error) -> ConnectError {
     let address = address.to_string();
     if error.kind() == io::ErrorKind::InvalidData {
-        return ConnectError::Tls { address, reason: error.to_string() };
+        return ConnectError::Tls {
+            address,
+            reason: error.to_string(),
+            hint: ConnectHint::of_io(error),
+        };
     }
     let reason =
         format!("disconnected during the TLS handshake, the listener may not use TLS: {error}");
-    ConnectError::Unreachable { address, reason }
+    ConnectError::unreachable(address, reason)
 }
 
 async fn dialed(dial: &dyn Dial, address: &Address) -> Result<Box<dyn Stream>, ConnectError> {
-    dial.dial(&address.host, address.port).await.map_err(|error| ConnectError::Unreachable {
-        address: address.to_string(),
-        reason: error.to_string(),
-    })
+    dial.dial(&address.host, address.port)
+        .await
+        .map_err(|error| ConnectError::unreachable(address, error.to_string()))
 }
 
 async fn connect(address: &Address, endpoint: Endpoint) -> Result<TcpStream, ConnectError> {
@@ -167,6 +176,6 @@ async fn connect(address: &Address, endpoint: Endpoint) -> Result<TcpStream, Con
             }
             _ => error.to_string(),
         };
-        ConnectError::Unreachable { address: address.to_string(), reason }
+        ConnectError::unreachable(address, reason)
     })
 }

@@ -7,7 +7,7 @@ use super::race::{ATTEMPT_DELAY, race};
 use super::socket_addresses::combine_errors;
 use super::versions::{BrokerVersions, FIRST_VERSION};
 use crate::config::ClientConfig;
-use crate::error::{ConnectError, RequestError};
+use crate::error::{ConnectError, ConnectHint, RequestError};
 use bytes::{Buf, Bytes};
 use std::sync::Arc;
 use varve_protocol::error_code::ErrorCode;
@@ -36,6 +36,7 @@ impl Connection {
             Err(ConnectError::Unreachable {
                 address: address.to_string(),
                 reason: format!("timed out after {:?}", config.connect_timeout),
+                hint: None,
             })
         })
     }
@@ -94,15 +95,14 @@ async fn ask(connection: &Connection, version: i16) -> Result<Bytes, ConnectErro
     let address = || connection.address().to_string();
     let setup = |error: RequestError| match error {
         // A broker that is stopping or starting does this, too, so the next attempt may succeed.
-        RequestError::Disconnected { reason, .. } => ConnectError::Unreachable {
+        RequestError::Disconnected { reason, hint, .. } => ConnectError::Unreachable {
             address: address(),
             reason: format!(
                 "disconnected during the version handshake, the listener may require TLS: {reason}"
             ),
+            hint: hint.or(Some(ConnectHint::MayRequireTls)),
         },
-        RequestError::TimedOut { .. } => {
-            ConnectError::Unreachable { address: address(), reason: error.to_string() }
-        }
+        RequestError::TimedOut { .. } => ConnectError::unreachable(address(), error.to_string()),
         error => {
             ConnectError::Handshake { address: address(), code: None, reason: error.to_string() }
         }

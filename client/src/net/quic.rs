@@ -15,7 +15,7 @@ use super::socket_addresses::{combine_errors, resolve};
 use super::tls;
 use super::transport::{Halves, Writing};
 use crate::config::{ConfigError, TlsConfig};
-use crate::error::ConnectError;
+use crate::error::{ConnectError, ConnectHint};
 use crate::spawn::spawn;
 use parking_lot::Mutex;
 use quinn::crypto::rustls::QuicClientConfig;
@@ -98,8 +98,7 @@ impl QuicLinks {
         address: &Address,
         socket: SocketAddr,
     ) -> Result<Link, ConnectError> {
-        let unreachable =
-            |reason: String| ConnectError::Unreachable { address: address.to_string(), reason };
+        let unreachable = |reason: String| ConnectError::unreachable(address, reason);
         let (endpoint, refusal) =
             endpoint(socket).map_err(|error| unreachable(error.to_string()))?;
         let connecting = endpoint
@@ -180,18 +179,19 @@ async fn end_when_refused(connection: Connection, refusal: RefusalWatcher) {
 
 fn connect_error(address: &Address, error: ConnectionError) -> ConnectError {
     let address = address.to_string();
+    let hint = ConnectHint::of_quic(&error);
     match error {
         ConnectionError::TransportError(error) => {
-            ConnectError::Tls { address, reason: error.to_string() }
+            ConnectError::Tls { address, reason: error.to_string(), hint }
         }
         // A broker that is stopping sends these two during the handshake.
         ConnectionError::ConnectionClosed(close)
             if close.error_code != quinn::TransportErrorCode::CONNECTION_REFUSED
                 && close.error_code != quinn::TransportErrorCode::APPLICATION_ERROR =>
         {
-            ConnectError::Tls { address, reason: format!("rejected by the broker: {close}") }
+            ConnectError::Tls { address, reason: format!("rejected by the broker: {close}"), hint }
         }
-        error => ConnectError::Unreachable { address, reason: error.to_string() },
+        error => ConnectError::Unreachable { address, reason: error.to_string(), hint },
     }
 }
 

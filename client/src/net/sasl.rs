@@ -211,6 +211,6 @@ impl Exchange<'_> {
             return self.refused(ErrorCode::IllegalSaslState, error);
         }
         let reason = format!("the login was interrupted: {error}");
-        ConnectError::Unreachable { address: self.connection.address().to_string(), reason }
+        ConnectError::unreachable(self.connection.address(), reason)
     }
 }

@@ -7,8 +7,7 @@ use std::net::SocketAddr;
 
 /// The socket addresses of a host name, at least one, in the system's order of preference.
 pub(super) async fn resolve(address: &Address) -> Result<Vec<SocketAddr>, ConnectError> {
-    let unreachable =
-        |reason: String| ConnectError::Unreachable { address: address.to_string(), reason };
+    let unreachable = |reason: String| ConnectError::unreachable(address, reason);
     let found: Vec<SocketAddr> = tokio::net::lookup_host((address.host.as_str(), address.port))
         .await
         .map_err(|error| unreachable(error.to_string()))?
@@ -22,6 +21,7 @@ pub(super) async fn resolve(address: &Address) -> Result<Vec<SocketAddr>, Connec
 /// One error for all endpoints of a broker. One that was reached says more than those that were
 /// not.
 pub(super) fn combine_errors(address: &Address, errors: Vec<ConnectError>) -> ConnectError {
+    let hint = errors.iter().filter_map(ConnectError::hint).min();
     let mut reasons = Vec::with_capacity(errors.len());
     for error in errors {
         match error {
@@ -29,5 +29,5 @@ pub(super) fn combine_errors(address: &Address, errors: Vec<ConnectError>) -> Co
             error => return error,
         }
     }
-    ConnectError::Unreachable { address: address.to_string(), reason: reasons.join("; ") }
+    ConnectError::Unreachable { address: address.to_string(), reason: reasons.join("; "), hint }
 }

@@ -145,6 +145,7 @@ fn combine_errors(
     bootstrap: &[Address],
     errors: Vec<RequestError>,
 ) -> RequestError {
+    let hint = errors.iter().filter_map(RequestError::hint).min();
     let is_only = errors.len() == 1;
     let mut tried = Vec::with_capacity(errors.len());
     for ((_, address), error) in candidates.iter().zip(errors) {
@@ -163,7 +164,7 @@ fn combine_errors(
         };
         tried.push((address.to_string(), reason));
     }
-    RequestError::Connect(ConnectError::NoBroker { tried })
+    RequestError::Connect(ConnectError::NoBroker { tried, hint })
 }
 
 #[cfg(test)]

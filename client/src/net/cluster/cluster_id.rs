@@ -18,6 +18,7 @@ pub(super) async fn verify(
     let failed = |error: RequestError| ConnectError::Unreachable {
         address: connection.address().to_string(),
         reason: format!("failed to get the cluster id: {error}"),
+        hint: error.hint(),
     };
     let version = connection.version::<MetadataRequest>().map_err(failed)?;
     let request = MetadataRequest { topics: Some(Vec::new()), ..Default::default() };
@@ -50,7 +51,7 @@ pub(super) fn as_unreachable(error: ConnectError) -> ConnectError {
     match error {
         ConnectError::OtherCluster { address, found, .. } => {
             let reason = format!("the broker belongs to another cluster, {found}");
-            ConnectError::Unreachable { address, reason }
+            ConnectError::unreachable(address, reason)
         }
         error => error,
     }

@@ -5,7 +5,6 @@ use super::shared::SharedConnection;
 use crate::net::transport::{Reading, WRITE_SLICES_MAX, Writing};
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
-use std::error::Error as _;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, BufReader};
@@ -124,7 +123,7 @@ pub(super) async fn write_frames(
             () = shared.closed() => break,
         };
         if let Err(error) = written {
-            shared.close(&format!("failed to write: {}", with_cause(&error)));
+            shared.fail("write", &error);
             break;
         }
         for written in to_notify.drain(..) {
@@ -160,7 +159,7 @@ pub(super) async fn read_frames(
             Ok(Some(frame)) => frame,
             Ok(None) => return shared.close("closed by the broker"),
             Err(error) => {
-                return shared.close(&format!("failed to read: {}", with_cause(&error)));
+                return shared.fail("read", &error);
             }
         };
         // `read_frame` refuses frames of less than these four bytes.
@@ -189,12 +188,6 @@ pub(super) async fn read_frames(
             }
         }
     }
-}
-
-/// The error and its cause. Over QUIC, only the cause contains the reason why the broker closed the
-/// connection.
-fn with_cause(error: &io::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
 }
 
 /// One frame without its size, or `None` at the end of the stream.

@@ -1,11 +1,13 @@
 //! The requests in flight of a connection, and how it is closed.
 
 use crate::clock::Instant;
-use crate::error::RequestError;
+use crate::error::{ConnectHint, RequestError};
 use crate::net::address::Address;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::error::Error as _;
+use std::io;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::{Notify, oneshot};
 
@@ -23,7 +25,7 @@ pub(super) struct SharedConnection {
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) waiting: VecDeque<Waiting>,
-    pub(super) closed: Option<String>,
+    pub(super) closed: Option<RequestError>,
     /// The TCP socket, while no frame is queued or being written. Who takes it may write, and then
     /// puts it back or queues it with a frame.
     pub(super) idle_socket: Option<OwnedWriteHalf>,
@@ -48,17 +50,32 @@ impl SharedConnection {
     }
 
     pub(super) fn close(&self, reason: &str) {
+        self.close_with(&self.disconnected(reason));
+    }
+
+    /// Closes the connection, because an `operation` such as "read" has failed.
+    pub(super) fn fail(&self, operation: &str, error: &io::Error) {
+        // Over QUIC, only the cause contains the reason why the broker closed the connection.
+        let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+        self.close_with(&RequestError::Disconnected {
+            address: self.address.to_string(),
+            reason: format!("failed to {operation}: {error}{cause}"),
+            hint: ConnectHint::of_io(error),
+        });
+    }
+
+    fn close_with(&self, error: &RequestError) {
         let waiting = {
             let mut state = self.state.lock();
             if state.closed.is_some() {
                 return;
             }
-            state.closed = Some(reason.to_owned());
+            state.closed = Some(error.clone());
             std::mem::take(&mut state.waiting)
         };
         for waiting in waiting {
             // The caller may have been dropped.
-            let _ = waiting.answer.send(Err(self.disconnected(reason)));
+            let _ = waiting.answer.send(Err(error.clone()));
         }
         self.closing.notify_one();
     }
@@ -71,7 +88,11 @@ impl SharedConnection {
     }
 
     pub(super) fn disconnected(&self, reason: &str) -> RequestError {
-        RequestError::Disconnected { address: self.address.to_string(), reason: reason.to_owned() }
+        RequestError::Disconnected {
+            address: self.address.to_string(),
+            reason: reason.to_owned(),
+            hint: None,
+        }
     }
 
     pub(super) fn is_closed(&self) -> bool {

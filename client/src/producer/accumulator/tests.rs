@@ -297,8 +297,11 @@ fn a_possibly_written_batch_is_not_sent_under_another_epoch() {
     due.extend(check_drain(&mut accumulator, true, later, "1: 0×1"));
     for due in due {
         let bytes = Some(due.outgoing.build().unwrap());
-        let error =
-            Arc::new(RequestError::Disconnected { address: "b".into(), reason: "cut".into() });
+        let error = Arc::new(RequestError::Disconnected {
+            address: "b".into(),
+            reason: "cut".into(),
+            hint: None,
+        });
         let failed = SendResult::Failed { error, bytes };
         accumulator.on_response(&due.reference, failed, Jitter::NONE, later);
     }

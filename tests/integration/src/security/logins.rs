@@ -141,9 +141,9 @@ fn a_wrong_password_fails_at_once_and_a_deleted_user_ends_its_clients() {
             );
             assert_eq!(known.to_string(), unknown.to_string());
         }
-        assert!(
-            tenant.builder().build().await.unwrap_err().to_string().contains("may require a login")
-        );
+        let error = tenant.builder().build().await.unwrap_err();
+        assert!(error.to_string().contains("may require a login"));
+        assert_eq!(error.hint(), Some(varve_client::ConnectHint::MayRequireLogin));
         let client = tenant.builder().login("ann", PASSWORD).build().await.unwrap();
         let producer = client.producer().build().await.unwrap();
         let mut consumer = client.consumer("open").subscribe(["open"]).build().await.unwrap();

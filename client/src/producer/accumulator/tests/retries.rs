@@ -57,7 +57,11 @@ impl Log {
 /// The outcome of one attempt to send a batch.
 fn fate(log: &mut Log, bytes: Bytes, fate: u8) -> SendResult {
     let lost = |bytes: Bytes| SendResult::Failed {
-        error: Arc::new(RequestError::Disconnected { address: "b".into(), reason: "cut".into() }),
+        error: Arc::new(RequestError::Disconnected {
+            address: "b".into(),
+            reason: "cut".into(),
+            hint: None,
+        }),
         bytes: Some(bytes),
     };
     let header = *RecordBatch::parse(&bytes).unwrap().header();
