@@ -172,7 +172,7 @@ pub use record::{
     ConsumerRecord, PartitionBounds, ProducerRecord, RecordMetadata, Topic, TopicPartition,
 };
 pub use stats::{ConsumerStats, ProducerStats};
-pub use varve_protocol::codec::Secret;
+pub use varve_protocol::codec::{Secret, Text};
 pub use varve_protocol::messages::commit_remote_logs::RemoteLog;
 pub use varve_protocol::messages::count_unread::Unread;
 pub use varve_protocol::messages::describe_activity as activity;
@@ -184,4 +184,4 @@ pub use varve_protocol::messages::describe_tiering::DescribeTieringResponse as T
 pub use varve_protocol::messages::manage_backups as backups;
 pub use varve_protocol::records::{Attributes, Compression, Header, TimestampType};
 pub use varve_protocol::vocabulary::{Acks, TopicId};
-pub use varve_protocol::{ErrorCode, acl, quota};
+pub use varve_protocol::{ErrorCode, acl, condition, quota};

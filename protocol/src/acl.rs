@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::codec::{DecodeError, EncodeError, Field, NEVER, Reader, Writer, message};
+use crate::codec::{NEVER, coded, message};
 use crate::error_code::ErrorCode;
 use crate::messages::create_acls::AclCreation;
 use crate::messages::delete_acls::DeleteAclsFilter;
@@ -26,51 +26,6 @@ pub const ADMINISTRATORS: &str = "administrators";
 const ANY: i8 = 1;
 /// The code of [`PatternFilter::Match`].
 const MATCH: i8 = 2;
-
-macro_rules! coded {
-    ($($(#[$doc:meta])* $name:ident { $($variant:ident = $code:literal,)* })*) => {$(
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum $name {
-            $(#[doc = concat!("Code ", stringify!($code), ".")] $variant = $code,)*
-        }
-
-        impl $name {
-            /// All values.
-            pub const ALL: &[Self] = &[$(Self::$variant,)*];
-
-            /// The value with this code on the wire.
-            #[must_use]
-            pub fn from_code(code: i8) -> Option<Self> {
-                Self::ALL.iter().copied().find(|value| *value as i8 == code)
-            }
-
-            /// The name in Kafka's documentation.
-            #[must_use]
-            pub fn name(self) -> &'static str {
-                match self { $(Self::$variant => stringify!($variant),)* }
-            }
-        }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(self.name())
-            }
-        }
-
-        impl Field for $name {
-            fn decode(reader: &mut Reader, _: i16, _: bool) -> Result<Self, DecodeError> {
-                let position = reader.position();
-                let found = i8::decode(reader, 0, false)?;
-                Self::from_code(found).ok_or(DecodeError::UnknownVariant { position, found })
-            }
-
-            fn encode(&self, writer: &mut Writer, _: i16, _: bool) -> Result<(), EncodeError> {
-                (*self as i8).encode(writer, 0, false)
-            }
-        }
-    )*};
-}
 
 coded! {
     /// The kind of a resource.

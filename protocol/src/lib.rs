@@ -6,6 +6,7 @@ pub mod acl;
 pub mod assignor;
 pub mod backoff;
 pub mod codec;
+pub mod condition;
 pub mod consumer_protocol;
 pub mod error_code;
 pub mod messages;

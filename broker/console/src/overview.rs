@@ -7,13 +7,13 @@ use maud::{Markup, html};
 use varve_client::activity::ActivitySample;
 use varve_inspect::units::{count, latency, plural, size};
 use varve_inspect::{Facts, why_slow};
-use varve_server::overview::BrokerOverview;
+use varve_server::overview::{BrokerOverview, BrokerStatus};
 
 use crate::chart::{Chart, Points};
 use crate::content::visible;
 use crate::page::{Page, Section};
 use crate::visit::{RATE_WINDOW, Visit};
-use crate::widgets::{ago, badge, empty, findings, or_dash, rate, stat, table};
+use crate::widgets::{ago, empty, findings, or_dash, rate, stat, table};
 
 const EVENTS_SHOWN: usize = 12;
 /// A chart has about this many points.
@@ -67,18 +67,16 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>) -> Page {
 fn health(facts: &Facts) -> Markup {
     let health = facts.overview.health();
     let causes = why_slow(facts);
-    let (tone, title) = match (
-        health.is_healthy(),
-        causes.is_empty() && health.warnings.is_empty() && facts.gaps.is_empty(),
-    ) {
+    let is_quiet = causes.is_empty() && health.warnings.is_empty() && facts.gaps.is_empty();
+    let (tone, title) = match (health.is_healthy(), is_quiet) {
         (false, _) => ("bad", "The cluster has problems"),
         (true, false) => ("warn", "The cluster works, but needs attention"),
         (true, true) => ("good", "The cluster is healthy"),
     };
     html! {
         section class={ "card health " (tone) } aria-label="Health" {
-            h2 { (title) @if tone == "good" { span.muted { "Every partition has a leader, and all replicas are in sync." } } }
-            ul { @for line in health.reasons.iter().chain(&health.warnings) { li { @for (index, part) in line.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } } } } @for gap in &facts.gaps { li { "not checked: " (gap) } } }
+            h2 { (title) @if health.is_healthy() && is_quiet { span.muted { "Every partition has a leader, and all replicas are in sync." } } }
+            ul { @for line in health.reasons().into_iter().chain(health.warnings.iter().map(ToString::to_string)) { li { @for (index, part) in line.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } } } } @for gap in &facts.gaps { li { "not checked: " (gap) } } }
             (findings(&causes, facts.now_ms))
         }
     }
@@ -141,9 +139,14 @@ fn broker(facts: &Facts, broker: &BrokerOverview) -> Markup {
     let leads = overview.partitions.iter().filter(|partition| partition.leader == Some(id)).count();
     let holds =
         overview.partitions.iter().filter(|partition| partition.replicas.contains(&id)).count();
+    let tone = match broker.status() {
+        BrokerStatus::Alive => "good",
+        BrokerStatus::Down | BrokerStatus::Ejected => "bad",
+        _ => "warn",
+    };
     html! {
         article.broker {
-            h3 { "Broker " (id) " " (badge(broker.state())) @if overview.controller == Some(id) { " " span.badge.plain { "controller" } } }
+            h3 { "Broker " (id) " " span class={ "badge " (tone) } { (broker.status().name()) } @if overview.controller == Some(id) { " " span.badge.plain { "controller" } } }
             p.muted { "leads " (count(leads as u64)) " of " (plural(holds, "replica")) }
             @if let Some(usage) = activity {
                 p.muted { "disk: " (size(usage.disk_free_bytes)) " of " (size(usage.disk_total_bytes)) " free" }

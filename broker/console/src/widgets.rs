@@ -97,11 +97,11 @@ pub(crate) fn stat(label: &str, value: impl Display) -> Markup {
     html! { div.stat { dt { (label) } dd { (value) } } }
 }
 
-/// The state of a group or a broker, with its colour.
+/// The state of a group, by its name in Kafka's protocol.
 pub(crate) fn badge(state: &str) -> Markup {
     let tone = match state {
-        "Stable" | "alive" => "good",
-        "down" | "ejected" | "Dead" => "bad",
+        "Stable" => "good",
+        "Dead" => "bad",
         "Empty" => "plain",
         _ => "warn",
     };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use varve_client::DescribedDenial;
 use varve_client::activity::{DISK_FAULT, Incident, SLOW_LINK, SLOW_SYNCS, THROTTLED};
+use varve_client::condition::BrokerFault;
 use varve_server::overview::BrokerOverview;
 
 use crate::facts::{Facts, RECENT_MS};
@@ -141,11 +142,13 @@ impl Facts {
         let slow_syncs = self.conditions(id, SLOW_SYNCS).next();
         let slow_link =
             self.conditions(id, SLOW_LINK).find(|condition| self.is_up(&condition.subject));
-        let fault = (broker.report.fault.as_deref().or(broker.ejected_for.as_deref()))
-            .or(slow_syncs.map(|_| "slow disk"))
+        let fault = broker
+            .disk_fault()
+            .or(broker.ejected_for)
+            .or(slow_syncs.map(|_| BrokerFault::SlowDisk))
             .or(slow_link
                 .filter(|_| self.slow_links_of(id) > 1 || self.activity.len() == 2)
-                .map(|_| "slow link to other brokers"))?;
+                .map(|_| BrokerFault::SlowLink))?;
         let ejection = broker
             .ejected_for
             .as_ref()
@@ -157,7 +160,7 @@ impl Facts {
             .min();
         let activity = self.activity.get(&id);
         let (kind, evidence, advice, command) = match fault {
-            "full disk" => (
+            BrokerFault::FullDisk => (
                 "full-disk",
                 activity.map(|activity| {
                     format!(
@@ -169,16 +172,16 @@ impl Facts {
                 "enlarge the disk, delete a topic or old records, or lower a retention",
                 "varve topic trim-prefix --help",
             ),
-            FAILED_DISK => return Some(failed_disk(id).since(since_ms)),
-            "hung disk" | "slow disk" => (
-                if fault == "hung disk" { "hung-disk" } else { "slow-disk" },
+            BrokerFault::FailedDisk => return Some(failed_disk(id).since(since_ms)),
+            BrokerFault::HungDisk | BrokerFault::SlowDisk => (
+                if fault == BrokerFault::HungDisk { "hung-disk" } else { "slow-disk" },
                 activity.and_then(|activity| activity.samples.last()).map(|sample| {
                     format!("its last syncs took {} on average", latency(sample.sync_us))
                 }),
                 "check the disk, the kernel's log, and other programs that use the disk",
                 "varve cluster events --since -10m",
             ),
-            _ => (
+            BrokerFault::SlowLink => (
                 "slow-link",
                 slow_link.map(|link| format!("its pings to broker {} are late", link.subject)),
                 "check its network and its processor load",

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use varve_client::activity::BrokerActivity;
+use varve_client::condition::Condition;
 use varve_client::{Admin, ConfigResource};
-use varve_server::overview::PartitionOverview;
+use varve_server::overview::{PartitionOverview, Warning};
 
 use crate::bucket::test_bucket;
 use crate::facts::{Facts, ask_each};
@@ -57,10 +58,17 @@ pub async fn doctor(admin: &Admin, facts: &Facts) -> Vec<Finding> {
     // Findings above cover these two.
     let warnings = facts.overview.health().warnings.into_iter();
     let warnings = warnings.filter(|warning| {
-        !warning.contains("the only replica") && !warning.contains("expired certificate")
+        !matches!(
+            warning,
+            Warning::Broker {
+                condition: Condition::OnlyReplica { .. } | Condition::CertificateExpired { .. },
+                ..
+            }
+        )
     });
     findings.extend(warnings.map(|warning| {
-        Finding::new("warning", warning).next("this shows all warnings", "varve cluster health")
+        Finding::new("warning", warning.to_string())
+            .next("this shows all warnings", "varve cluster health")
     }));
     findings
 }

@@ -4,12 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use varve_client::{
-    Admin, AdminError, ClusterDescription, ConfigEntry, ConfigResource, Reassignment,
-};
+use varve_client::{Admin, AdminError, ClusterDescription, ConfigEntry, Reassignment};
 use varve_metadata::BrokerIntent;
 use varve_metadata::topic_config::MAINTENANCE;
-use varve_server::overview::{BrokerOverview, ClusterOverview, PartitionOverview, SelfReport};
+use varve_server::overview::{BrokerOverview, ClusterOverview, PartitionOverview};
 
 /// Timeout for responses of the brokers and of the controller. The requests run in parallel.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -50,7 +48,7 @@ pub async fn describe_brokers(
         let id = broker.id;
         let rack = broker.rack.clone();
         let is_fenced = broker.is_fenced;
-        let ejected_for = broker.ejected_for.clone();
+        let ejected_for = broker.ejected_for;
         let has_stop_permit = broker.has_stop_permit;
         let intent = match (broker.is_drained, broker.is_decommissioned) {
             (_, true) => BrokerIntent::Decommission,
@@ -58,14 +56,12 @@ pub async fn describe_brokers(
             _ => BrokerIntent::Serve,
         };
         async move {
-            let resource = ConfigResource::Broker(id);
-            let asked = tokio::time::timeout(timeout, admin.describe_config(&resource));
-            let entries = if is_fenced { None } else { asked.await.ok() }.transpose()?;
+            let asked = tokio::time::timeout(timeout, admin.describe_broker_conditions(id));
+            let described = if is_fenced { None } else { asked.await.ok() }.transpose()?;
             // An ejected broker with a hung disk is alive, but disconnects its clients.
-            let is_fenced = is_fenced || (entries.is_none() && ejected_for.is_none());
-            let entries = entries.unwrap_or_default();
+            let is_fenced = is_fenced || (described.is_none() && ejected_for.is_none());
+            let (entries, conditions) = described.unwrap_or_default();
             let in_maintenance = value(&entries, MAINTENANCE) == Some("true");
-            let report = SelfReport::from_configs(|name| value(&entries, name));
             Ok(BrokerOverview {
                 id,
                 rack,
@@ -74,7 +70,7 @@ pub async fn describe_brokers(
                 ejected_for,
                 intent,
                 has_stop_permit,
-                report,
+                conditions,
             })
         }
     };
@@ -103,6 +99,7 @@ async fn partitions(admin: &Admin) -> Result<Vec<PartitionOverview>, AdminError>
             let under_way = moves.get(&(name.as_str(), partition.partition));
             found.push(PartitionOverview {
                 topic: name.clone(),
+                is_hidden: false,
                 partition: partition.partition,
                 leader: partition.leader,
                 replicas: partition.replicas,

@@ -142,7 +142,7 @@ fn missing_rack(facts: &Facts, partition: &PartitionOverview) -> Finding {
             "{} in {} is {}",
             broker.id,
             broker.rack.as_deref().unwrap_or("no rack"),
-            broker.state()
+            broker.status().name()
         )
     });
     let cause = format!(

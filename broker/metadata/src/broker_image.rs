@@ -1,10 +1,10 @@
 //! A broker in the metadata image.
 
 use varve_protocol::codec::{NEVER, message};
+use varve_protocol::condition::BrokerFault;
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId, TimestampMs};
 
-use crate::broker_fault::BrokerFault;
 use crate::broker_intent::BrokerIntent;
 
 message! {

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use varve_protocol::condition::BrokerFault;
 use varve_protocol::vocabulary::{BrokerId, MonotonicMs};
 
-use super::broker_fault::BrokerFault;
 use super::broker_image::BrokerImage;
 use super::image::MetadataImage;
 

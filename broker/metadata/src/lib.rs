@@ -12,7 +12,6 @@
 #![forbid(unsafe_code)]
 
 mod acls;
-mod broker_fault;
 mod broker_image;
 mod broker_intent;
 mod bucket;
@@ -34,7 +33,6 @@ mod topic_name;
 mod tests;
 
 pub use acls::{Acls, covers_host};
-pub use broker_fault::BrokerFault;
 pub use broker_image::{BrokerImage, Endpoint, StopPermit};
 pub use broker_intent::BrokerIntent;
 pub use codec::{DecodeError, batch_version, decode_batch, encode_batch};
@@ -49,3 +47,4 @@ pub use topic_name::{
     CLUSTER_METADATA, CONSUMER_OFFSETS, InvalidTopicName, TRANSACTION_STATE, check_topic_name,
     is_internal_topic,
 };
+pub use varve_protocol::condition::BrokerFault;

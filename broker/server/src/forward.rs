@@ -16,6 +16,7 @@ use varve_metadata::topic_config::ConfigMap;
 use varve_net::listener::Response;
 use varve_net::peers::{PeerError, Peers};
 use varve_partition::shard::HostFuture;
+use varve_protocol::condition::Condition;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreatableTopicResult,
@@ -33,7 +34,6 @@ use varve_protocol::wire::{
 use varve_runtime::clock;
 
 use crate::metadata_log::{ControllerGateway, MetadataHandle};
-use crate::overview::{FAULT, SelfReport, WARNINGS};
 
 /// How long a request waits until a controller is known.
 const CONTROLLER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,7 +44,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 /// How long a response waits for this broker's metadata.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a health check waits for the warnings of another broker.
-const SELF_REPORT_TIMEOUT: Duration = Duration::from_millis(300);
+const CONDITIONS_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Forwards requests to the controller. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -160,21 +160,22 @@ impl Forwarder {
         }
     }
 
-    /// Asks another broker for its warnings. `None` if it has none, or does not respond in time.
-    pub(crate) async fn self_report_of(&self, broker: BrokerId) -> Option<SelfReport> {
+    /// Asks another broker for its conditions. `None` if it does not respond in time.
+    pub(crate) async fn conditions_of(&self, broker: BrokerId) -> Option<Vec<Condition>> {
         let resource = DescribeConfigsResource {
             resource_type: BROKER_RESOURCE,
             resource_name: broker.to_string(),
-            configuration_keys: Some(vec![FAULT.to_owned(), WARNINGS.to_owned()]),
+            // No key has this name. An empty list would request all keys.
+            configuration_keys: Some(vec![String::new()]),
         };
-        let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+        let request = DescribeConfigsRequest {
+            resources: vec![resource],
+            include_conditions: true,
+            ..Default::default()
+        };
         let forwarded =
-            self.peers.request(broker, &own_request(&request)?, SELF_REPORT_TIMEOUT).await;
-        let mut response = own_response::<DescribeConfigsRequest>(forwarded.ok()?)?;
-        let configs = response.results.pop()?.configs;
-        let value =
-            |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
-        Some(SelfReport::from_configs(value))
+            self.peers.request(broker, &own_request(&request)?, CONDITIONS_TIMEOUT).await;
+        Some(own_response::<DescribeConfigsRequest>(forwarded.ok()?)?.conditions)
     }
 
     async fn create(

@@ -2,26 +2,17 @@
 //! broker can be stopped safely. A broker creates it from its metadata, and the command line from
 //! responses. Both use the rules in this file.
 
+mod health;
+
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 pub use varve_controller::balancer::STOP_PERMIT_MS;
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{BrokerIntent, MetadataImage};
+use varve_protocol::condition::{BrokerFault, Condition};
 
-/// The two activities in a warning that make the cluster unhealthy.
-pub(crate) const LOAD: &str = "load a partition from the bucket, which has no leader until then";
-pub(crate) const LOAD_PRODUCERS: &str =
-    "load lost producer state from the bucket, without which a leader rejects idempotent producers";
-/// Warnings with one of these two prefixes also make the cluster unhealthy.
-pub(crate) const UNUSABLE: &str = "cannot use the bucket";
-pub(crate) const LOSS: &str = "has found that the bucket lacks offsets";
-
-/// The read-only configuration key of a broker that has its warnings, one in each line. It is
-/// missing if there are none.
-pub const WARNINGS: &str = "varve.warnings";
-/// Like [`WARNINGS`], for the fault of the broker's disk.
-pub const FAULT: &str = "varve.fault";
+pub use self::health::{Problem, Warning};
 
 /// The state of a cluster, as far as it is known.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,71 +37,106 @@ pub struct BrokerOverview {
     pub is_fenced: bool,
     /// Whether the broker is in maintenance.
     pub in_maintenance: bool,
-    /// The fault for which the controller has ejected the broker, such as "slow disk".
-    pub ejected_for: Option<String>,
+    /// The fault for which the controller has ejected the broker.
+    pub ejected_for: Option<BrokerFault>,
     pub intent: BrokerIntent,
     /// Whether an operator may stop the broker at any moment.
     pub has_stop_permit: bool,
-    pub report: SelfReport,
+    /// What the broker reports about itself. Empty if it does not respond.
+    pub conditions: Vec<Condition>,
 }
 
-/// What a broker reports about itself. Empty if it does not respond.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SelfReport {
-    /// Why its disk takes no records, such as "full disk".
-    pub fault: Option<String>,
-    /// One sentence for each condition that needs attention, without its subject.
-    pub warnings: Vec<String>,
+/// The most important state of a broker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BrokerStatus {
+    Alive,
+    Maintenance,
+    Drained,
+    Decommissioning,
+    MayStop,
+    Ejected,
+    Down,
 }
 
-impl SelfReport {
-    /// Reads the report from a broker's configuration values.
-    pub fn from_configs<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Self {
-        let warnings = value(WARNINGS).unwrap_or_default().lines().map(str::to_owned).collect();
-        Self { fault: value(FAULT).map(str::to_owned), warnings }
-    }
+impl BrokerStatus {
+    pub const ALL: [Self; 7] = [
+        Self::Alive,
+        Self::Maintenance,
+        Self::Drained,
+        Self::Decommissioning,
+        Self::MayStop,
+        Self::Ejected,
+        Self::Down,
+    ];
 
-    /// The configuration values that contain the report.
-    pub(crate) fn into_configs(self) -> impl Iterator<Item = (&'static str, String)> {
-        let warnings = (!self.warnings.is_empty()).then(|| (WARNINGS, self.warnings.join("\n")));
-        self.fault.map(|fault| (FAULT, fault)).into_iter().chain(warnings)
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Alive => "alive",
+            Self::Maintenance => "maintenance",
+            Self::Drained => "drained",
+            Self::Decommissioning => "decommissioning",
+            Self::MayStop => "may-stop",
+            Self::Ejected => "ejected",
+            Self::Down => "down",
+        }
     }
 }
 
 impl BrokerOverview {
-    /// The state as a single word.
     #[must_use]
-    pub fn state(&self) -> &'static str {
+    pub fn status(&self) -> BrokerStatus {
         match (self.is_fenced, self.in_maintenance) {
-            (true, _) => "down",
-            _ if self.ejected_for.is_some() => "ejected",
-            _ if self.intent == BrokerIntent::Decommission => "decommissioning",
-            _ if self.has_stop_permit => "may-stop",
-            (false, true) => "maintenance",
-            _ if self.intent == BrokerIntent::Drain => "drained",
-            (false, false) => "alive",
+            (true, _) => BrokerStatus::Down,
+            _ if self.ejected_for.is_some() => BrokerStatus::Ejected,
+            _ if self.intent == BrokerIntent::Decommission => BrokerStatus::Decommissioning,
+            _ if self.has_stop_permit => BrokerStatus::MayStop,
+            (false, true) => BrokerStatus::Maintenance,
+            _ if self.intent == BrokerIntent::Drain => BrokerStatus::Drained,
+            (false, false) => BrokerStatus::Alive,
         }
     }
 
-    fn named_warnings(&self) -> impl Iterator<Item = String> {
-        self.report.warnings.iter().map(|warning| format!("broker {} {warning}", self.id))
+    /// Why its disk takes no records.
+    #[must_use]
+    pub fn disk_fault(&self) -> Option<BrokerFault> {
+        self.conditions.iter().find_map(|condition| match condition {
+            Condition::DiskFault { fault } => Some(*fault),
+            _ => None,
+        })
     }
 
-    /// Why the broker is sick, as a sentence.
-    fn sickness(&self) -> Option<String> {
-        match (&self.ejected_for, &self.report.fault) {
-            (Some(fault), _) => Some(format!("broker {} is ejected because of a {fault}", self.id)),
-            (None, Some(fault)) => Some(format!("broker {} has a {fault}", self.id)),
-            (None, None) => None,
-        }
+    fn is_sick(&self) -> bool {
+        self.ejected_for.is_some() || self.disk_fault().is_some()
+    }
+
+    /// An ejection replaces the fault that the broker reports.
+    fn problems(&self) -> impl Iterator<Item = Problem> {
+        let ejection = self.ejected_for.map(|fault| Problem::SickBroker {
+            broker: self.id,
+            fault,
+            is_ejected: true,
+        });
+        let reported =
+            self.conditions.iter().filter_map(|condition| Problem::of(self.id, condition));
+        reported
+            .filter(move |problem| {
+                ejection.is_none() || !matches!(problem, Problem::SickBroker { .. })
+            })
+            .chain(ejection)
+    }
+
+    /// A disk fault has no details beyond those of its problem.
+    fn warnings(&self) -> impl Iterator<Item = Warning> {
+        self.conditions
+            .iter()
+            .filter(|condition| !matches!(condition, Condition::DiskFault { .. }))
+            .map(|condition| Warning::Broker { id: self.id, condition: condition.clone() })
     }
 
     /// Whether partitions and the quorum can rely on it.
     fn is_working(&self) -> bool {
-        !self.is_fenced
-            && !self.has_stop_permit
-            && self.ejected_for.is_none()
-            && self.report.fault.is_none()
+        !self.is_fenced && !self.has_stop_permit && !self.is_sick()
     }
 }
 
@@ -119,6 +145,8 @@ impl BrokerOverview {
 pub struct PartitionOverview {
     /// The name of the topic.
     pub topic: String,
+    /// Whether the user may not describe the topic. `topic` is a placeholder then.
+    pub is_hidden: bool,
     pub partition: i32,
     /// The leader, if there is one.
     pub leader: Option<i32>,
@@ -219,10 +247,9 @@ impl PartitionOverview {
 pub struct ClusterHealth {
     /// The controller, if there is one.
     pub controller: Option<i32>,
-    /// One sentence for each problem. Empty if the cluster is healthy.
-    pub reasons: Vec<String>,
-    /// One sentence for each condition that needs attention, but is not a problem.
-    pub warnings: Vec<String>,
+    /// Empty if the cluster is healthy.
+    pub problems: BTreeSet<Problem>,
+    pub warnings: Vec<Warning>,
     /// Fenced brokers.
     pub nodes_down: Vec<i32>,
     /// Brokers in maintenance. This is not a problem.
@@ -239,15 +266,21 @@ impl ClusterHealth {
     /// Whether there is no problem.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        self.reasons.is_empty()
+        self.problems.is_empty()
+    }
+
+    /// One sentence for each problem.
+    #[must_use]
+    pub fn reasons(&self) -> Vec<String> {
+        self.problems.iter().map(ToString::to_string).collect()
     }
 
     #[must_use]
     pub fn json(&self) -> Value {
         json!({
             "healthy": self.is_healthy(),
-            "reasons": self.reasons,
-            "warnings": self.warnings,
+            "reasons": self.reasons(),
+            "warnings": Vec::from_iter(self.warnings.iter().map(ToString::to_string)),
             "controller": self.controller,
             "nodes_down": self.nodes_down,
             "in_maintenance": self.in_maintenance,
@@ -326,10 +359,10 @@ impl ClusterOverview {
             rack: broker.rack.clone(),
             is_fenced: broker.is_fenced,
             in_maintenance: broker.in_maintenance,
-            ejected_for: broker.ejected_for.map(|fault| fault.to_string()),
+            ejected_for: broker.ejected_for,
             intent: broker.intent,
             has_stop_permit: broker.stop_permit.is_some(),
-            report: SelfReport::default(),
+            conditions: Vec::new(),
         });
         let brokers = brokers.collect();
         let mut partitions = Vec::with_capacity(image.partition_count());
@@ -341,6 +374,7 @@ impl ClusterOverview {
                 };
                 PartitionOverview {
                     topic: topic.name.to_string(),
+                    is_hidden: false,
                     partition: index,
                     leader: partition.leader.map(|leader| leader.0),
                     replicas: numbers(&partition.replicas),
@@ -369,8 +403,7 @@ impl ClusterOverview {
         racks.collect::<BTreeSet<_>>().len()
     }
 
-    /// Warns if the loss of one rack stops the quorum, although the brokers allow better voters.
-    fn voter_rack_warning(&self) -> Option<String> {
+    fn voter_rack_warning(&self) -> Option<Warning> {
         let racks: BTreeSet<_> =
             self.brokers.iter().filter_map(|broker| broker.rack.as_deref()).collect();
         let count_in = |rack: &str| {
@@ -379,12 +412,8 @@ impl ClusterOverview {
         };
         let (count, rack) = racks.iter().map(|rack| (count_in(rack), rack)).max()?;
         let total = self.voters.len();
-        (2 * count > total && count > total.div_ceil(racks.len())).then(|| {
-            format!(
-                "{count} of {total} voters are in rack {rack}, so its loss stops the cluster; see \
-                 \"Change the metadata quorum\" in docs/operations.md"
-            )
-        })
+        (2 * count > total && count > total.div_ceil(racks.len()))
+            .then(|| Warning::VotersInOneRack { rack: (*rack).to_owned(), count, total })
     }
 
     pub fn in_state(&self, state: PartitionState) -> impl Iterator<Item = &PartitionOverview> {
@@ -401,60 +430,30 @@ impl ClusterOverview {
         };
         let mut health = ClusterHealth {
             controller: self.controller,
-            reasons: Vec::new(),
-            warnings: self.brokers.iter().flat_map(BrokerOverview::named_warnings).collect(),
+            problems: self.brokers.iter().flat_map(BrokerOverview::problems).collect(),
+            warnings: self.brokers.iter().flat_map(BrokerOverview::warnings).collect(),
             nodes_down: brokers(|broker| broker.is_fenced),
             in_maintenance: brokers(|broker| !broker.is_fenced && broker.in_maintenance),
             leaderless: names(PartitionState::Leaderless),
             under_replicated: names(PartitionState::UnderReplicated),
             under_min_isr: names(PartitionState::UnderMinIsr),
         };
-        let sick = brokers(|broker| broker.is_fenced || broker.sickness().is_some());
+        let sick = brokers(|broker| broker.is_fenced || broker.is_sick());
         let healthy = self.voters.iter().filter(|voter| !sick.contains(voter)).count();
         if health.controller.is_none() {
-            health.reasons.push("no active controller".to_owned());
+            health.problems.insert(Problem::NoController);
         } else if self.voters.len() > 1 && healthy <= self.voters.len() / 2 {
             // A controller whose disk hangs cannot even give up its role.
-            health.reasons.push("the quorum has no healthy majority".to_owned());
-        }
-        health.reasons.extend(self.brokers.iter().filter_map(BrokerOverview::sickness));
-        // The metadata names a leader for such a partition.
-        for activity in [LOAD, LOAD_PRODUCERS] {
-            let is_failing = |broker: &&BrokerOverview| {
-                broker.report.warnings.iter().any(|warning| warning.contains(activity))
-            };
-            let failing = self.brokers.iter().filter(is_failing);
-            health
-                .reasons
-                .extend(failing.map(|broker| format!("broker {} cannot {activity}", broker.id)));
-        }
-        for (start, reason) in [
-            (UNUSABLE, "the cluster cannot use its bucket"),
-            (LOSS, "objects in the bucket are missing or corrupt"),
-        ] {
-            let mut warnings = self.brokers.iter().flat_map(|broker| &broker.report.warnings);
-            health.reasons.extend(
-                warnings.any(|warning| warning.starts_with(start)).then(|| reason.to_owned()),
-            );
+            health.problems.insert(Problem::NoHealthyMajority);
         }
         health.warnings.extend(self.voter_rack_warning());
-        let counts = [
-            (health.nodes_down.len(), "broker is down", "brokers are down"),
-            (health.leaderless.len(), "partition has no leader", "partitions have no leader"),
-            (
-                health.under_min_isr.len(),
-                "partition has too few in-sync replicas for acks=all",
-                "partitions have too few in-sync replicas for acks=all",
-            ),
-            (
-                health.under_replicated.len(),
-                "partition is under-replicated",
-                "partitions are under-replicated",
-            ),
-        ];
-        for (count, one, several) in counts.into_iter().filter(|(count, ..)| *count > 0) {
-            health.reasons.push(format!("{count} {}", if count == 1 { one } else { several }));
-        }
+        let mut add = |problem: fn(usize) -> Problem, count| {
+            health.problems.extend((count > 0).then(|| problem(count)));
+        };
+        add(Problem::BrokersDown, health.nodes_down.len());
+        add(Problem::Leaderless, health.leaderless.len());
+        add(Problem::UnderMinIsr, health.under_min_isr.len());
+        add(Problem::UnderReplicated, health.under_replicated.len());
         health
     }
 
@@ -514,6 +513,10 @@ impl ClusterOverview {
 
 #[cfg(test)]
 mod tests {
+    use varve_protocol::codec::Text;
+    use varve_protocol::condition::BucketActivity;
+    use varve_protocol::vocabulary::{Offset, PartitionIndex};
+
     use super::*;
 
     /// A test partition: replicas, in-sync replicas, leader, and `min.insync.replicas`.
@@ -554,17 +557,54 @@ mod tests {
     #[test]
     fn a_whole_cluster_is_healthy() {
         let overview = overview(&[(&[1, 2, 3], &[3, 2, 1], Some(1), 2), (&[2], &[2], Some(2), 1)]);
-        assert_eq!(overview.health().reasons, [""; 0]);
+        assert_eq!(overview.health().reasons(), [""; 0]);
         assert_eq!(overview.in_state(PartitionState::AtMinIsr).count(), 0);
     }
 
     #[test]
     fn a_partition_that_cannot_be_loaded_is_not_healthy() {
         let mut overview = overview(&[(&[2], &[2], Some(2), 1)]);
-        overview.brokers[0].report.warnings.push("cannot upload records".to_owned());
-        assert_eq!(overview.health().reasons, [""; 0]);
-        overview.brokers[1].report.warnings.push(format!("cannot {LOAD}: t/0: corrupt"));
-        assert_eq!(overview.health().reasons, [format!("broker 2 cannot {LOAD}")]);
+        overview.brokers[0].conditions.push(failure(BucketActivity::Upload));
+        assert!(overview.health().is_healthy());
+        let activity = BucketActivity::Load;
+        overview.brokers[1].conditions.push(failure(activity));
+        assert_eq!(
+            overview.health().problems,
+            [Problem::FailedLoad { activity, broker: 2 }].into()
+        );
+    }
+
+    fn failure(activity: BucketActivity) -> Condition {
+        Condition::PartitionBucketFailure {
+            activity,
+            topic: "secret".to_owned(),
+            partition: PartitionIndex(0),
+            error: Text::new("see varve topic describe secret"),
+        }
+    }
+
+    #[test]
+    fn a_restricted_user_gets_the_same_problems_without_names() {
+        let topic = || "secret".to_owned();
+        let damage = Condition::BucketDamage {
+            topic: topic(),
+            partition: PartitionIndex(0),
+            start: Offset(0),
+            last: Offset(1),
+            damaged_count: 1,
+        };
+        let others = [damage, Condition::OnlyReplica { topic: topic(), other_count: 0 }];
+        for condition in BucketActivity::ALL.iter().copied().map(failure).chain(others) {
+            let [full, restricted] = [true, false].map(|sees| {
+                let mut overview = overview(&[]);
+                overview.brokers[0].conditions =
+                    Condition::visible(vec![condition.clone()], |_| sees);
+                let health = overview.health();
+                assert_eq!(health.json().to_string().contains("secret"), sees, "{condition}");
+                health.problems
+            });
+            assert_eq!(full, restricted);
+        }
     }
 
     #[test]
@@ -578,7 +618,7 @@ mod tests {
         overview.brokers[1].in_maintenance = true;
         let health = overview.health();
         assert_eq!(
-            health.reasons,
+            health.reasons(),
             [
                 "1 broker is down",
                 "1 partition has no leader",
@@ -597,16 +637,16 @@ mod tests {
     #[test]
     fn sick_brokers_are_named_and_not_relied_on() {
         let mut overview = overview(&[(&[1, 2, 3], &[1, 2, 3], Some(1), 2)]);
-        overview.brokers[1].ejected_for = Some("slow disk".to_owned());
+        overview.brokers[1].ejected_for = Some(BrokerFault::SlowDisk);
         assert!(!overview.safe_to_stop(1).unwrap().is_safe());
         assert!(overview.safe_to_stop(2).unwrap().is_safe());
-        overview.brokers[2].report.fault = Some("full disk".to_owned());
+        overview.brokers[2].conditions.push(Condition::DiskFault { fault: BrokerFault::FullDisk });
         let reasons = [
             "the quorum has no healthy majority",
             "broker 2 is ejected because of a slow disk",
             "broker 3 has a full disk",
         ];
-        assert_eq!(overview.health().reasons, reasons);
+        assert_eq!(overview.health().reasons(), reasons);
     }
 
     #[test]
@@ -617,10 +657,12 @@ mod tests {
         partitions[0].min_insync_domains = 3;
         let mut overview = ClusterOverview::new(controller, brokers, voters, partitions);
         assert_eq!(overview.health().under_min_isr, ["t/0"]);
-        assert_eq!(overview.health().warnings, [""; 0], "two racks allow nothing better");
+        assert_eq!(overview.health().warnings, [], "two racks allow nothing better");
         let rack = Some("r4".to_owned());
         overview.brokers.push(BrokerOverview { id: 4, rack, ..BrokerOverview::default() });
-        assert!(overview.health().warnings[0].starts_with("2 of 3 voters are in rack r1"));
+        assert!(
+            overview.health().warnings[0].to_string().starts_with("2 of 3 voters are in rack r1")
+        );
     }
 
     #[test]

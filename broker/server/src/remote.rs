@@ -10,8 +10,10 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use varve_metadata::topic_config::REMOTE_URL;
 use varve_partition::reader::ReadResources;
+use varve_protocol::codec::Text;
+use varve_protocol::condition::{BucketActivity, Condition};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{MonotonicMs, Offset};
+use varve_protocol::vocabulary::{MonotonicMs, Offset, PartitionIndex};
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::metrics::{Exposition, Gauge, Kind, seconds};
 use varve_runtime::spawn::Thread;
@@ -19,7 +21,6 @@ use varve_runtime::{ThreadKind, clock};
 use varve_tier::{Bucket, RemoteReader, SEARCHES_MAX, Store, TierLimits, TierMetrics, open_bucket};
 
 use crate::metadata_log::MetadataHandle;
-use crate::overview::{LOSS, UNUSABLE};
 
 /// How long the failure to open a bucket is remembered.
 const REOPEN_BACKOFF_MS: i64 = 5_000;
@@ -69,7 +70,39 @@ struct State {
     /// The last result of [`RemoteStorage::open_again`].
     recent: Option<(String, Arc<dyn Bucket>, MonotonicMs)>,
     /// By activity: since when it has failed, and the last reason.
-    failures: BTreeMap<&'static str, (MonotonicMs, String)>,
+    failures: BTreeMap<BucketActivity, (MonotonicMs, Condition)>,
+}
+
+/// Why an activity has failed. The name of a topic is a field, so that it can be hidden.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    partition: Option<(String, PartitionIndex)>,
+    error: Text,
+}
+
+impl Failure {
+    /// Every user who may describe the cluster sees `error`, so it must not name a topic.
+    pub(crate) fn of_cluster(error: impl ToString) -> Self {
+        Self { partition: None, error: Text::new(error) }
+    }
+
+    pub(crate) fn of_partition(
+        topic: &str,
+        partition: PartitionIndex,
+        error: impl ToString,
+    ) -> Self {
+        Self { partition: Some((topic.to_owned(), partition)), error: Text::new(error) }
+    }
+
+    fn into_condition(self, activity: BucketActivity) -> Condition {
+        let error = self.error;
+        match self.partition {
+            Some((topic, partition)) => {
+                Condition::PartitionBucketFailure { activity, topic, partition, error }
+            }
+            None => Condition::BucketFailure { activity, error },
+        }
+    }
 }
 
 /// An open bucket.
@@ -140,7 +173,7 @@ impl RemoteStorage {
         let opened = self.open_with(&mut state, &url);
         state.opened = Some((url, opened.clone(), now));
         drop(state);
-        self.note("open the bucket", opened.as_ref().map(drop));
+        self.note(BucketActivity::Open, opened.as_ref().map(drop).map_err(Failure::of_cluster));
         opened.ok()
     }
 
@@ -198,70 +231,80 @@ impl RemoteStorage {
     }
 
     /// Records the result of an activity, and logs the start and the end of its failures.
-    pub(crate) fn note(&self, activity: &'static str, result: Result<(), impl ToString>) {
+    pub(crate) fn note(&self, activity: BucketActivity, result: Result<(), Failure>) {
         let failures = &mut self.state.lock().failures;
-        match (result.map_err(|error| error.to_string()), failures.remove(activity)) {
+        match (result, failures.remove(&activity)) {
             (Ok(()), None) => {}
-            (Ok(()), Some(_)) => tracing::info!(activity, "use of the bucket resumed"),
-            (Err(error), earlier) => {
+            (Ok(()), Some(_)) => {
+                tracing::info!(activity = activity.name(), "use of the bucket resumed")
+            }
+            (Err(failure), earlier) => {
                 if earlier.is_none() {
-                    tracing::warn!(activity, error, "failed to use the bucket, retrying");
+                    let partition =
+                        failure.partition.as_ref().map(|(topic, index)| format!("{topic}/{index}"));
+                    let error = failure.error.to_string();
+                    tracing::warn!(
+                        activity = activity.name(),
+                        partition,
+                        error,
+                        "failed to use the bucket, retrying"
+                    );
                 }
-                failures.insert(
-                    activity,
-                    (earlier.map_or_else(clock::monotonic, |(since, _)| since), error),
-                );
+                let since = earlier.map_or_else(clock::monotonic, |(since, _)| since);
+                failures.insert(activity, (since, failure.into_condition(activity)));
             }
         }
     }
 
     /// Forgets the failure of an activity that this broker no longer has.
-    pub(crate) fn end(&self, activity: &'static str) {
-        self.state.lock().failures.remove(activity);
+    pub(crate) fn end(&self, activity: BucketActivity) {
+        self.state.lock().failures.remove(&activity);
     }
 
     /// The activities that fail now, and why.
-    pub(crate) fn failures(&self) -> Vec<String> {
-        self.failures_lasting(0)
+    pub(crate) fn failures(&self) -> Vec<Condition> {
+        self.state.lock().failures.values().map(|(_, failure)| failure.clone()).collect()
     }
 
-    fn failures_lasting(&self, ms_min: i64) -> Vec<String> {
-        let state = self.state.lock();
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        let image = self.metadata.committed();
+        let problem = &image.bucket().problem;
+        let is_unusable = self.metadata.is_controller() && !problem.is_empty();
+        let mut conditions = Vec::from_iter(
+            is_unusable.then(|| Condition::BucketUnusable { reason: Text::new(problem) }),
+        );
         let now = clock::monotonic();
-        let lasting = state.failures.iter().filter(|(_, (since, _))| now - *since >= ms_min);
-        lasting.map(|(activity, (_, error))| format!("cannot {activity}: {error}")).collect()
-    }
-
-    pub(crate) fn warnings(&self) -> Vec<String> {
+        for (activity, (since, failure)) in &self.state.lock().failures {
+            let is_explained = is_unusable && needs_ownership(*activity);
+            if now - *since >= WARNING_DELAY_MS && !is_explained {
+                conditions.push(failure.clone());
+            }
+        }
         let losses = self.losses();
-        let failures = self.failures_lasting(WARNING_DELAY_MS).into_iter();
-        let named = losses.iter().take(NAMED_LOSSES_MAX).map(|(topic, partition, lost)| {
-            format!(
-                "{LOSS} between {} and {} of {topic}/{partition} (damaged partitions: {}); \
-                 check the endpoint or the mount, and then see \"Repair a damaged bucket\" in docs/tiering.md",
-                lost.start, lost.end.0 - 1, losses.len()
-            )
-        });
-        let problem = self.metadata.committed().bucket().problem.clone();
-        let problem =
-            Some(problem).filter(|problem| self.metadata.is_controller() && !problem.is_empty());
-        let unusable = problem.iter().map(|problem| format!("{UNUSABLE}: {problem}"));
-        let others = failures
-            .filter(|failure| problem.as_ref().is_none_or(|problem| !failure.contains(problem)));
-        unusable.chain(others).chain(named).collect()
+        let damaged_count = losses.len() as u64;
+        for (topic, partition, lost) in losses.into_iter().take(NAMED_LOSSES_MAX) {
+            conditions.push(Condition::BucketDamage {
+                topic,
+                partition,
+                start: lost.start,
+                last: Offset(lost.end.0 - 1),
+                damaged_count,
+            });
+        }
+        conditions
     }
 
     /// The offsets that the bucket lacks, by topic and partition. Only the controller reports them.
-    fn losses(&self) -> Vec<(String, usize, Range<Offset>)> {
+    fn losses(&self) -> Vec<(String, PartitionIndex, Range<Offset>)> {
         let image = self.metadata.committed();
         let topics =
             image.topics().filter(|topic| self.metadata.is_controller() && topic.is_tiered());
-        let partitions = topics
-            .flat_map(|topic| topic.partitions.iter().enumerate().map(move |entry| (topic, entry)));
+        let partitions =
+            topics.flat_map(|topic| (0..).zip(&topic.partitions).map(move |entry| (topic, entry)));
         let damaged = partitions.filter(|(_, (_, partition))| !partition.remote.lost().is_empty());
         damaged
             .map(|(topic, (number, partition))| {
-                (topic.name.to_string(), number, partition.remote.lost())
+                (topic.name.to_string(), PartitionIndex(number), partition.remote.lost())
             })
             .collect()
     }
@@ -344,5 +387,16 @@ impl ReadResources for RemoteStorage {
 
     fn searches(&self) -> Arc<Semaphore> {
         Arc::clone(&self.searches)
+    }
+}
+
+/// Whether the activity always fails while the cluster does not own the bucket.
+fn needs_ownership(activity: BucketActivity) -> bool {
+    use BucketActivity::*;
+    match activity {
+        Upload | Backup | DeleteLocalCopies | DeleteSetAside | DeleteGarbage | RewriteManifests => {
+            true
+        }
+        Open | Load | LoadProducers | Repair | Audit => false,
     }
 }

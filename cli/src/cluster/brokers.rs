@@ -158,7 +158,7 @@ async fn list(connection: &ConnectionArgs, output: &OutputArgs) -> Result<(), Cl
             at.host.clone().into(),
             at.port.into(),
             broker.rack.clone().into(),
-            broker.state().into(),
+            broker.status().name().into(),
             yes(overview.controller == Some(broker.id)).into(),
             yes(overview.voters.contains(&broker.id)).into(),
             count(|one, id| one.leader == Some(id)).into(),
@@ -316,7 +316,7 @@ async fn status(admin: &Admin, arguments: &StatusArgs) -> Result<(), CliError> {
         table.row([
             broker.id.into(),
             in_maintenance.into(),
-            broker.state().into(),
+            broker.status().name().into(),
             leads.into(),
             if is_safe { "yes" } else { "no" }.into(),
         ]);

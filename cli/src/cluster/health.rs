@@ -96,7 +96,7 @@ fn print_health(health: &ClusterHealth, output: &OutputArgs) -> Result<(), CliEr
          NODES-DOWN        {}\nIN-MAINTENANCE    {}\nLEADERLESS        {}\nUNDER-REPLICATED  {}\n\
          UNDER-MIN-ISR     {}",
         style.bold("CLUSTER HEALTH"),
-        if health.reasons.is_empty() { "-".to_owned() } else { health.reasons.join("; ") },
+        if health.is_healthy() { "-".to_owned() } else { health.reasons().join("; ") },
         list_of(&health.nodes_down),
         list_of(&health.in_maintenance),
         names(&health.leaderless),

@@ -4,6 +4,7 @@ use super::call::{ResponseOutcome, check};
 use super::{Admin, PerSubject};
 use crate::error::{AdminError, ErrorContext};
 use crate::net::Target;
+use varve_protocol::condition::BrokerFault;
 use varve_protocol::messages::update_features::FeatureUpdate;
 use varve_protocol::messages::{DescribeLogDirsRequest, MetadataRequest, UpdateFeaturesRequest};
 use varve_protocol::release::ClusterVersion;
@@ -38,7 +39,7 @@ pub struct BrokerDescription {
     pub is_fenced: bool,
     /// The fault for which a varve cluster has ejected it, such as "slow disk". Only
     /// [`Admin::describe_all_brokers`] returns it.
-    pub ejected_for: Option<String>,
+    pub ejected_for: Option<BrokerFault>,
     /// Its release of varve, such as "0.1.0". Only [`Admin::describe_all_brokers`] returns it.
     pub release: Option<String>,
     /// The highest cluster version that this release supports.

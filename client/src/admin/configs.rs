@@ -5,6 +5,7 @@ use super::{Admin, PerSubject, only};
 use crate::error::{AdminError, ErrorContext};
 use crate::net::Target;
 use std::fmt;
+use varve_protocol::condition::Condition;
 use varve_protocol::messages::{
     DescribeConfigsRequest, IncrementalAlterConfigsRequest,
     describe_configs::DescribeConfigsResource,
@@ -271,6 +272,26 @@ impl Admin {
         &self,
         resource: &ConfigResource,
     ) -> Result<Vec<ConfigEntry>, AdminError> {
+        Ok(self.describe_resource(resource, false).await?.0)
+    }
+
+    /// All settings of a broker, and its conditions that need attention. Apache Kafka reports no
+    /// conditions.
+    ///
+    /// # Errors
+    /// The broker's rejection, or a failed request.
+    pub async fn describe_broker_conditions(
+        &self,
+        broker: i32,
+    ) -> Result<(Vec<ConfigEntry>, Vec<Condition>), AdminError> {
+        self.describe_resource(&ConfigResource::Broker(broker), true).await
+    }
+
+    async fn describe_resource(
+        &self,
+        resource: &ConfigResource,
+        include_conditions: bool,
+    ) -> Result<(Vec<ConfigEntry>, Vec<Condition>), AdminError> {
         const WHAT: &str = "describing the configuration";
         self.call(
             WHAT,
@@ -284,6 +305,7 @@ impl Admin {
                 }],
                 include_synonyms: true,
                 include_documentation: true,
+                include_conditions,
                 ..Default::default()
             },
             |mut response, _| {
@@ -291,7 +313,8 @@ impl Admin {
                 let result: DescribeConfigsResult = response.results.pop().ok_or_else(missing)?;
                 let message = result.error_message.as_deref();
                 check(WHAT, result.error_code, message, context(resource))?;
-                Ok(ResponseOutcome::Done(result.configs.into_iter().map(entry_from_wire).collect()))
+                let entries = result.configs.into_iter().map(entry_from_wire).collect();
+                Ok(ResponseOutcome::Done((entries, response.conditions)))
             },
         )
         .await

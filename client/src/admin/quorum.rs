@@ -5,6 +5,7 @@ use super::cluster::BrokerDescription;
 use super::{Admin, ClusterDescription};
 use crate::error::{AdminError, ErrorContext};
 use crate::net::Target;
+use varve_protocol::condition::BrokerFault;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::describe_quorum::{PartitionData, ReplicaState, TopicData};
 use varve_protocol::messages::{
@@ -103,7 +104,7 @@ impl Admin {
                 port: broker.port,
                 rack: broker.rack,
                 is_fenced: broker.is_fenced,
-                ejected_for: Some(broker.ejected_for).filter(|fault| !fault.is_empty()),
+                ejected_for: BrokerFault::from_code(broker.ejected_for),
                 release: Some(broker.release).filter(|release| !release.is_empty()),
                 newest_version: Some(broker.newest_version).filter(|version| *version > 0),
                 is_drained: broker.intent > 0,

@@ -11,20 +11,24 @@
 //! Source: Kafka protocol guide; KIP-482 (flexible versions).
 
 mod declare;
+mod enums;
 mod error;
 mod field;
 mod message;
 mod reader;
 mod record_set;
 mod secret;
+mod text;
 mod writer;
 
+pub(crate) use enums::{coded, variants};
 pub use error::{DecodeError, EncodeError};
 pub use field::{Field, FieldName, FieldValues, Float64, fit_string};
 pub use message::{Message, NEVER, Prefixed};
 pub use reader::Reader;
 pub use record_set::{FramePiece, RecordPiece, RecordSet, RecordSource};
 pub use secret::Secret;
+pub use text::Text;
 pub use writer::{EncodedFrame, Writer};
 
 #[doc(inline)]

@@ -35,8 +35,8 @@ message! {
         rack: Option<String> = None, 0..;
         is_fenced: bool = false, 2..;
     } tagged {
-        // varve's own: the fault for which the controller has ejected the broker, or empty.
-        10001 => ejected_for: String = String::new(), 2..;
+        // varve's own: the code of the `BrokerFault` for which the broker is ejected, or -1.
+        10001 => ejected_for: i8 = -1, 2..;
         // varve's own: the broker's release, and the highest cluster version that it supports.
         10002 => release: String = String::new(), 2..;
         10003 => newest_version: i16 = 0, 2..;

@@ -1,6 +1,7 @@
 //! DescribeConfigs (API key 32). Returns settings and the sources of their values.
 
 use crate::codec::message;
+use crate::condition::Condition;
 
 /// The `resource_type` of a broker.
 pub const BROKER_RESOURCE: i8 = 4;
@@ -11,6 +12,9 @@ message! {
         resources: Vec<DescribeConfigsResource> = Vec::new(), 1..;
         include_synonyms: bool = false, 1..;
         include_documentation: bool = false, 3..;
+    } tagged {
+        // varve's own.
+        10000 => include_conditions: bool = false, 4..;
     }
 
     /// Part of [`DescribeConfigsRequest`].
@@ -26,6 +30,9 @@ message! {
     pub struct DescribeConfigsResponse, versions 1..=4, flexible 4 {
         throttle_time_ms: i32 = 0, 1..;
         results: Vec<DescribeConfigsResult> = Vec::new(), 1..;
+    } tagged {
+        // varve's own: of the responding broker, if it is one of the resources.
+        10000 => conditions: Vec<Condition> = Vec::<Condition>::new(), 4..;
     }
 
     /// Part of [`DescribeConfigsResponse`].

@@ -2,6 +2,7 @@
 
 use super::commit_remote_logs::RemoteLog;
 use crate::codec::message;
+use crate::condition::Condition;
 
 message! {
     /// The broker that receives it responds.
@@ -22,7 +23,7 @@ message! {
         /// Why the test has failed.
         test_failure: Option<String> = None, 0..;
         /// What this broker fails to do with the bucket, and why.
-        failures: Vec<String> = Vec::new(), 0..;
+        failures: Vec<Condition> = Vec::new(), 0..;
         /// One for each partition of the topic. Empty unless it is tiered.
         partitions: Vec<RemoteLog> = Vec::new(), 0..;
     }

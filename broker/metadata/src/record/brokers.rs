@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use varve_protocol::codec::{NEVER, message};
+use varve_protocol::condition::BrokerFault;
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 
 use super::kind::RecordKind;
-use crate::broker_fault::BrokerFault;
 use crate::broker_image::{BrokerImage, StopPermit};
 use crate::broker_intent::BrokerIntent;
 use crate::delta::Delta;

@@ -33,7 +33,7 @@ pub(super) async fn exchange_hello(
     let hello = shared.identity.hello(&shared.host.image(), &shared.host.log(), lane);
     let own_versions = PeerVersions::default();
     let frame = own_versions.encode(0, &hello)?;
-    outgoing.send(&frame, &shared.sent).await.map_err(DialError::Write)?;
+    outgoing.send(&frame, &|bytes| shared.sent.add(bytes)).await.map_err(DialError::Write)?;
     let budget = &shared.budget;
     let limits = &shared.limits;
     let response = FrameReader::new(&mut incoming, budget, limits, &shared.received).next().await;

@@ -248,7 +248,7 @@ impl Fetcher {
         let progress = progress_request(self.peers.epoch(), &mut self.progress);
         let fetch = self.take_fetch_request(in_flight, is_appending);
         if let Some(frame) = encode_together(versions, progress, fetch)? {
-            outgoing.send(&frame, self.dialer.shared.sent()).await?;
+            outgoing.send(&frame, &|bytes| self.dialer.shared.sent().add(bytes)).await?;
         }
         Ok(())
     }

@@ -64,10 +64,6 @@ impl Viewer {
         }
     }
 
-    pub(super) fn sees_everything(&self) -> bool {
-        self.0.is_none()
-    }
-
     pub(super) fn sees(&self, resource: Resource<'_>) -> bool {
         self.0.as_ref().is_none_or(|gate| gate.shows(Operation::Describe, resource))
     }

@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Value, json};
 use varve_protocol::acl::Resource;
+use varve_protocol::condition::{BrokerFault, Condition};
 use varve_runtime::spawn;
 
 use super::access::Viewer;
@@ -27,6 +28,7 @@ fn overview(observed: &dyn MonitoredBroker, viewer: &Viewer) -> Option<ClusterOv
         .iter_mut()
         .filter(|partition| !viewer.sees(Resource::topic(&partition.topic)))
     {
+        partition.is_hidden = true;
         HIDDEN.clone_into(&mut partition.topic);
     }
     Some(overview)
@@ -53,17 +55,11 @@ pub(super) async fn overview_with_reports(
     viewer: Viewer,
 ) -> Option<ClusterOverview> {
     let source = Arc::clone(observed);
-    let sees_everything = viewer.sees_everything();
-    let mut overview = spawn::blocking(move || overview(&*source, &viewer)).await?;
-    let asked: Vec<_> =
-        overview.brokers.iter().map(|broker| observed.self_report(broker)).collect();
+    let filter = viewer.clone();
+    let mut overview = spawn::blocking(move || overview(&*source, &filter)).await?;
+    let asked: Vec<_> = overview.brokers.iter().map(|broker| observed.conditions(broker)).collect();
     for (broker, report) in overview.brokers.iter_mut().zip(asked) {
-        broker.report = report.await;
-        // A warning can name a topic.
-        broker
-            .report
-            .warnings
-            .retain(|warning| sees_everything || !warning.contains("varve topic "));
+        broker.conditions = Condition::visible(report.await, |resource| viewer.sees(resource));
     }
     Some(overview)
 }
@@ -111,9 +107,9 @@ pub(super) async fn brokers(
             json!({
                 "id": broker.id,
                 "rack": broker.rack,
-                "state": broker.state(),
+                "state": broker.status().name(),
                 "maintenance": broker.in_maintenance,
-                "ejected_for": broker.ejected_for,
+                "ejected_for": broker.ejected_for.map(BrokerFault::name),
                 "controller": overview.controller == Some(broker.id),
                 "voter": overview.voters.contains(&broker.id),
                 "replicas": overview.partitions.iter().filter(holds).count(),
@@ -153,7 +149,7 @@ pub(super) async fn partitions(
 
 fn listed(overview: &ClusterOverview, state: Option<PartitionState>) -> Value {
     let is_wanted =
-        |one: &&PartitionOverview| one.topic != HIDDEN && state.is_none_or(|state| one.is(state));
+        |one: &&PartitionOverview| !one.is_hidden && state.is_none_or(|state| one.is(state));
     let partition = |one: &PartitionOverview| {
         let states = PartitionState::ALL.iter().filter(|(state, _)| one.is(*state));
         json!({

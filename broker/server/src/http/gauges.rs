@@ -8,7 +8,7 @@ use varve_runtime::metrics::{Exposition, Kind};
 use varve_runtime::vitals::{DiskState, SpaceLevel};
 
 use super::Detail;
-use crate::overview::{ClusterOverview, PartitionState};
+use crate::overview::{BrokerStatus, ClusterOverview, PartitionState};
 
 /// The state of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -139,11 +139,9 @@ impl Gauges {
 pub fn write_cluster(overview: &ClusterOverview, out: &mut Exposition) {
     let name = "varve_cluster_brokers";
     out.family(name, Kind::Gauge, "Registered brokers of the cluster by state.");
-    for state in
-        ["alive", "maintenance", "drained", "decommissioning", "may-stop", "ejected", "down"]
-    {
-        let count = overview.brokers.iter().filter(|broker| broker.state() == state).count();
-        out.count(name, &[("state", state)], count as u64);
+    for status in BrokerStatus::ALL {
+        let count = overview.brokers.iter().filter(|broker| broker.status() == status).count();
+        out.count(name, &[("state", status.name())], count as u64);
     }
     let name = "varve_cluster_partitions";
     out.family(

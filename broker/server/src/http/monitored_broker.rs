@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use varve_partition::shard::FollowerLag;
+use varve_protocol::condition::Condition;
 use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::BoxFuture;
 use varve_runtime::metrics::{Exposition, Metrics};
@@ -12,7 +13,7 @@ use varve_runtime::vitals::Vitals;
 use super::access::{Rejection, Viewer, Visitor};
 use super::health::Health;
 use crate::broker::Broker;
-use crate::overview::{BrokerOverview, ClusterOverview, SelfReport};
+use crate::overview::{BrokerOverview, ClusterOverview};
 
 /// Which metrics a scrape requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +53,7 @@ pub trait MonitoredBroker: Send + Sync + 'static {
     fn overview(&self) -> Option<ClusterOverview>;
 
     /// Starts to ask a broker about itself. A fenced broker is not asked.
-    fn self_report(&self, broker: &BrokerOverview) -> BoxFuture<SelfReport>;
+    fn conditions(&self, broker: &BrokerOverview) -> BoxFuture<Vec<Condition>>;
 
     /// The lag of this broker's followers, if a scrape needs it.
     fn follower_lags(&self, detail: Detail) -> BoxFuture<Vec<FollowerLag>>;

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use varve_partition::shard::FollowerLag;
+use varve_protocol::condition::Condition;
 use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::BoxFuture;
 use varve_runtime::metrics::{Exposition, Kind, Metrics};
 use varve_runtime::vitals::Vitals;
 
 use super::*;
-use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview, SelfReport};
+use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview};
 
 #[derive(Default)]
 struct Node {
@@ -60,9 +61,9 @@ impl MonitoredBroker for Node {
             ..ClusterOverview::default()
         })
     }
-    fn self_report(&self, broker: &BrokerOverview) -> BoxFuture<SelfReport> {
-        let warnings = Vec::from_iter((broker.id == 2).then(|| "has set aside 1 item".to_owned()));
-        Box::pin(std::future::ready(SelfReport { fault: None, warnings }))
+    fn conditions(&self, broker: &BrokerOverview) -> BoxFuture<Vec<Condition>> {
+        let condition = (broker.id == 2).then_some(Condition::UnreadableLogs { count: 1 });
+        Box::pin(std::future::ready(Vec::from_iter(condition)))
     }
     fn broker(&self) -> Option<Arc<crate::broker::Broker>> {
         None
@@ -138,7 +139,10 @@ fn the_endpoints_report_health_and_metrics() {
         let (status, body) = ask(address, "/v1/cluster/health");
         assert_eq!(status, 503);
         assert!(body.contains("1 partition is under-replicated"), "{body}");
-        assert!(body.contains(r#""warnings":["broker 2 has set aside 1 item"]"#), "{body}");
+        assert!(
+            body.contains(r#""warnings":["broker 2 has unreadable records in 1 partition;"#),
+            "{body}"
+        );
         assert_eq!(ask(address, "/v1/brokers/1/safe-to-stop").0, 409);
         assert_eq!(ask(address, "/v1/brokers/2/safe-to-stop").0, 200);
         assert_eq!(ask(address, "/v1/brokers/3/safe-to-stop").0, 404);

@@ -7,11 +7,12 @@
 //! - `catch_up`: delays readiness. `disk_probe`: syncs an idle disk. `page_cache`: how much data stays in the page cache.
 //! - `space`: watches the free disk space. `signals`: handles SIGTERM and SIGINT. `observer`: the
 //!   data for the HTTP port.
-//! - `set_aside`: watches the data that is set aside. `warnings`: what an operator should see.
+//! - `set_aside`: watches the data that is set aside. `conditions`: what an operator should see.
 
 mod activity;
 mod audit_file;
 mod catch_up;
+mod conditions;
 mod decommission;
 mod disk_probe;
 mod first_admin;
@@ -25,7 +26,6 @@ mod set_aside;
 mod signals;
 mod space;
 mod start;
-mod warnings;
 
 pub use process::{RunningBroker, start};
 pub use start::{Launched, ServingEnded, Setup, launch};

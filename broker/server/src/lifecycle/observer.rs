@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use axum::http::StatusCode;
 use varve_partition::shard::FollowerLag;
+use varve_protocol::condition::Condition;
 use varve_protocol::vocabulary::{BrokerId, MonotonicMs, TopicIdPartition};
 use varve_runtime::metrics::{Exposition, Kind, Metrics};
 use varve_runtime::vitals::Vitals;
@@ -15,7 +16,7 @@ use crate::http::{
     self, Detail, FollowerGauge, Gauges, Health, MonitoredBroker, PartitionGauges, Rejection,
     Viewer, Visitor,
 };
-use crate::overview::{BrokerOverview, ClusterOverview, SelfReport};
+use crate::overview::{BrokerOverview, ClusterOverview};
 use crate::security::AclMode;
 
 /// The data source of the HTTP port. `broker` is set at the end of the start.
@@ -117,16 +118,16 @@ impl MonitoredBroker for BrokerMonitor {
         Some(overview)
     }
 
-    fn self_report(&self, asked: &BrokerOverview) -> BoxFuture<SelfReport> {
+    fn conditions(&self, asked: &BrokerOverview) -> BoxFuture<Vec<Condition>> {
         let broker = self.broker.get().cloned();
         let id = BrokerId(asked.id);
         let is_fenced = asked.is_fenced;
         let report = spawn::started(async move {
             let broker = broker?;
             if id == broker.metadata.broker_id() {
-                return Some(broker.self_report());
+                return Some(broker.conditions());
             }
-            broker.forwarder.as_ref().filter(|_| !is_fenced)?.self_report_of(id).await
+            broker.forwarder.as_ref().filter(|_| !is_fenced)?.conditions_of(id).await
         });
         Box::pin(async move { report.await.flatten().unwrap_or_default() })
     }

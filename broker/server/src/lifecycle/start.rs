@@ -549,12 +549,14 @@ impl Recovered {
         let (serving, ended) = with_end(serving.run(listeners, stopped));
         spawn::critical("serving", serving);
         let listener = &broker.config.listeners.kafka;
+        #[expect(clippy::disallowed_methods, reason = "logs a metric")]
+        let duration_ms = broker.metrics.storage.recovery_ms.value();
         tracing::info!(
             kafka = %kafka_addr, tls = listener.tls.cert.is_some(), quic = listener.quic,
             http = http.map(tracing::field::display),
             partitions = broker.partitions.count(), created = reconciled.created,
             removed = reconciled.removed, set_aside = reconciled.set_aside,
-            duration_ms = clock::monotonic() - bound.began_at,
+            duration_ms,
             "broker started"
         );
         Ok(Launched { broker, monitor: bound.monitor, kafka_addr, stop, ended })

@@ -11,7 +11,8 @@ use varve_config::BrokerConfig;
 use varve_controller::is_user_name;
 use varve_net::listener::{Certificate, PeerChain};
 use varve_protocol::acl::ADMINISTRATORS;
-use varve_protocol::codec::Secret;
+use varve_protocol::codec::{Secret, Text};
+use varve_protocol::condition::{Condition, SetupRisk};
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_protocol::scram::{Credential, ScramError, ScramMechanism};
 use varve_protocol::vocabulary::TimestampMs;
@@ -135,58 +136,49 @@ impl Security {
     }
 
     /// What an operator should see in the health of the cluster.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        let mut conditions = Vec::new();
         for (file, at) in self.expiries() {
             let left_ms = at.0 - clock::wall().0;
-            let file = file.display();
-            match left_ms {
-                ..0 => {
-                    warnings.push(format!("has the expired certificate {file}; replace the file"))
-                }
+            let file = Text::new(file.display());
+            conditions.push(match left_ms {
+                ..0 => Condition::CertificateExpired { file },
                 0..EXPIRY_WARNING_MS => {
-                    warnings.push(format!(
-                        "has the certificate {file}, which expires in {} h; replace the file",
-                        left_ms / 3_600_000
-                    ));
+                    Condition::CertificateExpires { file, hours_left: left_ms / 3_600_000 }
                 }
-                _ => {}
-            }
+                _ => continue,
+            });
         }
         let failed =
             self.files.certificates.iter().filter_map(|certificate| certificate.failed_reload());
-        warnings.extend(failed.collect::<BTreeSet<_>>().into_iter().map(|file| {
-            format!(
-                "cannot load {} or its key or CA, and would not start again; see its log",
-                file.display()
-            )
-        }));
-        let failure = self.files.provider.as_ref().and_then(|provider| provider.error());
-        warnings.extend(failure.map(|error| format!("cannot fetch the keys for tokens: {error}")));
-        warnings
-            .extend(self.audit.error().map(|error| format!("cannot write its audit log: {error}")));
+        for file in failed.collect::<BTreeSet<_>>() {
+            conditions.push(Condition::CertificateUnreadable { file: Text::new(file.display()) });
+        }
+        if let Some(error) = self.files.provider.as_ref().and_then(|provider| provider.error()) {
+            conditions.push(Condition::TokenKeysUnavailable { error: Text::new(error) });
+        }
+        if let Some(error) = self.audit.error() {
+            conditions.push(Condition::AuditLogUnwritable { error: Text::new(error) });
+        }
         let security = &self.config.security;
         let image = self.metadata.load();
-        let problem = match () {
-            () if self.configured_mode.is_none() => (self.acl_mode() != AclMode::Off)
-                .then_some("has no listener with a login, although the cluster has users or ACLs"),
-            () if varve_controller::check_security_version(&image).is_err() => Some(
-                "allows its clients everything until the upgrade is finalized; see \"Turn ACLs on\" in docs/security.md",
-            ),
-            () if security.mode == "report" => {
-                Some("allows its clients everything, because security.mode is \"report\"")
+        let risk = match () {
+            () if self.configured_mode.is_none() => {
+                (self.acl_mode() != AclMode::Off).then_some(SetupRisk::NoLogin)
             }
-            () if security.reset_admin => {
-                Some("resets the password of admin at each start; remove security.reset_admin")
+            () if varve_controller::check_security_version(&image).is_err() => {
+                Some(SetupRisk::AclsNeedUpgrade)
             }
+            () if self.configured_mode == Some(AclMode::Report) => {
+                Some(SetupRisk::AclsOnlyReported)
+            }
+            () if security.reset_admin => Some(SetupRisk::ResetsAdmin),
             () => (security.super_users.is_empty()
                 && image.security().administrators().next().is_none())
-            .then_some(
-                "has no administrator; set security.admin_password_file or security.super_users",
-            ),
+            .then_some(SetupRisk::NoAdministrator),
         };
-        warnings.extend(problem.map(str::to_owned));
-        warnings
+        conditions.extend(risk.map(|risk| Condition::RiskySetup { risk }));
+        conditions
     }
 
     /// How long a new connection waits for the quota of its address. `None` rejects it (KIP-612).

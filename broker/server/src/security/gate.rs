@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicI16, AtomicU32, Ordering};
 
 use varve_metadata::{Decision, MetadataImage, TopicImage};
 use varve_protocol::acl::{Operation, Resource, ResourceType};
+use varve_protocol::condition::Condition;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::TopicId;
 use varve_sabotage::{self as sabotage, Sabotage};
@@ -124,6 +125,11 @@ impl Gate {
     pub(crate) fn shows(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.assert_documented(operation, resource.kind);
         self.allows(operation, resource)
+    }
+
+    /// Removes the names that the client may not describe.
+    pub(crate) fn visible(&self, conditions: Vec<Condition>) -> Vec<Condition> {
+        Condition::visible(conditions, |resource| self.shows(Operation::Describe, resource))
     }
 
     /// Whether [`Self::check`] would neither fail nor report a denial.

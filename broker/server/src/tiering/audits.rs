@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use varve_controller::SetLostOffsets;
+use varve_protocol::condition::BucketActivity;
 use varve_protocol::messages::ManageBackupsResponse;
 use varve_protocol::messages::commit_remote_logs::ObjectId;
 use varve_protocol::messages::manage_backups::BackupDamage;
@@ -16,9 +17,8 @@ use varve_tier::{RemoteError, RemotePartition};
 
 use super::error::BackupError;
 use crate::broker::Broker;
-use crate::remote::Tier;
+use crate::remote::{Failure, Tier};
 
-pub(super) const ACTIVITY: &str = "list the objects in the bucket";
 /// Every so many collections and audits also list the partitions that have not changed.
 pub(super) const FULL_EVERY: u64 = 24;
 const TICK: Duration = Duration::from_millis(500);
@@ -53,7 +53,7 @@ pub(super) async fn run(broker: &Broker, tier: &Tier) {
             broker.remote.is_audited.store(false, Ordering::SeqCst);
             broker.remote.wants_audit.store(false, Ordering::SeqCst);
             (audited, done) = Default::default();
-            broker.remote.end(ACTIVITY);
+            broker.remote.end(BucketActivity::Audit);
         }
         if !is_controller || done == Some(sequence) {
             continue;
@@ -79,7 +79,7 @@ pub(super) async fn run(broker: &Broker, tier: &Tier) {
                 Err(error) => result = Err(error),
             }
         }
-        broker.remote.note(ACTIVITY, result.clone());
+        broker.remote.note(BucketActivity::Audit, result.clone().map_err(Failure::of_cluster));
         match result {
             Ok(()) => {
                 done = Some(sequence);

@@ -11,16 +11,15 @@ use varve_controller::{BeginBackup, ChangeError, SetBucketOwner};
 use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::REMOTE_BACKUP_INTERVAL;
 use varve_protocol::ErrorCode;
+use varve_protocol::condition::BucketActivity;
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 use varve_tier::backups::{Collection, OwnerError};
 
 use super::audits;
 use super::error::BackupError;
 use crate::broker::Broker;
-use crate::remote::Tier;
+use crate::remote::{Failure, Tier};
 
-pub(super) const BACKUP: &str = "write a backup";
-pub(super) const COLLECTION: &str = "delete garbage from the bucket";
 const TICK: Duration = Duration::from_millis(250);
 const RETRY_BACKOFF: Duration = Duration::from_secs(2);
 /// How often the controller reads one byte of a backup.
@@ -158,7 +157,9 @@ async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Optio
         if !broker.metadata.is_controller() {
             written_at = None;
             tried_since = now;
-            [BACKUP, COLLECTION].into_iter().for_each(|activity| broker.remote.end(activity));
+            [BucketActivity::Backup, BucketActivity::DeleteGarbage]
+                .into_iter()
+                .for_each(|activity| broker.remote.end(activity));
             broker.remote.backup_age_ms.set(0);
             continue;
         }
@@ -193,7 +194,10 @@ async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Optio
             }
             _ => error.to_string(),
         };
-        broker.remote.note(BACKUP, result.as_ref().map(drop).map_err(explain));
+        broker.remote.note(
+            BucketActivity::Backup,
+            result.as_ref().map(drop).map_err(explain).map_err(Failure::of_cluster),
+        );
         match result {
             Ok(at) => {
                 let has_returned = !image.bucket().problem.is_empty();
@@ -241,7 +245,9 @@ async fn write_backup(
     let now = write_next(broker, tier, number, newest_sequence).await?;
     match listed {
         Some(Ok(listed)) => drop(rounds.send_replace(Some((number, listed)))),
-        Some(Err(error)) => broker.remote.note(COLLECTION, Err(error)),
+        Some(Err(error)) => {
+            broker.remote.note(BucketActivity::DeleteGarbage, Err(Failure::of_cluster(error)))
+        }
         None => {}
     }
     Ok(now)
@@ -303,6 +309,6 @@ async fn collect_garbage(broker: &Broker, tier: &Tier, mut due: watch::Receiver<
             }
         }
 
-        broker.remote.note(COLLECTION, result);
+        broker.remote.note(BucketActivity::DeleteGarbage, result.map_err(Failure::of_cluster));
     }
 }

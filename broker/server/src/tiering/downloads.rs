@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use varve_metadata::MetadataImage;
 use varve_partition::shard::{PartitionHandle, ReplicaAppendError, UploadedBatches};
+use varve_protocol::condition::BucketActivity;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::{BatchHeader, patch_base_offset_and_epoch};
@@ -15,9 +16,8 @@ use varve_tier::{Continuation, RemoteError, RemotePartition, Store};
 
 use super::commits::commit;
 use crate::broker::Broker;
-use crate::remote::Tier;
+use crate::remote::{Failure, Tier};
 
-pub(super) const REPAIR: &str = "repair corrupt records from the bucket";
 const REPAIR_INTERVAL: Duration = Duration::from_millis(250);
 const SYNC_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -151,7 +151,7 @@ pub(super) async fn repair_logs(broker: Arc<Broker>, tier: Arc<Tier>) {
     loop {
         tokio::time::sleep(REPAIR_INTERVAL).await;
         if broker.vitals.disk().unreadable_logs == 0 {
-            broker.remote.end(REPAIR);
+            broker.remote.end(BucketActivity::Repair);
             continue;
         }
         for (name, offset) in broker.partitions.wanted_copies().await {
@@ -159,7 +159,10 @@ pub(super) async fn repair_logs(broker: Arc<Broker>, tier: Arc<Tier>) {
             let at = handle.remote();
             if at.log.contains(offset) && !at.log.lost().contains(&offset) {
                 let downloaded = tier.store.download(&at, offset).await;
-                broker.remote.note(REPAIR, downloaded.as_ref().map(drop));
+                broker.remote.note(
+                    BucketActivity::Repair,
+                    downloaded.as_ref().map(drop).map_err(Failure::of_cluster),
+                );
                 if let Ok((batches, _)) = downloaded {
                     handle.add_copies(offset, batches).await;
                 }

@@ -1,6 +1,7 @@
 //! Why a backup was not written, read or restored.
 
 use varve_controller::{ChangeError, RestoreError};
+use varve_protocol::condition::Condition;
 use varve_protocol::error_code::ErrorCode;
 use varve_tier::backups::{ChoiceError, OwnerError};
 use varve_tier::{BucketError, RemoteError};
@@ -35,7 +36,7 @@ pub(crate) enum BackupError {
     )]
     DamagedOffsets(String),
     #[error("the backup timed out{}", .0.iter().map(|failure| format!("; the controller {failure}")).collect::<String>())]
-    NotWritten(Vec<String>),
+    NotWritten(Vec<Condition>),
     /// The result of a restore, which several requests share.
     #[error("{1}")]
     Failed(ErrorCode, String),

@@ -11,6 +11,7 @@ use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::MissedTickBehavior;
 use varve_partition::shard::PartitionHandle;
+use varve_protocol::condition::BucketActivity;
 use varve_protocol::vocabulary::{MonotonicMs, Offset, TopicIdPartition};
 use varve_runtime::{clock, spawn};
 use varve_sabotage::{self as sabotage, Sabotage};
@@ -20,10 +21,8 @@ use varve_tier::backups::OwnerError;
 
 use super::backups::check_newest_backup;
 use crate::broker::Broker;
-use crate::remote::Tier;
+use crate::remote::{Failure, Tier};
 
-pub(super) const RETENTION: &str = "delete the local copies of uploaded records";
-pub(super) const SET_ASIDE: &str = "find the records of a removed replica in the bucket";
 const TICK: Duration = Duration::from_millis(250);
 /// How often the removed replicas are checked.
 const SET_ASIDE_INTERVAL: Duration = Duration::from_secs(2);
@@ -116,7 +115,7 @@ async fn apply_retention(deleter: &Deleter<'_>) {
         }
         checks
             .extend(before.into_iter().filter(|(_, check)| matches!(check, Check::Running { .. })));
-        broker.remote.note(RETENTION, failure.map_or(Ok(()), Err));
+        broker.remote.note(BucketActivity::DeleteLocalCopies, failure.map_or(Ok(()), Err));
     }
 }
 
@@ -127,7 +126,7 @@ async fn remove_set_aside(deleter: &Deleter<'_>) {
     loop {
         tokio::time::sleep(SET_ASIDE_INTERVAL).await;
         if !broker.may_clean_up(&broker.metadata.image()) && !broker.vitals.is_space_low() {
-            broker.remote.end(SET_ASIDE);
+            broker.remote.end(BucketActivity::DeleteSetAside);
             continue;
         }
         let disk = broker.disk.clone();
@@ -137,7 +136,9 @@ async fn remove_set_aside(deleter: &Deleter<'_>) {
         let checks = stream::iter(items.await.unwrap_or_default())
             .map(|item| deleter.check_and_remove(item));
         let results: Vec<_> = checks.buffer_unordered(CHECKS_MAX).collect().await;
-        broker.remote.note(SET_ASIDE, results.into_iter().collect::<Result<(), _>>());
+        broker
+            .remote
+            .note(BucketActivity::DeleteSetAside, results.into_iter().collect::<Result<(), _>>());
     }
 }
 
@@ -188,7 +189,7 @@ impl Deleter<'_> {
         (handle.partition(), Check::Passed { end, at })
     }
 
-    async fn check_and_remove(&self, item: SetAsideItem) -> Result<(), String> {
+    async fn check_and_remove(&self, item: SetAsideItem) -> Result<(), Failure> {
         let Some((topic, at)) = intact_pointer(self.broker, &item) else { return Ok(()) };
         let start = item.base_offset().unwrap_or(at.log.log_start);
         self.check(&at, start..at.log.end)
@@ -224,12 +225,12 @@ impl Deleter<'_> {
     }
 }
 
-fn explain(topic: &str, name: TopicIdPartition, error: &OwnerError) -> String {
+fn explain(topic: &str, name: TopicIdPartition, error: &OwnerError) -> Failure {
     let advice = match error {
         OwnerError::Remote(error) if error.is_damage() => {
             "; check the endpoint or the mount, and then run varve cluster backup now and varve cluster backup verify"
         }
         _ => "",
     };
-    format!("{topic}/{}: {error}{advice}", name.partition)
+    Failure::of_partition(topic, name.partition, format!("{error}{advice}"))
 }

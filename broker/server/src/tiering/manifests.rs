@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use varve_metadata::MetadataImage;
+use varve_protocol::condition::BucketActivity;
 use varve_protocol::vocabulary::TopicIdPartition;
 use varve_tier::backups::OwnerError;
 
 use super::backups::check_newest_backup;
 use crate::broker::Broker;
-use crate::remote::Tier;
+use crate::remote::{Failure, Tier};
 
-pub(super) const ACTIVITY: &str = "rewrite missing or corrupt manifests in the bucket";
 const TICK: Duration = Duration::from_secs(1);
 
 /// Visits each partition when its damage is reported, and again after each backup.
@@ -26,7 +26,8 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
             sequence = image.bucket().sequence;
             visited.clear();
         }
-        broker.remote.note(ACTIVITY, put_back(&broker, &tier, &image, &mut visited).await);
+        let result = put_back(&broker, &tier, &image, &mut visited).await;
+        broker.remote.note(BucketActivity::RewriteManifests, result.map_err(Failure::of_cluster));
     }
 }
 

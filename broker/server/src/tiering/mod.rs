@@ -24,13 +24,15 @@ mod uploads;
 use std::sync::Arc;
 use std::time::Duration;
 
+use varve_protocol::condition::BucketActivity;
+
 pub(crate) use self::audits::verify;
 pub(crate) use self::backups::{accept_empty_bucket, back_up_now, check_bucket, check_usable};
 pub(crate) use self::commits::{commit_start, decide_commits};
 pub(crate) use self::error::BackupError;
 pub(crate) use self::restore::{RestoreOptions, restore};
 use crate::broker::Broker;
-use crate::overview::{LOAD, LOAD_PRODUCERS};
+use crate::remote::Failure;
 
 /// How often the URL of the bucket is compared.
 const URL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -43,12 +45,12 @@ pub(crate) async fn run(broker: Arc<Broker>) {
             let url = broker.remote.url();
             let note = |activity, is_blocked| {
                 let result = if is_blocked { Err("the bucket is not open") } else { Ok(()) };
-                broker.remote.note(activity, result);
+                broker.remote.note(activity, result.map_err(Failure::of_cluster));
             };
             let lacks_producers =
                 || !producers::waiting(&broker, &broker.metadata.image()).is_empty();
-            note(LOAD, url.is_some() && downloads::is_any_waiting(&broker));
-            note(LOAD_PRODUCERS, url.is_some() && lacks_producers());
+            note(BucketActivity::Load, url.is_some() && downloads::is_any_waiting(&broker));
+            note(BucketActivity::LoadProducers, url.is_some() && lacks_producers());
             match url {
                 Some(_) => tokio::time::sleep(URL_CHECK_INTERVAL).await,
                 None => broker.metadata.wait_applied_change(index).await,
@@ -70,19 +72,9 @@ pub(crate) async fn run(broker: Arc<Broker>) {
             () = tier.run(producers::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
             () = tier.run(downloads::repair_logs(Arc::clone(&broker), Arc::clone(&tier))) => {}
         }
-        [
-            uploads::ACTIVITY,
-            local_retention::RETENTION,
-            local_retention::SET_ASIDE,
-            backups::BACKUP,
-            backups::COLLECTION,
-            audits::ACTIVITY,
-            manifests::ACTIVITY,
-            LOAD,
-            LOAD_PRODUCERS,
-            downloads::REPAIR,
-        ]
-        .into_iter()
-        .for_each(|activity| broker.remote.end(activity));
+        // A request may have failed to open the next bucket already.
+        let ended =
+            BucketActivity::ALL.iter().filter(|activity| **activity != BucketActivity::Open);
+        ended.for_each(|activity| broker.remote.end(*activity));
     }
 }

@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt};
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_partition::shard::PartitionHandle;
+use varve_protocol::condition::BucketActivity;
 use varve_storage::ProducerHistory;
 
 use super::backups::check_newest_backup;
 use super::uploads::UNCLEAN_ELECTION;
 use crate::broker::Broker;
-use crate::overview::LOAD_PRODUCERS;
-use crate::remote::Tier;
+use crate::remote::{Failure, Tier};
 
 const TICK: Duration = Duration::from_millis(500);
 /// The manifests that are downloaded at once.
@@ -27,7 +27,9 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
             loads.push(load(&broker, &tier, &image, topic, handle));
         }
         let results: Vec<_> = stream::iter(loads).buffer_unordered(LOADS_MAX).collect().await;
-        broker.remote.note(LOAD_PRODUCERS, results.into_iter().collect::<Result<(), _>>());
+        broker
+            .remote
+            .note(BucketActivity::LoadProducers, results.into_iter().collect::<Result<(), _>>());
         tokio::time::sleep(TICK).await;
     }
 }
@@ -54,9 +56,9 @@ async fn load(
     image: &MetadataImage,
     topic: &TopicImage,
     handle: PartitionHandle,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     let at = handle.remote();
-    let name = format!("{}/{}", topic.name, at.name.partition);
+    let failed = |error| Err(Failure::of_partition(&topic.name, at.name.partition, error));
     let producers = match tier.store.producers(&at).await {
         Ok(producers) => producers,
         Err(error) if error.is_damage() => {
@@ -70,14 +72,14 @@ async fn load(
                 && check_newest_backup(broker, tier).await.is_ok()
                 && tier.store.check_not_empty().await.is_ok();
             if !may_skip {
-                return Err(format!(
-                    "{name}: {error}; check the endpoint or the mount of the bucket first; then put the object back, or set {UNCLEAN_ELECTION}=true for this topic to continue and risk duplicates"
+                return failed(format!(
+                    "{error}; check the endpoint or the mount of the bucket first; then put the object back, or set {UNCLEAN_ELECTION}=true for this topic to continue and risk duplicates"
                 ));
             }
             tracing::error!(partition = %at.name, %error, "lost producer state because of a damaged manifest, retries can create duplicates");
             ProducerHistory::default()
         }
-        Err(error) => return Err(format!("{name}: {error}")),
+        Err(error) => return failed(error.to_string()),
     };
     handle.complete_producers(at.log, producers);
     Ok(())

@@ -23,6 +23,7 @@ use varve_metadata::{MetadataImage, TopicImage};
 use varve_partition::shard::PartitionHandle;
 use varve_protocol::ErrorCode;
 use varve_protocol::backoff::{Backoff, Jitter};
+use varve_protocol::condition::BucketActivity;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs, TopicIdPartition};
 use varve_runtime::{clock, spawn};
@@ -37,10 +38,8 @@ use super::backups::check_newest_backup;
 use super::commits::commit;
 use super::downloads::{load, waits_for_load};
 use crate::broker::Broker;
-use crate::overview::LOAD;
-use crate::remote::Tier;
+use crate::remote::{Failure, Tier};
 
-pub(super) const ACTIVITY: &str = "upload records";
 const TICK: Duration = Duration::from_millis(250);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(8));
 pub(super) const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
@@ -243,7 +242,7 @@ impl Uploader {
                     .entry(at.name)
                     .or_insert(before.remove(&at.name).unwrap_or_default());
                 let waiting_bytes = state.note_waiting(&handle, &at.log, now);
-                let named = |error| format!("{}/{}: {error}", topic.name, at.name.partition);
+                let named = |error| Failure::of_partition(&topic.name, at.name.partition, error);
                 let may_start = !state.is_busy && state.retry_at <= now;
                 if waits_for_load(&image, &handle, broker.metadata.broker_id()) {
                     load_error = load_error.or_else(|| state.error.as_ref().map(named));
@@ -283,8 +282,8 @@ impl Uploader {
             .map_or(0, |since| now - since);
         broker.remote.lag_bytes.set(lag_bytes);
         broker.remote.overdue_ms.set(overdue_ms.unsigned_abs());
-        broker.remote.note(ACTIVITY, upload_error.map_or(Ok(()), Err));
-        broker.remote.note(LOAD, load_error.map_or(Ok(()), Err));
+        broker.remote.note(BucketActivity::Upload, upload_error.map_or(Ok(()), Err));
+        broker.remote.note(BucketActivity::Load, load_error.map_or(Ok(()), Err));
         // Their topics may become tiered again before their jobs end.
         partitions.extend(before.into_iter().filter(|(_, state)| state.is_busy));
         jobs

@@ -48,7 +48,10 @@ impl Load {
 
     async fn ejected(&self) -> Vec<(BrokerId, String)> {
         let brokers = self.client.admin().describe_all_brokers().await.unwrap().brokers;
-        brokers.into_iter().filter_map(|it| Some((BrokerId(it.id), it.ejected_for?))).collect()
+        brokers
+            .into_iter()
+            .filter_map(|it| Some((BrokerId(it.id), it.ejected_for?.to_string())))
+            .collect()
     }
 
     /// Waits until all brokers are back, and reads each record exactly once.

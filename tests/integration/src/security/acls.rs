@@ -6,7 +6,8 @@ use varve_harness::cluster::PATIENCE;
 use varve_harness::connection::{FETCH_VERSION, commit_request, fetch_request};
 use varve_harness::generated::{NAMES, Values};
 use varve_harness::http::{get, get_with};
-use varve_harness::secured::{self, ADMIN};
+use varve_harness::runtime::block_on;
+use varve_harness::secured::{self, ADMIN, PASSWORD};
 use varve_protocol::acl::{Acl, Operation, Permission, Resource};
 use varve_protocol::messages::incremental_alter_configs::{AlterConfigsResource, AlterableConfig};
 use varve_protocol::messages::{
@@ -110,6 +111,38 @@ fn http_hides_the_names_that_a_user_may_not_describe() {
     assert_eq!(shown("ann"), [true, false, false, false]);
     let status = |host| get_with(tenant.broker.http(), "/metrics", &format!("Host: {host}:9644")).0;
     assert_eq!((status("known.example"), status("evil.example")), (401, 421));
+}
+
+/// Regression: the filter hid only warnings that recommended `varve topic`, and only on the HTTP
+/// port. Those about the bucket named any topic.
+#[test]
+fn warnings_about_the_bucket_hide_the_names_that_a_user_may_not_describe() {
+    let bucket = tempfile::tempdir().unwrap();
+    let url = format!("\"file://{}\"", bucket.path().display());
+    let mut tenant = Tenant::start(&[("remote_storage_url", &url)]);
+    tenant.allow(Operation::Describe, Resource::CLUSTER);
+    tenant.allow(Operation::DescribeConfigs, Resource::CLUSTER);
+    wait_for("the first backup", PATIENCE, || bucket.path().read_dir().unwrap().next());
+    // A file in the place of the directory of the partitions fails all uploads.
+    std::fs::write(bucket.path().join("p"), "").unwrap();
+    let tiered = [("remote.storage.enable", "true"), ("remote.upload.interval.ms", "1000")];
+    tenant.admin.create_topic("salaries", 1, &tiered).unwrap();
+    tenant.admin.produce("salaries", 0, batch_of("a")).unwrap();
+    let health = |user| tenant.get(user, "/v1/cluster/health").1;
+    wait_for("the warning", PATIENCE, || health(ADMIN).contains("salaries/0").then_some(()));
+    for user in [ADMIN, "ann"] {
+        let [conditions, failures] = block_on(async {
+            let admin = tenant.builder().login(user, PASSWORD).build().await.unwrap().admin();
+            let (_, conditions) = admin.describe_broker_conditions(1).await.unwrap();
+            let failures = admin.describe_tiering(None, None, false).await.unwrap().failures;
+            [conditions, failures]
+                .map(|list| list.iter().map(ToString::to_string).collect::<String>())
+        });
+        for text in [health(user), tenant.get(user, "/ui").1, conditions, failures] {
+            assert!(text.contains("cannot upload records"), "{user}: {text}");
+            assert_eq!(text.contains("salaries/0"), user == ADMIN, "{user}: {text}");
+        }
+    }
 }
 
 #[test]

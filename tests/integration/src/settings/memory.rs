@@ -60,6 +60,7 @@ pub(super) fn client_that_reads_nothing(trial: &Trial<'_>) -> String {
         resources: vec![resource],
         include_synonyms: true,
         include_documentation: true,
+        include_conditions: false,
     };
     let mut silent = trial.broker.connect();
     let frame = request_frame(4, 1, &request).unwrap();

@@ -59,7 +59,7 @@ pub(crate) fn respond(
             port: i32::from(endpoint.port),
             rack: broker.rack.clone(),
             is_fenced: broker.is_fenced,
-            ejected_for: broker.ejected_for.map(|fault| fault.to_string()).unwrap_or_default(),
+            ejected_for: broker.ejected_for.map_or(-1, |fault| fault as i8),
             release: broker.release.clone(),
             newest_version: broker.newest_version.0,
             intent: broker.intent as i8,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::messages::{DescribeTieringRequest, DescribeTieringResponse};
 
 use crate::broker::Broker;
@@ -19,14 +20,16 @@ impl Handler for DescribeTieringRequest {
             Some(url) => context.remotely(check_bucket(broker, url)).await.err(),
             None => None,
         };
-        let topic =
-            self.topic.and_then(|name| image.topic(&name)).filter(|topic| topic.is_tiered());
+        let name = self
+            .topic
+            .filter(|name| context.gate.shows(Operation::Describe, Resource::topic(name)));
+        let topic = name.and_then(|name| image.topic(&name)).filter(|topic| topic.is_tiered());
         let partitions = topic
             .into_iter()
             .flat_map(|topic| &topic.partitions)
             .map(|partition| partition.remote)
             .collect();
-        let failures = broker.remote.failures();
+        let failures = context.gate.visible(broker.remote.failures());
         DescribeTieringResponse { url, test_failure, failures, partitions, ..Default::default() }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use varve_controller::{ConfigError, ConfigResource};
 use varve_metadata::check_topic_name;
-use varve_metadata::topic_config::{ConfigEntry, ConfigKind, ConfigSource, ConfigSynonym};
+use varve_metadata::topic_config::{ConfigEntry, ConfigSynonym};
 use varve_protocol::messages::describe_configs::{
     BROKER_RESOURCE, DescribeConfigsRequest, DescribeConfigsResource,
     DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
@@ -19,23 +19,19 @@ use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
-use crate::overview::{FAULT, WARNINGS};
 
 impl Handler for DescribeConfigsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let wanted: Vec<_> = self.resources.iter().map(wanted_report_keys).collect();
+        let include_conditions = self.include_conditions;
         let mut response = respond(&broker.metadata, self);
-        for (result, keys) in response.results.iter_mut().zip(wanted) {
-            if !keys.is_empty() && result.error_code == 0 {
-                let configs = broker.self_report().into_configs();
-                result.configs.extend(
-                    configs
-                        .filter(|config| keys.contains(&config.0))
-                        .map(|(name, value)| read_only(name, value)),
-                );
-            }
+        // The client may describe this broker if the request still contains it.
+        let is_broker = |result: &DescribeConfigsResult| {
+            result.resource_type == BROKER_RESOURCE && result.error_code == 0
+        };
+        if include_conditions && response.results.iter().any(is_broker) {
+            response.conditions = context.gate.visible(broker.conditions());
         }
         context.note_codes(response.results.iter().map(|resource| resource.error_code));
         response
@@ -77,25 +73,6 @@ pub(crate) fn respond(
     };
     let results = request.resources.into_iter().map(&mut describe).collect();
     DescribeConfigsResponse { results, ..DescribeConfigsResponse::default() }
-}
-
-/// The keys of the broker's report about itself that a request asks for.
-fn wanted_report_keys(resource: &DescribeConfigsResource) -> Vec<&'static str> {
-    let keys = resource.configuration_keys.as_deref().unwrap_or_default();
-    let is_broker = resource.resource_type == BROKER_RESOURCE && !resource.resource_name.is_empty();
-    let is_wanted = |name: &&str| keys.is_empty() || keys.iter().any(|key| key == name);
-    [FAULT, WARNINGS].into_iter().filter(|name| is_broker && is_wanted(name)).collect()
-}
-
-fn read_only(name: &str, value: String) -> DescribeConfigsResourceResult {
-    DescribeConfigsResourceResult {
-        name: name.to_owned(),
-        value: Some(value),
-        read_only: true,
-        config_source: ConfigSource::Default.code(),
-        config_type: ConfigKind::String.code(),
-        ..DescribeConfigsResourceResult::default()
-    }
 }
 
 fn describe_resource(

@@ -24,6 +24,7 @@ fn describe(
         }],
         include_synonyms: true,
         include_documentation: true,
+        include_conditions: false,
     };
     describe_configs::respond(handle, request).results.remove(0)
 }

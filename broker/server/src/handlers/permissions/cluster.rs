@@ -29,7 +29,7 @@ whole_requests! {
     DescribeClientQuotasRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER, error_message;
     ListConfigResourcesRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER;
     DescribeEventsRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER, error_message;
-    DescribeTieringRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER, error_message;
+    DescribeTieringRequest: "DescribeConfigs Cluster. Lists those with Describe Topic", DescribeConfigs, |_| Resource::CLUSTER, error_message;
     ManageBackupsRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
     UpdateFeaturesRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
     UnregisterBrokerRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
@@ -98,7 +98,7 @@ macro_rules! config_requests {
 }
 
 config_requests! {
-    DescribeConfigsRequest: "DescribeConfigs Topic, DescribeConfigs Group or DescribeConfigs Cluster, by the resource",
+    DescribeConfigsRequest: "DescribeConfigs Topic, DescribeConfigs Group or DescribeConfigs Cluster, by the resource. Warnings name those with Describe Topic",
         DescribeConfigs, results: describe_configs::DescribeConfigsResult;
     AlterConfigsRequest: "AlterConfigs Topic, AlterConfigs Group or AlterConfigs Cluster, by the resource. Write Topic for a dead-letter topic",
         AlterConfigs, responses: alter_configs::AlterConfigsResourceResponse, configs;

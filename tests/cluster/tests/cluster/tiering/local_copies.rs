@@ -147,7 +147,7 @@ fn a_removed_replica_keeps_its_records_until_it_finds_them_in_the_bucket() {
             assert!(it.has_set_aside(3), "it neither expires nor makes room");
             let described = it.admin.describe_tiering(Some(3), None, false).await.unwrap();
             assert!(
-                described.failures.iter().any(|it| it.contains("removed replica")),
+                described.failures.iter().any(|it| it.to_string().contains("removed replica")),
                 "{described:?}"
             );
             bucket.set_faults(BucketFaults::default());
@@ -310,7 +310,10 @@ fn a_replica_deletes_only_records_that_it_finds_in_the_bucket() {
             sleep(10 * SECOND).await;
             assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0, "{path}");
             let described = it.admin.describe_tiering(Some(1), None, false).await.unwrap();
-            assert!(described.failures.iter().any(|it| it.contains(&path)), "{described:?}");
+            assert!(
+                described.failures.iter().any(|it| it.to_string().contains(&path)),
+                "{described:?}"
+            );
             bucket.tamper(&path, intact);
             it.until_remote().await;
         });

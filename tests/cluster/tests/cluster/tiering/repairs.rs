@@ -187,7 +187,10 @@ fn a_leader_without_snapshots_and_manifest_continues_only_if_the_topic_allows_it
         sleep(15 * SECOND).await;
         assert_eq!(it.send_as(20, 0).await.0, ErrorCode::KafkaStorageError.code());
         let failures = it.admin.describe_tiering(Some(4), None, false).await.unwrap().failures;
-        assert!(failures.iter().any(|it| it.contains("risk duplicates")), "{failures:?}");
+        assert!(
+            failures.iter().any(|it| it.to_string().contains("risk duplicates")),
+            "{failures:?}"
+        );
         it.set_topic(&[("unclean.leader.election.enable", "true")]).await.unwrap();
         sleep(3 * SECOND).await;
         assert_eq!(it.send_as(20, 0).await, (0, 20));
@@ -341,7 +344,7 @@ fn uploads_skip_corrupt_records_only_if_the_operator_gives_them_up() {
             sleep(20 * SECOND).await;
             let described = it.admin.describe_tiering(Some(4), Some(TOPIC), false).await.unwrap();
             assert_eq!(described.partitions[0].end, Offset(first_lost));
-            assert!(described.failures[0].contains("not uploaded"), "{described:?}");
+            assert!(described.failures[0].to_string().contains("not uploaded"), "{described:?}");
 
             it.set_topic(&unclean).await.unwrap();
             it.admin.back_up(60 * SECOND).await.unwrap();

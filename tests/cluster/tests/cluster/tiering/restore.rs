@@ -585,7 +585,7 @@ fn a_backup_succeeds_as_soon_as_the_bucket_is_back() {
         objects.keys().for_each(|path| bucket.tamper(path, None));
         assert!(it.admin.back_up(10 * SECOND).await.is_err());
         let health = varve_inspect::gather::gather(&it.admin).await.unwrap().overview.health();
-        assert!(health.reasons[0].contains("cannot use its bucket"), "{health:?}");
+        assert!(health.reasons()[0].contains("cannot use its bucket"), "{health:?}");
         objects.into_iter().for_each(|(path, bytes)| bucket.tamper(&path, Some(bytes)));
         it.back_up().await;
     });
@@ -617,7 +617,10 @@ fn a_broker_that_starts_uploads_nothing_if_a_backup_is_ahead_of_its_metadata() {
         assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0);
         let described =
             it.admin.describe_tiering(Some(leader.0), Some(TOPIC), false).await.unwrap();
-        assert!(described.failures[0].contains("newer than the metadata"), "{described:?}");
+        assert!(
+            described.failures[0].to_string().contains("newer than the metadata"),
+            "{described:?}"
+        );
     });
 }
 
@@ -667,7 +670,7 @@ fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
             let described =
                 new.admin.describe_tiering(Some(new.leader().0), None, false).await.unwrap();
             assert!(
-                described.failures[0].contains("unclean.leader.election.enable"),
+                described.failures[0].to_string().contains("unclean.leader.election.enable"),
                 "{described:?}"
             );
             new.set_topic(remedy).await.unwrap();
@@ -784,7 +787,7 @@ fn nothing_is_deleted_while_the_bucket_has_a_backup_of_an_unrelated_cluster() {
         while new.back_up().await <= number + 9 {}
         assert!(objects.keys().all(|it| bucket.objects().contains_key(it)));
         let described = new.admin.describe_tiering(None, None, false).await.unwrap();
-        assert!(described.failures[0].contains("unrelated cluster"), "{described:?}");
+        assert!(described.failures[0].to_string().contains("unrelated cluster"), "{described:?}");
     });
 }
 
@@ -807,7 +810,10 @@ fn a_cluster_that_has_lost_its_bucket_keeps_its_local_records() {
         sleep(10 * SECOND).await;
         assert_eq!(it.offset(OffsetSpec::EarliestLocal).await, 0);
         let described = it.admin.describe_tiering(Some(1), None, false).await.unwrap();
-        assert!(described.failures.iter().any(|it| it.contains("rehearsal")), "{described:?}");
+        assert!(
+            described.failures.iter().any(|it| it.to_string().contains("rehearsal")),
+            "{described:?}"
+        );
     });
 }
 

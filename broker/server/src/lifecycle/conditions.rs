@@ -1,0 +1,69 @@
+//! Collects the conditions of this broker. The command line and the other brokers request them with
+//! DescribeConfigs.
+
+use varve_controller::disk_fault;
+use varve_metadata::topic_config::CLEANUP_PAUSED;
+use varve_protocol::codec::Text;
+use varve_protocol::condition::{Condition, SetupRisk};
+use varve_runtime::clock;
+use varve_runtime::vitals::SetAsideSize;
+
+use crate::broker::Broker;
+
+impl Broker {
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        let fault = disk_fault(&self.health_report());
+        let mut conditions = Vec::from_iter(fault.map(|fault| Condition::DiskFault { fault }));
+        let disk = self.vitals.disk();
+        let SetAsideSize { items, bytes } = disk.set_aside;
+        if items > 0 {
+            let data_dir = Text::new(self.config.data_dir.display());
+            conditions.push(Condition::SetAside { items, bytes, data_dir });
+        }
+        if disk.unreadable_logs > 0 {
+            conditions.push(Condition::UnreadableLogs { count: disk.unreadable_logs });
+        }
+        let is_paused = self.metadata.layers(&self.metadata.image()).broker_boolean(CLEANUP_PAUSED);
+        let risks = [
+            self.metadata.clock().is_wrong(clock::both()).then_some(SetupRisk::WrongClock),
+            self.is_cleanup_paused.then_some(SetupRisk::RestoredSettings),
+            is_paused.then_some(SetupRisk::CleanupPaused),
+            self.voter_risk(),
+        ];
+        conditions.extend(risks.into_iter().flatten().map(|risk| Condition::RiskySetup { risk }));
+        conditions.extend(self.only_replica());
+        conditions.extend(self.security.conditions());
+        conditions.extend(self.remote.conditions());
+        conditions
+    }
+
+    /// Adding voters does not add replicas to the topics of users.
+    fn only_replica(&self) -> Option<Condition> {
+        if self.metadata.quorum_status().membership.voters.len() < 3 {
+            return None;
+        }
+        let own = self.metadata.broker_id();
+        let image = self.metadata.image();
+        let mut topics = image
+            .topics()
+            .filter(|topic| topic.partitions.iter().any(|partition| *partition.replicas == [own]));
+        let topic = topics.next()?.name.to_string();
+        Some(Condition::OnlyReplica { topic, other_count: topics.count() as u64 })
+    }
+
+    /// A cluster that has grown from one broker can still depend on the disk of that broker.
+    fn voter_risk(&self) -> Option<SetupRisk> {
+        let own = self.metadata.broker_id();
+        let voters = self.metadata.quorum_status().membership.voters.clone();
+        let listed = &self.config.cluster.voters;
+        if !listed.is_empty()
+            && !voters.iter().any(|id| listed.iter().any(|broker| broker.id == id.0))
+        {
+            return Some(SetupRisk::ListsNoVoter);
+        }
+        if voters == [own] {
+            return (self.metadata.image().brokers().count() >= 3).then_some(SetupRisk::OnlyVoter);
+        }
+        matches!(&listed[..], [voter] if voter.id == own.0).then_some(SetupRisk::ListsOnlyItself)
+    }
+}

@@ -1,0 +1,115 @@
+//! The problems and warnings of a cluster.
+
+use std::fmt;
+
+use varve_protocol::condition::{BrokerFault, BucketActivity, Condition};
+
+/// Makes a cluster unhealthy. It names no topic, so all users get the same problems. They are
+/// printed in the order of the variants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Problem {
+    NoController,
+    NoHealthyMajority,
+    SickBroker {
+        broker: i32,
+        fault: BrokerFault,
+        is_ejected: bool,
+    },
+    /// The metadata names a leader for such a partition, but clients cannot use it.
+    FailedLoad {
+        activity: BucketActivity,
+        broker: i32,
+    },
+    UnusableBucket,
+    DamagedBucket,
+    BrokersDown(usize),
+    Leaderless(usize),
+    UnderMinIsr(usize),
+    UnderReplicated(usize),
+}
+
+/// Needs attention, or explains a [`Problem`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Warning {
+    Broker {
+        id: i32,
+        condition: Condition,
+    },
+    /// The loss of one rack stops the quorum, although the brokers allow better voters.
+    VotersInOneRack {
+        rack: String,
+        count: usize,
+        total: usize,
+    },
+}
+
+impl Problem {
+    /// `None` if the cluster is healthy despite the condition.
+    pub(super) fn of(broker: i32, condition: &Condition) -> Option<Self> {
+        match *condition {
+            Condition::DiskFault { fault } => {
+                Some(Self::SickBroker { broker, fault, is_ejected: false })
+            }
+            Condition::BucketFailure { activity, .. }
+            | Condition::PartitionBucketFailure { activity, .. } => {
+                matches!(activity, BucketActivity::Load | BucketActivity::LoadProducers)
+                    .then_some(Self::FailedLoad { activity, broker })
+            }
+            Condition::BucketUnusable { .. } => Some(Self::UnusableBucket),
+            Condition::BucketDamage { .. } | Condition::HiddenBucketDamage => {
+                Some(Self::DamagedBucket)
+            }
+            Condition::SetAside { .. }
+            | Condition::UnreadableLogs { .. }
+            | Condition::RiskySetup { .. }
+            | Condition::OnlyReplica { .. }
+            | Condition::CertificateExpired { .. }
+            | Condition::CertificateExpires { .. }
+            | Condition::CertificateUnreadable { .. }
+            | Condition::TokenKeysUnavailable { .. }
+            | Condition::AuditLogUnwritable { .. }
+            | Condition::Other => None,
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoController => write!(f, "no active controller"),
+            Self::NoHealthyMajority => write!(f, "the quorum has no healthy majority"),
+            Self::SickBroker { broker, fault, is_ejected: true } => {
+                write!(f, "broker {broker} is ejected because of a {fault}")
+            }
+            Self::SickBroker { broker, fault, .. } => write!(f, "broker {broker} has a {fault}"),
+            Self::FailedLoad { activity, broker } => write!(f, "broker {broker} cannot {activity}"),
+            Self::UnusableBucket => write!(f, "the cluster cannot use its bucket"),
+            Self::DamagedBucket => write!(f, "objects in the bucket are missing or corrupt"),
+            Self::BrokersDown(1) => write!(f, "1 broker is down"),
+            Self::BrokersDown(count) => write!(f, "{count} brokers are down"),
+            Self::Leaderless(1) => write!(f, "1 partition has no leader"),
+            Self::Leaderless(count) => write!(f, "{count} partitions have no leader"),
+            Self::UnderMinIsr(1) => {
+                write!(f, "1 partition has too few in-sync replicas for acks=all")
+            }
+            Self::UnderMinIsr(count) => {
+                write!(f, "{count} partitions have too few in-sync replicas for acks=all")
+            }
+            Self::UnderReplicated(1) => write!(f, "1 partition is under-replicated"),
+            Self::UnderReplicated(count) => write!(f, "{count} partitions are under-replicated"),
+        }
+    }
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Broker { id, condition } => write!(f, "broker {id} {condition}"),
+            Self::VotersInOneRack { rack, count, total } => write!(
+                f,
+                "{count} of {total} voters are in rack {rack}, so its loss stops the cluster; see \
+                 \"Change the metadata quorum\" in docs/operations.md"
+            ),
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! What a varve broker reports about itself to operators.
+//!
+//! Health, `varve doctor` and the filter for restricted users decide on these values. Only
+//! `Display` turns them into sentences.
+
+use std::fmt;
+
+use crate::acl::Resource;
+use crate::codec::{Text, coded, variants};
+use crate::vocabulary::{Offset, PartitionIndex};
+
+variants! {
+    /// A state of a broker that needs attention.
+    ///
+    /// Invariant: it contains no name of a topic or group except that of [`Self::resource`].
+    Condition {
+        0 => DiskFault { fault: BrokerFault },
+        1 => SetAside { items: u64, bytes: u64, data_dir: Text },
+        2 => UnreadableLogs { count: u64 },
+        3 => RiskySetup { risk: SetupRisk },
+        /// The broker has the only replica of a partition of `topic`, and of `other_count` more topics.
+        4 => OnlyReplica { topic: String, other_count: u64 },
+        5 => CertificateExpired { file: Text },
+        6 => CertificateExpires { file: Text, hours_left: i64 },
+        7 => CertificateUnreadable { file: Text },
+        8 => TokenKeysUnavailable { error: Text },
+        9 => AuditLogUnwritable { error: Text },
+        /// The cluster does not own the bucket. Only the controller reports it.
+        10 => BucketUnusable { reason: Text },
+        11 => BucketFailure { activity: BucketActivity, error: Text },
+        /// An activity fails for this partition, and maybe for others.
+        12 => PartitionBucketFailure { activity: BucketActivity, topic: String, partition: PartitionIndex, error: Text },
+        /// The bucket lacks offsets of this partition. `damaged_count` includes all such partitions.
+        13 => BucketDamage { topic: String, partition: PartitionIndex, start: Offset, last: Offset, damaged_count: u64 },
+        /// Replaces `BucketDamage` for a user who may not describe the topic.
+        14 => HiddenBucketDamage,
+    }
+}
+
+coded! {
+    /// Why a broker that is alive cannot serve its partitions well. The metadata log stores the codes.
+    BrokerFault {
+        /// A write or sync has failed.
+        FailedDisk = 0 => "failed disk",
+        /// A sync does not finish.
+        HungDisk = 1 => "hung disk",
+        FullDisk = 2 => "full disk",
+        /// Syncs take many times as long as on other brokers.
+        SlowDisk = 3 => "slow disk",
+        /// Messages to or from other brokers are late or lost.
+        SlowLink = 4 => "slow link to other brokers",
+    }
+
+    /// What a broker does with the bucket.
+    BucketActivity {
+        Open = 0 => "open the bucket",
+        Load = 1 => "load a partition from the bucket, which has no leader until then",
+        LoadProducers = 2 => "load lost producer state from the bucket, without which a leader rejects idempotent producers",
+        Repair = 3 => "repair corrupt records from the bucket",
+        Upload = 4 => "upload records",
+        Backup = 5 => "write a backup",
+        DeleteLocalCopies = 6 => "delete the local copies of uploaded records",
+        DeleteSetAside = 7 => "find the records of a removed replica in the bucket",
+        DeleteGarbage = 8 => "delete garbage from the bucket",
+        Audit = 9 => "list the objects in the bucket",
+        RewriteManifests = 10 => "rewrite missing or corrupt manifests in the bucket",
+    }
+
+    /// A risk in the settings or the machine of a broker.
+    SetupRisk {
+        WrongClock = 0 => "has paused compaction and expiry, because its clock does not agree with a \
+            majority of the brokers; synchronize the clocks",
+        RestoredSettings = 1 => "has paused retention and compaction, because its settings are from a \
+            backup; correct the settings of the cluster and its topics, then restart it",
+        CleanupPaused = 2 => "has paused retention and compaction; check the settings of all topics, \
+            then run `varve cluster config reset log.cleanup.paused`",
+        ListsNoVoter = 3 => "lists no current voter in cluster.voters, so brokers with empty disks could \
+            create a second cluster; put the voters of `varve cluster quorum` in its file, and restart it",
+        OnlyVoter = 4 => "is the only voter, so the loss of its disk stops the cluster and can lose \
+            committed offsets; set quorum.auto.voters.enable and wait for balancer.delay.ms, or run \
+            `varve cluster quorum add-voter`",
+        ListsOnlyItself = 5 => "would create a new cluster if it started with an empty disk; add the \
+            other voters to cluster.voters in its file, and restart it",
+        NoLogin = 6 => "has no listener with a login, although the cluster has users or ACLs",
+        AclsNeedUpgrade = 7 => "allows its clients everything until the upgrade is finalized; see \
+            \"Turn ACLs on\" in docs/security.md",
+        AclsOnlyReported = 8 => "allows its clients everything, because security.mode is \"report\"",
+        ResetsAdmin = 9 => "resets the password of admin at each start; remove security.reset_admin",
+        NoAdministrator = 10 => "has no administrator; set security.admin_password_file or security.super_users",
+    }
+}
+
+impl Condition {
+    /// What the condition names.
+    #[must_use]
+    pub fn resource(&self) -> Resource<'_> {
+        match self {
+            Self::OnlyReplica { topic, .. }
+            | Self::PartitionBucketFailure { topic, .. }
+            | Self::BucketDamage { topic, .. } => Resource::topic(topic),
+            Self::DiskFault { .. }
+            | Self::SetAside { .. }
+            | Self::UnreadableLogs { .. }
+            | Self::RiskySetup { .. }
+            | Self::CertificateExpired { .. }
+            | Self::CertificateExpires { .. }
+            | Self::CertificateUnreadable { .. }
+            | Self::TokenKeysUnavailable { .. }
+            | Self::AuditLogUnwritable { .. }
+            | Self::BucketUnusable { .. }
+            | Self::BucketFailure { .. }
+            | Self::HiddenBucketDamage
+            | Self::Other => Resource::CLUSTER,
+        }
+    }
+
+    /// The conditions for a user who may see those of the cluster, but only some other resources.
+    /// Problems with the bucket stay without their names, so all users get the same health.
+    pub fn visible(conditions: Vec<Self>, sees: impl Fn(Resource<'_>) -> bool) -> Vec<Self> {
+        let mut visible = Vec::new();
+        for condition in conditions {
+            let resource = condition.resource();
+            let is_seen = resource == Resource::CLUSTER || sees(resource);
+            visible.extend(if is_seen { Some(condition) } else { condition.without_name() });
+        }
+        visible.dedup();
+        visible
+    }
+
+    fn without_name(&self) -> Option<Self> {
+        match *self {
+            Self::PartitionBucketFailure { activity, .. } => {
+                let error = Text::new("the error concerns a topic that you may not describe");
+                Some(Self::BucketFailure { activity, error })
+            }
+            Self::BucketDamage { .. } => Some(Self::HiddenBucketDamage),
+            _ => None,
+        }
+    }
+}
+
+/// A sentence without its subject, which is the broker.
+impl fmt::Display for Condition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let plural = |count: &u64| if *count == 1 { "" } else { "s" };
+        match self {
+            Self::DiskFault { fault } => write!(f, "has a {fault}"),
+            Self::SetAside { items, bytes, data_dir } => write!(
+                f,
+                "has set aside {items} item{} of {bytes} bytes; see `varve storage set-aside {data_dir}`",
+                plural(items)
+            ),
+            Self::UnreadableLogs { count } => write!(
+                f,
+                "has unreadable records in {count} partition{}; if other replicas do not repair \
+                 them, see \"Recover from corrupt data\" in docs/operations.md",
+                plural(count)
+            ),
+            Self::RiskySetup { risk } => risk.fmt(f),
+            Self::OnlyReplica { topic, other_count } => {
+                write!(f, "has the only replica of partitions of topic {topic}")?;
+                if *other_count > 0 {
+                    write!(f, " and {other_count} more")?;
+                }
+                write!(
+                    f,
+                    ", so the loss of its disk loses their records; add replicas with `varve topic \
+                     alter {topic} --replication-factor 3`"
+                )
+            }
+            Self::CertificateExpired { file } => {
+                write!(f, "has the expired certificate {file}; replace the file")
+            }
+            Self::CertificateExpires { file, hours_left } => write!(
+                f,
+                "has the certificate {file}, which expires in {hours_left} h; replace the file"
+            ),
+            Self::CertificateUnreadable { file } => write!(
+                f,
+                "cannot load {file} or its key or CA, and would not start again; see its log"
+            ),
+            Self::TokenKeysUnavailable { error } => {
+                write!(f, "cannot fetch the keys for tokens: {error}")
+            }
+            Self::AuditLogUnwritable { error } => write!(f, "cannot write its audit log: {error}"),
+            Self::BucketUnusable { reason } => write!(f, "cannot use the bucket: {reason}"),
+            Self::BucketFailure { activity, error } => write!(f, "cannot {activity}: {error}"),
+            Self::PartitionBucketFailure { activity, topic, partition, error } => {
+                write!(f, "cannot {activity}: {topic}/{partition}: {error}")
+            }
+            Self::BucketDamage { topic, partition, start, last, damaged_count } => write!(
+                f,
+                "has found that the bucket lacks offsets between {start} and {last} of \
+                 {topic}/{partition} (damaged partitions: {damaged_count}); check the endpoint or \
+                 the mount, and then see \"Repair a damaged bucket\" in docs/tiering.md"
+            ),
+            Self::HiddenBucketDamage => f.write_str(
+                "has found that the bucket lacks offsets of a topic that you may not describe",
+            ),
+            Self::Other => f.write_str("has a condition that only a newer release can print"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::{Field, Reader, Writer};
+
+    #[test]
+    fn conditions_of_a_newer_release_do_not_hide_the_others() {
+        let known = Condition::OnlyReplica { topic: "t".to_owned(), other_count: 2 };
+        let unknown_tag = [1, 99, 2, 0, 0];
+        let unknown_fault = [1, 0, 1, 99];
+        let mut writer = Writer::new();
+        writer.put(&unknown_tag);
+        writer.put(&unknown_fault);
+        known.encode(&mut writer, 0, true).unwrap();
+        let mut reader = Reader::new(writer.into_bytes());
+        for expected in [Condition::Other, Condition::Other, known] {
+            assert_eq!(Condition::decode(&mut reader, 0, true).unwrap(), expected);
+        }
+        assert_eq!(reader.remaining(), 0);
+    }
+}
