@@ -176,10 +176,13 @@ pub use varve_protocol::codec::{Secret, Text};
 pub use varve_protocol::messages::commit_remote_logs::RemoteLog;
 pub use varve_protocol::messages::count_unread::Unread;
 pub use varve_protocol::messages::describe_activity as activity;
+pub use varve_protocol::messages::describe_events::{Subject, Transition};
 pub use varve_protocol::messages::describe_lag::{
-    GroupLag, LagSample, PartitionLag, RebalanceCount, TopicLag,
+    GroupLag, LagSample, PartitionLag, RebalanceCause, RebalanceCount, TopicLag,
 };
-pub use varve_protocol::messages::describe_security::{DescribedDenial, RoleMember};
+pub use varve_protocol::messages::describe_security::{
+    AclMode, AuditOutcome, DeniedAccess, DescribedDenial, RoleMember,
+};
 pub use varve_protocol::messages::describe_tiering::DescribeTieringResponse as TieringDescription;
 pub use varve_protocol::messages::manage_backups as backups;
 pub use varve_protocol::records::{Attributes, Compression, Header, TimestampType};

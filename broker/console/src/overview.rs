@@ -159,7 +159,7 @@ fn broker(facts: &Facts, broker: &BrokerOverview) -> Markup {
 fn events(facts: &Facts) -> Markup {
     let rows = html! {
         @for event in facts.events.iter().rev().take(EVENTS_SHOWN) {
-            tr { td.muted.nowrap { (ago(event.time_ms, facts.now_ms)) } td { (visible(&event.subject, 120)) } td { (visible(&event.change, 200)) } td.muted { (visible(&event.reason, 200)) } }
+            tr { td.muted.nowrap { (ago(event.time_ms, facts.now_ms)) } td { (visible(&event.subject.to_string(), 120)) } td { (visible(&event.change.to_string(), 200)) } td.muted { (visible(&event.reason.to_string(), 200)) } }
         }
     };
     html! {

@@ -9,7 +9,7 @@ use varve_client::acl::{
     Acl, AclFilter, CLUSTER_NAME, Operation, PatternType, Permission, Resource, ResourceType,
     WILDCARD,
 };
-use varve_client::{DescribedDenial, RoleMember, Secret, UserDescription};
+use varve_client::{AclMode, DescribedDenial, RoleMember, Secret, UserDescription};
 use varve_inspect::ask_each;
 use varve_inspect::units::count;
 
@@ -32,7 +32,7 @@ pub(crate) async fn show(
     Query(listing): Query<Listing>,
 ) -> Result<Page, Page> {
     let security = visit.admin.describe_security(None).await?;
-    if security.acl_mode == "off" {
+    if security.acl_mode == AclMode::Off {
         let advice = html! { "No listener asks for a login, so every client may do everything. " code { "varve security init" } " sets up TLS, logins and an administrator." };
         let body =
             html! { h1 { "Security" } section.card { (empty("Logins and ACLs are off", advice)) } };
@@ -54,12 +54,13 @@ pub(crate) async fn show(
     members.sort();
     acls.retain(|acl| listing.accepts(&acl.principal) || listing.accepts(&acl.name));
     acls.sort_by(|left, right| (&left.principal, left).cmp(&(&right.principal, right)));
-    denials.retain(|denial| listing.accepts(&denial.principal) || listing.accepts(&denial.action));
+    denials
+        .retain(|denial| listing.accepts(&denial.principal) || listing.accepts(&denial.action()));
     denials.sort_by_key(|denial| std::cmp::Reverse(denial.time_ms));
     let may_change = visit.may(Operation::Alter, Resource::CLUSTER);
     let body = html! {
         div.heading { h1 { "Security" } (listing.search_box("Filter by user, role or resource")) }
-        @if security.acl_mode == "report" { section.card { p.notice { "The mode is report: denied requests are listed, but served." } } }
+        @if security.acl_mode == AclMode::Report { section.card { p.notice { "The mode is report: denied requests are listed, but served." } } }
         div.pair { (user_card(&users, &listing, may_change)) (role_card(&members, &listing, may_change)) }
         (acl_card(&acls, &listing, may_change))
         (denial_card(&denials, visit.now_ms))
@@ -204,7 +205,7 @@ fn denial_card(denials: &[DescribedDenial], now_ms: i64) -> Markup {
                 td.muted.nowrap { (ago(denial.time_ms, now_ms)) }
                 td { (visible(&denial.principal, 80)) }
                 td { (denial.host) }
-                td { @if denial.action.is_empty() { "login" } @else { (visible(&denial.action, 160)) } }
+                td { @if denial.access.is_none() { "login" } @else { (visible(&denial.action(), 160)) } }
                 td.muted { (visible(&denial.reason, 160)) }
                 td.number { (count(denial.count)) }
             }

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use varve_client::DescribedDenial;
-use varve_client::activity::{DISK_FAULT, Incident, SLOW_LINK, SLOW_SYNCS, THROTTLED};
+use varve_client::Transition::{Ejected, Fenced, ShuttingDown, Unfenced};
+use varve_client::acl::{Operation, Resource, USER_PREFIX};
+use varve_client::activity::{Incident, IncidentKind};
 use varve_client::condition::BrokerFault;
+use varve_client::quota::QuotaKey;
+use varve_client::{AuditOutcome, DescribedDenial, Subject};
 use varve_server::overview::BrokerOverview;
 
 use crate::facts::{Facts, RECENT_MS};
@@ -17,10 +20,9 @@ const THROTTLE_AGE_MS_MAX: i64 = 30_000;
 /// A broker is unstable if it has failed this often within the window, and also recently.
 const FAILURES_MIN: usize = 3;
 const FAILURE_WINDOW_MS: i64 = 600_000;
-const FAILED_DISK: &str = "failed disk";
 
 fn failed_disk(broker: i32) -> Finding {
-    Finding::new("failed-disk", format!("broker {broker} has a {FAILED_DISK}"))
+    Finding::new("failed-disk", format!("broker {broker} has a failed disk"))
         .evidence("a write or a sync has failed; the broker's log has the error".to_owned())
         .next("repair or replace the disk, then restart the broker", "varve cluster health --watch")
 }
@@ -28,14 +30,25 @@ fn failed_disk(broker: i32) -> Finding {
 impl Facts {
     /// A lost quorum, and then what is wrong with each wanted broker.
     pub(crate) fn broker_causes(&self, is_wanted: impl Fn(i32) -> bool) -> Vec<Finding> {
+        self.broker_causes_with("", is_wanted)
+    }
+
+    /// Appends `effect` to the causes that can make a replica unavailable.
+    pub(crate) fn broker_causes_with(
+        &self,
+        effect: &str,
+        is_wanted: impl Fn(i32) -> bool,
+    ) -> Vec<Finding> {
+        let with_effect = |finding: Finding| Finding { cause: finding.cause + effect, ..finding };
         let brokers = self.overview.brokers.iter().filter(|broker| is_wanted(broker.id));
         let causes =
             brokers.filter_map(|broker| self.absence(broker).or_else(|| self.sickness(broker)));
         self.lost_quorum()
             .into_iter()
             .chain(causes)
+            .map(with_effect)
             .chain(self.expired_certificates(&is_wanted))
-            .chain(self.instabilities(&is_wanted))
+            .chain(self.instabilities(&is_wanted).map(with_effect))
             .collect()
     }
 
@@ -84,14 +97,20 @@ impl Facts {
         if !broker.is_fenced {
             return None;
         }
-        let stop = self.last_event(&format!("broker {id}"), &["shutting down", "unfenced"]);
-        if let Some(stop) = stop.filter(|event| event.reason.ends_with(FAILED_DISK)) {
+        let stop = self.last_event(&Subject::Broker { id }, |transition| {
+            matches!(transition, ShuttingDown { .. } | Unfenced)
+        });
+        if let Some(stop) =
+            stop.filter(|event| event.transition == ShuttingDown { has_failed_disk: true })
+        {
             return Some(failed_disk(id).since(stop.time_ms));
         }
         // Without a controller, nobody fences a broker, and the last such event is from an earlier outage.
         let event = self
-            .last_event(&format!("broker {id}"), &["fenced", "unfenced"])
-            .filter(|event| event.change == "fenced");
+            .last_event(&Subject::Broker { id }, |transition| {
+                matches!(transition, Fenced | Unfenced)
+            })
+            .filter(|event| event.transition == Fenced);
         let finding = Finding::new("broker-down", format!("broker {id} is down"))
             .since(event.map(|event| event.time_ms))
             .evidence(event.map_or("it does not respond".to_owned(), |event| {
@@ -105,14 +124,14 @@ impl Facts {
 
     /// A broker that keeps crashing or freezing looks healthy in between.
     fn instability(&self, id: i32) -> Option<Finding> {
-        let subject = format!("broker {id}");
+        let subject = Subject::Broker { id };
         let mut failures = Vec::new();
         let mut is_planned = false;
         for event in self.events.iter().filter(|event| event.subject == subject) {
-            match event.change.as_str() {
-                "shutting down" => is_planned = true,
-                "unfenced" => is_planned = false,
-                "fenced" if !is_planned && self.now_ms - event.time_ms <= FAILURE_WINDOW_MS => {
+            match event.transition {
+                ShuttingDown { .. } => is_planned = true,
+                Unfenced => is_planned = false,
+                Fenced if !is_planned && self.now_ms - event.time_ms <= FAILURE_WINDOW_MS => {
                     failures.push(event);
                 }
                 _ => {}
@@ -139,21 +158,24 @@ impl Facts {
 
     fn sickness(&self, broker: &BrokerOverview) -> Option<Finding> {
         let id = broker.id;
-        let slow_syncs = self.conditions(id, SLOW_SYNCS).next();
-        let slow_link =
-            self.conditions(id, SLOW_LINK).find(|condition| self.is_up(&condition.subject));
+        let slow_syncs =
+            self.lasting_incidents(id).find(|incident| incident.kind == IncidentKind::SlowSyncs);
+        let slow_link = self.slow_links(id).next();
         let fault = broker
             .disk_fault()
             .or(broker.ejected_for)
             .or(slow_syncs.map(|_| BrokerFault::SlowDisk))
             .or(slow_link
-                .filter(|_| self.slow_links_of(id) > 1 || self.activity.len() == 2)
+                .filter(|_| self.slow_links(id).count() > 1 || self.activity.len() == 2)
                 .map(|_| BrokerFault::SlowLink))?;
-        let ejection = broker
-            .ejected_for
-            .as_ref()
-            .and_then(|_| self.last_event(&format!("broker {id}"), &["ejected"]));
-        let incidents = self.conditions(id, DISK_FAULT).chain(slow_syncs).chain(slow_link);
+        let ejection = broker.ejected_for.as_ref().and_then(|_| {
+            self.last_event(&Subject::Broker { id }, |transition| *transition == Ejected)
+        });
+        let incidents = self
+            .lasting_incidents(id)
+            .filter(|incident| matches!(incident.kind, IncidentKind::DiskFault { .. }))
+            .chain(slow_syncs)
+            .chain(slow_link.map(|(_, incident)| incident));
         let since_ms = incidents
             .map(|incident| incident.since_ms)
             .chain(ejection.map(|event| event.time_ms))
@@ -183,7 +205,7 @@ impl Facts {
             ),
             BrokerFault::SlowLink => (
                 "slow-link",
-                slow_link.map(|link| format!("its pings to broker {} are late", link.subject)),
+                slow_link.map(|(peer, _)| format!("its pings to broker {peer} are late")),
                 "check its network and its processor load",
                 "varve cluster events --since -10m",
             ),
@@ -195,15 +217,14 @@ impl Facts {
         Some(finding.since(since_ms).evidence(evidence).evidence(ejected).next(advice, command))
     }
 
-    fn is_up(&self, broker: &str) -> bool {
-        broker.parse().is_ok_and(|id| self.activity.contains_key(&id))
-    }
-
-    /// Both ends report a slow link, so the broker with several is the sick one.
-    fn slow_links_of(&self, broker: i32) -> usize {
-        self.conditions(broker, SLOW_LINK)
-            .filter(|condition| self.is_up(&condition.subject))
-            .count()
+    /// By running peer. Both ends report a slow link, so the broker with several is the sick one.
+    fn slow_links(&self, broker: i32) -> impl Iterator<Item = (i32, &Incident)> {
+        self.lasting_incidents(broker).filter_map(|incident| match incident.kind {
+            IncidentKind::SlowLink { peer } if self.activity.contains_key(&peer) => {
+                Some((peer, incident))
+            }
+            _ => None,
+        })
     }
 
     fn expired_certificates(
@@ -230,17 +251,18 @@ impl Facts {
         })
     }
 
-    /// One finding for each wanted client and quota.
-    pub(crate) fn throttles(&self, is_wanted: impl Fn(&Incident) -> bool) -> Vec<Finding> {
+    /// One finding for each wanted client ID and quota.
+    pub(crate) fn throttles(&self, is_wanted: impl Fn(&str, QuotaKey) -> bool) -> Vec<Finding> {
         let mut by_client: BTreeMap<_, Vec<(i32, &Incident)>> = BTreeMap::new();
-        for (id, incident) in self
-            .incidents(THROTTLED, THROTTLE_AGE_MS_MAX)
-            .filter(|(_, incident)| is_wanted(incident))
-        {
-            by_client
-                .entry((&incident.principal, &incident.subject, &incident.detail))
-                .or_default()
-                .push((id, incident));
+        for (id, incident) in self.incidents(THROTTLE_AGE_MS_MAX) {
+            if let IncidentKind::Throttled { principal, client_id, quota } = &incident.kind
+                && is_wanted(client_id, *quota)
+            {
+                by_client
+                    .entry((principal, client_id, quota.name()))
+                    .or_default()
+                    .push((id, incident));
+            }
         }
         let finding = |((principal, client, quota), found): (_, Vec<(i32, &Incident)>)| {
             let count: u64 = found.iter().map(|(_, incident)| incident.count).sum();
@@ -259,28 +281,31 @@ impl Facts {
         by_client.into_iter().map(finding).collect()
     }
 
-    /// One finding for each user and operation that was denied on a resource, such as `Topic:orders`.
+    /// One finding for each user and operation that was denied on a resource.
     pub(crate) fn denials_on(
         &self,
-        resource: &str,
-        is_wanted: impl Fn(&str) -> bool,
+        resource: Resource<'_>,
+        is_wanted: impl Fn(Operation) -> bool,
     ) -> Vec<Finding> {
         let mut by_user: BTreeMap<_, Vec<&DescribedDenial>> = BTreeMap::new();
-        for denial in self.denials.iter().filter(|denial| denial.result == "denied") {
-            let action = denial.action.split_once(" on ");
-            if let Some((operation, _)) = action.filter(|(operation, denied_resource)| {
-                *denied_resource == resource && is_wanted(operation)
-            }) {
-                by_user.entry((denial.principal.as_str(), operation)).or_default().push(denial);
+        for denial in self.denials.iter().filter(|denial| denial.result == AuditOutcome::Denied) {
+            if let Some(access) = &denial.access
+                && access.resource() == resource
+                && is_wanted(access.operation)
+            {
+                by_user
+                    .entry((denial.principal.as_str(), access.operation.name()))
+                    .or_default()
+                    .push(denial);
             }
         }
         let finding = |((principal, operation), found): ((&str, &str), Vec<&DescribedDenial>)| {
             let first = found[0];
             let last = found[found.len() - 1];
             let count = plural(found.iter().map(|denial| denial.count).sum::<i64>(), "denial");
-            let user = quote(principal.strip_prefix("User:").unwrap_or(principal));
-            let (kind, name) = resource.split_once(':').unwrap_or_default();
-            let argument = quote(&format!("{}:{name}", kind.to_lowercase()));
+            let user = quote(principal.strip_prefix(USER_PREFIX).unwrap_or(principal));
+            let Resource { kind, name } = resource;
+            let argument = quote(&format!("{}:{name}", kind.name().to_lowercase()));
             Finding::new("denial", format!("{principal} is denied {operation} on {resource}"))
                 .since(first.time_ms)
                 .evidence(format!(

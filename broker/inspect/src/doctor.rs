@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use varve_client::activity::BrokerActivity;
+use varve_client::activity::{BrokerActivity, IncidentKind};
 use varve_client::condition::Condition;
 use varve_client::{Admin, ConfigResource};
 use varve_server::overview::{PartitionOverview, Warning};
@@ -170,7 +170,9 @@ fn filling_disk(
         let bytes_max = kept.unwrap_or(u64::MAX).saturating_sub(*stored.get(topic)?);
         Some(Growth { topic, bytes_per_second, bytes_max })
     });
-    let is_full = facts.conditions(id, varve_client::activity::DISK_FAULT).next().is_some();
+    let is_full = facts
+        .lasting_incidents(id)
+        .any(|incident| matches!(incident.kind, IncidentKind::DiskFault { .. }));
     let growths: Vec<_> = growths.filter(|_| !is_full).collect();
     let hours = hours_until(activity.disk_free_bytes, &growths)?;
     let most = growths.iter().max_by_key(|growth| grown(growth, hours))?;

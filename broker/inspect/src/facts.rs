@@ -6,7 +6,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use varve_client::activity::{BrokerActivity, Incident};
 use varve_client::{
-    Admin, AdminError, ClusterDescription, ClusterEvent, DescribedDenial, ErrorCode,
+    Admin, AdminError, ClusterDescription, ClusterEvent, DescribedDenial, ErrorCode, Subject,
+    Transition,
 };
 use varve_server::overview::ClusterOverview;
 
@@ -110,36 +111,31 @@ impl Facts {
         }
     }
 
-    /// The incidents of a kind that happened within `age_ms_max`, with their brokers.
-    pub(crate) fn incidents(
-        &self,
-        kind: &str,
-        age_ms_max: i64,
-    ) -> impl Iterator<Item = (i32, &Incident)> {
+    /// The incidents that happened within `age_ms_max`, with their brokers.
+    pub(crate) fn incidents(&self, age_ms_max: i64) -> impl Iterator<Item = (i32, &Incident)> {
         self.activity.iter().flat_map(move |(id, activity)| {
-            let is_wanted = move |incident: &&Incident| {
-                incident.kind == kind && activity.now_ms - incident.last_ms <= age_ms_max
-            };
+            let is_wanted =
+                move |incident: &&Incident| activity.now_ms - incident.last_ms <= age_ms_max;
             activity.incidents.iter().filter(is_wanted).map(|incident| (*id, incident))
         })
     }
 
-    /// The incidents of a kind that a broker has found at its last sample.
-    pub(crate) fn conditions(&self, broker: i32, kind: &str) -> impl Iterator<Item = &Incident> {
+    /// The incidents that a broker has found at its last sample.
+    pub(crate) fn lasting_incidents(&self, broker: i32) -> impl Iterator<Item = &Incident> {
         self.activity.get(&broker).into_iter().flat_map(move |activity| {
-            // A broker records its conditions just before the sample.
+            // A broker records them just before the sample.
             let since_ms = activity.samples.last().map_or(0, |sample| sample.time_ms) - 1_000;
-            activity
-                .incidents
-                .iter()
-                .filter(move |incident| incident.kind == kind && incident.last_ms >= since_ms)
+            activity.incidents.iter().filter(move |incident| incident.last_ms >= since_ms)
         })
     }
 
-    /// The latest event of a subject, such as `broker 2`, whose change starts with one of these texts.
-    pub(crate) fn last_event(&self, subject: &str, changes: &[&str]) -> Option<&ClusterEvent> {
-        let mut events = self.events.iter().rev().filter(|event| event.subject == subject);
-        events.find(|event| changes.iter().any(|change| event.change.starts_with(change)))
+    /// The latest event of a subject with a wanted transition.
+    pub(crate) fn last_event(
+        &self,
+        subject: &Subject,
+        is_wanted: impl Fn(&Transition) -> bool,
+    ) -> Option<&ClusterEvent> {
+        self.events.iter().rfind(|event| event.subject == *subject && is_wanted(&event.transition))
     }
 }
 

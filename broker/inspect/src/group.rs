@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use varve_client::acl::{Operation, Resource};
+use varve_client::quota::QuotaKey;
 use varve_client::{
     Admin, AdminError, Client, ConfigEntry, ConfigResource, ErrorCode, GroupDescription, GroupLag,
-    MemberDescription, PartitionLag, TopicPartition,
+    MemberDescription, PartitionLag, RebalanceCause, TopicPartition,
 };
 
 use crate::facts::Facts;
 use crate::finding::{Finding, quote, some_of};
-use crate::hot_key;
+use crate::hot_key::{self, Skew};
 use crate::partition::{CHECK_TIMEOUT, open_transaction, pending_offsets, replica_causes};
 use crate::units::{count, plural, span};
 
@@ -37,9 +39,9 @@ pub async fn why_group(
     facts: &Facts,
     name: &str,
 ) -> Result<Vec<Finding>, AdminError> {
-    let resource = format!("Group:{name}");
-    let mut join_denials = facts.denials_on(&resource, |operation| operation == "Read");
-    let other_denials = facts.denials_on(&resource, |operation| operation != "Read");
+    let resource = Resource::group(name);
+    let mut join_denials = facts.denials_on(resource, |operation| operation == Operation::Read);
+    let other_denials = facts.denials_on(resource, |operation| operation != Operation::Read);
     let admin = client.admin();
     let (lag, group) = match tokio::try_join!(admin.describe_lag(name), admin.describe_group(name))
     {
@@ -63,9 +65,9 @@ pub async fn why_group(
         findings.extend(case.without_members());
     }
     findings.extend(blocked);
-    findings.extend(facts.throttles(|incident| {
-        incident.detail != "producer_byte_rate"
-            && group.members.iter().any(|member| member.client_id == incident.subject)
+    findings.extend(facts.throttles(|client_id, quota| {
+        quota != QuotaKey::ProducerByteRate
+            && group.members.iter().any(|member| member.client_id == client_id)
     }));
     findings.extend(case.missing_topics());
     findings.extend(case.unmatched_expression());
@@ -80,7 +82,7 @@ pub async fn why_group(
     }
     let unread = lag.topics.iter().filter(|topic| topic.records > 0);
     let read_denials = unread.flat_map(|topic| {
-        facts.denials_on(&format!("Topic:{}", topic.topic), |operation| operation == "Read")
+        facts.denials_on(Resource::topic(&topic.topic), |operation| operation == Operation::Read)
     });
     if !is_explained {
         let stopped = if lag.members == 0 {
@@ -195,7 +197,7 @@ impl Case<'_> {
             .lag
             .rebalances
             .iter()
-            .filter(|rebalance| rebalance.cause == "joined")
+            .filter(|rebalance| rebalance.cause == RebalanceCause::Joined)
             .map(|rebalance| rebalance.count);
         let has_moved = joined.sum::<i64>() < self.lag.members.into();
         let stalled_since_ms = self.stalled_across_rebalances_since();
@@ -348,7 +350,11 @@ impl Case<'_> {
                 .rebalances
                 .iter()
                 .map(|rebalance| format!("{} {}", rebalance.count, rebalance.cause));
-            let advice = match lag.rebalances.iter().any(|rebalance| rebalance.cause == "expired") {
+            let advice = match lag
+                .rebalances
+                .iter()
+                .any(|rebalance| rebalance.cause == RebalanceCause::Expired)
+            {
                 true => "members crash or miss heartbeats: see their logs, and session.timeout.ms",
                 false => {
                     "members restart, or take longer than max.poll.interval.ms for their records: see their logs"
@@ -635,7 +641,7 @@ impl Case<'_> {
             CHECK_TIMEOUT,
             hot_key::explain(client, &at, lag.unread.first_offset),
         );
-        let finding = found.await.ok()?.filter(|finding| finding.kind == "hot-key")?;
+        let Skew::Key(finding) = found.await.ok()?? else { return None };
         let share = format!(
             "this partition has {} of the topic's {} unread records",
             count(own),

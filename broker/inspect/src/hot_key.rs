@@ -16,9 +16,15 @@ const SAMPLE_BYTES_MAX: i32 = 1 << 20;
 const PERCENT_MIN: usize = 30;
 const KEY_CHARACTERS_MAX: usize = 80;
 
+/// What overloads a partition.
+pub(crate) enum Skew {
+    Key(Finding),
+    Partitioner(Finding),
+}
+
 /// Looks at the keys of a hot partition from `offset` on. `None` if the records have no keys, because
 /// producers then fill one partition after the other.
-pub(crate) async fn explain(client: &Client, at: &TopicPartition, offset: i64) -> Option<Finding> {
+pub(crate) async fn explain(client: &Client, at: &TopicPartition, offset: i64) -> Option<Skew> {
     let mut page = client.read_records(at, offset, SAMPLE_BYTES_MAX).await.ok()?;
     let mut counts = BTreeMap::<_, usize>::new();
     let mut total = 0;
@@ -32,7 +38,8 @@ pub(crate) async fn explain(client: &Client, at: &TopicPartition, offset: i64) -
     let name = format!("{}/{}", at.topic, at.partition);
     let percent = 100 * count / total;
     let command = format!("varve consume {} -p {} -o -20 -n 20 -f '%k\\n'", at.topic, at.partition);
-    let finding = match percent >= PERCENT_MIN {
+    let is_one_key = percent >= PERCENT_MIN;
+    let finding = match is_one_key {
         true => Finding::new("hot-key", format!("the hot key {key:?} overloads {name}")).next(
             "split this key in its producers; more partitions or consumers do not help",
             command,
@@ -42,8 +49,7 @@ pub(crate) async fn explain(client: &Client, at: &TopicPartition, offset: i64) -
                 .next("check the partitioner of the producers", command)
         }
     };
-    Some(
-        finding
-            .evidence(format!("the most frequent key has {percent} % of {total} sampled records")),
-    )
+    let finding = finding
+        .evidence(format!("the most frequent key has {percent} % of {total} sampled records"));
+    Some(if is_one_key { Skew::Key(finding) } else { Skew::Partitioner(finding) })
 }

@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
-use varve_client::activity::{REJECTED_BATCH, UNREADABLE};
+use varve_client::acl::Resource;
+use varve_client::activity::IncidentKind;
 use varve_client::{
-    Admin, Client, IsolationLevel, OffsetSpec, TopicPartition, TransactionDescription,
+    Admin, Client, ErrorCode, IsolationLevel, OffsetSpec, Subject, TopicPartition,
+    TransactionDescription, Transition,
 };
 use varve_server::overview::{PartitionOverview, PartitionState};
 
 use crate::bucket::bucket_causes;
 use crate::facts::{Facts, RECENT_MS};
 use crate::finding::{Finding, quote, some_of};
-use crate::hot_key;
+use crate::hot_key::{self, Skew};
 use crate::units::{count, plural, size, span};
 
 /// Transactions are normal. One counts as a cause when it has been open for this long.
@@ -45,7 +47,7 @@ pub async fn why_partition(
         findings.extend(transaction.into_iter().chain(load.ok().flatten()));
     }
     // Anybody can cause a denial, and it affects nobody else.
-    findings.extend(facts.denials_on(&format!("Topic:{}", at.topic), |_| true));
+    findings.extend(facts.denials_on(Resource::topic(&at.topic), |_| true));
     findings
 }
 
@@ -75,12 +77,12 @@ pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding>
         () if partition.is(PartitionState::UnderMinIsr) => Some("rejects records with acks=all"),
         () => partition.is(PartitionState::UnderReplicated).then_some("lacks a replica"),
     };
-    let changed_ms =
-        facts.last_event(&name, &["leader", "in sync", "replicas"]).map(|event| event.time_ms);
-    let mut findings = facts.broker_causes(|id| partition.replicas.contains(&id));
-    for finding in findings.iter_mut().filter(|finding| finding.kind != "expired-certificate") {
-        finding.cause.extend(effect.map(|effect| format!(", so {name} {effect}")));
-    }
+    let subject = Subject::Partition { topic: topic.clone(), index: at.partition };
+    let changed_ms = facts
+        .last_event(&subject, |transition| matches!(transition, Transition::Replicas { .. }))
+        .map(|event| event.time_ms);
+    let effect = effect.map(|effect| format!(", so {name} {effect}")).unwrap_or_default();
+    let mut findings = facts.broker_causes_with(&effect, |id| partition.replicas.contains(&id));
     if partition.lacks_domains && partition.isr.len() >= partition.min_insync_replicas {
         findings.insert(0, missing_rack(facts, partition).since(changed_ms));
     }
@@ -116,10 +118,9 @@ pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding>
             finding.next("lower the setting, or add replicas with varve topic alter", command),
         );
     }
-    for (id, incident) in partition
-        .leader
-        .iter()
-        .flat_map(|id| facts.conditions(*id, UNREADABLE).map(move |incident| (id, incident)))
+    if let Some(id) = partition.leader
+        && let Some(incident) =
+            facts.lasting_incidents(id).find(|incident| incident.kind == IncidentKind::Unreadable)
     {
         let finding = Finding::new(
             "corrupt-records",
@@ -181,20 +182,21 @@ fn follower(facts: &Facts, partition: &PartitionOverview, id: i32) -> Finding {
 
 /// Batches that a producer cannot send again as they are.
 fn rejections(facts: &Facts, topic: &str) -> Vec<Finding> {
-    let found = facts
-        .incidents(REJECTED_BATCH, RECENT_MS)
-        .filter(|(_, incident)| incident.subject == topic);
-    let finding = found.filter_map(|(id, incident)| {
-        let (problem, advice) = match incident.detail.as_str() {
-            "MessageTooLarge" | "RecordListTooLarge" => ("too large", "raise max.message.bytes of the topic, or send smaller batches"),
-            "InvalidTimestamp" => ("outside the allowed timestamps", "correct the clock of the producer, or message.timestamp.after.max.ms and message.timestamp.before.max.ms"),
-            "InvalidRecord" => ("invalid", "see the producer's error; a compacted topic needs a key in each record"),
-            "CorruptMessage" => ("corrupt", "check the producer's library and its network"),
+    let finding = facts.incidents(RECENT_MS).filter_map(|(id, incident)| {
+        let error = match &incident.kind {
+            IncidentKind::RejectedBatch { topic: name, error } if name == topic => error,
+            _ => return None,
+        };
+        let (problem, advice) = match error {
+            ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge => ("too large", "raise max.message.bytes of the topic, or send smaller batches"),
+            ErrorCode::InvalidTimestamp => ("outside the allowed timestamps", "correct the clock of the producer, or message.timestamp.after.max.ms and message.timestamp.before.max.ms"),
+            ErrorCode::InvalidRecord => ("invalid", "see the producer's error; a compacted topic needs a key in each record"),
+            ErrorCode::CorruptMessage => ("corrupt", "check the producer's library and its network"),
             _ => return None,
         };
         let finding = Finding::new("rejected-batch", format!("{topic} rejects batches that are {problem}"))
             .since(incident.since_ms)
-            .evidence(format!("broker {id} has returned {} {}", incident.detail, plural(incident.count, "time")));
+            .evidence(format!("broker {id} has returned {} {}", error.name(), plural(incident.count, "time")));
         Some(finding.next(advice, format!("varve topic describe {topic} -c")))
     });
     finding.collect()
@@ -322,7 +324,7 @@ async fn uneven_load(
     {
         return None;
     }
-    let finding =
+    let (Skew::Key(finding) | Skew::Partitioner(finding)) =
         hot_key::explain(client, at, range.0.offset.max(range.1 - 10 * hot_key::RECORDS_MIN))
             .await?;
     let load = format!(

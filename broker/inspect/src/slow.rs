@@ -1,6 +1,7 @@
 //! Why the clients of a cluster are slow.
 
-use varve_client::activity::{ActivitySample, BrokerActivity, MEMORY, REJECTED_CONNECTION};
+use varve_client::Transition;
+use varve_client::activity::{ActivitySample, BrokerActivity, IncidentKind};
 
 use crate::facts::Facts;
 use crate::finding::{Finding, some_of};
@@ -17,9 +18,9 @@ const REJECTION_AGE_MS_MAX: i64 = 60_000;
 pub fn why_slow(facts: &Facts) -> Vec<Finding> {
     let mut findings = facts.broker_causes(|_| true);
     let has_sick_broker = !findings.is_empty();
-    findings.extend(facts.throttles(|_| true));
-    for (id, incident) in facts.incidents(REJECTED_CONNECTION, REJECTION_AGE_MS_MAX) {
-        if incident.subject == "connections_max" {
+    findings.extend(facts.throttles(|_, _| true));
+    for (id, incident) in facts.incidents(REJECTION_AGE_MS_MAX) {
+        if incident.kind == IncidentKind::ConnectionLimit {
             let activity = &facts.activity[&id];
             let finding = Finding::new(
                 "connection-limit",
@@ -39,15 +40,17 @@ pub fn why_slow(facts: &Facts) -> Vec<Finding> {
         }
     }
     for id in facts.activity.keys() {
-        findings.extend(facts.conditions(*id, MEMORY).map(|condition| {
-            Finding::new("memory-limit", format!("requests wait for memory on broker {id}"))
-                .since(condition.since_ms)
-                .evidence(format!("at least 90 % of {} are in use", condition.subject))
-                .next(
-                    "look for clients that send or read slowly, or raise the limit",
-                    format!("varve config explain {}", condition.subject),
-                )
-        }));
+        for incident in facts.lasting_incidents(*id) {
+            let IncidentKind::MemoryLimit { key } = &incident.kind else { continue };
+            let finding =
+                Finding::new("memory-limit", format!("requests wait for memory on broker {id}"))
+                    .since(incident.since_ms)
+                    .evidence(format!("at least 90 % of {key} are in use"));
+            findings.push(finding.next(
+                "look for clients that send or read slowly, or raise the limit",
+                format!("varve config explain {key}"),
+            ));
+        }
     }
     let bytes_left: u64 = facts.activity.values().map(|activity| activity.move_bytes_left).sum();
     if bytes_left > 0 {
@@ -55,7 +58,7 @@ pub fn why_slow(facts: &Facts) -> Vec<Finding> {
             .events
             .iter()
             .rev()
-            .find(|event| event.kind == "move" && event.change.contains("adding none"));
+            .find(|event| event.transition == Transition::Replicas { begins_move: true });
         let finding =
             Finding::new("move", "partitions are moving, which uses disks and the network")
                 .since(event.map(|event| event.time_ms))

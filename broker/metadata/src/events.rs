@@ -1,8 +1,9 @@
 //! Describes the records of the metadata log for operators.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use varve_protocol::codec::Text;
+use varve_protocol::messages::describe_events::{Subject, Transition};
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
 
 use crate::image::MetadataImage;
@@ -23,9 +24,10 @@ pub struct Event {
     pub time: TimestampMs,
     pub kind: EventKind,
     pub subject: Subject,
+    pub transition: Transition,
     /// Such as "leader 1 -> 2".
-    pub change: String,
-    pub reason: Arc<str>,
+    pub change: Text,
+    pub reason: Text,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,47 +56,12 @@ impl EventKind {
     }
 }
 
-/// What has changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Subject {
-    Cluster,
-    Broker(BrokerId),
-    Topic(Arc<str>),
-    Partition(Arc<str>, i32),
-    /// The number of subjects whose events are not listed.
-    More(usize),
-}
-
-impl Subject {
-    /// Whether it is this topic or one of its partitions, or may include them.
-    #[must_use]
-    pub fn concerns(&self, topic: &str) -> bool {
-        match self {
-            Self::Topic(name) | Self::Partition(name, _) => **name == *topic,
-            Self::More(_) => true,
-            Self::Cluster | Self::Broker(_) => false,
-        }
-    }
-}
-
-impl std::fmt::Display for Subject {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Cluster => write!(f, "cluster"),
-            Self::Broker(id) => write!(f, "broker {id}"),
-            Self::Topic(name) => write!(f, "{name}"),
-            Self::Partition(name, index) => write!(f, "{name}/{index}"),
-            Self::More(count) => write!(f, "{count} more"),
-        }
-    }
-}
-
 /// Collects the events of one log entry. An entry without a cause has none.
 #[derive(Debug, Default)]
 pub struct EntryEvents {
-    cause: Option<(TimestampMs, Arc<str>)>,
+    cause: Option<(TimestampMs, Text)>,
     counts: BTreeMap<EventKind, usize>,
-    listed: Vec<(EventKind, Subject, String)>,
+    listed: Vec<(EventKind, Subject, Transition, Text)>,
     /// The topic of the last topic record. Its partitions are no events of their own.
     created: Option<varve_protocol::vocabulary::TopicId>,
 }
@@ -103,7 +70,7 @@ impl EntryEvents {
     /// Call it before the record is applied to `image`.
     pub fn on_record(&mut self, record: &MetadataRecord, image: &MetadataImage) {
         if let MetadataRecord::Cause(cause) = record {
-            self.cause = Some((cause.time, cause.reason.as_str().into()));
+            self.cause = Some((cause.time, Text::new(&cause.reason)));
         } else if self.cause.is_some() {
             self.describe(record, image);
         }
@@ -111,25 +78,29 @@ impl EntryEvents {
 
     /// The events in the order of the records, then the counts of those that are not listed.
     pub fn finish(self) -> impl Iterator<Item = Event> {
-        let (time, reason) = self.cause.unwrap_or((TimestampMs(0), Arc::default()));
+        let (time, reason) = self.cause.unwrap_or((TimestampMs(0), Text::default()));
         let unlisted = self.counts.into_iter().filter(|(_, count)| *count > LISTED_MAX);
         let unlisted = unlisted.map(|(kind, count)| {
-            (kind, Subject::More(count - LISTED_MAX), "not listed".to_owned())
+            (
+                kind,
+                Subject::More { count: (count - LISTED_MAX) as u64 },
+                Transition::Other,
+                Text::new("not listed"),
+            )
         });
-        self.listed.into_iter().chain(unlisted).map(move |(kind, subject, change)| Event {
-            time,
-            kind,
-            subject,
-            change,
-            reason: Arc::clone(&reason),
+        self.listed.into_iter().chain(unlisted).map(move |(kind, subject, transition, change)| {
+            Event { time, kind, subject, transition, change, reason: reason.clone() }
         })
     }
 
     /// `None` if the record does not fit the image.
     fn describe(&mut self, record: &MetadataRecord, image: &MetadataImage) -> Option<()> {
-        let name = |id| image.topic_by_id(id).map(|topic| Arc::clone(&topic.name));
-        let mut of_broker = |id, change: &str| {
-            self.push(EventKind::Broker, Subject::Broker(id), || change.to_owned());
+        let name = |id| image.topic_by_id(id).map(|topic| topic.name.to_string());
+        let transition = transition(record, image).unwrap_or(Transition::Other);
+        let mut of_broker = |id: BrokerId, change: &str| {
+            self.push(EventKind::Broker, transition.clone(), Subject::Broker { id: id.0 }, || {
+                change.to_owned()
+            });
         };
         match record {
             MetadataRecord::RegisterBroker(broker) => of_broker(broker.id, "registered"),
@@ -150,41 +121,50 @@ impl EntryEvents {
             MetadataRecord::RemoveBroker(removal) => of_broker(removal.id, "removed"),
             MetadataRecord::Topic(topic) => {
                 self.created = Some(topic.id);
-                let subject = Subject::Topic(topic.name.as_str().into());
-                self.push(EventKind::Topic, subject, || "created".to_owned());
+                let subject = Subject::Topic { name: topic.name.clone() };
+                self.push(EventKind::Topic, transition, subject, || "created".to_owned());
             }
             MetadataRecord::RemoveTopic(topic) => {
-                self.push(EventKind::Topic, Subject::Topic(name(topic.id)?), || {
-                    "deleted".to_owned()
-                });
+                self.push(
+                    EventKind::Topic,
+                    transition,
+                    Subject::Topic { name: name(topic.id)? },
+                    || "deleted".to_owned(),
+                );
             }
             MetadataRecord::Partition(partition) if self.created != Some(partition.topic_id) => {
-                let subject = Subject::Partition(name(partition.topic_id)?, partition.partition.0);
-                self.push(EventKind::Topic, subject, || {
+                let subject = Subject::Partition {
+                    topic: name(partition.topic_id)?,
+                    index: partition.partition.0,
+                };
+                self.push(EventKind::Topic, transition, subject, || {
                     format!("created on {}", list(&partition.replicas))
                 });
             }
             MetadataRecord::PartitionChange(change) => {
                 let old = image.topic_by_id(change.topic_id)?.partition(change.partition)?;
-                let subject = Subject::Partition(name(change.topic_id)?, change.partition.0);
-                self.push(partition_kind(old, change)?, subject, || partition_change(old, change));
+                let subject =
+                    Subject::Partition { topic: name(change.topic_id)?, index: change.partition.0 };
+                self.push(partition_kind(old, change)?, transition, subject, || {
+                    partition_change(old, change)
+                });
             }
             MetadataRecord::Config(config) => {
                 let subject = match config.target {
-                    ConfigTarget::Topic(id) => Subject::Topic(name(id)?),
-                    ConfigTarget::Broker(id) => Subject::Broker(id),
+                    ConfigTarget::Topic(id) => Subject::Topic { name: name(id)? },
+                    ConfigTarget::Broker(id) => Subject::Broker { id: id.0 },
                     ConfigTarget::Cluster => Subject::Cluster,
                 };
-                self.push(EventKind::Config, subject, || config_change(config));
+                self.push(EventKind::Config, transition, subject, || config_change(config));
             }
             MetadataRecord::GroupConfig(config) => {
-                self.push(EventKind::Config, Subject::Cluster, || {
+                self.push(EventKind::Config, transition, Subject::Cluster, || {
                     // Events are visible to users who may not describe the group.
                     format!("{} of a group changed", config.name)
                 })
             }
             MetadataRecord::ClusterVersion(change) => {
-                self.push(EventKind::Config, Subject::Cluster, || {
+                self.push(EventKind::Config, transition, Subject::Cluster, || {
                     format!("cluster version {}", change.version)
                 });
             }
@@ -192,7 +172,9 @@ impl EntryEvents {
             | MetadataRecord::User(_)
             | MetadataRecord::RoleMember(_)
             | MetadataRecord::Quota(_) => {
-                self.push(EventKind::Security, Subject::Cluster, || security_change(record));
+                self.push(EventKind::Security, transition, Subject::Cluster, || {
+                    security_change(record)
+                });
             }
             MetadataRecord::Partition(_)
             | MetadataRecord::Secret(_)
@@ -208,12 +190,40 @@ impl EntryEvents {
         Some(())
     }
 
-    fn push(&mut self, kind: EventKind, subject: Subject, change: impl FnOnce() -> String) {
+    fn push(
+        &mut self,
+        kind: EventKind,
+        transition: Transition,
+        subject: Subject,
+        change: impl FnOnce() -> String,
+    ) {
         let count = self.counts.entry(kind).or_default();
         *count += 1;
         if *count <= LISTED_MAX {
-            self.listed.push((kind, subject, change()));
+            self.listed.push((kind, subject, transition, Text::new(change())));
         }
+    }
+}
+
+fn transition(record: &MetadataRecord, image: &MetadataImage) -> Option<Transition> {
+    match record {
+        MetadataRecord::BrokerChange(change) => match change.is_fenced {
+            Some(true) => Some(Transition::Fenced),
+            Some(false) => Some(Transition::Unfenced),
+            None => change
+                .in_controlled_shutdown
+                .map(|_| Transition::ShuttingDown { has_failed_disk: change.has_failed_disk }),
+        },
+        MetadataRecord::Ejection(ejection) => ejection.fault.map(|_| Transition::Ejected),
+        MetadataRecord::PartitionChange(change) => {
+            let old = image.topic_by_id(change.topic_id)?.partition(change.partition)?;
+            let begins_move = old.adding.is_empty() && change.adding.is_some();
+            let has_changed = change.leader.is_some_and(|leader| leader != old.leader)
+                || change.isr.is_some()
+                || change.replicas.is_some();
+            has_changed.then_some(Transition::Replicas { begins_move })
+        }
+        _ => None,
     }
 }
 
@@ -300,8 +310,8 @@ mod tests {
             events.on_record(&record, image);
             image.apply_all(&[record]).unwrap();
         }
-        let text = |Event { time, kind, subject, change, reason }| {
-            assert_eq!((time, &*reason), (TimestampMs(7), "a test"));
+        let text = |Event { time, kind, subject, change, reason, .. }| {
+            assert_eq!((time, reason), (TimestampMs(7), Text::new("a test")));
             format!("{} {subject}: {change}", EventKind::name(kind))
         };
         events.finish().map(text).collect()

@@ -15,6 +15,7 @@ use varve_partition::replica_fetch::ReplicationThrottle;
 use varve_partition::shard::{FollowerLag, PartitionHandle, Partitions, ReplicaRole};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::broker_heartbeat::HealthReport;
+use varve_protocol::messages::describe_activity::IncidentKind;
 use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
@@ -32,7 +33,6 @@ use crate::coordinator::transactions::verified_partitions::VerifiedPartitions;
 use crate::forward::Forwarder;
 use crate::health_samples::HealthSamples;
 use crate::history::History;
-use crate::incidents::Occurrence;
 use crate::lag::LagMeter;
 use crate::lease::Lease;
 use crate::metadata_log::MetadataHandle;
@@ -156,8 +156,8 @@ impl Broker {
         }
     }
 
-    pub(crate) fn on_incident(&self, occurrence: Occurrence<'_>) {
-        self.security.incidents.record(occurrence, clock::wall());
+    pub(crate) fn on_incident(&self, kind: IncidentKind, count: u64) {
+        self.security.incidents.record(kind, count, clock::wall());
     }
 
     /// What the partitions that this broker leads have still to copy to their new replicas. It assumes

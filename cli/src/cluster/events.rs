@@ -45,9 +45,9 @@ pub(super) async fn run(
         table.row([
             time.into(),
             event.kind.into(),
-            event.subject.into(),
-            event.change.into(),
-            event.reason.into(),
+            event.subject.to_string().into(),
+            event.change.to_string().into(),
+            event.reason.to_string().into(),
         ]);
     }
     if output.is_json() {

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use varve_client::AclMode;
 use varve_client::acl::{AclFilter, Operation, Resource, ResourceType, USER_PREFIX, WILDCARD};
 use varve_inspect::timestamp;
 use varve_metadata::{Decision, Requester, SecurityImage};
@@ -49,7 +50,7 @@ pub(super) async fn explain(
     let ExplainArgs { name, operation, resource, host, role } = arguments;
     let admin = connection.admin().await?;
     let described = admin.describe_security(None).await?;
-    if described.acl_mode == "off" {
+    if described.acl_mode == AclMode::Off {
         return print_text(
             "allowed: ACLs are off, because no listener authenticates or the upgrade is not finalized",
         );
@@ -100,7 +101,7 @@ pub(super) async fn explain(
         ),
     };
     print_text(&format!("denied: {decision}\n{advice}"))?;
-    if described.acl_mode == "report" {
+    if described.acl_mode == AclMode::Report {
         print_note(
             "The broker serves such requests all the same, because security.mode is \"report\".",
         );
@@ -142,6 +143,7 @@ pub(super) async fn denials(
     ]);
     for (denial, broker) in all {
         let time = timestamp::format("%Y-%m-%dT%H:%M:%SZ", denial.time_ms).ok().into();
+        let action = denial.action();
         table.row([
             time,
             denial.count.into(),
@@ -149,8 +151,8 @@ pub(super) async fn denials(
             denial.principal.into(),
             denial.host.into(),
             denial.api.into(),
-            denial.result.into(),
-            denial.action.into(),
+            denial.result.name().into(),
+            action.into(),
             denial.reason.into(),
         ]);
     }

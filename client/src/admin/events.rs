@@ -1,6 +1,8 @@
 //! The latest changes in a varve cluster.
 
+use varve_protocol::codec::Text;
 use varve_protocol::messages::DescribeEventsRequest;
+use varve_protocol::messages::describe_events::{Subject, Transition};
 
 use super::Admin;
 use super::call::{ResponseOutcome, check};
@@ -16,11 +18,13 @@ pub struct ClusterEvent {
     /// `broker`, `config`, `election`, `isr`, `move` or `topic`.
     pub kind: String,
     /// What has changed, such as `orders/3` or `broker 2`.
-    pub subject: String,
+    pub subject: Subject,
+    /// The change, for programs.
+    pub transition: Transition,
     /// How it has changed, such as `leader 1 -> 2`.
-    pub change: String,
+    pub change: Text,
     /// Why it has changed, such as `broker 1: process exited`.
-    pub reason: String,
+    pub reason: Text,
 }
 
 impl Admin {
@@ -53,6 +57,7 @@ impl Admin {
                 time_ms: event.time_ms,
                 kind: event.kind,
                 subject: event.subject,
+                transition: event.transition,
                 change: event.change,
                 reason: event.reason,
             });

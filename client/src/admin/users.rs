@@ -9,7 +9,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::alter_user_scram_credentials::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use varve_protocol::messages::describe_security::{DescribedDenial, RoleMember};
+use varve_protocol::messages::describe_security::{AclMode, DescribedDenial, RoleMember};
 use varve_protocol::messages::{
     AlterRoleRequest, AlterUserScramCredentialsRequest, DescribeSecurityRequest,
     DescribeUserScramCredentialsRequest,
@@ -30,8 +30,8 @@ pub struct UserDescription {
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct SecurityDescription {
-    /// `off`, `report` or `enforce`.
-    pub acl_mode: String,
+    /// How this broker applies ACLs.
+    pub acl_mode: AclMode,
     /// The principals that the file of this broker allows everything.
     pub super_users: Vec<String>,
     /// The members of all roles.

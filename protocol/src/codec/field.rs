@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::reader::STRING_BYTES_MAX;
 use super::{DecodeError, EncodeError, Reader, RecordSet, Writer};
+use crate::error_code::ErrorCode;
 use crate::release::ClusterVersion;
 use crate::vocabulary::{
     BrokerEpoch, BrokerId, DirectoryId, IncarnationId, LeaderEpoch, Offset, PartitionIndex,
@@ -156,6 +157,16 @@ impl Field for Float64 {
     fn encode(&self, writer: &mut Writer, _: i16, _: bool) -> Result<(), EncodeError> {
         writer.put(&self.bits.to_be_bytes());
         Ok(())
+    }
+}
+
+impl Field for ErrorCode {
+    fn decode(reader: &mut Reader, version: i16, flexible: bool) -> Result<Self, DecodeError> {
+        i16::decode(reader, version, flexible).map(Self::from_code)
+    }
+
+    fn encode(&self, writer: &mut Writer, version: i16, flexible: bool) -> Result<(), EncodeError> {
+        self.code().encode(writer, version, flexible)
     }
 }
 

@@ -3,24 +3,48 @@
 //!
 //! Times are in milliseconds since 1970, by the clock of this broker.
 
-use crate::codec::message;
+use crate::acl::Resource;
+use crate::codec::{message, variants};
+use crate::condition::BrokerFault;
+use crate::error_code::ErrorCode;
+use crate::quota::QuotaKey;
 
-/// A client was above a quota. The subject is its client ID, the detail the quota.
-pub const THROTTLED: &str = "throttled";
-/// A batch was rejected. The subject is the topic, the detail the name of the error.
-pub const REJECTED_BATCH: &str = "rejected batch";
-/// A connection was rejected or closed. The subject is the reason, as in the metrics.
-pub const REJECTED_CONNECTION: &str = "rejected connection";
-/// A memory budget was used up. The subject is its configuration key.
-pub const MEMORY: &str = "memory";
-/// The disk took no records. The subject is the fault, such as "full disk".
-pub const DISK_FAULT: &str = "disk fault";
-/// Syncs were slow.
-pub const SLOW_SYNCS: &str = "slow syncs";
-/// Pings were late. The subject is the ID of the other broker.
-pub const SLOW_LINK: &str = "slow link";
-/// A log had records that cannot be read.
-pub const UNREADABLE: &str = "unreadable";
+variants! {
+    /// What went wrong.
+    IncidentKind {
+        0 => Throttled { principal: String, client_id: String, quota: QuotaKey },
+        1 => RejectedBatch { topic: String, error: ErrorCode },
+        /// The broker closed a connection, because it had too many.
+        2 => ConnectionLimit,
+        /// The memory budget with this configuration key was used up.
+        3 => MemoryLimit { key: String },
+        /// The disk took no records.
+        4 => DiskFault { fault: BrokerFault },
+        5 => SlowSyncs,
+        /// Pings to another broker were late.
+        6 => SlowLink { peer: i32 },
+        /// A log had records that cannot be read.
+        7 => Unreadable,
+    }
+}
+
+impl IncidentKind {
+    /// What the incident names.
+    #[must_use]
+    pub fn resource(&self) -> Resource<'_> {
+        match self {
+            Self::RejectedBatch { topic, .. } => Resource::topic(topic),
+            Self::Throttled { .. }
+            | Self::ConnectionLimit
+            | Self::MemoryLimit { .. }
+            | Self::DiskFault { .. }
+            | Self::SlowSyncs
+            | Self::SlowLink { .. }
+            | Self::Unreadable
+            | Self::Other => Resource::CLUSTER,
+        }
+    }
+}
 
 message! {
     /// Asks one broker.
@@ -97,12 +121,7 @@ message! {
 
     /// Something that went wrong once, or repeatedly without a long pause.
     pub struct Incident, versions 0..=0, flexible 0 {
-        /// One of the constants of this module.
-        kind: String = String::new(), 0..;
-        subject: String = String::new(), 0..;
-        detail: String = String::new(), 0..;
-        /// Empty if the incident has no user.
-        principal: String = String::new(), 0..;
+        kind: IncidentKind = IncidentKind::Other, 0..;
         since_ms: i64 = 0, 0..;
         last_ms: i64 = 0, 0..;
         count: u64 = 0, 0..;

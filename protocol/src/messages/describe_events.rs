@@ -1,6 +1,55 @@
 //! DescribeEvents (API key 31000, varve's own). Returns the latest changes of the metadata.
 
-use crate::codec::message;
+use std::fmt;
+
+use crate::codec::{Text, message, variants};
+
+variants! {
+    /// What has changed.
+    Subject {
+        0 => Cluster,
+        1 => Broker { id: i32 },
+        2 => Topic { name: String },
+        3 => Partition { topic: String, index: i32 },
+        /// Subjects whose events are too many to list.
+        4 => More { count: u64 },
+    }
+
+    /// The changes that programs can tell apart.
+    Transition {
+        0 => Fenced,
+        1 => Unfenced,
+        2 => ShuttingDown { has_failed_disk: bool },
+        3 => Ejected,
+        /// A partition has another leader, other replicas, or other in-sync replicas.
+        4 => Replicas { begins_move: bool },
+    }
+}
+
+impl Subject {
+    /// Whether it is this topic or one of its partitions, or may include them.
+    #[must_use]
+    pub fn concerns(&self, topic: &str) -> bool {
+        match self {
+            Self::Topic { name } | Self::Partition { topic: name, .. } => name == topic,
+            Self::More { .. } | Self::Other => true,
+            Self::Cluster | Self::Broker { .. } => false,
+        }
+    }
+}
+
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cluster => write!(f, "cluster"),
+            Self::Broker { id } => write!(f, "broker {id}"),
+            Self::Topic { name } => write!(f, "{name}"),
+            Self::Partition { topic, index } => write!(f, "{topic}/{index}"),
+            Self::More { count } => write!(f, "{count} more"),
+            Self::Other => write!(f, "other"),
+        }
+    }
+}
 
 message! {
     /// Returns the latest events that match both filters.
@@ -27,9 +76,9 @@ message! {
         /// By the controller's clock, in milliseconds since 1970.
         time_ms: i64 = 0, 0..;
         kind: String = String::new(), 0..;
-        /// Such as `orders/3` or `broker 2`.
-        subject: String = String::new(), 0..;
-        change: String = String::new(), 0..;
-        reason: String = String::new(), 0..;
+        subject: Subject = Subject::Other, 0..;
+        transition: Transition = Transition::Other, 0..;
+        change: Text = Text::default(), 0..;
+        reason: Text = Text::default(), 0..;
     }
 }

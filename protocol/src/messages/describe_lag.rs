@@ -3,7 +3,7 @@
 //! Times are in milliseconds since 1970, by the clock of the coordinator.
 
 use super::count_unread::Unread;
-use crate::codec::message;
+use crate::codec::{coded, message};
 
 message! {
     /// Asks a coordinator.
@@ -52,8 +52,7 @@ message! {
 
     /// Part of [`GroupLag`].
     pub struct RebalanceCount, versions 0..=0, flexible 0 {
-        /// Such as "joined", "left" or "expired".
-        cause: String = String::new(), 0..;
+        cause: RebalanceCause = RebalanceCause::Joined, 0..;
         count: i64 = 0, 0..;
     }
 
@@ -153,7 +152,9 @@ impl GroupLag {
 
     /// All partitions, each with the name of its topic.
     pub fn partitions(&self) -> impl Iterator<Item = (&str, &PartitionLag)> {
-        self.topics.iter().flat_map(|topic| topic.partitions.iter().map(|one| (topic.topic.as_str(), one)))
+        self.topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|one| (topic.topic.as_str(), one)))
     }
 
     /// Finds a partition by binary search.
@@ -162,5 +163,28 @@ impl GroupLag {
         let index = self.topics.binary_search_by(|lag| lag.topic.as_str().cmp(topic)).ok()?;
         let partitions = &self.topics[index].partitions;
         partitions.get(partitions.binary_search_by_key(&partition, |lag| lag.partition).ok()?)
+    }
+}
+
+coded! {
+    /// Why a rebalance begins.
+    RebalanceCause {
+        Joined = 0 => "joined",
+        /// A member asked for it, or came back with other subscriptions.
+        JoinedAgain = 1 => "rejoined",
+        /// A member left in order.
+        Left = 2 => "left",
+        /// The session of a member expired.
+        Expired = 3 => "expired",
+        /// Members did not ask for their assignment, or did not revoke partitions, in time.
+        NotSynced = 4 => "not_synced",
+        /// A static member came back as another process, with other subscriptions.
+        Replaced = 5 => "replaced",
+        /// The assignment could not be stored.
+        NotStored = 6 => "not_stored",
+        /// A subscribed topic was created or deleted, or has more partitions.
+        TopicsChanged = 7 => "topics_changed",
+        /// The group has changed its protocol.
+        Converted = 8 => "converted",
     }
 }

@@ -89,7 +89,10 @@ pub fn plan_shutdown(
 ) -> Vec<MetadataRecord> {
     let broker = registered(image, id, epoch).filter(|broker| !broker.in_controlled_shutdown);
     let Some(broker) = broker else { return Vec::new() };
-    let mut records = vec![changed(broker, |record| record.in_controlled_shutdown = Some(true))];
+    let mut records = vec![changed(broker, |record| {
+        record.in_controlled_shutdown = Some(true);
+        record.has_failed_disk = has_failed_disk;
+    })];
     let planner = PartitionChangePlanner::new(image, fixed).with(id, BrokerState::Draining);
     for_each_partition(image, &planner, |name, old, rule| {
         let is_leader = old.leader == Some(id);
@@ -222,6 +225,7 @@ fn changed(broker: &BrokerImage, set: impl FnOnce(&mut BrokerChangeRecord)) -> M
         is_fenced: None,
         in_controlled_shutdown: None,
         in_maintenance: None,
+        has_failed_disk: false,
     };
     set(&mut record);
     MetadataRecord::BrokerChange(record)

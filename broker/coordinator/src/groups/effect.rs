@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
+pub use varve_protocol::messages::describe_lag::RebalanceCause;
 use varve_protocol::messages::store_windows::StoredWindow;
 use varve_protocol::vocabulary::TopicIdPartition;
 
@@ -136,46 +137,6 @@ impl SyncResponse {
     #[must_use]
     pub fn error(error: ErrorCode) -> Self {
         Self { error, protocol_type: None, protocol_name: None, assignment: Bytes::new() }
-    }
-}
-
-/// Why a rebalance begins, as it is counted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RebalanceCause {
-    Joined,
-    /// A member asked for it, or came back with other subscriptions.
-    JoinedAgain,
-    /// A member left in order.
-    Left,
-    /// The session of a member expired.
-    Expired,
-    /// Members did not ask for their assignment, or did not revoke partitions, in time.
-    NotSynced,
-    /// A static member came back as another process, with other subscriptions.
-    Replaced,
-    /// The assignment could not be stored.
-    NotStored,
-    /// A subscribed topic was created or deleted, or has more partitions.
-    TopicsChanged,
-    /// The group has changed its protocol.
-    Converted,
-}
-
-impl RebalanceCause {
-    /// A word for it.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Joined => "joined",
-            Self::JoinedAgain => "rejoined",
-            Self::Left => "left",
-            Self::Expired => "expired",
-            Self::NotSynced => "not_synced",
-            Self::Replaced => "replaced",
-            Self::NotStored => "not_stored",
-            Self::TopicsChanged => "topics_changed",
-            Self::Converted => "converted",
-        }
     }
 }
 

@@ -155,6 +155,7 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             is_fenced: Some(true),
             in_controlled_shutdown: None,
             in_maintenance: Some(false),
+            has_failed_disk: false,
         },
         "000a 0000 00000001 0000000000000002 01 01 ff 01 00",
     );
@@ -271,6 +272,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                 is_fenced: state[0],
                 in_controlled_shutdown: state[1],
                 in_maintenance: state[2],
+                has_failed_disk: false,
             })
         }),
         (

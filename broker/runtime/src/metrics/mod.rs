@@ -107,19 +107,15 @@ impl ConnectionMetrics {
         self.transports.iter().map(read).sum()
     }
 
-    /// The rejected connections by reason.
-    pub fn rejections(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        RejectReason::ALL
-            .iter()
-            .zip(&self.rejected)
-            .map(|((_, name), counter)| (*name, counter.value()))
+    /// The number of connections that were rejected for a reason.
+    #[must_use]
+    pub fn rejections(&self, reason: RejectReason) -> u64 {
+        self.rejected[reason as usize].value()
     }
 
     /// Counts a connection that the broker rejected or closed.
     pub fn rejected(&self, reason: RejectReason) {
-        if let Some(index) = RejectReason::ALL.iter().position(|(known, _)| *known == reason) {
-            self.rejected[index].increment();
-        }
+        self.rejected[reason as usize].increment();
     }
 }
 
@@ -315,10 +311,9 @@ impl Metrics {
             Kind::Counter,
             "Connections that the broker rejected or closed, by reason.",
         );
-        for ((reason, count), (_, of_peers)) in
-            listener.rejections().zip(self.peer_connections.rejections())
-        {
-            out.count(name, &[("reason", reason)], count + of_peers);
+        for (reason, label) in RejectReason::ALL {
+            let count = listener.rejections(reason) + self.peer_connections.rejections(reason);
+            out.count(name, &[("reason", label)], count);
         }
         listener.software.write(out);
     }

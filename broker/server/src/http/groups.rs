@@ -139,7 +139,7 @@ fn write_members(groups: &[&GroupLag], out: &mut Exposition) {
         for rebalance in &group.rebalances {
             out.position(
                 name,
-                &[("group", &group.group), ("reason", &rebalance.cause)],
+                &[("group", &group.group), ("reason", rebalance.cause.name())],
                 rebalance.count,
             );
         }

@@ -283,10 +283,10 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
         lag.partitions.sort_unstable_by_key(|partition| partition.partition);
         TopicLag { topic: name.to_owned(), ..lag }
     };
-    let rebalances = group.rebalances().iter().map(|(cause, count)| RebalanceCount {
-        cause: cause.as_str().to_owned(),
-        count: count.cast_signed(),
-    });
+    let rebalances = group
+        .rebalances()
+        .iter()
+        .map(|(cause, count)| RebalanceCount { cause: *cause, count: count.cast_signed() });
     let now = clock::both();
     let silent =
         group.silences_ms(now.monotonic).into_iter().filter(|(_, ms)| *ms >= SILENCE_MS_MIN);

@@ -6,19 +6,15 @@ use std::time::Duration;
 
 use varve_controller::disk_fault;
 use varve_protocol::ApiKey;
-use varve_protocol::messages::describe_activity::{
-    ActivitySample, DISK_FAULT, MEMORY, REJECTED_BATCH, REJECTED_CONNECTION, SLOW_LINK, SLOW_SYNCS,
-    UNREADABLE,
-};
+use varve_protocol::messages::describe_activity::{ActivitySample, IncidentKind};
 use varve_protocol::messages::describe_lag::GroupLag;
 use varve_protocol::vocabulary::MonotonicMs;
-use varve_runtime::metrics::{Durations, Phase};
+use varve_runtime::metrics::{Durations, Phase, RejectReason};
 use varve_runtime::vitals::FinishedSyncs;
 use varve_runtime::{clock, spawn};
 
 use crate::broker::Broker;
 use crate::history::{LagRow, NameHash, Traffic};
-use crate::incidents::Occurrence;
 use crate::lag::Measurement;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -44,7 +40,7 @@ pub(super) async fn record_activity(broker: Arc<Broker>) {
         broker.shares.resume_dead_letters(&broker.lag.latest().groups).await;
         let broker = Arc::clone(&broker);
         totals = spawn::blocking(move || {
-            record_conditions(&broker);
+            record_lasting_incidents(&broker);
             totals.sample(&broker, &before);
             totals
         })
@@ -58,7 +54,7 @@ struct Totals {
     at: MonotonicMs,
     /// Bytes in and out, records, batches and rejections.
     topics: BTreeMap<String, [u64; 5]>,
-    rejected_connections: BTreeMap<&'static str, u64>,
+    rejected_connections: u64,
     /// Of whole Produce requests, and of their wait for others.
     produce: [Durations; 2],
     syncs: FinishedSyncs,
@@ -89,14 +85,10 @@ impl Totals {
         self.produce = produce;
         self.syncs = syncs;
         let topics = self.sample_topics(broker, &mut sample);
-        for (reason, total) in metrics.connections.rejections() {
-            let count = total - self.rejected_connections.insert(reason, total).unwrap_or(0);
-            if count > 0 {
-                broker.on_incident(Occurrence {
-                    count,
-                    ..Occurrence::of(REJECTED_CONNECTION, reason)
-                });
-            }
+        let total = metrics.connections.rejections(RejectReason::ConnectionsMax);
+        let count = total - std::mem::replace(&mut self.rejected_connections, total);
+        if count > 0 {
+            broker.on_incident(IncidentKind::ConnectionLimit, count);
         }
         let lag = broker.lag.latest();
         let groups = lag.groups.iter().map(|group| lag_row(group, lag_before)).collect();
@@ -128,12 +120,9 @@ impl Totals {
             sample.records_in += records;
             sample.batches_in += batches;
             if count > 0 {
-                let detail = topic.last_error().name();
-                broker.on_incident(Occurrence {
-                    count,
-                    detail,
-                    ..Occurrence::of(REJECTED_BATCH, &name)
-                });
+                let kind =
+                    IncidentKind::RejectedBatch { topic: name.clone(), error: topic.last_error() };
+                broker.on_incident(kind, count);
             }
             rows.push((NameHash::of(&name), Traffic { bytes_in, bytes_out }));
             self.topics.insert(name, totals);
@@ -155,18 +144,18 @@ fn lag_row(group: &GroupLag, before: &Measurement) -> (NameHash, LagRow) {
 }
 
 /// Records the problems that last, so that they get a start time.
-fn record_conditions(broker: &Broker) {
-    let record = |kind, subject: &str| broker.on_incident(Occurrence::of(kind, subject));
+fn record_lasting_incidents(broker: &Broker) {
+    let record = |kind| broker.on_incident(kind, 1);
     let report = broker.health_report();
     if let Some(fault) = disk_fault(&report) {
-        record(DISK_FAULT, &fault.to_string());
+        record(IncidentKind::DiskFault { fault });
     }
     if report.sync_ms >= SLOW_SYNC_MS_MIN {
-        record(SLOW_SYNCS, "");
+        record(IncidentKind::SlowSyncs);
     }
-    report.slow_peers.iter().for_each(|peer| record(SLOW_LINK, &peer.to_string()));
+    report.slow_peers.iter().for_each(|peer| record(IncidentKind::SlowLink { peer: peer.0 }));
     if broker.vitals.disk().unreadable_logs > 0 {
-        record(UNREADABLE, "");
+        record(IncidentKind::Unreadable);
     }
     let budgets = [
         ("memory.request_bytes_max", &broker.memory.requests),
@@ -174,7 +163,7 @@ fn record_conditions(broker: &Broker) {
     ];
     for (key, budget) in budgets {
         if budget.held_bytes() >= budget.bytes_max() / 10 * 9 {
-            record(MEMORY, key);
+            record(IncidentKind::MemoryLimit { key: key.to_owned() });
         }
     }
 }

@@ -406,7 +406,8 @@ impl Node {
         for event in events.finish() {
             // A controller applies only entries that it has planned itself.
             if self.planner.image().is_some() {
-                let Event { kind, subject, change, reason, .. } = &event;
+                let Event { kind, subject, reason, .. } = &event;
+                let change = event.change.to_string();
                 tracing::info!(kind = kind.name(), %subject, change, %reason, "cluster changed");
             }
             self.events.push(event);

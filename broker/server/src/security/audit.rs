@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde_json::json;
-use varve_protocol::messages::describe_security::DescribedDenial;
+pub(super) use varve_protocol::messages::describe_security::AuditOutcome as Outcome;
+use varve_protocol::messages::describe_security::{DeniedAccess, DescribedDenial};
 use varve_protocol::vocabulary::TimestampMs;
 use varve_runtime::clock;
 use varve_runtime::metrics::{Exposition, Kind};
@@ -20,21 +21,6 @@ const PENDING_MAX: usize = 10_000;
 const RECENT_MAX: usize = 1_000;
 const TEXT_BYTES_MAX: usize = 512;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Outcome {
-    LoggedIn,
-    Failed,
-    Denied,
-    /// It would have been denied, but the mode is `report`.
-    Reported,
-    /// An administrative operation was allowed. It may still have failed.
-    Allowed,
-    Changed,
-}
-
-const OUTCOME_NAMES: [&str; 6] =
-    ["logged in", "failed", "denied", "reported", "allowed", "changed"];
-
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Event {
     pub(super) outcome: Outcome,
@@ -44,6 +30,8 @@ pub(super) struct Event {
     /// The API, or the method of a login.
     pub(super) api: &'static str,
     pub(super) action: String,
+    /// The action as a value, if ACLs deny it.
+    pub(super) denied: Option<DeniedAccess>,
     /// The deciding ACL, or why a login has failed.
     pub(super) reason: String,
 }
@@ -76,8 +64,8 @@ pub(crate) struct Audit {
 #[derive(Debug, Default)]
 struct State {
     /// By outcome.
-    pending: [BTreeMap<Event, Tally>; OUTCOME_NAMES.len()],
-    totals: [u64; OUTCOME_NAMES.len()],
+    pending: [BTreeMap<Event, Tally>; Outcome::ALL.len()],
+    totals: [u64; Outcome::ALL.len()],
     recent: Vec<(Event, Tally)>,
     dropped: u64,
     /// How many of the dropped events the log has reported.
@@ -152,8 +140,8 @@ impl Audit {
             principal: event.principal.clone(),
             host: event.host.to_string(),
             api: event.api.to_owned(),
-            action: event.action.clone(),
-            result: OUTCOME_NAMES[event.outcome as usize].to_owned(),
+            access: event.denied.clone(),
+            result: event.outcome,
             reason: event.reason.clone(),
         };
         all.map(describe).collect()
@@ -163,8 +151,8 @@ impl Audit {
         let state = self.state.lock();
         let name = "varve_audit_events_total";
         out.family(name, Kind::Counter, "Logins, denials and administrative changes, by result.");
-        for (result, count) in OUTCOME_NAMES.iter().zip(state.totals) {
-            out.count(name, &[("result", result)], count);
+        for (result, count) in Outcome::ALL.iter().zip(state.totals) {
+            out.count(name, &[("result", result.name())], count);
         }
         let name = "varve_audit_dropped_total";
         out.family(
@@ -200,7 +188,7 @@ fn line(event: &Event, tally: &Tally) -> String {
         "listener": *event.listener,
         "api": event.api,
         "action": event.action,
-        "result": OUTCOME_NAMES[event.outcome as usize],
+        "result": event.outcome.name(),
         "reason": event.reason,
         "count": tally.count,
     });
@@ -222,14 +210,15 @@ mod tests {
                 host: [10, 0, 0, 1].into(),
                 listener: "kafka".into(),
                 api: "",
-                action: index.to_string(),
-                reason: String::new(),
+                action: String::new(),
+                denied: None,
+                reason: index.to_string(),
             });
         }
         audit.take_lines();
         let denials = audit.denials();
         assert_eq!((denials.len(), &*denials[0].principal), (RECENT_MAX, "writer"));
-        assert_eq!(denials[RECENT_MAX - 1].action, (2 * RECENT_MAX - 1).to_string());
+        assert_eq!(denials[RECENT_MAX - 1].reason, (2 * RECENT_MAX - 1).to_string());
     }
 
     #[test]
@@ -246,6 +235,7 @@ mod tests {
                 listener: "kafka".into(),
                 api: "",
                 action,
+                denied: None,
                 reason,
             });
         };

@@ -13,6 +13,7 @@ use varve_net::listener::{Certificate, PeerChain};
 use varve_protocol::acl::ADMINISTRATORS;
 use varve_protocol::codec::{Secret, Text};
 use varve_protocol::condition::{Condition, SetupRisk};
+pub(crate) use varve_protocol::messages::describe_security::AclMode;
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_protocol::scram::{Credential, ScramError, ScramMechanism};
 use varve_protocol::vocabulary::TimestampMs;
@@ -28,21 +29,6 @@ use crate::metadata_log::MetadataHandle;
 
 /// Health warns this long before a certificate expires.
 const EXPIRY_WARNING_MS: i64 = 14 * 86_400_000;
-
-/// How ACLs apply to a request. The numbers are those of `ForwardRequest::acl_mode`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum AclMode {
-    /// Neither this broker nor the cluster uses logins.
-    Off = 0,
-    Report = 1,
-    Enforce = 2,
-}
-
-impl AclMode {
-    pub(crate) fn name(self) -> &'static str {
-        ["off", "report", "enforce"][self as usize]
-    }
-}
 
 /// What the broker has read from files at its start.
 #[derive(Clone, Debug, Default)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use varve_metadata::{Decision, MetadataImage, Requester};
 use varve_protocol::acl::{ADMINISTRATORS, ANONYMOUS, Operation, Resource, USER_PREFIX};
 use varve_protocol::messages::ForwardRequest;
-use varve_protocol::messages::describe_activity::THROTTLED;
+use varve_protocol::messages::describe_activity::IncidentKind;
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_protocol::release::ClusterVersion;
 use varve_runtime::clock;
@@ -16,7 +16,6 @@ use varve_sabotage::{self as sabotage, Sabotage};
 use super::audit::{Event, Outcome};
 use super::authority::{AclMode, Proof, Refusal, Security};
 use super::tenants::Tenant;
-use crate::incidents::Occurrence;
 
 /// Stands for the listener of a console user. No listener can have this name.
 pub(crate) const CONSOLE_LISTENER: &str = "/ui";
@@ -184,11 +183,12 @@ impl Caller {
             clock::monotonic(),
         );
         if !over.is_zero() {
-            let detail = key.name();
-            let principal = self.principal.as_str();
-            let occurrence =
-                Occurrence { detail, principal, ..Occurrence::of(THROTTLED, client_id) };
-            self.security.incidents.record(occurrence, clock::wall());
+            let kind = IncidentKind::Throttled {
+                principal: self.principal.as_str().to_owned(),
+                client_id: Event::cut(client_id),
+                quota: key,
+            };
+            self.security.incidents.record(kind, 1, clock::wall());
         }
         over
     }
@@ -221,6 +221,7 @@ impl Caller {
             listener: Arc::clone(&self.listener),
             api,
             action: Event::cut(action),
+            denied: None,
             reason: Event::cut(reason),
         }
     }

@@ -7,6 +7,7 @@ use varve_metadata::{Decision, MetadataImage, TopicImage};
 use varve_protocol::acl::{Operation, Resource, ResourceType};
 use varve_protocol::condition::Condition;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::describe_security::DeniedAccess;
 use varve_protocol::vocabulary::TopicId;
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -217,7 +218,10 @@ impl Gate {
             (self.denial_count.fetch_add(1, Ordering::Relaxed) < EXPLAINED_MAX).then(|| {
                 let action = Event::cut(&format!("{operation} on {resource}"));
                 let outcome = if is_enforced { Outcome::Denied } else { Outcome::Reported };
-                self.audit(outcome, &action, &decision.to_string());
+                let event = self.caller.event(self.api, outcome, &action, &decision.to_string());
+                let name = Event::cut(resource.name);
+                let denied = Some(DeniedAccess { operation, resource_type: resource.kind, name });
+                self.caller.security.audit.record(Event { denied, ..event });
                 format!("{} lacks {action}", self.caller.principal.as_str())
             });
         if !is_enforced {

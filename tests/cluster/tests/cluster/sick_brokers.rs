@@ -149,7 +149,8 @@ fn a_crashed_broker_is_fenced_for_its_closed_connections() {
             load.cluster.crash(crashed);
             load.produce(2 * SECOND).await;
             let events = load.client.admin().describe_events(None, 0, 100).await.unwrap();
-            let is_exit = events.iter().any(|event| event.reason.contains("process exited"));
+            let is_exit =
+                events.iter().any(|event| event.reason.to_string().contains("process exited"));
             assert!(is_exit, "broker {crashed}: {events:?}");
         });
     }

@@ -23,9 +23,10 @@ impl Handler for DescribeEventsRequest {
         let events = events.map(|event| DescribedEvent {
             time_ms: event.time.0,
             kind: event.kind.name().to_owned(),
-            subject: event.subject.to_string(),
+            subject: event.subject,
+            transition: event.transition,
             change: event.change,
-            reason: event.reason.to_string(),
+            reason: event.reason,
         });
         DescribeEventsResponse { events: events.collect(), ..DescribeEventsResponse::default() }
     }

@@ -118,9 +118,7 @@ impl Permissions for DescribeActivityRequest {
             let activity = &mut response.broker;
             activity.topics.retain(|topic| shows(&topic.topic));
             activity.followers.retain(|follower| shows(&follower.topic));
-            activity.incidents.retain(|incident| {
-                incident.kind != describe_activity::REJECTED_BATCH || shows(&incident.subject)
-            });
+            activity.incidents.retain(|incident| gate.shows(Describe, incident.kind.resource()));
         })
     }
 }

@@ -52,7 +52,7 @@ impl Handler for DescribeSecurityRequest {
         let mode =
             check_security_version(&image).map_or(AclMode::Off, |()| context.gate.caller.mode());
         DescribeSecurityResponse {
-            acl_mode: mode.name().to_owned(),
+            acl_mode: mode,
             super_users: broker.config.security.super_users.clone(),
             members: members.collect(),
             denials: broker.security.audit.denials(),
