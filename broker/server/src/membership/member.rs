@@ -13,6 +13,7 @@ use varve_partition::replica_fetch::{
     PendingProposals, ReplicaFetcherManager, ReplicationThrottle, propose,
 };
 use varve_partition::shard::Partitions;
+use varve_protocol::vocabulary::TopicIdPartition;
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::spawn;
@@ -189,14 +190,17 @@ impl Membership {
     }
 
     /// Transfers the leadership of this broker's partitions, as far as other replicas can take
-    /// over.
+    /// over. It also waits for absent replicas that lack records, unless they have shut down too.
     pub(crate) async fn transfer_leadership(&self) {
         let broker = self.broker.borrow().clone().expect("a broker serves before it shuts down");
         broker.lease.give_up();
         let transferred = async {
+            let mut may_end = false;
             loop {
                 let response = send_heartbeat(&broker, &self.peers, true, Vec::new()).await;
-                if response.is_some_and(|response| response.should_shut_down) {
+                let accepted = response.filter(|response| response.error_code == 0);
+                may_end = accepted.map_or(may_end, |response| response.should_shut_down);
+                if may_end && !awaits_replica(&broker) {
                     return;
                 }
                 tokio::time::sleep(TRANSFER_CHECK_INTERVAL).await;
@@ -206,6 +210,15 @@ impl Membership {
             tracing::warn!(
                 timeout_ms = LEADERSHIP_TRANSFER_TIMEOUT.as_millis(),
                 "controlled shutdown timed out, this broker still leads some partitions"
+            );
+        }
+        let uncommitted = uncommitted_partitions(&broker);
+        if let Some(first) = uncommitted.first() {
+            tracing::warn!(
+                partitions = uncommitted.len(),
+                %first,
+                "shutting down with records that other replicas may lack. Records that were \
+                 acknowledged with acks=1 can be lost if another replica leads next"
             );
         }
         if self.metadata.is_controller() {
@@ -228,6 +241,31 @@ impl Membership {
         self.stop.send_replace(true);
         self.peers.stop();
     }
+}
+
+/// The replicated partitions that this broker leads, and whose next leader may lack records.
+fn uncommitted_partitions(broker: &Broker) -> Vec<TopicIdPartition> {
+    let image = broker.metadata.committed();
+    let own = broker.metadata.broker_id();
+    let logs =
+        broker.partitions.all().into_iter().filter(|log| log.high_watermark() < log.log_end());
+    let is_led = |name: &TopicIdPartition| {
+        image
+            .partition(name)
+            .is_some_and(|known| known.leader == Some(own) && known.replicas.len() > 1)
+    };
+    logs.map(|log| log.partition()).filter(is_led).collect()
+}
+
+/// Whether a replica that has not shut down could still copy uncommitted records from this broker.
+fn awaits_replica(broker: &Broker) -> bool {
+    let image = broker.metadata.committed();
+    let names = uncommitted_partitions(broker);
+    let partitions = names.iter().filter_map(|name| image.partition(name));
+    let replicas = partitions.flat_map(|partition| &partition.replicas);
+    replicas
+        .filter(|id| **id != broker.metadata.broker_id())
+        .any(|id| image.broker(*id).is_some_and(|other| !other.in_controlled_shutdown))
 }
 
 /// Returns when the broker stops.

@@ -11,6 +11,7 @@ mod lag;
 mod lost_rack;
 mod queues;
 mod retention;
+mod shutdown;
 mod sick_brokers;
 mod silent_broker;
 mod tiering;

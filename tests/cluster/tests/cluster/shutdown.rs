@@ -1,0 +1,73 @@
+//! A leader shuts down with records that it has acknowledged with `acks=1`, and that followers lack.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use varve_client::{Acks, CommitPolicy, NewTopic};
+use varve_test::{BrokerId, TestCluster};
+
+use crate::{reader, seeds, send};
+
+const SECOND: Duration = Duration::from_secs(1);
+const RECORD_COUNT: i32 = 20;
+
+/// Runs a story with five voters. It gets the three replicas, the leader first, and none is the
+/// controller. The leader cannot reach its first `behind_count` followers, which lack all records.
+fn check(behind_count: usize, story: impl AsyncFn(&TestCluster, [BrokerId; 3])) {
+    for seed in seeds() {
+        varve_test::run(async {
+            let cluster = TestCluster::builder().seed(seed).brokers(5).start().await;
+            let mut others = cluster.brokers();
+            others.retain(|id| Some(*id) != cluster.controller());
+            let replicas = [others[0], others[1], others[2]];
+            let client = cluster.client().await;
+            let topic = NewTopic::new("orders").assignment(0, replicas.map(|id| id.0).to_vec());
+            client.admin().create_topic(topic).await.unwrap();
+            let producer = client.producer().idempotence(false).acks(Acks::Leader);
+            let producer = producer.build().await.unwrap();
+            sleep(SECOND).await;
+            cluster.partition(&replicas[..1], &replicas[1..=behind_count]);
+            send(&producer, 0..RECORD_COUNT).await;
+            story(&cluster, replicas).await;
+
+            let mut consumer = reader(&cluster.client().await, "audit", CommitPolicy::Manual).await;
+            for number in 0..RECORD_COUNT {
+                let record =
+                    timeout(60 * SECOND, consumer.recv()).await.expect("no record is lost");
+                assert_eq!(record.unwrap().unwrap().value_str().unwrap(), number.to_string());
+            }
+        });
+    }
+}
+
+fn shut_down(cluster: &TestCluster, broker: BrokerId) {
+    cluster.simulation().shut_down(cluster.index(broker));
+}
+
+/// Regression: the leader exited as soon as its followers were fenced, and one of them was elected.
+#[test]
+fn a_shutdown_waits_for_followers_that_are_fenced() {
+    check(2, async |cluster, [leader, followers @ ..]| {
+        followers.iter().for_each(|id| cluster.stop(*id));
+        shut_down(cluster, leader);
+        sleep(5 * SECOND / 2).await;
+        assert_eq!(cluster.in_sync("orders", 0), [leader]);
+        followers.iter().for_each(|id| cluster.resume(*id));
+        cluster.heal();
+        sleep(2 * SECOND).await;
+        assert!(!cluster.is_running(leader));
+    });
+}
+
+#[test]
+fn a_shutdown_does_not_wait_for_followers_that_have_shut_down() {
+    check(2, async |cluster, [leader, first, second]| {
+        for broker in [first, second, leader] {
+            shut_down(cluster, broker);
+            sleep(SECOND).await;
+            assert!(!cluster.is_running(broker));
+        }
+        cluster.heal();
+        [leader, first, second].into_iter().for_each(|id| cluster.restart(id));
+    });
+}
