@@ -42,7 +42,13 @@ pub fn plan_fence(
         }
         let mut next = old.clone();
         planner.remove_from_isr(&mut next, &ids, rule);
-        if old.leader.is_some_and(|leader| ids.contains(&leader)) {
+        if let Some(leader) = old.leader.filter(|leader| ids.contains(leader)) {
+            let has_shut_down =
+                image.broker(leader).is_some_and(|broker| broker.in_controlled_shutdown);
+            if has_shut_down && old.is_handover_due && next.isr.len() > 1 {
+                // Only some followers may have the records with `acks=1`, so their logs decide.
+                planner.set_isr(&mut next, Vec::new(), rule);
+            }
             planner.elect(&mut next);
         }
         records.extend(change(name, old, &next, false));

@@ -14,6 +14,7 @@ use super::handover::request_handover;
 use super::partition_changes::{
     BrokerState, BrokerStates, PartitionChangePlanner, TopicRule, change, finish_reassignment,
 };
+use crate::liveness::SILENCE_MS_MAX;
 use crate::reports::LogReports;
 
 /// Partitions whose preferred leaders are restored by one entry of the metadata log.
@@ -125,6 +126,9 @@ pub fn plan_reported_election(
     let rule = planner.rule(topic);
     let logs = reported_logs(&planner, old, |broker| reports.get(&name, broker, image));
     let leader = if old.leader.is_none() {
+        if old.is_handover_due && awaits_report(&planner, old, &logs) {
+            return None;
+        }
         choose_reported_leader(&logs, &old.elr, old.recovery, rule.election)?
     } else {
         let elected = old.recovery?.log_end?;
@@ -134,6 +138,21 @@ pub fn plan_reported_election(
     let mut next = old.clone();
     lead(&planner, &mut next, leader, &logs, rule);
     change(name, old, &next, false)
+}
+
+/// Whether an eligible replica that is alive may still report a longer log. It has as much time as for
+/// a heartbeat. Committed records do not depend on this wait.
+fn awaits_report(
+    planner: &PartitionChangePlanner<'_>,
+    partition: &PartitionImage,
+    logs: &[(BrokerId, Option<&LogReport>)],
+) -> bool {
+    let is_missing = logs.iter().any(|(id, log)| {
+        log.is_none()
+            && partition.elr.contains(id)
+            && planner.broker_state(*id) > BrokerState::Unavailable
+    });
+    is_missing && logs.iter().filter_map(|(_, log)| *log).all(|log| log.waited_ms < SILENCE_MS_MAX)
 }
 
 /// Plans new leader epochs if a replica has a higher one than the metadata, which is an old copy then.

@@ -71,3 +71,13 @@ fn a_shutdown_does_not_wait_for_followers_that_have_shut_down() {
         [leader, first, second].into_iter().for_each(|id| cluster.restart(id));
     });
 }
+
+/// Regression: after the timeout, the first follower was elected, although only the second had the records.
+#[test]
+fn after_a_shutdown_without_a_handover_the_longest_log_leads() {
+    check(1, async |cluster, [leader, ..]| {
+        shut_down(cluster, leader);
+        sleep(7 * SECOND).await;
+        assert!(!cluster.is_running(leader));
+    });
+}

@@ -5,7 +5,7 @@ use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
 use varve_replication::{LogReport, LogState};
 
 use super::{alter, apply, check, epoch, fence, fixed, name, partition, restart, unfence, world};
-use crate::plan::{plan_election, plan_fence, plan_reported_election};
+use crate::plan::{plan_election, plan_fence, plan_reported_election, plan_shutdown};
 use crate::{Election, LogReports, ReportedLog};
 
 /// A controller with one partition on three brokers.
@@ -178,4 +178,18 @@ fn a_leader_with_unreadable_records_hands_over_although_no_replica_is_eligible()
     controller.report(1, LogState::Damaged, 4, "-@3 /1");
     controller.report(2, LogState::Intact, 5, "-@3 /1");
     controller.report(3, LogState::Intact, 5, "2@4 2/");
+}
+
+#[test]
+fn after_an_unfinished_shutdown_the_longest_log_that_is_reported_in_time_leads() {
+    for (waited_ms, id, end, expected) in [(0, 3, 9, "3@2 3/2"), (1_000, 2, 5, "2@2 2/3")] {
+        let mut image = world(&[&[1, 2, 3]], &[]);
+        let records = plan_shutdown(&image, &fixed(), BrokerId(1), epoch(&image, 1), false);
+        apply(&mut image, &records);
+        fence(&mut image, 1);
+        let mut controller = Controller { image, reports: LogReports::default() };
+        controller.report(2, LogState::KeptRunning, 5, "-@1 /2,3");
+        controller.report_after(waited_ms, id, LogState::KeptRunning, end);
+        check(&controller.image, 0, expected);
+    }
 }
