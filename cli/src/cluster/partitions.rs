@@ -1,7 +1,10 @@
 //! `varve cluster partitions`: lists partitions by state, elects leaders and moves replicas.
 
 use clap::Subcommand;
-use varve_client::{Admin, AdminError, ElectionType, PlacementChange, TopicPartition};
+use varve_client::{
+    Admin, AdminError, ElectionType, ErrorCode, PartitionDescription, PlacementChange,
+    TopicPartition,
+};
 use varve_inspect::gather::gather;
 use varve_server::overview::{PartitionOverview, PartitionState};
 
@@ -336,12 +339,15 @@ async fn elect(admin: &Admin, arguments: &ElectArgs) -> Result<(), CliError> {
 
 async fn transfer(admin: &Admin, arguments: &TransferArgs) -> Result<(), CliError> {
     let name = arguments.topic.as_str();
-    let described = admin.describe_topic(name).await?;
+    let mut before = Vec::new();
+    for (_, described) in admin.describe_topic_partitions(&[name]).await? {
+        before.extend(described?.partitions);
+    }
     let mut reassignments = Vec::new();
     for word in &arguments.partitions {
         let (number, brokers) = numbers(word)?;
         let (Some(partition), &[leader]) =
-            (described.partitions.iter().find(|one| one.partition == number), &brokers[..])
+            (before.iter().find(|one| one.partition == number), &brokers[..])
         else {
             return Err(CliError::usage(format!(
                 "-p {word}: unknown partition, or more than one broker"
@@ -358,14 +364,41 @@ async fn transfer(admin: &Admin, arguments: &TransferArgs) -> Result<(), CliErro
         let replicas: Vec<i32> = std::iter::once(leader).chain(others).collect();
         reassignments.push((TopicPartition::new(name, number), Some(replicas)));
     }
-    let results = admin.alter_reassignments(&reassignments).await?;
-    let rejected = results.iter().any(|(_, result)| result.is_err());
-    if rejected {
+    let mut results = admin.alter_reassignments(&reassignments).await?;
+    let reordered = results.extract_if(.., |(_, result)| result.is_ok());
+    let reordered: Vec<_> = reordered.map(|(at, _)| at).collect();
+    if reordered.is_empty() {
         return print_results(results, "ELECTED", &arguments.output);
     }
-    let partitions: Vec<_> = reassignments.into_iter().map(|(at, _)| at).collect();
-    let results = admin.elect_leaders(ElectionType::Preferred, Some(&partitions)).await?;
+    for (at, result) in admin.elect_leaders(ElectionType::Preferred, Some(&reordered)).await? {
+        // After a timeout, the handover continues, and needs the new order.
+        let code = result.as_ref().err().and_then(AdminError::code);
+        if code == Some(ErrorCode::PreferredLeaderNotAvailable)
+            && let Some(partition) = before.iter().find(|one| one.partition == at.partition)
+        {
+            undo_transfer(admin, &at, partition).await?;
+        }
+        results.push((at, result));
+    }
     print_results(results, "ELECTED", &arguments.output)
+}
+
+/// Restores the preferred leader and the pin of a partition.
+async fn undo_transfer(
+    admin: &Admin,
+    at: &TopicPartition,
+    before: &PartitionDescription,
+) -> Result<(), AdminError> {
+    let results = admin.alter_reassignments(&[(at.clone(), Some(before.replicas.clone()))]).await?;
+    results.into_iter().try_for_each(|(_, result)| result)?;
+    if !before.is_pinned {
+        let release = PlacementChange::Release {
+            topic: at.topic.to_string(),
+            partitions: vec![at.partition],
+        };
+        admin.alter_placement(release, false).await?;
+    }
+    Ok(())
 }
 
 /// Parses a partition and its brokers, such as `0:1,2,3`.

@@ -44,7 +44,9 @@ pub enum ElectionError {
     /// The first replica is dead, in maintenance or not in sync.
     #[error("The preferred leader, broker {0}, is not in sync or not alive.")]
     PreferredNotAvailable(BrokerId),
-    #[error("The leader hands over when the in-sync replicas have caught up with it.")]
+    #[error(
+        "The preferred leader does not lead yet. It takes over when the in-sync replicas have caught up."
+    )]
     HandoverPending,
     #[error("No replica of the partition is alive.")]
     NoReplicaAlive,

@@ -122,6 +122,21 @@ fn a_drained_broker_stays_empty_until_it_is_recommissioned() {
     wait_for_brokers(&cluster, "replicas", &[3; 4]);
 }
 
+/// Regression: the command failed, but the partition was pinned, and its leader changed later.
+#[test]
+fn a_rejected_transfer_of_leadership_changes_nothing() {
+    let mut cluster = start(TOPIC, 3, &[]);
+    run(&cluster, &format!("cluster partitions move {TOPIC} -p 0:1,2,3"));
+    run(&cluster, &format!("cluster partitions transfer-leadership {TOPIC} -p 0:1"));
+    run(&cluster, &format!("cluster partitions release {TOPIC}"));
+    cluster.broker(3).terminate();
+    let list = format!("cluster partitions {TOPIC}");
+    let before = run(&cluster, &list);
+    let command = format!("cluster partitions transfer-leadership {TOPIC} -p 0:3");
+    check_rejected(&cluster, &command, "preferred leader");
+    wait_for("the former state", PATIENCE, || (run(&cluster, &list) == before).then_some(()));
+}
+
 #[test]
 fn partitions_are_pinned_released_and_replicated() {
     let cluster = Cluster::temporary(3, &[]);
