@@ -13,7 +13,8 @@ use crate::disk::{
     replace_file,
 };
 use crate::format::layout::{
-    FORMAT_FILE, LOCK_FILE, PARTITIONS_DIR, RESTORED_FILE, SET_ASIDE_DIR, parse_shard_dir,
+    FORMAT_FILE, LOCK_FILE, PARTITIONS_DIR, REPLACED_FILE, RESTORED_FILE, SET_ASIDE_DIR,
+    parse_shard_dir,
 };
 use crate::journal::checkpoint::Checkpoint;
 use crate::set_aside::renew_dir;
@@ -216,7 +217,7 @@ impl Format {
 }
 
 /// What a data directory without a shard may contain.
-const OWN_NAMES: [&str; 9] = [
+const OWN_NAMES: [&str; 10] = [
     "audit",
     RESERVE_FILE,
     PROBE_FILE,
@@ -224,6 +225,7 @@ const OWN_NAMES: [&str; 9] = [
     "metadata.synced",
     "runtime",
     PARTITIONS_DIR,
+    REPLACED_FILE,
     RESTORED_FILE,
     SET_ASIDE_DIR,
 ];

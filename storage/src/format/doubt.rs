@@ -116,9 +116,9 @@ pub fn mark_restored<D: Disk>(disk: &D, shard_count: u32, entries_dir: &str) -> 
     disk.create_dir(entries_dir)?;
     disk.open(&format!("{entries_dir}/{RESTORED_FILE}"), OpenMode::Replace)?;
     disk.sync_dir(entries_dir)?;
-    match disk.remove(&format!("{entries_dir}/{REPLACED_FILE}")) {
+    match disk.remove(REPLACED_FILE) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        removed => removed.and_then(|()| disk.sync_dir(entries_dir))?,
+        removed => removed?,
     }
     disk.sync_dir("")
 }

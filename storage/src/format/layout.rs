@@ -23,7 +23,7 @@ pub(crate) const LABEL_FILE: &str = "label";
 pub const SET_ASIDE_DIR: &str = "set-aside";
 /// An empty file in the directory of an entry log: an operator has restored the log from a backup.
 pub const RESTORED_FILE: &str = "restored";
-/// An empty file in the directory of an entry log: a broker with another data directory has taken over.
+/// An empty file in the data directory: a broker with another data directory has taken over.
 pub const REPLACED_FILE: &str = "replaced";
 /// The names of the two copies of a shard's checkpoint.
 pub(crate) const CHECKPOINT_FILES: [&str; 2] = ["checkpoint", "checkpoint-copy"];

@@ -254,7 +254,7 @@ impl Bound {
     async fn join(self) -> Result<Joined, StartError> {
         let config = &self.config;
         let metrics = &self.monitor.metrics;
-        if is_marked_replaced(&self.data_dir.disk()) {
+        if is_marked_replaced(&self.data_dir.disk())? {
             return Err(JoinError::Rejected(
                 HelloError::Replaced(BrokerId(config.node.id)).to_string(),
             )
@@ -266,8 +266,8 @@ impl Bound {
             self.descriptors.side_port_max,
         )?;
         // No other broker can correct the settings of a backup, and the logs may be newer.
-        let is_cleanup_paused =
-            config.cluster.voters.len() <= 1 && is_marked_restored(&self.data_dir.disk());
+        let is_cleanup_paused = config.cluster.voters.len() <= 1
+            && is_marked_restored(&self.data_dir.disk()).unwrap_or(true);
         let opened = self.open_metadata(internal.as_ref())?;
         let registration = opened.registration().clone();
         let addresses = opened.addresses().clone();

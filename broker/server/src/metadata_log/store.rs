@@ -453,7 +453,9 @@ pub fn inspect_log<D: Disk>(disk: &D) -> Result<Option<InspectedLog>, OpenError>
             replay(&mut image, data, Location::Entry(*index), ClusterVersion::NEWEST)?;
         }
     }
-    let is_intact = left.is_complete && state.doubt.is_none() && !is_marked_restored(disk);
+    let is_intact = left.is_complete
+        && state.doubt.is_none()
+        && is_marked_restored(disk).is_ok_and(|is_marked| !is_marked);
     Ok(Some(InspectedLog { owner, quorum, image, is_intact }))
 }
 
@@ -472,20 +474,27 @@ pub(crate) fn set_log_aside<D: Disk>(
 }
 
 /// Whether an operator has marked the log as restored.
-pub(crate) fn is_marked_restored(disk: &impl Disk) -> bool {
-    let names = disk.list(METADATA_DIRECTORY).unwrap_or_default();
-    names.iter().any(|entry| entry.name == RESTORED_FILE)
+pub(crate) fn is_marked_restored(disk: &impl Disk) -> std::io::Result<bool> {
+    has_file(disk, METADATA_DIRECTORY, RESTORED_FILE)
 }
 
 /// Keeps later starts from using this directory, until an operator marks it as restored. Durable on return.
+/// The mark is outside the directory of the log, which a start replaces if it is unreadable.
 pub(crate) fn mark_replaced(disk: &impl Disk) -> std::io::Result<()> {
-    disk.open(&format!("{METADATA_DIRECTORY}/{REPLACED_FILE}"), OpenMode::Replace)?;
-    disk.sync_dir(METADATA_DIRECTORY)
+    disk.open(REPLACED_FILE, OpenMode::Replace)?;
+    disk.sync_dir("")
 }
 
-pub(crate) fn is_marked_replaced(disk: &impl Disk) -> bool {
-    let names = disk.list(METADATA_DIRECTORY).unwrap_or_default();
-    names.iter().any(|entry| entry.name == REPLACED_FILE)
+pub(crate) fn is_marked_replaced(disk: &impl Disk) -> Result<bool, OpenError> {
+    has_file(disk, "", REPLACED_FILE)
+        .map_err(|source| EntryLogError::Io { path: REPLACED_FILE.to_owned(), source }.into())
+}
+
+fn has_file(disk: &impl Disk, directory: &str, name: &str) -> std::io::Result<bool> {
+    match disk.list(directory) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+        listed => Ok(listed?.iter().any(|entry| entry.name == name)),
+    }
 }
 
 /// What a start finds in the directory of the log.
@@ -513,7 +522,7 @@ impl<D: Disk> FoundLog<D> {
                 vote.map_err(|reason| OpenError::Entry { location: Location::HardState, reason });
             vote.map(Option::unzip)
         };
-        let is_restored = is_marked_restored(disk);
+        let is_restored = is_marked_restored(disk).map_err(io_error)?;
         // Opening the log replaces its synced end.
         let left = is_restored.then(|| EntryLog::salvage(disk, METADATA_DIRECTORY)).transpose()?;
         let (_, keeper) = decode(left.and_then(|left| left.synced_hard_state).as_ref())?;

@@ -17,7 +17,10 @@ use varve_replication::quorum::{
 use varve_storage::{DirEntry, Disk, DiskFile, OpenMode, SimDisk, list_set_aside, mark_restored};
 
 use super::registration;
-use crate::metadata_log::store::{MetadataStore, QuorumLog, RecoveredMetadata, StoreOptions};
+use crate::metadata_log::store::{
+    MetadataStore, QuorumLog, RecoveredMetadata, StoreOptions, is_marked_replaced,
+    is_marked_restored, mark_replaced,
+};
 use crate::metadata_log::{AppendError, LogOwner, METADATA_DIRECTORY, OpenError};
 
 /// Small, so that the workload passes several snapshots.
@@ -428,4 +431,20 @@ fn the_mark_of_a_restored_log_becomes_a_durable_doubt() {
     store.persist(&Persist { hard_state, is_kept: true, ..Persist::default() }).unwrap();
     let (_, recovered) = open(&disk, voter(DirectoryId(7)), u64::MAX).unwrap();
     assert_eq!(recovered.quorum.hard_state, hard_state);
+}
+
+/// Regression: a directory that could not be listed counted as one without marks.
+#[test]
+fn disk_faults_hide_no_mark() {
+    let disk = SimDisk::new(1);
+    disk.create_dir(METADATA_DIRECTORY).unwrap();
+    mark_replaced(&disk).unwrap();
+    disk.lose_file(METADATA_DIRECTORY);
+    assert!(is_marked_replaced(&disk).unwrap());
+    mark_restored(&disk, 1, METADATA_DIRECTORY).unwrap();
+    assert!(!is_marked_replaced(&disk).unwrap());
+    disk.power_cut_at_sync(0);
+    disk.sync_dir("").unwrap_err();
+    is_marked_replaced(&disk).unwrap_err();
+    is_marked_restored(&disk).unwrap_err();
 }
