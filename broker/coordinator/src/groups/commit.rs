@@ -4,6 +4,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Now, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
 
 use super::offsets::Committed;
+use crate::transactions::ConnectionOrder;
 
 /// The size of one commit. It becomes one batch, in which each record repeats the group ID.
 const COMMIT_BYTES_MAX: usize = 8 << 20;
@@ -37,6 +38,8 @@ pub struct TransactionalCommit {
     pub commit: Commit,
     pub producer_id: ProducerId,
     pub producer_epoch: ProducerEpoch,
+    /// `None` if the epoch identifies the transaction (`transaction.version` 2).
+    pub connection: Option<ConnectionOrder>,
 }
 
 /// One position to commit.

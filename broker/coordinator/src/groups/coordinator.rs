@@ -17,6 +17,7 @@ use super::group::{Group, GroupKind};
 use super::ids::GroupId;
 use super::modern::group::ModernGroup;
 use super::pending::{Pending, commit_error, metadata_error};
+use super::producer_connections::ProducerConnections;
 use super::records::CoordinatorRecord;
 use super::replay::Replay;
 use super::settings::GroupSettings;
@@ -41,6 +42,7 @@ pub struct Coordinator {
     /// Producers and the groups for which they have pending offsets. An entry may outlive the
     /// offsets until the producer's transaction ends.
     transactions: BTreeSet<(ProducerId, GroupId)>,
+    producer_connections: ProducerConnections,
     size: ByteEstimate,
     out: Outbox,
 }
@@ -54,6 +56,7 @@ impl Coordinator {
             phase: Phase::Resigned,
             groups: BTreeMap::new(),
             transactions: BTreeSet::new(),
+            producer_connections: ProducerConnections::default(),
             size: ByteEstimate::default(),
             out: Outbox::default(),
         }

@@ -16,6 +16,7 @@ mod names;
 mod offsets;
 mod pending;
 mod pending_offsets;
+mod producer_connections;
 pub mod records;
 mod replay;
 mod session;

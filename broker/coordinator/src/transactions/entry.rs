@@ -30,6 +30,8 @@ pub(super) struct Entry {
     pub(super) are_markers_written: bool,
     /// The newest connection of the producer. A client that repeats a request has given up the older ones.
     pub(super) connection: Option<ConnectionOrder>,
+    /// The newest connection on which it has added partitions. A client may keep another one for EndTxn.
+    pub(super) adding_connection: Option<ConnectionOrder>,
     /// Set while a transaction is ongoing that began at another coordinator. The producer may have given up any
     /// connection from before this time.
     pub(super) loaded_at: Option<MonotonicMs>,
@@ -54,15 +56,26 @@ impl Entry {
         self.transaction.as_ref().map_or(TransactionState::Empty, |transaction| transaction.state)
     }
 
-    pub(super) fn note_connection(&mut self, request: &Request) {
+    /// # Errors
+    /// NETWORK_EXCEPTION if the request adds partitions on a connection that the producer has given up. It could
+    /// begin a transaction that the producer never ends, and whose timeout fences it.
+    pub(super) fn note_connection(&mut self, request: &Request) -> Result<(), ErrorCode> {
         let (producer, connection) = match request {
-            Request::Init(_) => return,
+            Request::Init(_) => return Ok(()),
             Request::AddPartitions(add) => (add.producer, add.connection),
             Request::End(end) => (end.producer, end.connection),
         };
-        if self.transaction.as_ref().is_some_and(|transaction| transaction.producer == producer) {
-            self.connection = self.connection.max(connection);
+        if self.transaction.as_ref().is_none_or(|transaction| transaction.producer != producer) {
+            return Ok(());
         }
+        self.connection = self.connection.max(connection);
+        if matches!(request, Request::AddPartitions(_)) && connection.is_some() {
+            if connection < self.adding_connection {
+                return Err(ErrorCode::NetworkException);
+            }
+            self.adding_connection = connection;
+        }
+        Ok(())
     }
 
     /// Whether a request would end the ongoing transaction, but may have been sent for an earlier one. Without a

@@ -68,10 +68,10 @@ impl TransactionMachine {
 
     /// A request of a producer.
     pub fn on_request(&mut self, now: Now, id: &str, request: Request, token: Token) {
-        if let Some(entry) = self.entries.get_mut(id) {
-            entry.note_connection(&request);
-        }
-        match self.validate(id, &request).and_then(|()| self.reserve(now, id, &request)) {
+        let noted =
+            self.entries.get_mut(id).map_or(Ok(()), |entry| entry.note_connection(&request));
+        match self.validate(id, &request).and(noted).and_then(|()| self.reserve(now, id, &request))
+        {
             Ok(()) => self.handle(now, &id.into(), request, vec![token]),
             Err(error) => self.respond([token], Response::Failed(error)),
         }
@@ -245,6 +245,7 @@ impl TransactionMachine {
         if entry.transaction.as_ref().is_some_and(|known| known.producer != next.producer) {
             // The new epoch fences all earlier requests.
             entry.connection = None;
+            entry.adding_connection = None;
         }
         entry.transaction = Some(next);
         self.arm(id);

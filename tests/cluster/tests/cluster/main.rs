@@ -8,6 +8,7 @@ mod consumer_groups;
 mod exactly_once;
 mod faults;
 mod lag;
+mod late_requests;
 mod lost_rack;
 mod queues;
 mod retention;

@@ -26,7 +26,8 @@ use crate::state_machine::{Token, VerifiedTransaction};
 
 impl Coordinator {
     /// TxnOffsetCommit: one error code for all offsets. See [`VerifiedTransaction`] for
-    /// `check`. After INVALID_TXN_STATE, the caller can verify the partition again.
+    /// `check`. After INVALID_TXN_STATE, the caller can verify the partition again. After
+    /// NETWORK_EXCEPTION, the client must repeat the request on a new connection.
     pub fn on_transactional_commit(
         &mut self,
         now: Now,
@@ -34,9 +35,10 @@ impl Coordinator {
         check: TransactionCheck,
         token: Token,
     ) {
-        let TransactionalCommit { mut commit, producer_id, producer_epoch } = request;
+        let noted = self.note_connection(now, &request);
+        let TransactionalCommit { mut commit, producer_id, producer_epoch, .. } = request;
         self.drop_deleted(&mut commit);
-        let accepted = self.accept_transactional_commit(&commit, producer_id);
+        let accepted = self.accept_transactional_commit(&commit, producer_id).and(noted);
         let accepted = accepted.and_then(|()| self.reserve_for_commit(now, &commit, true));
         let mut step = step(&self.context, &mut self.out, now);
         if accepted.is_err() || commit.offsets.is_empty() {
@@ -46,6 +48,21 @@ impl Coordinator {
         let (pending, records) = commit_append(commit, Some(producer_id), now, token);
         let transaction = VerifiedTransaction { producer_id, producer_epoch, check };
         step.append_in_transaction(pending, transaction, records);
+    }
+
+    fn note_connection(
+        &mut self,
+        now: Now,
+        request: &TransactionalCommit,
+    ) -> Result<(), ErrorCode> {
+        let Some(connection) = request.connection else { return Ok(()) };
+        self.producer_connections.make_room(request.producer_id, |id| {
+            let first = self.transactions.range((id, GroupId::from(""))..).next();
+            first.is_some_and(|(producer, _)| *producer == id)
+        });
+        let producer = (request.producer_id, request.producer_epoch);
+        let is_newest = self.producer_connections.on_commit(producer, connection, now.monotonic);
+        if is_newest { Ok(()) } else { Err(ErrorCode::NetworkException) }
     }
 
     fn accept_transactional_commit(

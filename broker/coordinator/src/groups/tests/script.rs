@@ -141,7 +141,8 @@ impl Script {
                 let token = self.token();
                 let (producer_id, producer_epoch) = producer(words.next());
                 let commit = commit_request(words);
-                let commit = TransactionalCommit { commit, producer_id, producer_epoch };
+                let commit =
+                    TransactionalCommit { commit, producer_id, producer_epoch, connection: None };
                 self.core.on_transactional_commit(self.now(), commit, VERIFIED, token);
             }
             "txn-end" => {

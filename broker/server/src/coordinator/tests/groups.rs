@@ -199,7 +199,7 @@ impl GroupsOnDisk {
         let offset = i64::try_from(self.token).unwrap() + 1;
         let token = self.ask(Asked::CommitInTransaction(group, offset));
         let commit = commit_request(group, offset);
-        let commit = TransactionalCommit { commit, producer_id, producer_epoch };
+        let commit = TransactionalCommit { commit, producer_id, producer_epoch, connection: None };
         let verified_from = self.shard.high_watermark(&PARTITION).unwrap();
         let check =
             TransactionCheck { verified_from, coordinator_epoch: i32::MAX, starts_at_zero: false };

@@ -8,7 +8,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 
-use super::{FENCED_VERSION_MIN, fencing_error};
+use super::{FENCED_VERSION_MIN, close_if_late, fencing_error};
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 
@@ -20,8 +20,9 @@ impl Handler for AddOffsetsToTxnRequest {
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let added = context.remotely(add(broker, context, &self)).await;
-        let error = broker
-            .redirect_without_lease(&self.transactional_id, added.err().unwrap_or(ErrorCode::None));
+        let error = added.err().unwrap_or(ErrorCode::None);
+        close_if_late(context, &self.transactional_id, error);
+        let error = broker.redirect_without_lease(&self.transactional_id, error);
         let error = client_error(error, context.api_version);
         context.note_error_or_none(error);
         AddOffsetsToTxnResponse { error_code: error.code(), ..AddOffsetsToTxnResponse::default() }

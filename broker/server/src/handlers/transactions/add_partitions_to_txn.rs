@@ -12,7 +12,7 @@ use varve_protocol::messages::{AddPartitionsToTxnRequest, AddPartitionsToTxnResp
 use varve_protocol::vocabulary::{PartitionIndex, ProducerEpoch, ProducerId};
 
 use super::partition_check::{check_locally, names, results_by_topic, with_code};
-use super::{FENCED_VERSION_MIN, fencing_error};
+use super::{FENCED_VERSION_MIN, close_if_late, fencing_error};
 use crate::broker::Broker;
 use crate::coordinator::transactions::marker_writer::PartitionName;
 use crate::handlers::{HandledBy, Handler, RequestContext};
@@ -39,6 +39,7 @@ impl Handler for AddPartitionsToTxnRequest {
                     context.connection_order(),
                 );
                 let error = context.remotely(added).await.err().unwrap_or(ErrorCode::None);
+                close_if_late(context, id, error);
                 let error = broker.redirect_without_lease(id, error);
                 with_code(partitions, client_error(error, context.api_version))
             }

@@ -4,11 +4,10 @@
 use std::sync::Arc;
 
 use varve_coordinator::transactions::End;
-use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{EndTxnRequest, EndTxnResponse};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 
-use super::{FENCED_VERSION_MIN, fencing_error};
+use super::{FENCED_VERSION_MIN, close_if_late, fencing_error};
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 
@@ -42,11 +41,7 @@ impl Handler for EndTxnRequest {
                 ..EndTxnResponse::default()
             },
             Err(error) => {
-                if error == ErrorCode::NetworkException {
-                    // After an error code, a client that still waits would retry on the same connection.
-                    tracing::debug!(transactional_id, "rejected EndTxn on an old connection");
-                    context.close_connection();
-                }
+                close_if_late(context, &transactional_id, error);
                 let error = broker.redirect_without_lease(&transactional_id, error);
                 let error = fencing_error(error, context.api_version, FENCED_VERSION_MIN);
                 context.note_error(error);

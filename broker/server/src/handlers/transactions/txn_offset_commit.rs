@@ -15,6 +15,7 @@ use varve_protocol::vocabulary::{
 };
 use varve_storage::TransactionCheck;
 
+use super::close_if_late;
 use super::partition_check::{CheckRetries, PartitionCheck, TransactionalProducer, is_not_ready};
 use crate::broker::Broker;
 use crate::coordinator::transactions::marker_writer::coordinator_epoch;
@@ -52,8 +53,9 @@ impl Handler for TxnOffsetCommitRequest {
             ErrorCode::None
         } else {
             let transactional_id = self.transactional_id.clone();
-            let committed = context.remotely(commit(broker, context.api_version, self, offsets));
+            let committed = context.remotely(commit(broker, context, self, offsets));
             let code = committed.await.err().unwrap_or(ErrorCode::None);
+            close_if_late(context, &transactional_id, code);
             client_error(
                 broker.redirect_without_lease(&transactional_id, code),
                 context.api_version,
@@ -98,7 +100,7 @@ fn accept(
 
 async fn commit(
     broker: &Broker,
-    version: i16,
+    context: &RequestContext,
     request: TxnOffsetCommitRequest,
     offsets: Vec<CommitOffset>,
 ) -> Result<(), ErrorCode> {
@@ -106,7 +108,7 @@ async fn commit(
     validate_group_id(&request.group_id)?;
     let partition = partition_of(&request.group_id, broker.groups.ensure().await?);
     let names = [(CONSUMER_OFFSETS.to_owned(), partition)];
-    let is_adding = version >= ADDING_VERSION_MIN;
+    let is_adding = context.api_version >= ADDING_VERSION_MIN;
     let check = if is_adding { PartitionCheck::Add } else { PartitionCheck::Verify };
     let producer_id = ProducerId(request.producer_id);
     let producer_epoch = ProducerEpoch(request.producer_epoch);
@@ -123,7 +125,8 @@ async fn commit(
         retention_ms: None,
         knows_member_epochs: false,
     };
-    let commit = TransactionalCommit { commit, producer_id, producer_epoch };
+    let connection = context.connection_order().filter(|_| !is_adding);
+    let commit = TransactionalCommit { commit, producer_id, producer_epoch, connection };
     let mut retries = CheckRetries::start();
     loop {
         let verified_from = high_watermark(broker, partition).ok_or(ErrorCode::NotCoordinator)?;

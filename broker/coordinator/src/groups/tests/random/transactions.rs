@@ -49,6 +49,7 @@ impl GroupModel {
             commit: commit_request(group, String::new(), -1, None, offset),
             producer_id: producer_id(producer),
             producer_epoch: ProducerEpoch(0),
+            connection: None,
         };
         self.core.on_transactional_commit(self.now(), commit, VERIFIED, token);
     }
