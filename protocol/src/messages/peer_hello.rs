@@ -29,6 +29,11 @@ message! {
         log_commit: i64 = 0, 0..;
         /// The voters at the start of the log. Empty if the sender does not know them.
         first_voters: Vec<i32> = Vec::new(), 0..;
+    } tagged {
+        // The log is marked as restored, and has not caught up yet.
+        0 => is_restored: bool = false, 0..;
+        // The directories that the sender has replaced, by its own metadata.
+        1 => replaced_directories: Vec<DirectoryId> = Vec::new(), 0..;
     }
 }
 
@@ -52,6 +57,9 @@ message! {
         // As in the request.
         0 => directory_id: DirectoryId = DirectoryId::ZERO, 0..;
         1 => epoch: Option<BrokerEpoch> = None, 0..;
+        2 => address: String = String::new(), 0..;
+        3 => is_restored: bool = false, 0..;
+        4 => replaced_directories: Vec<DirectoryId> = Vec::new(), 0..;
     }
 
     /// Part of [`PeerHelloResponse`].

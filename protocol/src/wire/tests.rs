@@ -205,6 +205,8 @@ fn messages_between_brokers_return() {
         log_last: 9,
         log_commit: 8,
         first_voters: vec![1, 2, 3],
+        is_restored: true,
+        replaced_directories: vec![DirectoryId(7)],
     });
     check(QuorumMessagesRequest {
         from: 2,

@@ -10,6 +10,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{PeerHelloRequest, PeerHelloResponse};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
 
+use super::addresses::internal_address;
 use super::frames::supported_apis;
 use super::identity::{Lane, LocalIdentity, LogExtent};
 
@@ -179,7 +180,16 @@ impl LocalIdentity {
         if image.is_lost(hello.directory_id) {
             return Err(HelloError::LostDirectory(broker));
         }
-        if hello.epoch.is_some() && has_successor(image, broker, hello.directory_id, hello.epoch) {
+        let claim = Claim {
+            broker,
+            directory: hello.directory_id,
+            epoch: hello.epoch,
+            address: &hello.address,
+            log_commit: hello.log_commit,
+            is_restored: hello.is_restored,
+            replaced_directories: &hello.replaced_directories,
+        };
+        if claim.is_replaced(image) {
             return Err(HelloError::Replaced(broker));
         }
         if broker == self.broker {
@@ -233,6 +243,9 @@ impl LocalIdentity {
             apis: supported_apis(),
             directory_id: self.directory_id,
             epoch: self.epoch(image),
+            address: self.address.clone(),
+            is_restored: log.is_restored,
+            replaced_directories: self.replaced_directories(image),
         }
     }
 
@@ -247,9 +260,17 @@ impl LocalIdentity {
         expected: BrokerId,
         response: PeerHelloResponse,
     ) -> Result<LogExtent, HelloError> {
+        let claim = Claim {
+            broker: expected,
+            directory: response.directory_id,
+            epoch: response.epoch,
+            address: &response.address,
+            log_commit: response.log_commit,
+            is_restored: response.is_restored,
+            replaced_directories: &response.replaced_directories,
+        };
         // The errors of such a process say nothing about this one.
-        let is_registered = response.epoch.is_some();
-        if is_registered && has_successor(image, expected, response.directory_id, response.epoch) {
+        if claim.is_replaced(image) {
             return Err(HelloError::Replaced(expected));
         }
         if response.error_code == HelloError::StillConnected.code().code() {
@@ -288,6 +309,37 @@ impl PeerIdentity {
     #[must_use]
     pub fn has_successor(&self, image: &MetadataImage) -> bool {
         has_successor(image, self.broker, self.directory, self.epoch)
+    }
+}
+
+/// What a process states about itself in a hello, or in its response.
+struct Claim<'a> {
+    broker: BrokerId,
+    directory: DirectoryId,
+    epoch: Option<BrokerEpoch>,
+    address: &'a str,
+    log_commit: i64,
+    is_restored: bool,
+    replaced_directories: &'a [DirectoryId],
+}
+
+impl Claim<'_> {
+    /// A replaced directory returns only if an operator has put it back: at the address of its successor, or with
+    /// the mark of a restored directory. Otherwise it is an old machine, and its successor may only be restarting.
+    fn is_replaced(&self, image: &MetadataImage) -> bool {
+        let Some(successor) = image.broker(self.broker) else { return false };
+        if self.epoch.is_some() && has_successor(image, self.broker, self.directory, self.epoch) {
+            return true;
+        }
+        let is_put_back = self.is_restored
+            || internal_address(&successor.endpoints).is_none_or(|address| address == self.address);
+        // If its metadata has the successor, it was put back earlier, and `image` is out of date.
+        let has_returned = match self.epoch {
+            Some(_) => self.replaced_directories.contains(&successor.directory),
+            // It may not have applied its log yet. An epoch is the index of its registration.
+            None => self.log_commit >= successor.epoch.0,
+        };
+        has_successor(image, self.broker, self.directory, None) && !is_put_back && !has_returned
     }
 }
 

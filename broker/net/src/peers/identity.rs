@@ -78,6 +78,8 @@ pub struct LogExtent {
     pub first_voters: Vec<BrokerId>,
     /// The broker follows no leader, so the cluster may have other metadata. Not part of a hello.
     pub is_leaderless: bool,
+    /// The own log is marked as restored, and has not caught up yet.
+    pub is_restored: bool,
 }
 
 impl LogExtent {
@@ -87,6 +89,7 @@ impl LogExtent {
             commit: u64::try_from(commit).unwrap_or(0),
             first_voters: first_voters.iter().map(|id| BrokerId(*id)).collect(),
             is_leaderless: false,
+            is_restored: false,
         }
     }
 
@@ -144,6 +147,12 @@ impl LocalIdentity {
             log_last,
             log_commit,
             first_voters,
+            is_restored: log.is_restored,
+            replaced_directories: self.replaced_directories(image),
         }
+    }
+
+    pub(super) fn replaced_directories(&self, image: &MetadataImage) -> Vec<DirectoryId> {
+        image.broker(self.broker).map(|own| own.replaced_directories.clone()).unwrap_or_default()
     }
 }

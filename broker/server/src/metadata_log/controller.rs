@@ -10,7 +10,7 @@ use varve_controller::{
 use varve_metadata::record::VoterRecord;
 use varve_net::peers::LogExtent;
 use varve_protocol::vocabulary::{BrokerId, MonotonicMs};
-use varve_replication::quorum::QuorumStatus;
+use varve_replication::quorum::{QuorumDoubt, QuorumStatus};
 use varve_runtime::clock;
 
 use super::gateway::ControllerGateway;
@@ -102,7 +102,14 @@ impl MetadataHandle {
         let status = self.shared.status.borrow();
         let first_voters = status.first_voters.clone();
         let is_leaderless = status.role.leader.is_none();
-        LogExtent { last: status.last, commit: status.commit, first_voters, is_leaderless }
+        let is_restored = status.doubt == Some(QuorumDoubt::Restored);
+        LogExtent {
+            last: status.last,
+            commit: status.commit,
+            first_voters,
+            is_leaderless,
+            is_restored,
+        }
     }
 
     fn push_priority_input(&self, push: impl FnOnce(&mut PriorityInput)) {
