@@ -84,9 +84,14 @@ impl World {
         let is_outdated = self.is_exit_after_upgrade(index, exit);
         let machine = &self.machines[index];
         self.trace.line(self.now_us, format_args!("{} exits: {exit:?}", machine.id));
+        // `docs/guarantees.md`: a replaced directory "needs `varve storage mark-restored` to return". That
+        // includes a backup from before an empty disk, if the address has changed too.
+        let is_replaced = self.profile.changes_addresses
+            && self.damages.has(index)
+            && machine.disk.files().iter().any(|file| file == varve_storage::REPLACED_FILE);
         match exit {
             Exit::Stopped => self.coverage.hit(Branch::Shutdown),
-            _ if is_outdated => {}
+            _ if is_outdated || is_replaced => {}
             Exit::NotStarted(_) if machine.has_failed => {}
             Exit::NotStarted(_) if machine.was_full => self.coverage.hit(Branch::FullAtStart),
             Exit::NotStarted(error) if !self.damages.has_lost() => {
@@ -102,6 +107,9 @@ impl World {
             _ => {}
         }
         self.kill(index);
+        if is_replaced {
+            super::faults::damage::files::mark(&self.machines[index].disk);
+        }
         Ok(())
     }
 }
