@@ -1,9 +1,12 @@
 //! The metadata of one partition, as far as its replicas need it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch};
+
+use crate::evidence::{LogEnd, Recovery};
 
 /// The replicas, the leader and the acknowledgement rules of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,11 +18,17 @@ pub struct Assignment {
     /// Increases with every change of the partition.
     pub partition_epoch: i32,
     /// All replicas and the failure domain of each.
-    pub replicas: BTreeMap<BrokerId, Domain>,
+    pub replicas: Vec<(BrokerId, Domain)>,
     /// The in-sync replicas that the controller committed.
-    pub isr: BTreeSet<BrokerId>,
+    pub isr: Vec<BrokerId>,
+    /// The eligible leader replicas: those that have left the ISR since it last could commit (KIP-966).
+    pub elr: Vec<BrokerId>,
+    /// The last election of a leader that may lack committed records.
+    pub recovery: Option<Recovery>,
+    /// What the bucket has of the partition.
+    pub remote: RemoteLog,
     /// The replicas on sick brokers. They join the ISR only while it is too small without them.
-    pub ejected: BTreeSet<BrokerId>,
+    pub ejected: Vec<BrokerId>,
     /// Whether the controller waits for the leader to hand over.
     pub is_handover_due: bool,
     /// The requirements of `acks=all`.
@@ -44,14 +53,59 @@ impl Default for AckRule {
     }
 }
 
+/// Older than all metadata.
+impl Default for Assignment {
+    fn default() -> Self {
+        Self {
+            leader: None,
+            leader_epoch: LeaderEpoch(-1),
+            partition_epoch: -1,
+            replicas: Vec::new(),
+            isr: Vec::new(),
+            elr: Vec::new(),
+            recovery: None,
+            remote: RemoteLog::default(),
+            ejected: Vec::new(),
+            is_handover_due: false,
+            rule: AckRule::default(),
+        }
+    }
+}
+
 impl Assignment {
+    /// The brokers that have a replica.
+    pub fn brokers(&self) -> impl Iterator<Item = BrokerId> {
+        self.replicas.iter().map(|(id, _)| *id)
+    }
+
+    #[must_use]
+    pub fn has_replica(&self, broker: BrokerId) -> bool {
+        self.brokers().any(|id| id == broker)
+    }
+
+    /// The end of the elected log, while the last election is undecided: the partition has not
+    /// been able to commit since, so a better log can still take over.
+    #[must_use]
+    pub fn elected_end(&self) -> Option<LogEnd> {
+        self.recovery?.log_end
+    }
+
     /// Whether these replicas satisfy `acks=all`.
     pub fn satisfies_min_isr(&self, in_sync: impl Iterator<Item = BrokerId>) -> bool {
+        // Each append asks, and most topics require no domains.
+        if self.rule.domains_min <= 1 {
+            return in_sync.count() >= self.rule.replicas_min;
+        }
         let mut count = 0;
         let mut domains = BTreeSet::new();
         for id in in_sync {
             count += 1;
-            domains.insert(self.replicas.get(&id).cloned().flatten());
+            domains.insert(
+                self.replicas
+                    .iter()
+                    .find(|(known, _)| *known == id)
+                    .and_then(|(_, domain)| domain.as_deref()),
+            );
         }
         count >= self.rule.replicas_min && domains.len() >= self.rule.domains_min
     }
@@ -72,16 +126,8 @@ mod tests {
     #[track_caller]
     fn check(racks: &[Option<&str>], rule: (usize, usize), in_sync: &[i32], expected: bool) {
         let replicas = (1..).map(BrokerId).zip(racks.iter().map(|rack| rack.map(Arc::from)));
-        let assignment = Assignment {
-            is_handover_due: false,
-            leader: Some(BrokerId(1)),
-            leader_epoch: LeaderEpoch(0),
-            partition_epoch: 0,
-            replicas: replicas.collect(),
-            isr: [BrokerId(1)].into(),
-            ejected: BTreeSet::new(),
-            rule: AckRule { replicas_min: rule.0, domains_min: rule.1 },
-        };
+        let rule = AckRule { replicas_min: rule.0, domains_min: rule.1 };
+        let assignment = Assignment { replicas: replicas.collect(), rule, ..Assignment::default() };
         let in_sync = in_sync.iter().map(|id| BrokerId(*id));
         assert_eq!(assignment.satisfies_min_isr(in_sync), expected);
     }

@@ -98,7 +98,7 @@ impl InSyncReplicas {
     /// Makes `isr` the pending proposal; `None` if there is one already, or nothing would change.
     #[must_use]
     pub fn propose(&mut self, isr: BTreeSet<BrokerId>) -> Option<ProposedMembers> {
-        if self.is_pending() || isr == self.committed || isr.is_empty() {
+        if self.is_pending() || isr == self.committed {
             return None;
         }
         self.proposed = Some(isr.clone());

@@ -1,10 +1,9 @@
 //! The leader's side of one partition: advances the high watermark and proposes ISR changes.
 //!
 //! It tracks the positions, the followers' progress and the ISR of one partition in one leader
-//! epoch. The owner has the log and the requests that wait for an offset. It reports changes of the
-//! log and executes the effects.
+//! epoch. It is a part of [`Replica`](crate::Replica), which gives it all inputs.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Offset};
@@ -15,6 +14,7 @@ use crate::high_watermark::choose_high_watermark;
 use crate::isr::{InSyncReplicas, StaleIsr};
 use crate::positions::Positions;
 use crate::progress::Progress;
+use crate::replica::{Proposal, ProposalKind};
 
 /// The backoff after a rejected proposal. The cause of a rejection rarely disappears sooner.
 const PROPOSAL_BACKOFF_MS: i64 = 200;
@@ -39,37 +39,9 @@ pub enum Durability {
     PageCache,
 }
 
-/// What the owner has to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
-    /// The high watermark has advanced to this offset: call
-    /// [`Replica::on_first_unstable`](crate::Replica::on_first_unstable), complete the requests
-    /// that wait for the offset, and wake readers.
-    AdvanceHighWatermark(Offset),
-    /// Propose these in-sync replicas to the controller, and pass the result to `on_isr_committed`
-    /// or `on_isr_rejected`.
-    ProposeIsr(IsrProposal),
-    /// Publish [`LeaderReplica::may_be_replaced`], and then report to the controller that another in-sync replica
-    /// can lead. Pass a rejection to `on_isr_rejected`.
-    HandOver {
-        /// The epoch of the in-sync set that has all acknowledged records.
-        partition_epoch: i32,
-    },
-}
-
-/// A proposal for the in-sync replicas.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IsrProposal {
-    /// The members, each with the broker epoch that it reported. The controller rejects a member
-    /// that has been restarted since it caught up (KIP-903). `None` if the epoch is unknown.
-    pub isr: BTreeMap<BrokerId, Option<BrokerEpoch>>,
-    /// The partition epoch that the proposal is based on.
-    pub partition_epoch: i32,
-}
-
 /// The part of a follower's fetch that matters to replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FollowerFetch {
+pub(crate) struct FollowerFetch {
     pub follower: BrokerId,
     /// The epoch of its registration.
     pub broker_epoch: BrokerEpoch,
@@ -120,7 +92,7 @@ pub enum FollowerFetchError {
 
 /// The settings of a new leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaderOptions {
+pub(crate) struct LeaderOptions {
     pub broker: BrokerId,
     /// The partition's metadata, which names this broker as the leader.
     pub assignment: Assignment,
@@ -140,7 +112,7 @@ struct Handover {
 }
 
 /// The leader's replica of one partition.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct LeaderReplica {
     options: LeaderOptions,
     positions: Positions,
@@ -149,9 +121,7 @@ pub struct LeaderReplica {
     /// The log end at the start of this leader's epoch. A follower must reach it before it joins
     /// the ISR. Otherwise it could join with records that an earlier leader never committed.
     epoch_start: Offset,
-    /// See [`Self::on_remote_start`].
-    remote_start: Option<Offset>,
-    /// See [`Self::on_epoch_confirmed`].
+    /// See `on_epoch_confirmed`.
     is_epoch_confirmed: bool,
     isr: InSyncReplicas,
     /// All replicas but this one.
@@ -162,7 +132,7 @@ pub struct LeaderReplica {
     /// No proposal is made before this time. `None` if the controller has rejected none.
     next_proposal_at: Option<MonotonicMs>,
     handover: Option<Handover>,
-    effects: VecDeque<Effect>,
+    unsent: Option<Proposal>,
 }
 
 impl LeaderReplica {
@@ -171,15 +141,19 @@ impl LeaderReplica {
     /// # Panics
     /// If this broker is not an in-sync replica, or the positions are not in order.
     #[must_use]
-    pub fn new(options: LeaderOptions, positions: Positions, now: MonotonicMs) -> Self {
+    pub(crate) fn new(options: LeaderOptions, positions: Positions, now: MonotonicMs) -> Self {
         let assignment = &options.assignment;
-        assert!(assignment.replicas.contains_key(&options.broker), "a leader has a replica");
+        assert!(assignment.has_replica(options.broker), "a leader has a replica");
         assert!(assignment.isr.contains(&options.broker), "a leader is in sync with itself");
         positions.check();
-        let others = assignment.replicas.keys().filter(|id| **id != options.broker);
+        let others =
+            assignment.replicas.iter().map(|(id, _)| id).filter(|id| **id != options.broker);
         let followers =
             others.map(|id| (*id, Progress::unknown(now, assignment.isr.contains(id)))).collect();
-        let isr = InSyncReplicas::committed(assignment.isr.clone(), assignment.partition_epoch);
+        let isr = InSyncReplicas::committed(
+            assignment.isr.iter().copied().collect(),
+            assignment.partition_epoch,
+        );
         let mut leader = Self {
             synced_end: positions.durable_end,
             epoch_start: positions.log_end,
@@ -188,11 +162,10 @@ impl LeaderReplica {
             positions,
             isr,
             followers,
-            remote_start: None,
             joined_last: None,
             next_proposal_at: None,
             handover: None,
-            effects: VecDeque::new(),
+            unsent: None,
         };
         leader.follow_handover(now);
         leader.advance();
@@ -246,7 +219,7 @@ impl LeaderReplica {
         self.epoch_start
     }
 
-    /// Whether followers wait for [`Self::on_epoch_confirmed`].
+    /// Whether followers wait for `on_epoch_confirmed`.
     #[must_use]
     pub fn is_epoch_unconfirmed(&self) -> bool {
         !self.is_epoch_confirmed && !self.followers.is_empty()
@@ -254,7 +227,7 @@ impl LeaderReplica {
 
     /// The log has durably stored this leader's epoch as confirmed (see `evidence.rs`). Until then,
     /// the leader commits no records together with followers.
-    pub fn on_epoch_confirmed(&mut self) {
+    pub(crate) fn on_epoch_confirmed(&mut self) {
         self.is_epoch_confirmed = true;
         self.advance();
     }
@@ -297,21 +270,16 @@ impl LeaderReplica {
         })
     }
 
-    /// Whether effects are pending.
-    #[must_use]
-    pub fn has_effects(&self) -> bool {
-        !self.effects.is_empty()
-    }
-
-    pub fn poll_effect(&mut self) -> Option<Effect> {
-        self.effects.pop_front()
+    /// The pending proposal, if it has not been returned yet.
+    pub(crate) fn poll_proposal(&mut self) -> Option<Proposal> {
+        self.unsent.take()
     }
 
     /// Records were appended to the log.
     ///
     /// # Panics
     /// If the log is shorter than before: a leader never truncates.
-    pub fn on_appended(&mut self, log_end: Offset, now: MonotonicMs) {
+    pub(crate) fn on_appended(&mut self, log_end: Offset, now: MonotonicMs) {
         let before = self.positions.log_end;
         assert!(log_end >= before, "a leader's log never shrinks");
         self.followers.values_mut().for_each(|progress| progress.on_append(before, now));
@@ -323,10 +291,12 @@ impl LeaderReplica {
     ///
     /// # Panics
     /// If the offset is past the log end.
-    pub fn on_durable(&mut self, synced_end: Offset) {
+    pub(crate) fn on_durable(&mut self, synced_end: Offset) {
         assert!(synced_end <= self.positions.log_end, "what is durable was appended before");
-        self.synced_end = self.synced_end.max(synced_end);
-        self.advance();
+        if synced_end > self.synced_end {
+            self.synced_end = synced_end;
+            self.advance();
+        }
     }
 
     /// The log start has moved (retention, DeleteRecords). The caller keeps it at or below the high
@@ -334,20 +304,19 @@ impl LeaderReplica {
     ///
     /// # Panics
     /// If the log start moved back, or is above the high watermark.
-    pub fn on_log_start(&mut self, log_start: Offset) {
+    pub(crate) fn on_log_start(&mut self, log_start: Offset) {
         assert!(log_start >= self.positions.log_start, "a log's start never goes back");
         self.positions.set_log_start(log_start);
         self.positions.check();
     }
 
-    /// See [`Replica::on_first_unstable`](crate::Replica::on_first_unstable).
     pub(crate) fn on_first_unstable(&mut self, first_unstable: Option<Offset>) {
         self.positions.set_first_unstable(first_unstable);
     }
 
     /// The durability setting has changed. A stricter setting never lowers the high watermark:
     /// records that were acknowledged before stay acknowledged.
-    pub fn on_durability(&mut self, durability: Durability) {
+    pub(crate) fn on_durability(&mut self, durability: Durability) {
         self.options.durability = durability;
         self.advance();
     }
@@ -357,19 +326,21 @@ impl LeaderReplica {
     ///
     /// # Panics
     /// If the metadata is of another leader epoch, or does not list this broker as in sync.
-    pub fn on_assignment(&mut self, assignment: Assignment, now: MonotonicMs) {
+    pub(crate) fn on_assignment(&mut self, assignment: Assignment, now: MonotonicMs) {
         assert!(assignment.leader_epoch == self.epoch(), "a leader has one epoch");
         let broker = self.options.broker;
-        assert!(assignment.replicas.contains_key(&broker), "a leader has a replica");
+        assert!(assignment.has_replica(broker), "a leader has a replica");
         assert!(assignment.isr.contains(&broker), "a leader is in sync with itself");
-        self.followers.retain(|id, _| assignment.replicas.contains_key(id));
-        for id in assignment.replicas.keys().filter(|id| **id != broker) {
+        self.followers.retain(|id, _| assignment.has_replica(*id));
+        for id in assignment.replicas.iter().map(|(id, _)| id).filter(|id| **id != broker) {
             let is_in_sync = assignment.isr.contains(id);
             let unknown = || Progress::unknown(now, is_in_sync);
             self.followers.entry(*id).or_insert_with(unknown);
         }
         // An error means that this ISR is already known, and only the settings have changed.
-        let _ = self.isr.on_committed(assignment.isr.clone(), assignment.partition_epoch);
+        let _ = self
+            .isr
+            .on_committed(assignment.isr.iter().copied().collect(), assignment.partition_epoch);
         self.options.assignment = assignment;
         self.follow_handover(now);
         self.advance();
@@ -381,7 +352,7 @@ impl LeaderReplica {
     /// # Errors
     /// [`FollowerFetchError`]. Nothing changes then, except that a follower that lost committed records
     /// is proposed to leave the ISR.
-    pub fn on_fetch(
+    pub(crate) fn on_fetch(
         &mut self,
         fetch: FollowerFetch,
         now: MonotonicMs,
@@ -426,7 +397,7 @@ impl LeaderReplica {
     }
 
     /// A follower has compacted its log up to this offset.
-    pub fn on_compacted(&mut self, follower: BrokerId, compacted_end: Offset) {
+    pub(crate) fn on_compacted(&mut self, follower: BrokerId, compacted_end: Offset) {
         if let Some(progress) = self.followers.get_mut(&follower) {
             progress.compacted_end = compacted_end;
         }
@@ -437,12 +408,6 @@ impl LeaderReplica {
     #[must_use]
     pub fn compacted_end_of_all(&self, own: Offset) -> Offset {
         self.followers.values().map(|progress| progress.compacted_end).fold(own, Offset::min)
-    }
-
-    /// Where the records in a bucket start, if it has any (KIP-405). This log has not deleted the records from
-    /// there to its own start, so followers may keep them.
-    pub fn on_remote_start(&mut self, start: Option<Offset>) {
-        self.remote_start = start;
     }
 
     /// Whether the logs of all current and proposed in-sync replicas start at `log_start` or later,
@@ -459,17 +424,16 @@ impl LeaderReplica {
         is_own && (is_held || sabotage::is_on(Sabotage::DeleteAlone))
     }
 
-    /// Part of this replica's log is corrupt, and other replicas have it intact. This replica
-    /// proposes an ISR without itself, so that another one leads. Does nothing if it is the only
-    /// in-sync replica, or cannot propose now, so call this repeatedly.
-    pub fn leave_isr(&mut self, now: MonotonicMs) {
+    /// Proposes an ISR without this replica, so that another one leads. Does nothing if it cannot
+    /// propose now, so call this repeatedly.
+    pub(crate) fn withdraw(&mut self, now: MonotonicMs) {
         let broker = self.options.broker;
         let rest = self.isr.members().iter().copied().filter(|id| *id != broker).collect();
         self.propose(rest, now);
     }
 
     /// Advances the clock: followers that have lagged for too long are proposed to leave the ISR.
-    pub fn on_tick(&mut self, now: MonotonicMs) {
+    pub(crate) fn on_tick(&mut self, now: MonotonicMs) {
         self.next_proposal_at.take_if(|at| now >= *at);
         self.hand_over_if_ready();
         let leader_end = self.positions.log_end;
@@ -498,7 +462,7 @@ impl LeaderReplica {
         }
     }
 
-    /// Whether [`Self::on_tick`] has nothing to do, however much time passes, until this replica
+    /// Whether `on_tick` has nothing to do, however much time passes, until this replica
     /// changes in another way.
     #[must_use]
     pub fn is_settled(&self) -> bool {
@@ -506,14 +470,14 @@ impl LeaderReplica {
         let has_all = |(id, progress): (&BrokerId, &Progress)| {
             progress.log_end() >= leader_end && self.isr.members().contains(id)
         };
-        !self.has_effects() && !self.is_handing_over() && self.followers.iter().all(has_all)
+        !self.is_handing_over() && self.followers.iter().all(has_all)
     }
 
     /// The controller committed an ISR, the proposed one or another.
     ///
     /// # Errors
     /// [`StaleIsr`] if it is not newer than the known one.
-    pub fn on_isr_committed(
+    pub(crate) fn on_isr_committed(
         &mut self,
         isr: BTreeSet<BrokerId>,
         partition_epoch: i32,
@@ -524,7 +488,7 @@ impl LeaderReplica {
     }
 
     /// The controller rejected the proposal and will never commit it.
-    pub fn on_isr_rejected(&mut self, now: MonotonicMs) {
+    pub(crate) fn on_isr_rejected(&mut self, now: MonotonicMs) {
         self.isr.on_rejected();
         self.next_proposal_at = Some(now.after(PROPOSAL_BACKOFF_MS));
         self.advance();
@@ -547,7 +511,11 @@ impl LeaderReplica {
         let is_ready = progress.durable_end().is_some_and(|end| end >= least);
         let is_near = progress.is_caught_up(self.positions.log_end, now, self.options.lag_ms_max);
         // Otherwise deleted records would reappear if it became the leader.
-        let deleted_end = self.remote_start.into_iter().fold(self.positions.log_start, Offset::min);
+        let deleted_end = assignment
+            .remote
+            .served()
+            .first_offset(self.positions.log_start)
+            .min(self.positions.log_start);
         let has_deleted =
             progress.log_start() >= deleted_end || sabotage::is_on(Sabotage::DeleteAlone);
         if is_ready && is_near && has_deleted && !self.isr.members().contains(&follower) {
@@ -564,15 +532,18 @@ impl LeaderReplica {
         if self.next_proposal_at.is_some_and(|next_ms| now < next_ms) {
             return false;
         }
-        let proposal = self.isr.propose(isr);
-        let is_proposed = proposal.is_some();
-        if let Some(proposal) = proposal {
-            let epoch_of = |id: &BrokerId| self.followers.get(id).and_then(Progress::broker_epoch);
-            let isr = proposal.isr.iter().map(|id| (*id, epoch_of(id))).collect();
-            let proposal = IsrProposal { isr, partition_epoch: proposal.partition_epoch };
-            self.effects.push_back(Effect::ProposeIsr(proposal));
-        }
-        is_proposed
+        let Some(proposed) = self.isr.propose(isr) else { return false };
+        let member = |id: &BrokerId| (*id, self.followers.get(id).and_then(Progress::broker_epoch));
+        self.send(match proposed.isr.contains(&self.options.broker) {
+            true => ProposalKind::Isr(proposed.isr.iter().map(member).collect()),
+            false => ProposalKind::Withdrawal,
+        });
+        true
+    }
+
+    fn send(&mut self, kind: ProposalKind) {
+        let partition_epoch = self.isr.partition_epoch();
+        self.unsent = Some(Proposal { leader_epoch: self.epoch(), partition_epoch, kind });
     }
 
     /// Updates the positions after any change of the log end, the synced end, the followers'
@@ -584,16 +555,7 @@ impl LeaderReplica {
         };
         // Records that counted as durable stay so when the topic stops caching writes.
         self.positions.durable_end = self.positions.durable_end.max(counts);
-        let high_watermark = self.high_watermark();
-        if high_watermark > self.positions.high_watermark {
-            self.positions.high_watermark = high_watermark;
-            // Several advances before the next drain are merged into one.
-            let effect = Effect::AdvanceHighWatermark(high_watermark);
-            match self.effects.back_mut() {
-                Some(last @ Effect::AdvanceHighWatermark(_)) => *last = effect,
-                _ => self.effects.push_back(effect),
-            }
-        }
+        self.positions.high_watermark = self.high_watermark();
         self.hand_over_if_ready();
         self.positions.check();
     }
@@ -618,8 +580,7 @@ impl LeaderReplica {
             self.isr.members().iter().all(has_all) || sabotage::is_on(Sabotage::HandOverEarly);
         if is_ready && !self.isr.is_pending() && self.next_proposal_at.is_none() {
             self.isr.propose_handover();
-            self.effects
-                .push_back(Effect::HandOver { partition_epoch: self.isr.partition_epoch() });
+            self.send(ProposalKind::Handover);
         }
     }
 

@@ -17,9 +17,9 @@ fn assignment(replicas: &[i32], isr: &[i32], partition_epoch: i32, rule: AckRule
         leader_epoch: LeaderEpoch(4),
         partition_epoch,
         replicas: replicas.iter().map(|id| (BrokerId(*id), None)).collect(),
-        isr: ids(isr),
-        ejected: BTreeSet::new(),
+        isr: ids(isr).into_iter().collect(),
         rule,
+        ..Assignment::default()
     }
 }
 
@@ -89,7 +89,7 @@ fn step(leader: &mut LeaderReplica, input: &str, now: &mut i64) -> Result<(), St
             leader.on_isr_committed(isr, epoch).map_err(|error| error.to_string())?;
         }
         "r" => leader.on_isr_rejected(MonotonicMs(*now)),
-        "w" => leader.leave_isr(MonotonicMs(*now)),
+        "w" => leader.withdraw(MonotonicMs(*now)),
         other => panic!("unknown input {other}"),
     }
     Ok(())
@@ -102,19 +102,20 @@ fn steps_at_start(leader: &mut LeaderReplica, inputs: &str) {
     }
 }
 
-fn drain(leader: &mut LeaderReplica) -> String {
-    let mut out = Vec::new();
-    while let Some(effect) = leader.poll_effect() {
-        out.push(match effect {
-            Effect::AdvanceHighWatermark(offset) => format!("hw={offset}"),
-            Effect::HandOver { partition_epoch } => format!("handover@{partition_epoch}"),
-            Effect::ProposeIsr(proposal) => {
-                let isr: Vec<_> = proposal.isr.keys().map(ToString::to_string).collect();
-                format!("isr={}@{}", isr.join(","), proposal.partition_epoch)
+/// The high watermark if it differs from `before`, and a new proposal.
+fn drain(leader: &mut LeaderReplica, before: Offset) -> String {
+    let high_watermark = leader.positions().high_watermark;
+    let proposal =
+        leader.poll_proposal().map(|Proposal { partition_epoch, kind, .. }| match kind {
+            ProposalKind::Handover => format!("handover@{partition_epoch}"),
+            ProposalKind::Withdrawal => format!("withdrawal@{partition_epoch}"),
+            ProposalKind::Isr(isr) => {
+                let isr: Vec<_> = isr.keys().map(ToString::to_string).collect();
+                format!("isr={}@{partition_epoch}", isr.join(","))
             }
         });
-    }
-    out.join(" ")
+    let moved = (high_watermark != before).then(|| format!("hw={high_watermark}"));
+    moved.into_iter().chain(proposal).collect::<Vec<_>>().join(" ")
 }
 
 /// Runs a script. Each line has the form `input -> effects`.
@@ -123,9 +124,12 @@ fn check(mut leader: LeaderReplica, script: &str) {
     let mut now = 0;
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (input, expected) = line.split_once("->").unwrap();
+        let before = leader.positions().high_watermark;
         let found = match step(&mut leader, input.trim(), &mut now) {
-            Ok(()) => drain(&mut leader),
-            Err(error) => format!("rejected: {error} {}", drain(&mut leader)).trim().to_owned(),
+            Ok(()) => drain(&mut leader, before),
+            Err(error) => {
+                format!("rejected: {error} {}", drain(&mut leader, before)).trim().to_owned()
+            }
         };
         assert_eq!(found, expected.trim(), "after {input}");
     }
@@ -227,18 +231,17 @@ fn a_follower_with_deleted_records_does_not_join() {
 fn a_leader_leaves_the_isr_if_others_are_in_sync() {
     check(
         leader(&[1, 2, 3], &[1], Durability::Disk),
-        "w ->
-         a5 ->
+        "a5 ->
          d5 -> hw=5
          f2:5/5 -> isr=1,2@10
          w ->
          c1,2@11 ->
-         w -> isr=2@11
+         w -> withdrawal@11
          t60 ->
          r ->
          w ->
          t300 ->
-         w -> isr=2@11",
+         w -> withdrawal@11",
     );
 }
 
@@ -435,9 +438,9 @@ fn nothing_is_committed_below_min_in_sync() {
     leader.on_assignment(assignment(&[1, 2], &[1], 11, rule), MonotonicMs(0));
     leader.on_appended(Offset(3), MonotonicMs(0));
     leader.on_durable(Offset(3));
-    assert_eq!(drain(&mut leader), "");
+    assert_eq!(drain(&mut leader, Offset(0)), "");
     leader.on_assignment(assignment(&[1], &[1], 12, rule), MonotonicMs(0));
-    assert_eq!(drain(&mut leader), "hw=3");
+    assert_eq!(drain(&mut leader, Offset(0)), "hw=3");
 }
 
 #[test]
@@ -519,7 +522,7 @@ proptest! {
                     leader.on_tick(MonotonicMs(now));
                 }
                 Step::Commit => {
-                    if let Some(IsrProposal { isr, .. }) = proposal.take() {
+                    if let Some(ProposalKind::Isr(isr)) = proposal.take() {
                         let isr = isr.into_keys().collect();
                         partition_epoch += 1;
                         leader.on_isr_committed(isr, partition_epoch).unwrap();
@@ -531,27 +534,22 @@ proptest! {
                     }
                 }
             }
-            while let Some(effect) = leader.poll_effect() {
-                match effect {
-                    Effect::AdvanceHighWatermark(offset) => {
-                        prop_assert!(offset > high_watermark);
-                        high_watermark = offset;
-                        for member in leader.isr().maximal() {
-                            let Some(progress) = leader.progress(member) else { continue };
-                            prop_assert!(progress.durable_end().is_some_and(|end| end >= offset));
-                        }
-                    }
-                    Effect::HandOver { .. } => unreachable!("none was requested"),
-                    Effect::ProposeIsr(next) => {
-                        prop_assert!(proposal.is_none());
-                        prop_assert!(next.isr.contains_key(&BrokerId(1)));
-                        proposal = Some(next);
-                    }
+            let offset = leader.positions().high_watermark;
+            if offset > high_watermark {
+                high_watermark = offset;
+                for member in leader.isr().maximal() {
+                    let Some(progress) = leader.progress(member) else { continue };
+                    prop_assert!(progress.durable_end().is_some_and(|end| end >= offset));
                 }
+            }
+            if let Some(next) = leader.poll_proposal() {
+                prop_assert!(proposal.is_none());
+                prop_assert!(matches!(next.kind, ProposalKind::Isr(_)));
+                proposal = Some(next.kind);
             }
             if leader.is_settled() {
                 leader.on_tick(MonotonicMs(now + 1_000_000));
-                prop_assert!(!leader.has_effects());
+                prop_assert!(leader.poll_proposal().is_none());
             }
             prop_assert_eq!(leader.positions().high_watermark, high_watermark);
             prop_assert!(is_cached || high_watermark <= leader.synced_end);

@@ -16,21 +16,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TopicIdPartition};
-use varve_sabotage::{self as sabotage, Sabotage};
-
-use crate::shard::{REPAIR_EPOCH, ReplicaRole};
-
-/// The position from which a follower fetches one partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FollowerPosition {
-    /// The leader epoch in which the replica follows.
-    pub(crate) leader_epoch: LeaderEpoch,
-    /// The follower's log end offset.
-    pub(crate) fetch_offset: Offset,
-    /// The epoch of the follower's last batch; −1 if it has none.
-    pub(crate) last_fetched_epoch: LeaderEpoch,
-}
+use varve_protocol::vocabulary::{MonotonicMs, Offset, TopicIdPartition};
+use varve_replication::FollowerPosition;
 
 /// The leader's offsets that a follower gets in addition to records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -241,95 +228,9 @@ impl FetchSession {
     }
 }
 
-/// The state of a leader's partition at one moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LeaderView {
-    pub(crate) role: ReplicaRole,
-    pub(crate) leader_epoch: LeaderEpoch,
-    pub(crate) log_start: Offset,
-    pub(crate) log_end: Offset,
-}
-
-/// The result of comparing a follower's position with the leader's log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PositionCheck {
-    /// This broker does not lead the partition.
-    NotLeader,
-    /// The follower is in an older leader epoch.
-    Fenced,
-    /// The follower is in a newer leader epoch than this broker.
-    UnknownEpoch,
-    /// The follower's log diverges from this one.
-    Diverging { epoch: LeaderEpoch, end_offset: Offset },
-    /// The follower's position is outside this log.
-    OutOfRange,
-    /// The follower has all records.
-    Nothing,
-    /// There are records after the position.
-    Records,
-}
-
-/// Compares a follower's position with the leader's log. `end_of` returns the largest epoch in the
-/// leader's log that is not above the given one, and the end offset of that epoch.
-pub(crate) fn check_position(
-    view: LeaderView,
-    position: FollowerPosition,
-    end_of: impl FnOnce(LeaderEpoch) -> Option<(LeaderEpoch, Offset)>,
-) -> PositionCheck {
-    if position.leader_epoch == REPAIR_EPOCH {
-        // The damaged replica compares the epochs of the batches with its own.
-        let has_offset = (view.log_start..view.log_end).contains(&position.fetch_offset);
-        return if has_offset { PositionCheck::Records } else { PositionCheck::OutOfRange };
-    }
-    if view.role != ReplicaRole::Leader {
-        return PositionCheck::NotLeader;
-    }
-    let position = match sabotage::is_on(Sabotage::FetchWithoutEpochs) {
-        true => FollowerPosition {
-            leader_epoch: view.leader_epoch,
-            last_fetched_epoch: LeaderEpoch(-1),
-            ..position
-        },
-        false => position,
-    };
-    if position.leader_epoch < view.leader_epoch {
-        return PositionCheck::Fenced;
-    }
-    if position.leader_epoch > view.leader_epoch {
-        return PositionCheck::UnknownEpoch;
-    }
-    let is_below = position.fetch_offset < view.log_start;
-    if position.last_fetched_epoch.0 >= 0 && !is_below {
-        match end_of(position.last_fetched_epoch) {
-            Some((epoch, end_offset))
-                if epoch < position.last_fetched_epoch || end_offset < position.fetch_offset =>
-            {
-                return PositionCheck::Diverging { epoch, end_offset };
-            }
-            Some(_) => {}
-            // This log has no epoch up to the follower's last one, so the logs have nothing in
-            // common after the start of this log.
-            None if position.fetch_offset > view.log_start => {
-                let epoch = position.last_fetched_epoch;
-                let end_offset = view.log_start;
-                return PositionCheck::Diverging { epoch, end_offset };
-            }
-            None => {}
-        }
-    }
-    if is_below || position.fetch_offset > view.log_end {
-        return PositionCheck::OutOfRange;
-    }
-    if position.fetch_offset == view.log_end {
-        PositionCheck::Nothing
-    } else {
-        PositionCheck::Records
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use varve_protocol::vocabulary::{PartitionIndex, TopicId};
+    use varve_protocol::vocabulary::{LeaderEpoch, PartitionIndex, TopicId};
 
     use super::*;
 
@@ -474,69 +375,5 @@ mod tests {
         assert_eq!(session.outdated(), [0], "the follower may be in a new epoch");
         session.on_forgotten(&tp(0));
         assert!(session.outdated().is_empty());
-    }
-
-    #[track_caller]
-    fn check(position: FollowerPosition, expected: PositionCheck) {
-        let view = LeaderView {
-            role: ReplicaRole::Leader,
-            leader_epoch: LeaderEpoch(3),
-            log_start: Offset(10),
-            log_end: Offset(30),
-        };
-        // Epoch 1 has the offsets from 10 to 20, and epoch 3 those from 20 on.
-        let end_of = |epoch: LeaderEpoch| match epoch.0 {
-            ..1 => None,
-            1..3 => Some((LeaderEpoch(1), Offset(20))),
-            3.. => Some((LeaderEpoch(3), Offset(30))),
-        };
-        assert_eq!(check_position(view, position, end_of), expected);
-    }
-
-    #[test]
-    fn positions_are_compared_by_epoch_first() {
-        let at = |leader_epoch, fetch_offset, last_fetched_epoch| FollowerPosition {
-            leader_epoch: LeaderEpoch(leader_epoch),
-            fetch_offset: Offset(fetch_offset),
-            last_fetched_epoch: LeaderEpoch(last_fetched_epoch),
-        };
-        check(at(2, 15, 1), PositionCheck::Fenced);
-        check(at(4, 15, 1), PositionCheck::UnknownEpoch);
-        check(at(3, 15, 1), PositionCheck::Records);
-        check(at(3, 20, 1), PositionCheck::Records);
-        let diverging = PositionCheck::Diverging { epoch: LeaderEpoch(1), end_offset: Offset(20) };
-        check(at(3, 21, 1), diverging);
-        check(at(3, 15, 2), diverging);
-        check(at(3, 30, 3), PositionCheck::Nothing);
-        check(
-            at(3, 31, 3),
-            PositionCheck::Diverging { epoch: LeaderEpoch(3), end_offset: Offset(30) },
-        );
-        check(at(3, 9, 1), PositionCheck::OutOfRange);
-        let nothing_shared =
-            PositionCheck::Diverging { epoch: LeaderEpoch(0), end_offset: Offset(10) };
-        check(at(3, 15, 0), nothing_shared);
-        check(at(3, 10, 0), PositionCheck::Records);
-        // An empty follower starts at the offset that the leader returns.
-        check(at(3, 0, -1), PositionCheck::OutOfRange);
-        check(at(3, 10, -1), PositionCheck::Records);
-        check(at(3, 31, -1), PositionCheck::OutOfRange);
-    }
-
-    #[test]
-    fn every_role_serves_repairs_and_only_the_leader_other_fetches() {
-        let check = |role, leader_epoch, offset| {
-            let log_start = Offset(2);
-            let log_end = Offset(9);
-            let view = LeaderView { role, leader_epoch: LeaderEpoch(3), log_start, log_end };
-            check_position(view, FollowerPosition { leader_epoch, ..position(offset) }, |_| None)
-        };
-        for role in [ReplicaRole::Leader, ReplicaRole::Follower, ReplicaRole::Offline] {
-            assert_eq!(check(role, REPAIR_EPOCH, 2), PositionCheck::Records);
-            assert_eq!(check(role, REPAIR_EPOCH, 1), PositionCheck::OutOfRange);
-            assert_eq!(check(role, REPAIR_EPOCH, 9), PositionCheck::OutOfRange);
-            let is_rejected = check(role, LeaderEpoch(3), 2) == PositionCheck::NotLeader;
-            assert_eq!(is_rejected, role != ReplicaRole::Leader);
-        }
     }
 }

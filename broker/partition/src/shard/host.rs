@@ -5,7 +5,8 @@ use std::pin::Pin;
 
 use varve_metadata::topic_config::PartitionConfig;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
-use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
+use varve_protocol::vocabulary::TopicIdPartition;
+use varve_replication::RemovalCause;
 
 use crate::shard::PartitionRole;
 
@@ -29,19 +30,6 @@ impl RemovedReplica {
     pub(crate) fn of_deleted_topic(partition: TopicIdPartition) -> Self {
         Self { partition, cause: RemovalCause::TopicDeleted, remote: RemoteLog::default() }
     }
-}
-
-/// Why a replica leaves this broker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RemovalCause {
-    TopicDeleted,
-    /// The partition continues on other brokers.
-    Moved {
-        /// The last election that may have lost records.
-        election: Option<LeaderEpoch>,
-    },
-    /// The metadata does not have the replica, but this process has not seen its removal.
-    Unknown,
 }
 
 /// The owner of the logs of this broker.
