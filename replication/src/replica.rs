@@ -18,6 +18,8 @@ mod input;
 mod log;
 mod repair;
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{
@@ -357,11 +359,13 @@ impl Replica {
         self.settle(cx);
     }
 
-    /// The result of [`BucketRequest::Find`]: deletes the local copies below `end`.
-    pub fn on_found_in_bucket(&mut self, end: Offset, cx: &mut Context<'_>) {
+    /// The result of [`BucketRequest::Find`]: deletes the local copies of these offsets.
+    pub fn on_found_in_bucket(&mut self, found: Range<Offset>, cx: &mut Context<'_>) {
         let facts = cx.log.facts();
-        // The pointer may have changed since the request.
-        if let Some(before) = self.unwanted_end(&facts).map(|unwanted| unwanted.min(end)) {
+        // The log and the pointer may have changed since the request.
+        if found.contains(&facts.start)
+            && let Some(before) = self.unwanted_end(&facts).map(|end| end.min(found.end))
+        {
             let part = if facts.is_space_low {
                 LogPart::Before(before)
             } else {
@@ -1115,7 +1119,12 @@ impl Replica {
         cx: &mut Context<'_>,
     ) -> Result<(), LogError> {
         self.doubt_if_behind(start, facts, cx)?;
-        let disposal = match has_uploaded_records(facts, &self.assignment.remote.served()) {
+        let mut remote = self.assignment.remote.served();
+        if self.settings.tiering == Tiering::Tiered {
+            // The leader may have a newer pointer than this replica.
+            remote.end = remote.end.max(start);
+        }
+        let disposal = match has_uploaded_records(facts, &remote) {
             true => Disposal::SetAside(SetAsideReason::Uploaded),
             false => Disposal::Destroy(Proof::DeletedByPolicy),
         };

@@ -606,6 +606,12 @@ impl<D: Disk> Log<D> {
         self.cleanup.set(limit, retention);
     }
 
+    /// See [`LogReader::expired_end`].
+    #[must_use]
+    pub fn expired_end(&self) -> Offset {
+        self.shared.expired_end()
+    }
+
     pub(crate) fn set_expired_end(&self, end: Offset) {
         self.shared.set_expired_end(end);
     }

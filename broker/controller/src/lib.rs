@@ -35,9 +35,9 @@ pub use changes::{
     BeginBackup, CommitRemoteLogs, CreateAcls, CreatePartitions, CreateTopics, CreatedTopic,
     CredentialChange, DeleteAcls, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing,
     FinalizeUpgrade, HandOver, LivenessChange, NAME_BYTES_MAX, QuotaChanges, Reassign,
-    RegisterBroker, RegisterMember, ReleasePartitions, RemoveBroker, RequestUploads, Restore,
-    RestoreError, SecurityError, SetBucketOwner, SetLostOffsets, SetStopPermit, StartMoves,
-    check_restore, check_security_version, is_user_name,
+    RegisterBroker, RegisterMember, ReleasePartitions, RemoveBroker, ReportLogs, RequestUploads,
+    Restore, RestoreError, SecurityError, SetBucketOwner, SetLostOffsets, SetStopPermit,
+    StartMoves, Withdraw, check_restore, check_security_version, is_user_name,
 };
 pub use diagnosis::disk_fault;
 pub use ejections::{Ejections, LEASE_WITHHELD_MS, QUIET_MS_MAX};

@@ -8,7 +8,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, TopicIdPartition};
 
 use crate::consumer_fetch::read::check_leader_epoch;
-use crate::shard::{PartitionHandle, Partitions};
+use crate::shard::{PartitionHandle, Partitions, ReplicaRole};
 
 /// Returns the partition if this broker has a replica of it.
 ///
@@ -69,7 +69,10 @@ impl LeaderHints {
     ) -> Option<(BrokerId, LeaderEpoch)> {
         let of_image = image.partition(partition).map(|found| (found.leader_epoch, found.leader));
         let role = partitions.get(partition).map(|handle| handle.role());
-        let of_replica = role.map(|role| (role.leader_epoch, role.leader));
+        // A client would return to a loading leader without a backoff.
+        let of_replica = role.map(|role| {
+            (role.leader_epoch, role.leader.filter(|_| role.name != ReplicaRole::Loading))
+        });
         let (epoch, leader) = of_image.into_iter().chain(of_replica).max_by_key(|found| found.0)?;
         let leader = leader?;
         self.leaders.insert(leader);

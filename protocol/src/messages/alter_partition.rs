@@ -1,7 +1,6 @@
 //! AlterPartition (API key 56). A leader asks the controller to change an ISR (KIP-497).
 //!
-//! Only brokers send this request. In varve, replicas also use it to report their logs for an
-//! election, in a tagged field that Kafka does not have.
+//! Only brokers send this request.
 
 use crate::codec::message;
 use crate::vocabulary::{BrokerEpoch, TopicId};
@@ -28,20 +27,6 @@ message! {
         new_isr_with_epochs: Vec<BrokerState> = Vec::new(), 3..;
         leader_recovery_state: i8 = 0, 2..;
         partition_epoch: i32 = 0, 2..;
-    } tagged {
-        10000 => log: ReplicaLog = ReplicaLog::default(), 2..;
-        // varve's own: the leader is ready for the handover that is due. It proposes no ISR.
-        10001 => hands_over: bool = false, 2..;
-    }
-
-    /// The log of the sender, if `end_offset` is not -1. `state` is 0 if the replica kept running,
-    /// 1 if its log is intact, 2 if its end was torn, and 3 if it is damaged.
-    pub struct ReplicaLog, versions 2..=3, flexible 0 {
-        epoch: i32 = -1, 2..;
-        end_offset: i64 = -1, 2..;
-        state: i8 = 0, 2..;
-        newest_epoch: i32 = -1, 2..;
-        waited_ms: i64 = 0, 2..;
     }
 
     /// Part of [`AlterPartitionRequest`].

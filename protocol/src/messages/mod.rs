@@ -117,6 +117,9 @@ macro_rules! with_apis {
         AppendDeadLetters = 30008, 0..=0, append_dead_letters::{AppendDeadLettersRequest, AppendDeadLettersResponse};
         ResumeDeadLetters = 30009, 0..=0, resume_dead_letters::{ResumeDeadLettersRequest, ResumeDeadLettersResponse};
         CommitRemoteLogs = 30010, 0..=0, commit_remote_logs::{CommitRemoteLogsRequest, CommitRemoteLogsResponse};
+        FetchCopies = 30011, 0..=0, fetch_copies::{FetchCopiesRequest, FetchCopiesResponse};
+        ReportLogs = 30012, 0..=0, report_logs::{ReportLogsRequest, ReportLogsResponse};
+        StepDown = 30013, 0..=0, step_down::{StepDownRequest, StepDownResponse};
     }
     }};
 }

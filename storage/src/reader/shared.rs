@@ -94,7 +94,7 @@ impl<D: Disk> LogShared<D> {
         Offset(self.cleaned_end.load(Ordering::Acquire))
     }
 
-    pub(super) fn expired_end(&self) -> Offset {
+    pub(crate) fn expired_end(&self) -> Offset {
         Offset(self.expired_end.load(Ordering::Relaxed))
     }
 

@@ -103,7 +103,7 @@ impl<D: Disk> LogShard<D> {
                 }
                 prepare(log, &config, self.options.fast_append_bytes, &mut work);
                 if elapsed_ms >= log.cleanup().retention_due_ms() {
-                    let log_start = log.log_start();
+                    let before = (log.log_start(), log.expired_end());
                     let waits_for_checkpoint = retain(log, &config, now_ms, &mut work);
                     let is_late = roll_if_late(log, &config, now_ms);
                     // Segments that wait for a checkpoint are removed as soon as there is one.
@@ -116,7 +116,7 @@ impl<D: Disk> LogShard<D> {
                     if is_late || (is_space_low && waits_for_checkpoint) {
                         self.checkpoints.request();
                     }
-                    if log.log_start() > log_start {
+                    if (log.log_start(), log.expired_end()) != before {
                         self.new_starts.push(tp);
                     }
                 }
@@ -151,7 +151,7 @@ impl<D: Disk> LogShard<D> {
         self.repairs.damaged().iter()
     }
 
-    /// The logs whose start the last call of [`Self::maintain`] has moved.
+    /// The logs whose start or expired end the last call of [`Self::maintain`] has moved.
     #[must_use]
     pub fn logs_with_new_start(&self) -> &[TopicIdPartition] {
         &self.new_starts

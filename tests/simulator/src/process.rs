@@ -305,7 +305,7 @@ impl Replica {
             positions: *partition.positions(),
             isr: partition.leader().map(|leader| leader.isr().clone()),
             reported: followers.map(|(id, progress)| (id, progress.durable_end())).collect(),
-            is_reconciled: partition.follower().is_some_and(|one| one.is_reconciled()),
+            is_reconciled: partition.follower().is_some_and(|one| one.is_confirmed()),
             created_version,
             version,
             log: (reader.log_start(), reader.durable_end(), reader.log_end()),
@@ -329,7 +329,7 @@ impl ReplicaView {
             && self.size_bytes == reader.size_bytes()
             && self.isr.as_ref() == partition.leader().map(|leader| leader.isr())
             && reported.eq(self.reported.iter().copied())
-            && self.is_reconciled == partition.follower().is_some_and(|one| one.is_reconciled())
+            && self.is_reconciled == partition.follower().is_some_and(|one| one.is_confirmed())
             && self.role == partition.view()
             && reader.epochs().iter().map(|at| (at.epoch, at.start_offset)).eq(self.epochs.clone())
     }

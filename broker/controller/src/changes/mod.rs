@@ -16,7 +16,7 @@ mod topics;
 pub use brokers::{Fencing, LivenessChange, RegisterBroker, RegisterMember, RemoveBroker};
 pub use cluster::{AllocateProducerIds, EnsureClusterId, FinalizeUpgrade};
 pub use configs::AlterConfigs;
-pub use partitions::{AlterPartitions, ElectLeaders, HandOver, Reassign};
+pub use partitions::{AlterPartitions, ElectLeaders, HandOver, Reassign, ReportLogs, Withdraw};
 pub use placement::{ReleasePartitions, SetStopPermit, StartMoves};
 pub use restore::{Restore, RestoreError, check_restore};
 pub use security::{

@@ -1,48 +1,43 @@
 //! Requests that concern the replicas and leaders of partitions.
 
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::step_down::PartitionVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicIdPartition};
 
 use crate::change::{Change, ChangeError};
 use crate::plan::{
     AlteredPartition, Election, ElectionError, Handover, IsrChange, Reassignment,
     ReassignmentError, plan_alter_partition, plan_election, plan_handover, plan_reassignment,
+    plan_withdrawal,
 };
 use crate::planning::Planning;
 use crate::reports::ReportedLog;
 
-/// A broker requests other in-sync replicas, and reports its logs for elections.
+/// A leader's proposals for in-sync sets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterPartitions {
     pub leader: BrokerId,
     /// Of its registration.
     pub epoch: Option<BrokerEpoch>,
     pub changes: Vec<IsrChange>,
-    /// The reported logs. They have no outcome.
-    pub reports: Vec<ReportedLog>,
 }
 
 impl Change for AlterPartitions {
     type Outcome = Vec<Result<AlteredPartition, ErrorCode>>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        let Self { leader, epoch, changes, reports } = self;
+        let Self { leader, epoch, changes } = self;
         let is_joining = |change: &IsrChange| {
             let known = planning.image.partition(&change.partition);
             known.is_some_and(|known| change.isr.len() > known.isr.len())
         };
         planning.reason = match changes.iter().filter(|change| is_joining(change)).count() {
-            _ if changes.is_empty() => "the replicas have reported their logs",
-            0 => "a replica lags or is damaged",
+            0 => "a replica lags",
             count if count == changes.len() => "a replica has caught up",
-            _ => "replicas have caught up, lag or are damaged",
+            _ => "replicas have caught up or lag",
         }
         .to_owned();
-        let reported: Vec<_> = reports.iter().map(|report| report.partition).collect();
-        for report in reports {
-            planning.reports.insert(report, planning.image);
-        }
-        planning.elect_from_reports(&reported);
+
         let is_same_run =
             planning.image.broker(leader).is_some_and(|broker| Some(broker.epoch) == epoch);
         let mut alter = |change: &IsrChange| {
@@ -52,7 +47,7 @@ impl Change for AlterPartitions {
             let (planned, altered) =
                 plan_alter_partition(planning.image, planning.fixed(), leader, change)?;
             planning.apply(planned);
-            // The sender may have left the in-sync set.
+
             let leads_on = altered.leader == Some(leader);
             // With eligible replicas, the leader must not commit. It may not know the minimum that
             // says so yet, so it learns this ISR only from the metadata.
@@ -67,6 +62,44 @@ impl Change for AlterPartitions {
             }
         };
         Ok(changes.iter().map(&mut alter).collect())
+    }
+}
+
+/// Replicas report their logs for elections.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReportLogs(pub Vec<ReportedLog>);
+
+impl Change for ReportLogs {
+    type Outcome = ();
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
+        planning.reason = "the replicas have reported their logs".to_owned();
+        let reported: Vec<_> = self.0.iter().map(|report| report.partition).collect();
+        for report in self.0 {
+            planning.reports.insert(report, planning.image);
+        }
+        planning.elect_from_reports(&reported);
+        Ok(())
+    }
+}
+
+/// Damaged replicas of a broker leave their in-sync sets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Withdraw {
+    pub broker: BrokerId,
+    pub partitions: Vec<PartitionVersion>,
+}
+
+impl Change for Withdraw {
+    type Outcome = Vec<Result<(), ErrorCode>>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        planning.reason = "a replica is damaged".to_owned();
+        let plan = |request| {
+            plan_withdrawal(planning.image, planning.fixed(), self.broker, request)
+                .map(|records| planning.apply(records))
+        };
+        Ok(self.partitions.into_iter().map(plan).collect())
     }
 }
 

@@ -4,15 +4,16 @@ use varve_metadata::record::MetadataRecord;
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::step_down::PartitionVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, TopicIdPartition};
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::partition_changes::{
-    BrokerState, PartitionChangePlanner, TopicRule, change, effective_min_isr, finish_reassignment,
+    BrokerState, PartitionChangePlanner, change, effective_min_isr, finish_reassignment,
     starts_leader_epoch,
 };
 
-/// A leader's proposal of a new in-sync set, or a replica's request to leave it.
+/// A leader's proposal of a new in-sync set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IsrChange {
     /// The partition to change.
@@ -54,10 +55,6 @@ pub fn plan_alter_partition(
     if request.leader_epoch > old.leader_epoch || request.partition_epoch > old.partition_epoch {
         return Err(ErrorCode::NotController);
     }
-    if !request.isr.iter().any(|(member, _)| *member == leader) {
-        let planner = PartitionChangePlanner::new(image, fixed);
-        return plan_withdrawal(&planner, planner.rule(topic), leader, old, request);
-    }
     if request.leader_epoch < old.leader_epoch || old.leader != Some(leader) {
         return Err(ErrorCode::FencedLeaderEpoch);
     }
@@ -95,13 +92,20 @@ pub fn plan_alter_partition(
 /// replica leads. A new leader epoch starts in any case, so that the leader forgets the progress of
 /// the replica. The last in-sync replica leaves only if an election from reported logs can follow:
 /// an eligible replica is alive, or all replicas are and it cannot commit by itself.
-fn plan_withdrawal(
-    planner: &PartitionChangePlanner<'_>,
-    rule: TopicRule,
+///
+/// # Errors
+/// Kafka's error codes: the epochs of the sender differ, or the partition would have no leader.
+pub fn plan_withdrawal(
+    image: &MetadataImage,
+    fixed: &StaticConfig,
     broker: BrokerId,
-    old: &PartitionImage,
-    request: &IsrChange,
-) -> Result<(Vec<MetadataRecord>, AlteredPartition), ErrorCode> {
+    request: PartitionVersion,
+) -> Result<Vec<MetadataRecord>, ErrorCode> {
+    let topic = image.topic_by_id(request.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
+    let old = topic.partition(request.partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    if request.leader_epoch > old.leader_epoch || request.partition_epoch > old.partition_epoch {
+        return Err(ErrorCode::NotController);
+    }
     if request.leader_epoch < old.leader_epoch || !old.replicas.contains(&broker) {
         return Err(ErrorCode::FencedLeaderEpoch);
     }
@@ -109,10 +113,8 @@ fn plan_withdrawal(
         return Err(ErrorCode::InvalidUpdateVersion);
     }
     let rest: Vec<_> = old.isr.iter().copied().filter(|member| *member != broker).collect();
-    let is_rest = |(member, _): &(BrokerId, Option<BrokerEpoch>)| rest.contains(member);
-    if request.isr.len() != rest.len() || !request.isr.iter().all(is_rest) {
-        return Err(ErrorCode::InvalidRequest);
-    }
+    let planner = PartitionChangePlanner::new(image, fixed);
+    let rule = planner.rule(topic);
     let mut next = old.clone();
     planner.set_isr(&mut next, rest, rule);
     if old.leader == Some(broker) {
@@ -123,13 +125,7 @@ fn plan_withdrawal(
     if next.leader.is_none() && !old.elr.iter().any(is_alive) && !is_stuck {
         return Err(ErrorCode::IneligibleReplica);
     }
-    let altered = AlteredPartition {
-        leader: next.leader,
-        leader_epoch: LeaderEpoch(old.leader_epoch.0 + 1),
-        isr: next.isr.clone(),
-        partition_epoch: old.partition_epoch + 1,
-    };
-    Ok((change(request.partition, old, &next, true).into_iter().collect(), altered))
+    Ok(change(request.name(), old, &next, true).into_iter().collect())
 }
 
 fn check_members(

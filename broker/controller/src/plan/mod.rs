@@ -40,7 +40,7 @@ pub use elections::{
 };
 pub use error::{DrainedBroker, TopicError};
 pub use handover::{Handover, plan_handover};
-pub use in_sync::{AlteredPartition, IsrChange, plan_alter_partition};
+pub use in_sync::{AlteredPartition, IsrChange, plan_alter_partition, plan_withdrawal};
 pub(crate) use partition_changes::apply_topic_rules;
 pub use partitions::{NewPartitions, plan_create_partitions};
 pub use producer_ids::{PRODUCER_ID_BLOCK_SIZE, ProducerIdBlock, plan_producer_ids};

@@ -217,7 +217,9 @@ fn check_role(handle: &PartitionHandle, allows_follower: bool) -> Result<(), Err
     match handle.role().name {
         ReplicaRole::Leader => Ok(()),
         ReplicaRole::Follower if allows_follower => Ok(()),
-        ReplicaRole::Follower | ReplicaRole::Offline => Err(ErrorCode::NotLeaderOrFollower),
+        ReplicaRole::Follower | ReplicaRole::Loading | ReplicaRole::Leaderless => {
+            Err(ErrorCode::NotLeaderOrFollower)
+        }
     }
 }
 

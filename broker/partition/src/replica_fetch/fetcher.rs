@@ -23,12 +23,13 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{ReplicaFetchRequest, ReplicaProgressRequest};
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 use varve_protocol::wire::{DecodeError, EncodeError, EncodedFrame};
+use varve_replication::{FollowerPosition, LogError, ReplicateError};
 use varve_runtime::clock;
 
 use super::fetcher_inbox::{FetcherUpdates, Inbox};
 use super::plan::FetchPlan;
 use super::requests::{fetch_request, progress_request};
-use crate::shard::{FetchPosition, FollowerProgress, Partitions, ReplicaAppendError};
+use crate::shard::{FollowerProgress, Partitions};
 
 /// The fetcher reconnects to a leader that does not respond for this long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,7 +74,7 @@ enum Ended {
     Idle,
 }
 
-type Appended = (Vec<TopicIdPartition>, Vec<Result<FetchPosition, ReplicaAppendError>>);
+type Appended = (Vec<TopicIdPartition>, Vec<Result<FollowerPosition, ReplicateError>>);
 
 /// A response that the shard is appending.
 type Appending = Pin<Box<dyn Future<Output = Appended> + Send>>;
@@ -148,7 +149,7 @@ impl Fetcher {
         let FetcherUpdates { followed, progress } = self.inbox.take();
         for (tp, position) in followed {
             match position {
-                Some(position) => self.plan.on_follow(position),
+                Some(position) => self.plan.on_follow(tp, position),
                 None => self.plan.on_unfollow(&tp),
             }
         }
@@ -312,7 +313,7 @@ impl Fetcher {
     fn on_appended(
         &mut self,
         tps: &[TopicIdPartition],
-        results: Vec<Result<FetchPosition, ReplicaAppendError>>,
+        results: Vec<Result<FollowerPosition, ReplicateError>>,
     ) {
         let now = clock::monotonic();
         for (tp, result) in tps.iter().zip(results) {
@@ -323,13 +324,11 @@ impl Fetcher {
         }
     }
 
-    fn log_rejection(&self, tp: &TopicIdPartition, error: &ReplicaAppendError) {
+    fn log_rejection(&self, tp: &TopicIdPartition, error: &ReplicateError) {
         match error {
-            ReplicaAppendError::NotFollower
-            | ReplicaAppendError::ElectionPending
-            | ReplicaAppendError::ShuttingDown => {}
+            ReplicateError::RoleChanged | ReplicateError::ElectionPending => {}
             // The fetch is retried about every second, and the broker logs these once.
-            ReplicaAppendError::DiskFull | ReplicaAppendError::DirectoryFailed(_) => {}
+            ReplicateError::Log(LogError::DiskFull | LogError::DirectoryFailed) => {}
             error => tracing::warn!(
                 partition = %tp, leader = %self.leader, %error,
                 "failed to append records from the leader"

@@ -5,20 +5,21 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use varve_protocol::vocabulary::TopicIdPartition;
+use varve_replication::FollowerPosition;
 
-use crate::shard::{FetchPosition, FollowerProgress};
+use crate::shard::FollowerProgress;
 
 /// Changes for a fetcher. Their number is bounded by the partitions of the shard.
 #[derive(Debug, Default)]
 pub(super) struct FetcherUpdates {
     /// The position from which to fetch a partition. `None` stops the fetch.
-    pub(super) followed: BTreeMap<TopicIdPartition, Option<FetchPosition>>,
+    pub(super) followed: BTreeMap<TopicIdPartition, Option<FollowerPosition>>,
     /// The progress of the partitions on this broker, for the leader.
     pub(super) progress: BTreeMap<TopicIdPartition, FollowerProgress>,
 }
 
 impl FetcherUpdates {
-    pub(super) fn followed(&mut self, tp: TopicIdPartition, position: Option<FetchPosition>) {
+    pub(super) fn followed(&mut self, tp: TopicIdPartition, position: Option<FollowerPosition>) {
         self.followed.insert(tp, position);
     }
 }

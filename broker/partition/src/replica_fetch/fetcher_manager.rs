@@ -8,12 +8,11 @@ use varve_net::peers::Peers;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 use varve_runtime::{Executor, spawn};
 
+use super::copies::CopyFetcher;
 use super::fetcher::Fetcher;
 use super::fetcher_inbox::Inbox;
 use super::isr_proposer::PendingProposals;
-use crate::shard::{
-    DurableProgress, FetchPosition, FollowerProgress, Partitions, ProposedIsr, ReplicaEvents,
-};
+use crate::shard::{FollowerProgress, Partitions, PeerEvent, ReplicaEvents};
 
 /// Starts the fetchers of this broker and passes the events of its shards to them.
 #[derive(Debug)]
@@ -33,6 +32,8 @@ struct State {
     fetchers: HashMap<(BrokerId, usize), Arc<Inbox>>,
     /// The leader from which each partition is fetched.
     leaders: HashMap<TopicIdPartition, BrokerId>,
+    /// Keyed by the broker that they ask.
+    copy_fetchers: HashMap<BrokerId, Arc<CopyFetcher>>,
 }
 
 impl ReplicaFetcherManager {
@@ -74,45 +75,51 @@ impl ReplicaFetcherManager {
 }
 
 impl ReplicaEvents for ReplicaFetcherManager {
-    fn on_follow(&self, shard: usize, positions: Vec<FetchPosition>) {
-        let mut state = self.state.lock();
-        for position in positions {
-            let tp = position.partition;
-            let leader = position.leader;
-            let before = state.leaders.insert(tp, leader);
-            if let Some(before) = before.filter(|before| *before != leader) {
-                let inbox = self.inbox(&mut state, before, shard);
-                inbox.add(|updates| updates.followed(tp, None));
+    fn on_events(&self, shard: usize, events: Vec<(TopicIdPartition, PeerEvent)>) {
+        let state = &mut *self.state.lock();
+        // A fetcher on another thread wakes only once for all of them.
+        let mut progress: BTreeMap<BrokerId, Vec<_>> = BTreeMap::new();
+        for (partition, event) in events {
+            match event {
+                PeerEvent::Follow(leader, position) => {
+                    let before = state.leaders.insert(partition, leader);
+                    assert_eq!(before, None, "a replica follows one leader at a time");
+                    self.inbox(state, leader, shard)
+                        .add(|updates| updates.followed(partition, Some(position)));
+                }
+                PeerEvent::Unfollow => {
+                    if let Some(leader) = state.leaders.remove(&partition) {
+                        self.inbox(state, leader, shard)
+                            .add(|updates| updates.followed(partition, None));
+                    }
+                }
+                PeerEvent::Progress(leader, report) => progress
+                    .entry(leader)
+                    .or_default()
+                    .push((partition, FollowerProgress { partition, report })),
+                PeerEvent::Proposal(proposal) => self.pending_proposals.add(partition, proposal),
+                PeerEvent::LogReport(epoch, report) => {
+                    self.pending_proposals.add_report(partition, epoch, &report)
+                }
+                PeerEvent::FetchCopies(request) => {
+                    let start = || {
+                        CopyFetcher::start(
+                            request.source,
+                            &self.peers,
+                            &self.partitions,
+                            &*self.workers,
+                        )
+                    };
+                    state
+                        .copy_fetchers
+                        .entry(request.source)
+                        .or_insert_with(start)
+                        .add(partition, request.offset);
+                }
             }
-            let inbox = self.inbox(&mut state, leader, shard);
-            inbox.add(|updates| updates.followed(tp, Some(position)));
         }
-    }
-
-    fn on_unfollow(&self, shard: usize, partitions: Vec<TopicIdPartition>) {
-        let mut state = self.state.lock();
-        for tp in partitions {
-            if let Some(leader) = state.leaders.remove(&tp) {
-                let inbox = self.inbox(&mut state, leader, shard);
-                inbox.add(|updates| updates.followed(tp, None));
-            }
+        for (leader, progress) in progress {
+            self.inbox(state, leader, shard).add(|updates| updates.progress.extend(progress));
         }
-    }
-
-    fn on_follower_durable(&self, shard: usize, progress: Vec<DurableProgress>) {
-        let mut by_leader: BTreeMap<BrokerId, Vec<FollowerProgress>> = BTreeMap::new();
-        for DurableProgress { leader, progress } in progress {
-            by_leader.entry(leader).or_default().push(progress);
-        }
-        for (leader, progress) in by_leader {
-            let inbox = self.inbox(&mut self.state.lock(), leader, shard);
-            inbox.add(|updates| {
-                updates.progress.extend(progress.into_iter().map(|one| (one.partition, one)));
-            });
-        }
-    }
-
-    fn on_isr_proposals(&self, proposals: Vec<ProposedIsr>) {
-        self.pending_proposals.add(proposals);
     }
 }

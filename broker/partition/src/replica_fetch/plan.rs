@@ -15,7 +15,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::replica_fetch::{
@@ -24,8 +23,9 @@ use varve_protocol::messages::replica_fetch::{
 use varve_protocol::vocabulary::{
     LeaderEpoch, MonotonicMs, Offset, PartitionIndex, TopicIdPartition,
 };
+use varve_replication::{Fetched, FollowerPosition, LeaderOffsets, LeaderResponse, ReplicateError};
 
-use crate::shard::{FetchPosition, Fetched, FollowerProgress, ReplicaAppend, ReplicaAppendError};
+use crate::shard::{FollowerProgress, ReplicaAppend};
 
 /// The interval at which progress reports that may be lost are sent again.
 const RESEND_INTERVAL_MS: i64 = 500;
@@ -45,7 +45,7 @@ enum Stage {
 
 #[derive(Clone, Debug)]
 struct PlannedFetch {
-    position: FetchPosition,
+    position: FollowerPosition,
     stage: Stage,
     /// Whether the leader's session has the partition.
     is_known: bool,
@@ -60,7 +60,7 @@ struct PlannedFetch {
 impl PlannedFetch {
     /// The last progress, if the leader's high watermark does not show that the leader has it.
     fn unacknowledged(&self) -> Option<FollowerProgress> {
-        self.progress.filter(|progress| progress.durable_end > self.high_watermark)
+        self.progress.filter(|progress| progress.report.durable_end > self.high_watermark)
     }
 }
 
@@ -88,8 +88,7 @@ impl FetchPlan {
     }
 
     /// The shard follows a partition from this position.
-    pub(crate) fn on_follow(&mut self, position: FetchPosition) {
-        let tp = position.partition;
+    pub(crate) fn on_follow(&mut self, tp: TopicIdPartition, position: FollowerPosition) {
         // The leader confirms only once that the logs match, unless it has forgotten the partition.
         self.on_unfollow(&tp);
         let planned = PlannedFetch {
@@ -116,7 +115,7 @@ impl FetchPlan {
     /// Stores the progress that the shard reports. Returns whether to send it to the leader.
     pub(crate) fn on_progress(&mut self, progress: FollowerProgress) -> bool {
         let Some(planned) = self.planned.get_mut(&progress.partition) else { return false };
-        if planned.position.leader_epoch != progress.leader_epoch {
+        if planned.position.leader_epoch != progress.report.leader_epoch {
             return false;
         }
         planned.progress = Some(progress);
@@ -185,36 +184,31 @@ impl FetchPlan {
         if !matches!(planned.stage, Stage::Sent(sent) if sent <= number) {
             return None;
         }
-        let Some(fetched) = read_response(response) else {
+        let Some(append) = read_response(tp, planned.position, response) else {
             self.back_off(&tp, now);
             return None;
         };
-        if let Fetched::Records { high_watermark, .. } = &fetched {
-            planned.high_watermark = *high_watermark;
+        let mut has_only_positions = false;
+        if let LeaderResponse::Records(leader) = append.fetched.response {
+            has_only_positions = append.fetched.batches.bytes.is_empty();
+            planned.high_watermark = leader.high_watermark;
             if planned.unacknowledged().is_some() {
                 self.unacknowledged.insert(tp);
             }
         }
-        let position = planned.position;
-        let has_only_positions =
-            matches!(&fetched, Fetched::Records { records, .. } if records.is_empty());
+
         // After a response with only positions, the leader's session still waits for records.
         if !has_only_positions {
             planned.stage = Stage::Appending;
         }
-        Some(ReplicaAppend {
-            partition: tp,
-            leader_epoch: position.leader_epoch,
-            fetch_offset: position.fetch_offset,
-            fetched,
-        })
+        Some(append)
     }
 
     /// Processes the result of an append by the shard.
     pub(crate) fn on_appended(
         &mut self,
         tp: &TopicIdPartition,
-        result: Result<FetchPosition, ReplicaAppendError>,
+        result: Result<FollowerPosition, ReplicateError>,
         now: MonotonicMs,
     ) {
         let Some(planned) = self.planned.get_mut(tp) else { return };
@@ -240,7 +234,7 @@ impl FetchPlan {
                 self.unsent.insert(*tp);
             }
             // The partition is fetched again when the shard calls `on_follow`.
-            Ok(_) | Err(ReplicaAppendError::NotFollower) => {
+            Ok(_) | Err(ReplicateError::RoleChanged) => {
                 let is_known = planned.is_known;
                 self.planned.remove(tp);
                 if is_known {
@@ -308,38 +302,47 @@ impl FetchPlan {
 
 /// Converts a response. `None` for an error after which the fetch must be retried later, unless the
 /// metadata changes the role first.
-pub(crate) fn read_response(response: ReplicaFetchedPartition) -> Option<Fetched> {
-    match ErrorCode::from_code(response.error_code) {
-        ErrorCode::None => {}
-        ErrorCode::OffsetOutOfRange => {
-            return Some(Fetched::OutOfRange { log_start: Offset(response.log_start) });
-        }
+pub(crate) fn read_response(
+    partition: TopicIdPartition,
+    position: FollowerPosition,
+    received: ReplicaFetchedPartition,
+) -> Option<ReplicaAppend> {
+    let log_start = Offset(received.log_start);
+    let response = match ErrorCode::from_code(received.error_code) {
+        ErrorCode::OffsetOutOfRange => LeaderResponse::OutOfRange { log_start },
+        ErrorCode::None if received.diverging.epoch >= 0 => LeaderResponse::Diverging {
+            epoch: LeaderEpoch(received.diverging.epoch),
+            end_offset: Offset(received.diverging.end_offset),
+        },
+        ErrorCode::None => LeaderResponse::Records(LeaderOffsets {
+            high_watermark: Offset(received.high_watermark),
+            log_start,
+            epoch_start: Offset(received.epoch_start),
+            cleaned_end: Offset(received.cleaned_end),
+        }),
         _ => return None,
-    }
-    if response.diverging.epoch >= 0 {
-        let epoch = response.diverging.epoch;
-        let end_offset = response.diverging.end_offset;
-        let epoch = LeaderEpoch(epoch);
-        let end_offset = Offset(end_offset);
-        return Some(Fetched::Diverging { epoch, end_offset });
-    }
-    // The records come from one frame, so they are in one piece, and this does not copy them.
-    let records: Bytes = response.records.to_bytes().ok()?;
-    Some(Fetched::Records {
-        records,
-        offsets_checksum: u32::try_from(response.offsets_checksum).ok(),
-        high_watermark: Offset(response.high_watermark),
-        log_start: Offset(response.log_start),
-        epoch_start: Offset(response.epoch_start),
-        cleaned_end: Offset(response.cleaned_end),
-        producers: response.producers,
+    };
+    let fetched = Fetched {
+        epoch: position.leader_epoch,
+        offset: position.fetch_offset,
+        response,
+        // The records come from one frame, so they are in one piece, and this does not copy them.
+        batches: received.records.to_bytes().ok()?.into(),
+        producers: received.producers,
+    };
+    Some(ReplicaAppend {
+        partition,
+        fetched,
+        offsets_checksum: u32::try_from(received.offsets_checksum).ok(),
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use varve_protocol::vocabulary::{BrokerId, TopicId};
+    use bytes::Bytes;
+    use varve_protocol::vocabulary::TopicId;
     use varve_protocol::wire::RecordSet;
+    use varve_replication::{LogError, ProgressReport};
 
     use super::*;
 
@@ -347,10 +350,8 @@ mod tests {
         TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(partition) }
     }
 
-    fn at(partition: i32, offset: i64) -> FetchPosition {
-        FetchPosition {
-            partition: tp(partition),
-            leader: BrokerId(2),
+    fn at(offset: i64) -> FollowerPosition {
+        FollowerPosition {
             leader_epoch: LeaderEpoch(1),
             fetch_offset: Offset(offset),
             last_fetched_epoch: LeaderEpoch(0),
@@ -387,25 +388,27 @@ mod tests {
     fn progress(partition: i32, end: i64) -> FollowerProgress {
         FollowerProgress {
             partition: tp(partition),
-            leader_epoch: LeaderEpoch(1),
-            log_end: Offset(end),
-            durable_end: Offset(end),
-            log_start: Offset(0),
-            compacted_end: Offset(0),
+            report: ProgressReport {
+                leader_epoch: LeaderEpoch(1),
+                log_end: Offset(end),
+                durable_end: Offset(end),
+                log_start: Offset(0),
+                compacted_end: Offset(0),
+            },
         }
     }
 
     #[test]
     fn positions_are_sent_once() {
         let mut plan = FetchPlan::default();
-        plan.on_follow(at(0, 5));
-        plan.on_follow(at(1, 7));
+        plan.on_follow(tp(0), at(5));
+        plan.on_follow(tp(1), at(7));
         assert_eq!(request(&mut plan, 1), "0@5,1@7|");
         assert!(!plan.has_updates());
         let append = plan.on_response(1, records(0), MonotonicMs(0)).unwrap();
-        assert_eq!(append.fetch_offset, Offset(5));
+        assert_eq!(append.fetched.offset, Offset(5));
         assert!(!plan.has_updates(), "the response is with the shard");
-        plan.on_appended(&tp(0), Ok(at(0, 9)), MonotonicMs(0));
+        plan.on_appended(&tp(0), Ok(at(9)), MonotonicMs(0));
         assert_eq!(request(&mut plan, 2), "0@9|");
         plan.on_unfollow(&tp(1));
         assert_eq!(request(&mut plan, 3), "|1");
@@ -414,18 +417,18 @@ mod tests {
     #[test]
     fn a_follow_or_unfollow_invalidates_pending_responses() {
         let mut plan = FetchPlan::default();
-        plan.on_follow(at(0, 5));
+        plan.on_follow(tp(0), at(5));
         request(&mut plan, 1);
-        plan.on_follow(at(0, 4));
+        plan.on_follow(tp(0), at(4));
         assert_eq!(request(&mut plan, 2), "0@4|0", "the session starts again");
         assert_eq!(plan.on_response(1, records(0), MonotonicMs(0)), None);
         assert!(plan.on_response(2, records(0), MonotonicMs(0)).is_some());
-        plan.on_follow(at(0, 3));
-        plan.on_appended(&tp(0), Ok(at(0, 9)), MonotonicMs(0));
+        plan.on_follow(tp(0), at(3));
+        plan.on_appended(&tp(0), Ok(at(9)), MonotonicMs(0));
         assert_eq!(request(&mut plan, 3), "0@3|0");
         plan.on_unfollow(&tp(0));
         assert_eq!(plan.on_response(3, records(0), MonotonicMs(0)), None);
-        plan.on_appended(&tp(0), Ok(at(0, 9)), MonotonicMs(0));
+        plan.on_appended(&tp(0), Ok(at(9)), MonotonicMs(0));
         assert!(plan.is_empty());
     }
 
@@ -433,7 +436,7 @@ mod tests {
     fn a_new_connection_gets_all_positions_again() {
         let mut plan = FetchPlan::default();
         for partition in 0..3 {
-            plan.on_follow(at(partition, 5));
+            plan.on_follow(tp(partition), at(5));
         }
         request(&mut plan, 1);
         plan.on_response(1, records(1), MonotonicMs(0));
@@ -442,7 +445,7 @@ mod tests {
         assert!(plan.on_progress(progress));
         assert_eq!(plan.on_connected(), [progress]);
         assert_eq!(request(&mut plan, 2), "0@5|");
-        plan.on_appended(&tp(1), Ok(at(1, 8)), MonotonicMs(0));
+        plan.on_appended(&tp(1), Ok(at(8)), MonotonicMs(0));
         assert_eq!(request(&mut plan, 3), "1@8|");
     }
 
@@ -450,7 +453,7 @@ mod tests {
     fn progress_is_repeated_until_the_leader_has_it() {
         let mut plan = FetchPlan::default();
         for partition in 0..3 {
-            plan.on_follow(at(partition, 3));
+            plan.on_follow(tp(partition), at(3));
             assert!(plan.on_progress(progress(partition, 3)));
         }
         request(&mut plan, 1);
@@ -465,7 +468,7 @@ mod tests {
         let both = [progress(0, 5), progress(2, 3)];
         assert_eq!(plan.unacknowledged_progress(false, MonotonicMs(500)), both);
         // A new leader has not received anything.
-        plan.on_follow(at(2, 3));
+        plan.on_follow(tp(2), at(3));
         assert_eq!(plan.unacknowledged_progress(true, MonotonicMs(501)), [progress(0, 5)]);
         plan.on_progress(progress(2, 3));
         assert_eq!(plan.unacknowledged_progress(true, MonotonicMs(502)), both);
@@ -474,7 +477,7 @@ mod tests {
     #[test]
     fn repeated_errors_increase_the_backoff() {
         let mut plan = FetchPlan::default();
-        plan.on_follow(at(0, 5));
+        plan.on_follow(tp(0), at(5));
         let mut now_ms = 0;
         for backoff_ms in [10, 20, 40, 80, 160, 320, 640, 1_000, 1_000] {
             plan.take_request(1);
@@ -496,25 +499,25 @@ mod tests {
         plan.take_request(1);
         let out =
             plan.on_response(1, rejection(0, ErrorCode::OffsetOutOfRange), MonotonicMs(0)).unwrap();
-        assert_eq!(out.fetched, Fetched::OutOfRange { log_start: Offset(0) });
-        plan.on_appended(&tp(0), Err(ReplicaAppendError::DiskFull), MonotonicMs(now_ms));
+        assert_eq!(out.fetched.response, LeaderResponse::OutOfRange { log_start: Offset(0) });
+        plan.on_appended(&tp(0), Err(LogError::DiskFull.into()), MonotonicMs(now_ms));
         assert_eq!(plan.next_resume(), Some(MonotonicMs(now_ms + 1_000)));
-        plan.on_follow(at(0, 6));
+        plan.on_follow(tp(0), at(6));
         assert_eq!(plan.next_resume(), None);
         plan.take_request(2);
         plan.on_response(2, records(0), MonotonicMs(0));
-        plan.on_appended(&tp(0), Err(ReplicaAppendError::NotFollower), MonotonicMs(0));
+        plan.on_appended(&tp(0), Err(ReplicateError::RoleChanged), MonotonicMs(0));
         assert!(plan.is_empty());
     }
 
     #[test]
     fn a_response_with_only_positions_needs_no_new_fetch() {
         let mut plan = FetchPlan::default();
-        plan.on_follow(at(0, 5));
+        plan.on_follow(tp(0), at(5));
         plan.take_request(1);
         let updates = ReplicaFetchedPartition { records: RecordSet::default(), ..records(0) };
         assert!(plan.on_response(1, updates, MonotonicMs(0)).is_some());
-        plan.on_appended(&tp(0), Ok(at(0, 5)), MonotonicMs(0));
+        plan.on_appended(&tp(0), Ok(at(5)), MonotonicMs(0));
         assert!(!plan.has_updates());
         assert!(plan.on_response(2, records(0), MonotonicMs(0)).is_some());
     }
@@ -523,11 +526,11 @@ mod tests {
     #[test]
     fn a_dropped_log_sends_its_new_position() {
         let mut plan = FetchPlan::default();
-        plan.on_follow(at(0, 5));
+        plan.on_follow(tp(0), at(5));
         plan.take_request(1);
         let updates = ReplicaFetchedPartition { records: RecordSet::default(), ..records(0) };
         assert!(plan.on_response(1, updates, MonotonicMs(0)).is_some());
-        let dropped = FetchPosition { last_fetched_epoch: LeaderEpoch(-1), ..at(0, 5) };
+        let dropped = FollowerPosition { last_fetched_epoch: LeaderEpoch(-1), ..at(5) };
         plan.on_appended(&tp(0), Ok(dropped), MonotonicMs(0));
         assert_eq!(request(&mut plan, 2), "0@5|");
         assert!(plan.on_response(2, records(0), MonotonicMs(0)).is_some());

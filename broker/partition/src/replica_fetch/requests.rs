@@ -23,11 +23,11 @@ pub(crate) fn progress_request(
     let partitions = progress.drain(..).map(|progress| PartitionProgress {
         topic_id: progress.partition.topic_id,
         partition: progress.partition.partition.0,
-        leader_epoch: progress.leader_epoch.0,
-        log_end: progress.log_end.0,
-        durable_end: progress.durable_end.0,
-        log_start: progress.log_start.0,
-        compacted_end: progress.compacted_end.0,
+        leader_epoch: progress.report.leader_epoch.0,
+        log_end: progress.report.log_end.0,
+        durable_end: progress.report.durable_end.0,
+        log_start: progress.report.log_start.0,
+        compacted_end: progress.report.compacted_end.0,
     });
     Some(ReplicaProgressRequest { broker_epoch, partitions: partitions.collect() })
 }

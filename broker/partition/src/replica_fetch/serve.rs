@@ -12,14 +12,12 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::replica_fetch::{Divergence, ReplicaFetchedPartition};
 use varve_protocol::messages::{ReplicaFetchRequest, ReplicaFetchResponse};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
+use varve_replication::{FollowerPosition, PositionCheck, check_position};
 use varve_runtime::{clock, spawn};
-use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{AnyDisk, Disk, LogReader, ReadError, ReadSlices};
 
 use super::outbox::SessionOutbox;
-use super::session::{
-    FetchSession, FollowerPosition, LeaderPositions, LeaderView, PositionCheck, check_position,
-};
+use super::session::{FetchSession, LeaderPositions};
 use super::throttle::FetchLimits;
 use crate::reader::record_set;
 use crate::shard::error_codes::read_error;
@@ -311,26 +309,8 @@ fn is_hot(target: &Target) -> bool {
     let reader = target.handle.reader();
     (from >= reader.log_end() || reader.is_hot(from))
         && (target.position.last_fetched_epoch.0 >= 0
-            || !needs_producers(target.position, &target.handle.role(), target.has_positions))
-}
-
-/// Whether the follower has an empty log after uploaded records, whose producers it has never seen. The
-/// first response to its position has their state.
-fn needs_producers(position: FollowerPosition, role: &RoleView, has_positions: bool) -> bool {
-    position.last_fetched_epoch.0 < 0
-        && position.leader_epoch == role.leader_epoch
-        && role.pointer.served().end.0 > 0
-        && !has_positions
-}
-
-/// Where a follower continues that lacks records of the bucket (KIP-1023). It skips all of them, unless it can
-/// continue its log.
-fn remote_start(position: FollowerPosition, role: &RoleView, view: LeaderView) -> Option<Offset> {
-    let must_restart = position.fetch_offset < view.log_start || position.last_fetched_epoch.0 < 0;
-    let end = role.pointer.served().deletable_end(view.log_start);
-    let is_skipped =
-        must_restart && role.pointer.served().has_records() && position.fetch_offset < end;
-    (is_skipped && position.leader_epoch == view.leader_epoch).then(|| end.max(view.log_start))
+            || target.has_positions
+            || !target.position.needs_producers(&target.handle.role()))
 }
 
 fn read_all(
@@ -412,12 +392,7 @@ pub(crate) fn read_partition<D: Disk>(
     report: impl Fn(&ReadError),
 ) -> ReadOutcome {
     let LeaderPartition { partition: tp, role, reader, leader_positions } = *leader_partition;
-    let view = LeaderView {
-        role: role.name,
-        leader_epoch: role.leader_epoch,
-        log_start: leader_positions.log_start,
-        log_end: reader.log_end(),
-    };
+    let log_end = reader.log_end();
     let rejected = |code| ReadOutcome::Response(rejection(tp, code, role.leader_epoch.0));
     let out_of_range = |start: Offset| {
         ReadOutcome::Response(ReplicaFetchedPartition {
@@ -440,8 +415,7 @@ pub(crate) fn read_partition<D: Disk>(
     };
     // A confirmed follower can join the ISR, so it must wait if its producers cannot be read.
     let confirmation = || {
-        let is_needed = needs_producers(position, role, has_positions)
-            && !sabotage::is_on(Sabotage::StartWithoutProducers);
+        let is_needed = !has_positions && position.needs_producers(role);
         let producers =
             is_needed.then(|| reader.producers_at(position.fetch_offset, clock::wall()));
         Ok(ReplicaFetchedPartition {
@@ -454,12 +428,9 @@ pub(crate) fn read_partition<D: Disk>(
             ReadOutcome::Positions(confirmation, leader_positions)
         })
     };
-    let check = check_position(view, position, |epoch| reader.end_offset_for_epoch(epoch));
-    if matches!(check, PositionCheck::OutOfRange | PositionCheck::Records)
-        && let Some(start) = remote_start(position, role, view)
-    {
-        return out_of_range(start);
-    }
+    let check = check_position(role, leader_positions.log_start..log_end, position, |epoch| {
+        reader.end_offset_for_epoch(epoch)
+    });
     match check {
         PositionCheck::NotLeader => rejected(ErrorCode::NotLeaderOrFollower),
         PositionCheck::Fenced => rejected(ErrorCode::FencedLeaderEpoch),
@@ -471,10 +442,10 @@ pub(crate) fn read_partition<D: Disk>(
                 ..accepted(tp, role, leader_positions)
             })
         }
-        PositionCheck::OutOfRange => out_of_range(leader_positions.log_start),
+        PositionCheck::OutOfRange(start) => out_of_range(start),
         PositionCheck::Nothing if has_positions => ReadOutcome::Nothing,
         PositionCheck::Nothing => confirm_position(),
-        PositionCheck::Records => match read(view.log_end) {
+        PositionCheck::Records => match read(log_end) {
             // The records may lack tombstones after the cleaned end of the response. The change
             // marks the partition, so it is read again.
             Ok(_) if reader.cleaned_end() != leader_positions.cleaned_end => {

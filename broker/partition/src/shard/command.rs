@@ -1,22 +1,21 @@
 //! Commands, responses and effects of a log shard.
 
-use bytes::Bytes;
 use thiserror::Error;
 use varve_metadata::topic_config::PartitionConfig;
-use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::{BatchHeader, ValidatedBatch};
 use varve_protocol::vocabulary::{
     Acks, BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Offset, TimestampMs, TopicIdPartition,
 };
+use varve_replication::{
+    AppendRejection, BucketRequest, Copies, CopyRequest, Decision, DeletionError, FollowerPosition,
+    Proposal, ReplicateError,
+};
 use varve_storage::{
-    AppendError, AppendOrigin, Corruption, DirectoryFailed, LogSetError, ProducerHistory,
-    ProducerSummary, TransactionCheck, TruncateError,
+    AppendError, AppendOrigin, Corruption, DirectoryFailed, LogSetError, ProducerSummary,
+    TransactionCheck,
 };
 
-use super::replica::{
-    DurableProgress, FetchPosition, Fetched, FollowerProgress, IsrResponse, PartitionRole,
-    ProposedIsr, ReplicaAppend, ReplicaAppendError, UploadedBatches,
-};
+use super::replica::{BucketResponse, FollowerProgress, PartitionRole, PeerEvent, ReplicaAppend};
 use crate::shard::typed_response::typed_responses;
 
 #[derive(Debug)]
@@ -67,24 +66,10 @@ pub enum Command<A> {
         deadline: MonotonicMs,
         response: A,
     },
-    /// Deletes committed records of a tiered partition from this replica, as far as the bucket has them or
-    /// they are deleted there. It has no response.
-    DeleteLocally { partition: TopicIdPartition, before: Offset },
-    /// Removes the expired segments below `before`, which are verified in the bucket.
-    /// It has no response.
-    AllowRetention { partition: TopicIdPartition, before: Offset },
-    /// Gives a log the producers from the manifest of `remote`, if it lacks them. It has no response.
-    CompleteProducers {
-        partition: TopicIdPartition,
-        remote: Box<RemoteLog>,
-        producers: Box<ProducerHistory>,
-    },
-    /// Appends batches from the bucket to a log whose leadership waits for them.
-    AppendUploaded { uploaded: UploadedBatches, response: A },
-    /// Returns the offsets at which repairs wait for copies.
-    DescribeRepairs { response: A },
-    /// Passes batches from the bucket to the repair that waits at `offset`. It has no response.
-    AddCopies { partition: TopicIdPartition, offset: Offset, batches: Bytes },
+    /// Gives a replica what it has requested from the bucket.
+    BucketResponse { partition: TopicIdPartition, content: Box<BucketResponse>, response: A },
+    /// Gives a repair the response of another replica. It has no response.
+    Copies { partition: TopicIdPartition, request: CopyRequest, copies: Option<Copies> },
     /// Returns the state of a log's idempotent producers.
     DescribeProducers { partition: TopicIdPartition, response: A },
     /// Applies the roles that the metadata assigns to partitions. A role that is older than the
@@ -103,22 +88,18 @@ pub enum Command<A> {
     /// Processes corruption that a reader found. It has no response.
     ReportCorruption { corruption: Box<Corruption> },
     /// Processes the controller's decisions on ISR proposals. It has no response.
-    IsrResponses { responses: Vec<IsrResponse> },
+    Decisions(Vec<(TopicIdPartition, Proposal, Decision)>),
 }
 
 impl<A> Command<A> {
     /// The size of the batches that it appends.
     pub(super) fn record_bytes(&self) -> u64 {
-        let fetched = |append: &ReplicaAppend| match &append.fetched {
-            Fetched::Records { records, .. } => records.len() as u64,
-            _ => 0,
-        };
+        let fetched = |append: &ReplicaAppend| append.fetched.batches.bytes.len() as u64;
         match self {
             Self::Append { items, .. } => {
                 items.iter().map(|item| item.batch.bytes.len() as u64).sum()
             }
             Self::ReplicaAppend { appends, .. } => appends.iter().map(fetched).sum(),
-            Self::AppendUploaded { uploaded, .. } => uploaded.batches.len() as u64,
             _ => 0,
         }
     }
@@ -138,9 +119,8 @@ pub enum Outcome {
     /// Every follower of every partition that this broker leads.
     Followers(Vec<FollowerLag>),
     /// Where to fetch next, for each append, in the order of the appends.
-    ReplicaAppended(Vec<Result<FetchPosition, ReplicaAppendError>>),
-    UploadedAppended(Result<(), ReplicaAppendError>),
-    WantedCopies(Vec<(TopicIdPartition, Offset)>),
+    ReplicaAppended(Vec<Result<FollowerPosition, ReplicateError>>),
+    BucketResponseApplied(Result<(), ReplicateError>),
 }
 
 typed_responses!(Outcome {
@@ -149,9 +129,8 @@ typed_responses!(Outcome {
     RecordsDeleted => Result<Offset, DeleteRecordsError>,
     Producers => Option<Vec<ProducerSummary>>,
     Followers => Vec<FollowerLag>,
-    ReplicaAppended => Vec<Result<FetchPosition, ReplicaAppendError>>,
-    UploadedAppended => Result<(), ReplicaAppendError>,
-    WantedCopies => Vec<(TopicIdPartition, Offset)>,
+    ReplicaAppended => Vec<Result<FollowerPosition, ReplicateError>>,
+    BucketResponseApplied => Result<(), ReplicateError>,
 });
 
 /// The lag of a follower, as its leader knows it.
@@ -220,24 +199,25 @@ pub enum ProduceError {
     ShuttingDown,
 }
 
+impl From<AppendRejection> for ProduceError {
+    fn from(rejection: AppendRejection) -> Self {
+        match rejection {
+            AppendRejection::NotLeader => Self::NotLeader,
+            AppendRejection::NotEnoughReplicas => Self::NotEnoughReplicas,
+            AppendRejection::NotEnoughReplicasAfterAppend => Self::NotEnoughReplicasAfterAppend,
+            AppendRejection::LoadingProducers => Self::LoadingProducers,
+        }
+    }
+}
+
 /// Why records are not deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DeleteRecordsError {
     /// The shard has no log of this partition.
     #[error("the partition has no log on this broker")]
     UnknownPartition,
-    #[error("offset {offset} is above the high watermark {high_watermark}")]
-    OutOfRange {
-        offset: Offset,
-        /// The high watermark, which is the highest valid offset.
-        high_watermark: Offset,
-    },
-    /// Another broker leads the partition.
-    #[error("this broker is not the partition's leader")]
-    NotLeader,
-    /// The log rejected the change of its start.
     #[error(transparent)]
-    Truncate(#[from] TruncateError),
+    Rejected(#[from] DeletionError),
     /// The leader has deleted the records, but not every in-sync replica did so within the
     /// request's timeout.
     #[error("not every in-sync replica deleted the records in time")]
@@ -267,14 +247,10 @@ pub enum Effect<A> {
     /// The start or the cleaned end of a log has advanced. Mark the outboxes of its followers, then
     /// wake the waiting tasks.
     LogStartAdvanced { partition: TopicIdPartition },
-    /// Start to fetch a partition from its leader, at this position.
-    Follow(FetchPosition),
-    /// Stop fetching a partition.
-    Unfollow { partition: TopicIdPartition },
-    /// Report the progress of a follower to its leader.
-    FollowerDurable(DurableProgress),
-    /// Send a proposal to the controller.
-    ProposeIsr(ProposedIsr),
+    /// Pass an event to the [`ReplicaEvents`](super::ReplicaEvents).
+    Peer { partition: TopicIdPartition, event: PeerEvent },
+    /// Publish what a replica needs from the bucket.
+    UseBucket { partition: TopicIdPartition, requests: Vec<BucketRequest> },
     /// These followers are stalled in some partition now. Publish them.
     FollowersStalled(Vec<BrokerId>),
     /// Corruption was found in an open log. Count it.

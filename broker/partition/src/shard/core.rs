@@ -1,54 +1,48 @@
-//! The state machine of a log shard: its logs, their partitions, and the requests that wait for
-//! them.
+//! A log shard as a value: its logs, their replicas, and the requests that wait for them.
 //!
-//! Inputs are `on_*` methods that take the time as an argument. `poll_*` methods return work for
-//! other threads. The owner drains the effects. Only the deletion of logs blocks, as documented in
-//! the storage crate. So a simulator can step the core over a simulated disk.
+//! It passes each input to a [`Replica`], which decides, and performs the actions of that replica.
+//! Inputs are `on_*` methods. `poll_*` methods return work for other threads. The owner drains the
+//! effects.
 //!
 //! ```text
-//! on_command(Append) ─► log append ─► partition.on_appended ──┐
-//! poll_flush ─► FlushJob ─► on_flushed ─► on_durable ─────────┴─► high watermark ─► responses
+//! on_command(Append) ─► log append ─► Replica::on_appended ─────────┐
+//! poll_flush ─► FlushJob ─► on_flushed ─► Replica::on_log_changed ──┴─► actions ─► responses
 //! ```
 
-mod cleaning;
-mod deletions;
-mod elections;
-mod pending_deletion;
-mod position;
-mod removal;
-mod repair;
-mod replicas;
-mod tiering;
-mod truncation;
-
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use pending_deletion::PendingDeletion;
 use varve_metadata::topic_config::PartitionConfig;
-use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{
-    Acks, BrokerId, Disposal, LeaderEpoch, LogPart, MonotonicMs, Now, Offset, Proof,
-    TopicIdPartition,
+    Acks, BrokerEpoch, BrokerId, Disposal, MonotonicMs, Now, Offset, SetAsideReason, Tiering,
+    TimestampMs, TopicIdPartition,
 };
-use varve_replication::{Effect as ReplicaEffect, IsrProposal, LeaderReplica};
+use varve_replication::{
+    Action, AppendRequest, Context, Deletion, Durability, FollowerPosition, Replica, ReplicaLog,
+    ReplicaSettings, ReplicateError, RoleView, choose_removal, lacks_producers,
+};
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{
-    AppendError, AppendOrigin, DirectoryFailed, Disk, FlushDone, FlushJob, Log, LogReader,
-    LogSetError, LogShard, MaintenanceDone, MaintenanceJob, TrackedMap,
+    AppendError, AppendOrigin, Corruption, DirectoryFailed, Disk, FlushDone, FlushJob, Log,
+    LogReader, LogSetError, LogShard, MaintenanceDone, MaintenanceJob, TrackedMap,
 };
 
-use super::command::{AppendItem, AppendResponse, Command, Effect, NewLog, Outcome, ProduceError};
-use super::replica::{ProposalKind, ProposedIsr, RoleView};
+use super::command::{
+    AppendItem, AppendResponse, Command, DeleteRecordsError, Effect, FollowerLag, NewLog, Outcome,
+    ProduceError,
+};
+use super::host::RemovedReplica;
+use super::partition::{Partition, Rejections, Waiting, WaitingAppend, is_retriable};
+use super::replica::{BucketResponse, FollowerProgress, PartitionRole, PeerEvent, ReplicaAppend};
 use super::requests::Requests;
-use crate::shard::partition::{Partition, RecoveredLog, WaitingAppend, is_retriable};
-use crate::shard::replica::PartitionRole;
+use super::stored_log::{StoredLog, log_removal};
 
-/// The interval between two checks for lagging followers.
-const FOLLOWERS_CHECK_MS: i64 = 500;
-/// The interval at which a follower outside the ISR repeats its progress report.
-const PROGRESS_REPEAT_MS: i64 = 1_000;
+/// The interval between two ticks of a replica.
+const TICK_MS: i64 = 500;
+
+/// The end of every log.
+const ALL_OFFSETS: Offset = Offset(i64::MAX);
 
 /// The state of a log shard. `A` identifies the receiver of a response.
 #[derive(Debug)]
@@ -63,11 +57,13 @@ pub struct ShardCore<D: Disk, A> {
     requests: Requests<A>,
     /// Bounded by the requests that are in progress.
     deletions: Vec<PendingDeletion<A>>,
-    /// Leaderships that wait until the log continues the uploaded records.
-    postponed_roles: BTreeMap<TopicIdPartition, PartitionRole>,
     effects: Vec<Effect<A>>,
-    followers_checked_at: Option<MonotonicMs>,
-    progress_repeated_at: Option<MonotonicMs>,
+    /// Empty between two inputs.
+    actions: Vec<Action>,
+    /// The time of the last input that had one.
+    now: Now,
+    is_space_low: bool,
+    ticked_at: Option<MonotonicMs>,
     stalled_followers: BTreeSet<BrokerId>,
 }
 
@@ -89,39 +85,19 @@ impl<D: Disk, A> ShardCore<D, A> {
             unmaintained: BTreeSet::new(),
             requests: Requests::default(),
             deletions: Vec::new(),
-            postponed_roles: BTreeMap::new(),
+
             effects: Vec::new(),
-            followers_checked_at: None,
-            progress_repeated_at: None,
+            actions: Vec::new(),
+            now: Now { monotonic: MonotonicMs(0), wall: TimestampMs(0) },
+            is_space_low: false,
+            ticked_at: None,
             stalled_followers: BTreeSet::new(),
             logs,
         };
-        let opened: Vec<_> =
-            core.logs.logs().map(|log| (log.partition(), core.take_over(log))).collect();
-        for (tp, partition) in opened {
-            core.partitions.insert(tp, partition);
-            core.effects.push(Effect::Opened { partition: tp });
+        for tp in Vec::from_iter(core.logs.logs().map(Log::partition)) {
+            core.open(tp, None);
         }
         core
-    }
-
-    fn take_over(&self, log: &Log<D>) -> Partition {
-        let newest_epoch = log.latest_epoch().map(|latest| latest.epoch).max(log.confirmed_epoch());
-        let recovered = RecoveredLog {
-            newest_epoch: newest_epoch.unwrap_or(LeaderEpoch(-1)),
-            log_start: log.log_start(),
-            high_watermark: log.recovered_high_watermark(),
-            durable_end: log.durable_end(),
-            log_end: log.log_end(),
-        };
-        let CoreSettings { broker, lag_ms_max } = self.settings;
-        let config = log.config().map(Arc::as_ref);
-        let mut partition = Partition::new(broker, lag_ms_max, config, recovered);
-        if let Some(earlier) = self.partitions.get(&log.partition()) {
-            partition.tiering = earlier.tiering;
-        }
-        partition.on_first_unstable(first_unstable(&partition, log, partition.high_watermark()));
-        partition
     }
 
     /// Returns the pending effects. The owner must perform them in this order.
@@ -136,25 +112,24 @@ impl<D: Disk, A> ShardCore<D, A> {
     /// Returns the settings of a partition's log. `None` until they are known.
     pub(crate) fn config(&self, partition: &TopicIdPartition) -> Option<PartitionConfig> {
         let log = Arc::clone(self.logs.log(partition)?.config()?);
-        Some(PartitionConfig { log, tiering: self.partitions.get(partition)?.tiering })
+        Some(PartitionConfig { log, tiering: self.replica(partition)?.settings().tiering })
     }
 
     pub(crate) fn partitions(&self) -> impl Iterator<Item = TopicIdPartition> + '_ {
         self.partitions.keys().copied()
     }
 
-    /// Returns the state of a partition.
-    pub(crate) fn partition(&self, partition: &TopicIdPartition) -> Option<&Partition> {
-        self.partitions.get(partition)
+    pub(crate) fn replica(&self, partition: &TopicIdPartition) -> Option<&Replica> {
+        Some(&self.partitions.get(partition)?.replica)
     }
 
     /// Returns this broker's role for a partition.
     pub(crate) fn role(&self, partition: &TopicIdPartition) -> Option<RoleView> {
-        Some(self.partitions.get(partition)?.view())
+        Some(self.replica(partition)?.view())
     }
 
     pub fn high_watermark(&self, partition: &TopicIdPartition) -> Option<Offset> {
-        Some(self.partitions.get(partition)?.high_watermark())
+        Some(self.replica(partition)?.positions().high_watermark)
     }
 
     /// Returns why a log may lack records that its replica has confirmed.
@@ -168,6 +143,7 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     pub fn on_command(&mut self, command: Command<A>, now: Now) {
+        self.now = now;
         match command {
             Command::Append { items, origin, acks, deadline, response } => {
                 self.on_append(items, origin, acks, deadline, response, now);
@@ -180,7 +156,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                 self.respond(response, Outcome::LogsChanged(results));
             }
             Command::Delete { replicas, response } => {
-                let results = self.remove_replicas(&replicas, now);
+                let results = self.remove_replicas(&replicas);
                 self.respond(response, Outcome::LogsChanged(results));
             }
             Command::ReportMissing { partitions, response } => {
@@ -196,51 +172,47 @@ impl<D: Disk, A> ShardCore<D, A> {
                 self.respond(response, Outcome::LogsChanged(results));
             }
             Command::DeleteRecords { partition, before, deadline, response } => {
-                self.on_delete_records(&partition, before, deadline, response, now);
+                self.on_delete_records(&partition, before, deadline, response);
             }
-            Command::AllowRetention { partition, before } => {
-                if let Some(log) = self.logs.log_mut(&partition) {
-                    let disposal = Disposal::Destroy(Proof::VerifiedInBucket);
-                    // After an error, the caller asks again.
-                    let _ = log.remove(LogPart::Expired { before }, disposal, now.wall);
-                }
+            Command::BucketResponse { partition, content, response } => {
+                let result = self.on_bucket_response(&partition, *content);
+                self.respond(
+                    response,
+                    Outcome::BucketResponseApplied(
+                        result.unwrap_or(Err(ReplicateError::RoleChanged)),
+                    ),
+                );
             }
-            Command::DeleteLocally { partition, before } => {
-                self.on_delete_locally(&partition, before, now)
-            }
-            Command::CompleteProducers { partition, remote, producers } => {
-                self.on_complete_producers(&partition, &remote, &producers);
-            }
-            Command::AppendUploaded { uploaded, response } => {
-                let result = self.on_append_uploaded(&uploaded, now);
-                self.respond(response, Outcome::UploadedAppended(result));
-            }
-            Command::DescribeRepairs { response } => {
-                self.respond(response, Outcome::WantedCopies(self.wanted_copies()));
-            }
-            Command::AddCopies { partition, offset, batches } => {
-                // Unusable batches leave the repair as it is.
-                _ = self.logs.log_mut(&partition).map(|log| log.add_copies(offset, &batches));
+            Command::Copies { partition, request, copies } => {
+                self.step(&partition, |replica, cx| {
+                    replica.on_copies(request, copies.as_ref(), cx)
+                });
             }
             Command::DescribeProducers { partition, response } => {
                 let producers = self.logs.log(&partition).map(varve_storage::Log::producers);
                 self.respond(response, Outcome::Producers(producers));
             }
-            Command::SetRoles { roles, response } => self.on_set_roles(roles, response, now),
+            Command::SetRoles { roles, response } => {
+                let results = roles.into_iter().map(|role| self.set_role(role)).collect();
+                self.respond(response, Outcome::LogsChanged(results));
+            }
             Command::ReplicaAppend { appends, response } => {
-                self.on_replica_append(appends, response, now);
+                let results = appends.iter().map(|append| self.replica_append(append)).collect();
+                self.respond(response, Outcome::ReplicaAppended(results));
             }
             Command::FollowerProgress { follower, broker_epoch, progress } => {
-                self.on_follower_progress(follower, broker_epoch, progress, now);
+                self.on_follower_progress(follower, broker_epoch, progress);
             }
             Command::DescribeFollowers { response } => {
                 let lags = self.follower_lags();
                 self.respond(response, Outcome::Followers(lags));
             }
-            Command::ReportCorruption { corruption } => {
-                self.on_corruption_reported(&corruption, now)
+            Command::ReportCorruption { corruption } => self.on_corruption_reported(&corruption),
+            Command::Decisions(decisions) => {
+                for (tp, proposal, decision) in decisions {
+                    self.step(&tp, |replica, cx| replica.on_decision(&proposal, decision, cx));
+                }
             }
-            Command::IsrResponses { responses } => self.on_isr_responses(responses, now),
         }
         self.settle_deletions(now.monotonic);
     }
@@ -260,15 +232,8 @@ impl<D: Disk, A> ShardCore<D, A> {
     pub fn on_flushed(&mut self, done: FlushDone) {
         match self.logs.finish_flush(done) {
             Ok(durable) => {
-                for (tp, durable_end) in durable {
-                    if let Some(partition) = self.partitions.get_mut(&tp) {
-                        partition.on_durable(durable_end);
-                        // An error marks the log directory as failed. Later operations report it.
-                        let _ = self.follow_log_start(&tp);
-                        self.confirm_leader_epoch(&tp);
-                        self.report_progress(&tp);
-                        self.advance(&tp);
-                    }
+                for (tp, _) in durable {
+                    self.step(&tp, Replica::on_log_changed);
                 }
             }
             Err(failed) => self.fail_all(&failed),
@@ -300,36 +265,49 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.logs.set_configs_current(are_current);
     }
 
+    /// A nearly full disk keeps no local copies of uploaded records.
+    pub(crate) fn set_space_low(&mut self, is_low: bool) {
+        if std::mem::replace(&mut self.is_space_low, is_low) != is_low {
+            self.note_changed_logs(self.partitions().collect());
+        }
+    }
+
+    /// The number of logs that had an unreadable range at the last turn of maintenance.
+    pub(crate) fn unreadable_log_count(&self) -> usize {
+        self.logs.damaged_logs().count()
+    }
+
     /// Returns maintenance jobs, which run outside the append path. Call this about once a second.
     pub fn poll_maintenance(&mut self, now: Now) -> Vec<MaintenanceJob<D>> {
+        self.now = now;
+        let rewritten = Vec::from_iter(self.logs.take_rewritten_logs());
+        self.note_changed_logs(rewritten);
         self.note_changes();
-        let mut changed = std::mem::take(&mut self.unmaintained);
-        for tp in self.logs.take_rewritten_logs() {
-            self.report_progress(&tp);
-            changed.insert(tp);
-        }
-        for tp in &changed {
-            if let (Some(partition), Some(log)) = (self.partitions.get(tp), self.logs.log_mut(tp)) {
-                log.set_cleanup(Self::cleanup_limit(partition, log), Self::retention(partition));
-                log.note_high_watermark(partition.high_watermark());
-            }
-            self.advance_cleaned_end(tp);
+        for tp in std::mem::take(&mut self.unmaintained) {
+            // After `step`, the partition would count as changed, and be visited again next time.
+            let Some(partition) = self.partitions.get(&tp) else { continue };
+            let log = &mut StoredLog {
+                logs: &mut self.logs,
+                tp,
+                now: now.wall,
+                is_space_low: self.is_space_low,
+            };
+            partition.replica.on_maintenance(&mut Context {
+                log,
+                now: now.monotonic,
+                actions: &mut self.actions,
+            });
+            self.perform_actions(tp);
         }
         let jobs = self.logs.maintain(now.wall);
-        changed.extend(self.logs.logs_with_new_start());
-        for tp in &changed {
-            let Some(log_start) = self.logs.log(tp).map(Log::log_start) else { continue };
-            let is_behind = |partition: &Partition| partition.positions().log_start < log_start;
-            // A partition that is borrowed without need would be visited again next time.
-            if self.partitions.get(tp).is_some_and(is_behind)
-                && let Some(partition) = self.partitions.get_mut(tp)
-            {
-                partition.on_log_start(log_start);
-                self.effects.push(Effect::LogStartAdvanced { partition: *tp });
-                // Followers of tiered partitions apply retention by themselves.
-                self.report_progress(tp);
-            }
-        }
+        self.note_changed_logs(
+            self.logs
+                .logs_with_new_start()
+                .iter()
+                .chain(self.logs.damaged_logs())
+                .copied()
+                .collect(),
+        );
         jobs
     }
 
@@ -342,38 +320,33 @@ impl<D: Disk, A> ShardCore<D, A> {
         done: MaintenanceDone<D>,
         now: Now,
     ) -> Result<(), DirectoryFailed> {
+        self.now = now;
         self.logs.finish_maintenance(done)?;
         // A repair that waited for the next tick would copy only two responses in a second.
-        for tp in Vec::from_iter(self.logs.damaged_logs().copied()) {
-            self.repair(&tp, now);
-        }
+        self.note_changed_logs(self.logs.damaged_logs().copied().collect());
         Ok(())
     }
 
     /// Advances the clock. Requests whose deadline has passed get a response.
     pub(crate) fn on_tick(&mut self, now: Now) {
+        self.now = now;
         for (to, results) in self.requests.take_expired(now.monotonic) {
             self.respond(to, Outcome::Appended(results));
         }
         self.settle_deletions(now.monotonic);
-        let is_due = |last: Option<MonotonicMs>, interval_ms: i64| {
-            last.is_none_or(|last| now.monotonic - last >= interval_ms)
-        };
-        if is_due(self.followers_checked_at, FOLLOWERS_CHECK_MS) {
-            self.followers_checked_at = Some(now.monotonic);
-            let unsettled = self.unsettled();
-            self.check_followers(&unsettled, now);
-            self.retry_log_starts(&unsettled);
-            self.retry_roles(now);
-            for tp in &unsettled {
-                self.report_log(tp, now);
-            }
-            self.repair_all(&unsettled, now);
+        if self.ticked_at.is_some_and(|at| now.monotonic - at < TICK_MS) {
+            return;
         }
-        if is_due(self.progress_repeated_at, PROGRESS_REPEAT_MS) {
-            self.progress_repeated_at = Some(now.monotonic);
-            let unsettled = self.unsettled();
-            self.repeat_progress(&unsettled);
+        self.ticked_at = Some(now.monotonic);
+        let unsettled = self.unsettled();
+        let leaders = unsettled.iter().filter_map(|tp| self.replica(tp)?.leader());
+        let stalled = leaders.flat_map(|leader| leader.stalled_followers(now.monotonic)).collect();
+        if std::mem::replace(&mut self.stalled_followers, stalled) != self.stalled_followers {
+            self.effects
+                .push(Effect::FollowersStalled(self.stalled_followers.iter().copied().collect()));
+        }
+        for tp in &unsettled {
+            self.step(tp, Replica::on_tick);
         }
     }
 
@@ -382,9 +355,8 @@ impl<D: Disk, A> ShardCore<D, A> {
     pub(super) fn unsettled(&mut self) -> Vec<TopicIdPartition> {
         self.note_changes();
         let partitions = &self.partitions;
-        let broker = self.settings.broker;
         let is_unsettled = |tp: &TopicIdPartition| {
-            partitions.get(tp).is_some_and(|partition| !partition.is_settled(broker))
+            partitions.get(tp).is_some_and(|partition| !partition.replica.is_settled())
         };
         self.unsettled.retain(is_unsettled);
         self.unsettled.iter().copied().collect()
@@ -466,108 +438,259 @@ impl<D: Disk, A> ShardCore<D, A> {
         now: Now,
     ) -> Result<Progress, ProduceError> {
         let AppendItem { partition: tp, batch, epoch, transaction } = item;
-        let partition = self.partitions.get_mut(&tp).ok_or(AppendError::UnknownPartition)?;
-        let leader = partition.leader().ok_or(ProduceError::NotLeader)?;
-        if epoch.is_some_and(|epoch| epoch != leader.epoch()) {
-            return Err(ProduceError::NotLeader);
-        }
-        let may_be_duplicated =
-            origin == AppendOrigin::Client && acks != Acks::None && !batch.header.has_producer();
-        if may_be_duplicated && leader.pauses_appends(now.monotonic) {
-            return Err(ProduceError::NotLeader);
-        }
-        let acks = if acks == Acks::Leader && leader.is_handing_over() { Acks::All } else { acks };
-        if acks == Acks::All && leader.is_under_min_in_sync() {
-            return Err(ProduceError::NotEnoughReplicas);
-        }
-        let leader_epoch = leader.epoch();
-        let remote = partition.remote();
-        if remote.has_records()
-            && batch.header.has_producer()
-            && self.logs.log(&tp).is_some_and(|log| lacks_producers(log, remote))
-        {
-            // Another replica may know them, and the bucket may be unavailable.
-            self.leave_isr(&tp, now);
-            return Err(ProduceError::LoadingProducers);
-        }
+        let request = AppendRequest {
+            acks,
+            epoch,
+            is_from_client: origin == AppendOrigin::Client,
+            has_producer: batch.header.has_producer(),
+        };
+        let admission = self
+            .step(&tp, |replica, cx| replica.on_append_request(request, cx))
+            .ok_or(AppendError::UnknownPartition)??;
+        let partition = self.partitions.get_mut(&tp).expect("it has admitted the batch");
         if let Some(error) = partition.rejections.error_for(&batch.header, now.monotonic)
             && !self.logs.log(&tp).is_some_and(|log| log.continues_producer(&batch.header))
         {
             return Err(error.clone());
         }
         let appended =
-            self.logs.append(&tp, &batch, leader_epoch, origin, transaction, now.wall)?;
+            self.logs.append(&tp, &batch, admission.epoch, origin, transaction, now.wall)?;
         let log_end = self.logs.log(&tp).expect("it was just appended to").log_end();
         partition.rejections.on_handled(&batch.header, now.monotonic);
-        partition.leader_mut().expect("it leads the partition").on_appended(log_end, now.monotonic);
-        let until = appended.last_offset + 1;
-        let is_committed = partition.high_watermark() >= until;
-        if partition.has_followers() && !appended.duplicate {
+        if partition.replica.is_replicated() && !appended.duplicate {
             self.effects.push(Effect::Appended { partition: tp });
         }
-        self.advance(&tp);
+        let until = appended.last_offset + 1;
+        let high_watermark = self.step(&tp, |replica, cx| {
+            replica.on_appended(log_end, cx);
+            replica.positions().high_watermark
+        });
         let response = AppendResponse {
             base_offset: appended.base_offset,
             log_append_time: appended.log_append_time,
             log_start: appended.log_start,
         };
         let is_sabotaged = sabotage::is_on(Sabotage::AcknowledgeBeforeReplicating);
-        if acks != Acks::All || is_committed || is_sabotaged {
+        if !admission.waits_for_commit || high_watermark >= Some(until) || is_sabotaged {
             return Ok(Progress::Done(response));
         }
         Ok(Progress::Waits { partition: tp, until, response })
     }
 
-    /// Performs the effects of a partition's replica: processes a new high watermark, and forwards
-    /// ISR proposals.
-    fn advance(&mut self, tp: &TopicIdPartition) {
-        while let Some(partition) = self.partitions.get_mut(tp)
-            && let Some(effect) = partition.poll_effect()
-        {
-            let (kind, partition_epoch) = match effect {
-                ReplicaEffect::AdvanceHighWatermark(high_watermark) => {
-                    self.on_high_watermark(tp, high_watermark);
+    /// Gives a replica one input, and performs its actions. `None` if there is no such replica.
+    fn step<T>(
+        &mut self,
+        tp: &TopicIdPartition,
+        input: impl FnOnce(&mut Replica, &mut Context<'_>) -> T,
+    ) -> Option<T> {
+        let partition = self.partitions.get_mut(tp)?;
+        let log = &mut StoredLog {
+            logs: &mut self.logs,
+            tp: *tp,
+            now: self.now.wall,
+            is_space_low: self.is_space_low,
+        };
+        let result = input(
+            &mut partition.replica,
+            &mut Context { log, now: self.now.monotonic, actions: &mut self.actions },
+        );
+        self.perform_actions(*tp);
+        Some(result)
+    }
+
+    fn perform_actions(&mut self, partition: TopicIdPartition) {
+        let to_peer = |event| Effect::Peer { partition, event };
+        let mut actions = std::mem::take(&mut self.actions);
+        for action in actions.drain(..) {
+            let effect = match action {
+                Action::CompleteAppends { end, result } => {
+                    self.complete_appends(&partition, end, &result.map_err(Into::into));
                     continue;
                 }
-                ReplicaEffect::ProposeIsr(IsrProposal { isr, partition_epoch }) => {
-                    (ProposalKind::Isr(isr), partition_epoch)
+                Action::PublishRole => Effect::RoleChanged { partition },
+                Action::PublishCommit { high_watermark, last_stable } => {
+                    Effect::HighWatermark { partition, high_watermark, last_stable }
                 }
-                ReplicaEffect::HandOver { partition_epoch } => {
-                    (ProposalKind::Handover, partition_epoch)
+                Action::PublishStart => Effect::LogStartAdvanced { partition },
+                Action::Follow(leader, position) => to_peer(PeerEvent::Follow(leader, position)),
+                Action::Unfollow => to_peer(PeerEvent::Unfollow),
+                Action::ReportProgress(leader, report) => {
+                    to_peer(PeerEvent::Progress(leader, report))
+                }
+                Action::Propose(proposal) => to_peer(PeerEvent::Proposal(proposal)),
+                Action::ReportLog(epoch, report) => to_peer(PeerEvent::LogReport(epoch, report)),
+                Action::FetchCopies(request) => to_peer(PeerEvent::FetchCopies(request)),
+                Action::UseBucket(requests) => Effect::UseBucket { partition, requests },
+                Action::NoteRepaired => {
+                    tracing::warn!(%partition, "repaired corrupt records, or removed their range");
+                    Effect::CorruptionRepaired
                 }
             };
-            let RoleView { leader_epoch, may_be_replaced, .. } = partition.view();
-            if may_be_replaced {
-                self.effects.push(Effect::RoleChanged { partition: *tp });
-            }
-            let proposal = ProposedIsr { partition: *tp, leader_epoch, partition_epoch, kind };
-            self.effects.push(Effect::ProposeIsr(proposal));
+            self.effects.push(effect);
+        }
+        self.actions = actions;
+    }
+
+    fn stored_log(&mut self, tp: TopicIdPartition) -> Option<StoredLog<'_, D>> {
+        self.logs.log(&tp)?;
+        Some(StoredLog {
+            logs: &mut self.logs,
+            tp,
+            now: self.now.wall,
+            is_space_low: self.is_space_low,
+        })
+    }
+
+    fn note_changed_logs(&mut self, tps: Vec<TopicIdPartition>) {
+        for tp in tps {
+            self.step(&tp, Replica::on_log_changed);
         }
     }
 
-    /// Publishes a new high watermark and the last stable offset, and responds to the appends that
-    /// waited.
-    fn on_high_watermark(&mut self, tp: &TopicIdPartition, high_watermark: Offset) {
-        let Some(partition) = self.partitions.get_mut(tp) else { return };
-        if let Some(log) = self.logs.log(tp) {
-            partition.on_first_unstable(first_unstable(partition, log, high_watermark));
-        }
-        // The replica may have advanced further already. Then another effect follows.
-        let last_stable = partition.positions().last_stable.min(high_watermark);
-        self.effects.push(Effect::HighWatermark { partition: *tp, high_watermark, last_stable });
-        self.acknowledge_reached(tp, high_watermark);
-    }
-
-    fn acknowledge_reached(&mut self, tp: &TopicIdPartition, high_watermark: Offset) {
+    /// Responds to the appends that wait for offsets up to `end`.
+    fn complete_appends(
+        &mut self,
+        tp: &TopicIdPartition,
+        end: Offset,
+        result: &Result<(), ProduceError>,
+    ) {
         while let Some(partition) = self.partitions.get_mut(tp)
-            && let Some(reached) = partition.waiting.pop_reached(high_watermark)
+            && let Some(reached) = partition.waiting.pop_reached(end)
         {
-            let is_short = partition.leader().is_some_and(LeaderReplica::is_under_min_in_sync);
-            let result = match is_short {
-                true => Err(ProduceError::NotEnoughReplicasAfterAppend),
-                false => Ok(reached.response),
+            self.decide(reached.request, reached.index, result.clone().map(|()| reached.response));
+        }
+    }
+
+    fn set_role(
+        &mut self,
+        PartitionRole { partition, assignment }: PartitionRole,
+    ) -> Result<(), LogSetError> {
+        self.step(&partition, |replica, cx| replica.on_assignment(assignment, cx))
+            .ok_or(LogSetError::Unknown)
+    }
+
+    fn replica_append(
+        &mut self,
+        append: &ReplicaAppend,
+    ) -> Result<FollowerPosition, ReplicateError> {
+        append.check_offsets()?;
+        self.step(&append.partition, |replica, cx| replica.on_fetched(&append.fetched, cx))
+            .unwrap_or(Err(ReplicateError::RoleChanged))
+    }
+
+    fn on_follower_progress(
+        &mut self,
+        follower: BrokerId,
+        epoch: BrokerEpoch,
+        progress: Vec<FollowerProgress>,
+    ) {
+        for FollowerProgress { partition, report } in progress {
+            let result = self
+                .step(&partition, |replica, cx| replica.on_progress(follower, epoch, report, cx));
+            if let Some(Err(error)) = result {
+                tracing::warn!(%partition, %follower, %error, "rejected follower progress");
+            }
+        }
+    }
+
+    /// Returns the lag of every follower of the partitions that this broker leads.
+    fn follower_lags(&self) -> Vec<FollowerLag> {
+        let mut lags = Vec::new();
+        for (tp, partition) in self.partitions.iter() {
+            let Some(leader) = partition.replica.leader() else { continue };
+            let positions = leader.positions();
+            for (follower, progress) in leader.followers() {
+                let has = progress.log_end().max(positions.log_start);
+                let records = u64::try_from(positions.log_end.0 - has.0).unwrap_or(0);
+                lags.push(FollowerLag { partition: *tp, follower, records });
+            }
+        }
+        lags
+    }
+
+    fn on_bucket_response(
+        &mut self,
+        tp: &TopicIdPartition,
+        content: BucketResponse,
+    ) -> Option<Result<(), ReplicateError>> {
+        match content {
+            BucketResponse::Loaded(loaded) => {
+                self.step(tp, |replica, cx| replica.on_loaded(&loaded, cx))
+            }
+            BucketResponse::Copies(offset, batches) => {
+                self.step(tp, |replica, cx| replica.on_bucket_copies(offset, &batches, cx)).map(Ok)
+            }
+            BucketResponse::Found(offsets) => {
+                self.step(tp, |replica, cx| replica.on_found_in_bucket(offsets, cx)).map(Ok)
+            }
+            BucketResponse::Producers(remote, producers) => {
+                // The log may have changed since the download.
+                let mut log =
+                    self.stored_log(*tp).filter(|log| lacks_producers(&log.facts(), &remote))?;
+                log.log_mut().complete_producers(&producers);
+                tracing::info!(partition = %tp, "loaded producer state from the bucket");
+                self.step(tp, Replica::on_log_changed).map(Ok)
+            }
+        }
+    }
+
+    fn on_corruption_reported(&mut self, reported: &Corruption) {
+        let tp = reported.partition;
+        let log = self.logs.log_mut(&tp);
+        let Some(corruption) = log.and_then(|log| log.confirm_corruption(reported.offset)) else {
+            return;
+        };
+        tracing::error!(
+            partition = %tp, %corruption,
+            next_readable_offset = corruption.next_offset.map(|offset| offset.0),
+            "corrupt records found; the broker copies them from any running replica that has them, \
+             and serves all other records. If no replica has them, see \"Recover from corrupt \
+             data\" in docs/operations.md. Replace the disk if this happens again"
+        );
+        self.effects.push(Effect::CorruptionFound);
+        self.step(&tp, Replica::on_log_changed);
+    }
+
+    fn on_delete_records(
+        &mut self,
+        tp: &TopicIdPartition,
+        before: Option<Offset>,
+        deadline: MonotonicMs,
+        response: A,
+    ) {
+        let error = match self.step(tp, |replica, cx| replica.on_delete_records(before, cx)) {
+            Some(Ok(deletion)) => {
+                return self.deletions.push(PendingDeletion {
+                    partition: *tp,
+                    deletion,
+                    deadline,
+                    response,
+                });
+            }
+            Some(Err(error)) => error.into(),
+            None => DeleteRecordsError::UnknownPartition,
+        };
+        self.respond(response, Outcome::RecordsDeleted(Err(error)));
+    }
+
+    /// Responds to the deletions that have a result, or whose deadline has passed.
+    fn settle_deletions(&mut self, now: MonotonicMs) {
+        let mut at = 0;
+        while let Some(pending) = self.deletions.get(at) {
+            let result = match self
+                .replica(&pending.partition)
+                .map(|replica| replica.deletion_result(pending.deletion))
+            {
+                None => Err(DeleteRecordsError::UnknownPartition),
+                Some(Some(result)) => result.map_err(Into::into),
+                Some(None) if now >= pending.deadline => Err(DeleteRecordsError::TimedOut),
+                Some(None) => {
+                    at += 1;
+                    continue;
+                }
             };
-            self.decide(reached.request, reached.index, result);
+            let response = self.deletions.swap_remove(at).response;
+            self.respond(response, Outcome::RecordsDeleted(result));
         }
     }
 
@@ -580,7 +703,7 @@ impl<D: Disk, A> ShardCore<D, A> {
     fn fail_all(&mut self, failed: &DirectoryFailed) {
         let tps: Vec<_> = self.partitions.keys().copied().collect();
         for tp in tps {
-            self.respond_to_waiting(&tp, &failed.clone().into());
+            self.complete_appends(&tp, ALL_OFFSETS, &Err(failed.clone().into()));
         }
     }
 
@@ -591,11 +714,74 @@ impl<D: Disk, A> ShardCore<D, A> {
             Err(LogSetError::Exists) => return self.set_config(tp, new.config),
             Err(error) => return Err(error),
         }
-        let mut partition = self.take_over(self.logs.log(&tp).expect("it was just made"));
-        partition.tiering = new.config.tiering;
-        self.partitions.insert(tp, partition);
-        self.effects.push(Effect::Opened { partition: tp });
+        self.open(tp, Some(&new.config));
         Ok(())
+    }
+
+    /// `config` is `None` for a recovered log, until the metadata is applied.
+    fn open(&mut self, tp: TopicIdPartition, config: Option<&PartitionConfig>) {
+        let settings = self.replica_settings(config);
+        let log = self.stored_log(tp).expect("it was just opened");
+        let replica = Replica::new(settings, &log, log.log().recovered_high_watermark());
+        self.partitions.insert(
+            tp,
+            Partition { replica, waiting: Waiting::default(), rejections: Rejections::default() },
+        );
+        self.effects.push(Effect::Opened { partition: tp });
+    }
+
+    fn replica_settings(&self, config: Option<&PartitionConfig>) -> ReplicaSettings {
+        let is_cached = config.is_some_and(|config| config.log.write_caching);
+        ReplicaSettings {
+            broker: self.settings.broker,
+            lag_ms_max: self.settings.lag_ms_max,
+            durability: if is_cached { Durability::PageCache } else { Durability::Disk },
+            tiering: config.map_or(Tiering::Off, |config| config.tiering),
+            is_compacted: config.is_some_and(|config| config.log.cleanup.compact),
+        }
+    }
+
+    /// A replica stays open if its records cannot be set aside.
+    fn remove_replicas(&mut self, replicas: &[RemovedReplica]) -> Vec<Result<(), LogSetError>> {
+        let mut logs = Vec::new();
+        let mut results = Vec::new();
+        for replica in replicas {
+            let disposal = self.prepare_removal(replica);
+            results.push(disposal.map(|disposal| logs.push((replica.partition, disposal))));
+        }
+        let removed = self.logs.remove_logs(&logs, self.now.wall);
+        for (result, removed) in results.iter_mut().filter(|result| result.is_ok()).zip(removed) {
+            *result = removed;
+        }
+        for (tp, _) in &logs {
+            if self.logs.log(tp).is_none() {
+                self.close(*tp);
+            }
+        }
+        let unknown_is_done = |result| match result {
+            Err(LogSetError::Unknown) => Ok(()),
+            other => other,
+        };
+        results.into_iter().map(unknown_is_done).collect()
+    }
+
+    fn prepare_removal(&mut self, replica: &RemovedReplica) -> Result<Disposal, LogSetError> {
+        let log = self.stored_log(replica.partition).ok_or(LogSetError::Unknown)?;
+        let removal = choose_removal(replica.cause, &replica.remote, &log);
+        if removal.keeps_uploaded {
+            log.logs.set_aside_records(&log.tp, SetAsideReason::Uploaded, log.now)?;
+        }
+        if matches!(removal.disposal, Disposal::SetAside(_)) {
+            log_removal(log.tp, log.facts().start, log.facts().end, removal.disposal);
+        }
+        Ok(removal.disposal)
+    }
+
+    fn close(&mut self, partition: TopicIdPartition) {
+        self.effects.push(Effect::Closed { partition });
+        self.effects.push(Effect::Peer { partition, event: PeerEvent::Unfollow });
+        self.complete_appends(&partition, ALL_OFFSETS, &Err(ProduceError::Deleted));
+        self.partitions.remove(&partition);
     }
 
     fn set_config(
@@ -605,41 +791,24 @@ impl<D: Disk, A> ShardCore<D, A> {
     ) -> Result<(), LogSetError> {
         let log = self.logs.log_mut(&tp).ok_or(LogSetError::Unknown)?;
         log.set_config(Arc::clone(&config.log));
-        if let Some(partition) = self.partitions.get_mut(&tp) {
-            partition.on_config(&config.log);
-            partition.tiering = config.tiering;
-        }
+        let settings = self.replica_settings(Some(&config));
         self.effects.push(Effect::Configured { partition: tp, config });
-        self.advance(&tp);
+        self.step(&tp, |replica, cx| replica.on_settings(settings, cx));
         Ok(())
     }
-}
-
-/// Whether the log could take the retry of an uploaded batch for a new one.
-fn lacks_producers<D: Disk>(log: &Log<D>, remote: &RemoteLog) -> bool {
-    remote.completes_producers(log.producers_start(), log.log_start())
-        && !sabotage::is_on(Sabotage::StartWithoutProducers)
-}
-
-/// The limit for the last stable offset. An unreadable range may hide an open transaction, so the
-/// offset waits for the repair. The only replica cannot wait. Its reads fail within that range.
-fn first_unstable<D: Disk>(
-    partition: &Partition,
-    log: &Log<D>,
-    high_watermark: Offset,
-) -> Option<Offset> {
-    let open = log.first_unstable_offset(high_watermark);
-    let Some(unknown) = log.transactions_unknown_from() else { return open };
-    let first =
-        open.into_iter().chain((partition.replicas().len() != 1).then_some(unknown)).min()?;
-    // Uploaded records are stable, and reads that depend on the unreadable range go to the bucket.
-    // All other reads need the markers in this log.
-    let remote = partition.remote().served();
-    Some(if high_watermark >= remote.committed_end() { first.max(remote.end) } else { first })
 }
 
 /// The state of one batch after the append.
 enum Progress {
     Done(AppendResponse),
     Waits { partition: TopicIdPartition, until: Offset, response: AppendResponse },
+}
+
+/// A DeleteRecords request that waits for followers.
+#[derive(Debug)]
+struct PendingDeletion<A> {
+    partition: TopicIdPartition,
+    deletion: Deletion,
+    deadline: MonotonicMs,
+    response: A,
 }

@@ -2,7 +2,8 @@
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::records::{BatchError, DecompressError};
-use varve_storage::{AppendError, ReadError, TruncateError};
+use varve_replication::DeletionError;
+use varve_storage::{AppendError, ReadError};
 
 use super::command::{DeleteRecordsError, ProduceError};
 
@@ -95,14 +96,12 @@ pub fn read_error(error: &ReadError) -> ErrorCode {
 pub fn delete_records_error(error: &DeleteRecordsError) -> ErrorCode {
     match error {
         DeleteRecordsError::UnknownPartition => ErrorCode::UnknownTopicOrPartition,
-        DeleteRecordsError::OutOfRange { .. }
-        | DeleteRecordsError::Truncate(TruncateError::OutOfRange { .. }) => {
+        DeleteRecordsError::Rejected(DeletionError::OutOfRange { .. }) => {
             ErrorCode::OffsetOutOfRange
         }
-        DeleteRecordsError::Truncate(_) => ErrorCode::KafkaStorageError,
-        DeleteRecordsError::NotLeader | DeleteRecordsError::ShuttingDown => {
-            ErrorCode::NotLeaderOrFollower
-        }
+        DeleteRecordsError::Rejected(DeletionError::Log(_)) => ErrorCode::KafkaStorageError,
+        DeleteRecordsError::Rejected(DeletionError::NotLeader)
+        | DeleteRecordsError::ShuttingDown => ErrorCode::NotLeaderOrFollower,
         DeleteRecordsError::TimedOut => ErrorCode::RequestTimedOut,
     }
 }

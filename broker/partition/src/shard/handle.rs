@@ -9,25 +9,27 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::RwLock;
 use tokio::sync::mpsc;
 use varve_metadata::topic_config::PartitionConfig;
-use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, Tiering, TopicIdPartition,
 };
-use varve_replication::Positions;
+use varve_replication::{
+    Copies, CopyRequest, Decision, FollowerPosition, Positions, Proposal, ReplicaRole,
+    ReplicateError, RoleView,
+};
 use varve_runtime::Executor;
 use varve_runtime::metrics::{Metrics, TopicMetrics};
 use varve_storage::config::LogConfig;
-use varve_storage::{AnyDisk, LogSetError, ProducerHistory, ProducerSummary, ReadError, shard_of};
+use varve_storage::{AnyDisk, LogSetError, ProducerSummary, ReadError, shard_of};
 use varve_tier::RemotePartition;
 
+use super::bucket_requests::BucketRequests;
 use super::command::{Command, FollowerLag, NewLog, Outcome, ProduceError};
 use super::message::{Message, PendingResponse, Responder};
 use super::outboxes::Outboxes;
 use super::queue_capacity::QueueCapacity;
 use super::replica::{
-    FetchPosition, FollowerProgress, IsrResponse, Outbox, PartitionRole, ReplicaAppend,
-    ReplicaAppendError, ReplicaEvents, ReplicaRole, RoleView, UploadedBatches,
+    BucketResponse, FollowerProgress, Outbox, PartitionRole, ReplicaAppend, ReplicaEvents,
 };
 use super::typed_response::TypedResponse;
 use super::watch::{Waiter, Watch, WatchGuard};
@@ -205,57 +207,21 @@ impl PartitionHandle {
         Waker::from(Arc::clone(&self.shared))
     }
 
-    /// Deletes uploaded records from this replica. It never waits: if the queue is full, nothing happens.
-    pub fn delete_locally(&self, before: Offset) {
-        let command = Command::DeleteLocally { partition: self.partition(), before };
-        let _ = self.shared.queue.try_send(Message::Command(command));
-    }
-
-    /// Whether the replica needs [`Self::complete_producers`]. Until then, a leader rejects idempotent producers.
-    #[must_use]
-    pub fn lacks_producers(&self) -> bool {
-        self.pointer().log.completes_producers(self.reader().producers_start(), self.log_start())
-    }
-
-    /// Takes the producers from the manifest of `remote`. It never waits: if the queue is full, nothing happens.
-    pub fn complete_producers(&self, remote: RemoteLog, producers: ProducerHistory) {
-        let remote = Box::new(remote);
-        let producers = Box::new(producers);
-        let command = Command::CompleteProducers { partition: self.partition(), remote, producers };
-        let _ = self.shared.queue.try_send(Message::Command(command));
-    }
-
-    /// Removes the expired segments below `before`, which are verified in the bucket.
-    /// It never waits: if the queue is full, nothing happens.
-    pub fn allow_retention(&self, before: Offset) {
-        let command = Command::AllowRetention { partition: self.partition(), before };
-        let _ = self.shared.queue.try_send(Message::Command(command));
-    }
-
-    /// Appends batches from the bucket, while this replica waits for them before it leads.
+    /// Gives the replica what it has requested from the bucket. Its requests are current on return.
     ///
     /// # Errors
-    /// [`ReplicaAppendError::NotFollower`] if it does not wait in that epoch. After other errors, the log may have
-    /// some of the batches.
-    pub async fn append_uploaded(
-        &self,
-        uploaded: UploadedBatches,
-    ) -> Result<(), ReplicaAppendError> {
+    /// [`ReplicateError::RoleChanged`] if it no longer needs that. After other errors, the log may
+    /// have some of the batches.
+    pub async fn apply(&self, content: BucketResponse) -> Result<(), ReplicateError> {
         let (response, responded) = PendingResponse::channel();
+        let command = Command::BucketResponse {
+            partition: self.partition(),
+            content: Box::new(content),
+            response,
+        };
         // If the shard has stopped, the command is dropped, and the response channel closes.
-        let _ = self
-            .shared
-            .queue
-            .send(Message::Command(Command::AppendUploaded { uploaded, response }))
-            .await;
-        responded.receive().await.unwrap_or(Err(ReplicaAppendError::NotFollower))
-    }
-
-    /// Passes batches from the bucket to the repair that waits at `offset`.
-    pub async fn add_copies(&self, offset: Offset, batches: bytes::Bytes) {
-        let command = Command::AddCopies { partition: self.partition(), offset, batches };
-        // The send fails only if the broker is shutting down.
         let _ = self.shared.queue.send(Message::Command(command)).await;
+        responded.receive().await.unwrap_or(Err(ReplicateError::RoleChanged))
     }
 
     /// The first offset on this broker's disk.
@@ -408,6 +374,7 @@ struct Inner {
     events: OnceLock<Weak<dyn ReplicaEvents>>,
     /// Indexed by shard. Held for a copy.
     stalled_followers: RwLock<Vec<Vec<BrokerId>>>,
+    bucket_requests: BucketRequests,
 }
 
 impl Partitions {
@@ -419,7 +386,14 @@ impl Partitions {
         let events = OnceLock::new();
         let stalled_followers = RwLock::new(vec![Vec::new(); queues.len()]);
         Self {
-            inner: Arc::new(Inner { handles, queues, shard_executors, events, stalled_followers }),
+            inner: Arc::new(Inner {
+                handles,
+                queues,
+                shard_executors,
+                events,
+                stalled_followers,
+                bucket_requests: BucketRequests::default(),
+            }),
         }
     }
 
@@ -532,14 +506,14 @@ impl Partitions {
         &self,
         shard: usize,
         appends: Vec<ReplicaAppend>,
-    ) -> Vec<Result<FetchPosition, ReplicaAppendError>> {
+    ) -> Vec<Result<FollowerPosition, ReplicateError>> {
         let count = appends.len();
         let (response, responded) = PendingResponse::channel();
         let command = Command::ReplicaAppend { appends, response };
         // If the shard has stopped, the command is dropped, and the response channel closes.
         let _ = self.inner.queues[shard].send(Message::Command(command)).await;
         let results = responded.receive().await;
-        results.unwrap_or_else(|| vec![Err(ReplicaAppendError::ShuttingDown); count])
+        results.unwrap_or_else(|| vec![Err(ReplicateError::RoleChanged); count])
     }
 
     /// Passes a follower's progress report to the shards. It never waits: if a queue is full, the
@@ -562,9 +536,21 @@ impl Partitions {
         self.ask_all(|response| Command::DescribeFollowers { response }).await
     }
 
-    /// The offsets at which repairs wait for copies.
-    pub async fn wanted_copies(&self) -> Vec<(TopicIdPartition, Offset)> {
-        self.ask_all(|response| Command::DescribeRepairs { response }).await
+    #[must_use]
+    pub fn bucket_requests(&self) -> &BucketRequests {
+        &self.inner.bucket_requests
+    }
+
+    /// Passes the response of another replica to a repair.
+    pub(crate) async fn add_copies(
+        &self,
+        partition: TopicIdPartition,
+        request: CopyRequest,
+        copies: Option<Copies>,
+    ) {
+        let command = Command::Copies { partition, request, copies };
+        // The send fails only if the broker is shutting down.
+        let _ = self.inner.queues[self.shard_of(&partition)].send(Message::Command(command)).await;
     }
 
     async fn ask_all<T>(&self, command: fn(Responder) -> Command<Responder>) -> Vec<T>
@@ -582,9 +568,12 @@ impl Partitions {
     }
 
     /// Passes the results of ISR proposals to the shards.
-    pub(crate) async fn complete_isr_proposals(&self, responses: Vec<IsrResponse>) {
-        for (queue, responses) in self.by_shard(responses, |response| response.partition) {
-            let command = Command::IsrResponses { responses };
+    pub(crate) async fn complete_proposals(
+        &self,
+        decisions: Vec<(TopicIdPartition, Proposal, Decision)>,
+    ) {
+        for (queue, decisions) in self.by_shard(decisions, |(partition, ..)| *partition) {
+            let command = Command::Decisions(decisions);
             // The send fails only if the broker is shutting down.
             let _ = queue.send(Message::Command(command)).await;
         }

@@ -1,6 +1,6 @@
 //! Log shards: OS threads that own partitions, and the handles through which other tasks use them.
 //!
-//! - `core`: the state machine of a shard.
+//! - `core`: passes inputs to the replicas, and performs their actions. `stored_log`: their logs.
 //! - `thread`: the threads that run the core. `flush_history`: which of them runs a flush.
 //! - `partition`: the state of one partition in the core. `host`: how the metadata creates logs.
 //! - `handle`: the API for handlers. `watch`: long polls.
@@ -14,6 +14,7 @@
 //! ```
 
 mod append;
+mod bucket_requests;
 mod command;
 mod core;
 mod deletion;
@@ -31,34 +32,30 @@ mod requests;
 mod responses;
 mod stamps;
 mod start;
+mod stored_log;
 mod thread;
 mod typed_response;
 mod watch;
 
 #[cfg(test)]
-mod cluster_tests;
-#[cfg(test)]
 mod tests;
 
 pub use append::{StartedAppend, start_append};
+pub use bucket_requests::BucketRequests;
 pub use command::FollowerLag;
 pub use command::{AppendResponse, DeleteRecordsError, ProduceError};
 pub use deletion::StartedDeletion;
 pub use handle::{AttachedOutbox, PartitionHandle, Partitions};
-pub use host::{
-    HostError, HostFuture, HostResults, HostedLog, PartitionHost, RemovalCause, RemovedReplica,
-};
+pub use host::{HostError, HostFuture, HostResults, HostedLog, PartitionHost, RemovedReplica};
 pub use observer::{Replicas, ShardObserver};
-pub use partition::Partition;
-pub(crate) use replica::REPAIR_EPOCH;
 pub use replica::{
-    DurableProgress, FetchPosition, Fetched, FollowerProgress, IsrResponse, IsrResult, Outbox,
-    PartitionRole, ProposalKind, ProposedIsr, ReplicaAppend, ReplicaAppendError, ReplicaEvents,
-    ReplicaRack, ReplicaRole, RoleView, UploadedBatches,
+    BucketResponse, FollowerProgress, Outbox, PartitionRole, PeerEvent, ReplicaAppend,
+    ReplicaEvents,
 };
 pub use stamps::AppendStamps;
 pub use start::ShardError;
 pub use start::{ShardSettings, Shards};
+pub use varve_replication::{RemovalCause, Replica, ReplicaRole, RoleView};
 pub use watch::{Waiter, Watch, WatchGuard};
 
 pub use self::core::{CoreSettings, ShardCore};

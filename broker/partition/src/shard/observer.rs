@@ -3,11 +3,11 @@
 use std::fmt::Debug;
 
 use varve_protocol::vocabulary::TopicIdPartition;
+use varve_replication::Replica;
 use varve_storage::{AnyDisk, Doubt, LogReader, RecoveryReport};
 
 use super::core::ShardCore;
 use super::message::Responder;
-use crate::shard::partition::Partition;
 
 /// Is called on the threads of the shards.
 pub trait ShardObserver: Debug + Send + Sync {
@@ -30,8 +30,8 @@ impl<'a> Replicas<'a> {
     }
 
     #[must_use]
-    pub fn get(self, partition: &TopicIdPartition) -> Option<(&'a Partition, LogReader<AnyDisk>)> {
-        self.0.partition(partition).zip(self.0.reader(partition))
+    pub fn get(self, partition: &TopicIdPartition) -> Option<(&'a Replica, LogReader<AnyDisk>)> {
+        self.0.replica(partition).zip(self.0.reader(partition))
     }
 
     /// Why the log may lack records that the replica has confirmed.

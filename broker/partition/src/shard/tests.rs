@@ -361,7 +361,7 @@ fn the_records_of_an_idle_partition_expire() {
     let mut log_start_at = |now_ms| {
         world.now_ms = now_ms;
         world.maintain();
-        world.core.partition(&tp(0)).unwrap().positions().log_start
+        world.core.replica(&tp(0)).unwrap().positions().log_start
     };
     for now_ms in [60_000, 61_000, retention_ms] {
         assert_eq!(log_start_at(now_ms), Offset(0));

@@ -22,6 +22,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use varve_protocol::vocabulary::{MonotonicMs, Now, TopicIdPartition};
+use varve_replication::{FollowerPosition, LogError, ReplicateError};
 use varve_runtime::metrics::{CrcSource, Metrics};
 use varve_runtime::vitals::Vitals;
 use varve_runtime::{Executor, clock, spawn};
@@ -38,9 +39,6 @@ use super::handle::{PartitionHandle, Partitions, ShardQueue};
 use super::message::{Message, Responder};
 use super::observer::{Replicas, ShardObserver};
 use super::queue_capacity::QueueCapacity;
-use super::replica::{
-    DurableProgress, FetchPosition, ProposedIsr, ReplicaAppendError, ReplicaEvents,
-};
 use super::responses::{Response, Responses};
 use super::stamps::AppendStamps;
 use crate::cluster_clock::ClusterClock;
@@ -250,6 +248,7 @@ impl ShardThread {
 
     fn on_tick(&mut self, now: Now) {
         self.vitals.syncs.on_shard_tick(self.number);
+        self.core.set_space_low(self.vitals.is_space_low());
         self.core.on_tick(now);
         // An append can fail the directory too.
         if let Some(failed) = self.core.failure() {
@@ -294,7 +293,7 @@ impl ShardThread {
         let mut fetched = Vec::new();
         let mut responses = Vec::new();
         let mut grown: Vec<PartitionHandle> = Vec::new();
-        let mut replication = ReplicationEvents::default();
+        let mut events = Vec::new();
         for effect in effects {
             match effect {
                 Effect::HighWatermark { partition, high_watermark, last_stable } => {
@@ -320,6 +319,7 @@ impl ShardThread {
                 }
                 Effect::Closed { partition } => {
                     self.partitions.remove(&partition);
+                    self.partitions.bucket_requests().replace(partition, Vec::new());
                     // Wake the waiters, so that they find that the partition is gone.
                     moved.extend(self.handles.remove(&partition));
                 }
@@ -340,10 +340,10 @@ impl ShardThread {
                     grown.extend(handle.cloned());
                     moved.extend(handle.cloned());
                 }
-                Effect::Follow(position) => replication.follow.push(position),
-                Effect::Unfollow { partition } => replication.unfollow.push(partition),
-                Effect::FollowerDurable(progress) => replication.durable.push(progress),
-                Effect::ProposeIsr(proposal) => replication.proposals.push(proposal),
+                Effect::Peer { partition, event } => events.push((partition, event)),
+                Effect::UseBucket { partition, requests } => {
+                    self.partitions.bucket_requests().replace(partition, requests)
+                }
                 Effect::FollowersStalled(followers) => {
                     self.partitions.publish_stalled_followers(self.number, followers)
                 }
@@ -354,7 +354,11 @@ impl ShardThread {
         for handle in grown {
             handle.mark_outboxes();
         }
-        replication.publish(self.number, self.partitions.events().as_ref());
+        if !events.is_empty()
+            && let Some(receiver) = self.partitions.events()
+        {
+            receiver.on_events(self.number, events);
+        }
         fetched.into_iter().for_each(Response::deliver);
         // A task that starts to wait later reads the state that was published above.
         let watched = moved.drain(..).filter(PartitionHandle::is_watched);
@@ -367,9 +371,10 @@ impl ShardThread {
         }
     }
 
-    fn count_corrupt(&self, results: &[Result<FetchPosition, ReplicaAppendError>]) {
-        let is_corrupt =
-            |result: &&Result<_, _>| matches!(result, Err(ReplicaAppendError::CorruptRecords(_)));
+    fn count_corrupt(&self, results: &[Result<FollowerPosition, ReplicateError>]) {
+        let is_corrupt = |result: &&Result<_, _>| {
+            matches!(result, Err(ReplicateError::Log(LogError::Corrupt(_))))
+        };
         let corrupt = results.iter().filter(is_corrupt).count();
         if corrupt > 0 {
             self.metrics.storage.crc_failed(CrcSource::Replica, corrupt as u64);
@@ -379,7 +384,7 @@ impl ShardThread {
     fn open(&mut self, partition: TopicIdPartition) {
         let core = &self.core;
         let (Some(reader), Some(role), Some(opened)) =
-            (core.reader(&partition), core.role(&partition), core.partition(&partition))
+            (core.reader(&partition), core.role(&partition), core.replica(&partition))
         else {
             // The partition was deleted in the same step.
             return;
@@ -462,35 +467,6 @@ pub(super) async fn run_compaction(
             resumed = clock::now();
         });
         return_result(&queue, done).await;
-    }
-}
-
-/// The replication events of one step.
-#[derive(Default)]
-struct ReplicationEvents {
-    unfollow: Vec<TopicIdPartition>,
-    follow: Vec<FetchPosition>,
-    durable: Vec<DurableProgress>,
-    proposals: Vec<ProposedIsr>,
-}
-
-impl ReplicationEvents {
-    /// Sends unfollow events first. A partition that was unfollowed and then followed again stays
-    /// followed.
-    fn publish(self, shard: usize, events: Option<&Arc<dyn ReplicaEvents>>) {
-        let Some(events) = events else { return };
-        if !self.unfollow.is_empty() {
-            events.on_unfollow(shard, self.unfollow);
-        }
-        if !self.follow.is_empty() {
-            events.on_follow(shard, self.follow);
-        }
-        if !self.durable.is_empty() {
-            events.on_follower_durable(shard, self.durable);
-        }
-        if !self.proposals.is_empty() {
-            events.on_isr_proposals(self.proposals);
-        }
     }
 }
 

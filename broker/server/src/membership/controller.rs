@@ -1,14 +1,15 @@
 //! Sends the ISR proposals of partition leaders to the controller, on whichever broker it is.
 
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use varve_net::peers::Peers;
 use varve_partition::replica_fetch::IsrController;
-use varve_partition::shard::ProposedIsr;
-use varve_protocol::messages::{AlterPartitionRequest, AlterPartitionResponse};
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
+use varve_protocol::messages::{
+    AlterPartitionRequest, AlterPartitionResponse, ReportLogsRequest, StepDownRequest,
+    StepDownResponse,
+};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicIdPartition};
+use varve_replication::Proposal;
 
 use super::decide;
 use crate::forward::Forwarder;
@@ -22,27 +23,45 @@ pub(super) struct Controller {
 }
 
 impl IsrController for Controller {
-    fn alter_partition(
+    async fn alter_partition(
         &self,
         request: AlterPartitionRequest,
-    ) -> Pin<Box<dyn Future<Output = Option<AlterPartitionResponse>> + Send + '_>> {
-        Box::pin(async move {
-            if self.metadata.is_controller() {
-                return Some(decide::alter_partition(&self.metadata, request).await);
-            }
-            self.forwarder.send_until_done(&request, |response| response.error_code == 0).await.ok()
-        })
+    ) -> Option<AlterPartitionResponse> {
+        if self.metadata.is_controller() {
+            return Some(decide::alter_partition(&self.metadata, request).await);
+        }
+        self.forwarder.send_until_done(&request, |response| response.error_code == 0).await.ok()
+    }
+
+    async fn step_down(&self, request: &StepDownRequest) -> Option<StepDownResponse> {
+        if self.metadata.is_controller() {
+            return Some(
+                decide::step_down(&self.metadata, self.metadata.broker_id(), request).await,
+            );
+        }
+        self.forwarder.send_until_done(request, |response| response.error_code == 0).await.ok()
+    }
+
+    /// After a failure, the replicas repeat their reports.
+    async fn report_logs(&self, request: ReportLogsRequest) {
+        if self.metadata.is_controller() {
+            decide::report_logs(&self.metadata, self.metadata.broker_id(), &request).await;
+        } else {
+            let _ =
+                self.forwarder.send_until_done(&request, |response| response.error_code == 0).await;
+        }
     }
 
     fn registration(&self) -> (BrokerId, Option<BrokerEpoch>) {
         (self.metadata.broker_id(), self.peers.epoch())
     }
 
-    fn is_superseded(&self, proposal: &ProposedIsr) -> bool {
+    fn is_superseded(&self, tp: &TopicIdPartition, proposal: &Proposal) -> bool {
         let image = self.metadata.load();
-        let partition = image.partition(&proposal.partition);
+        let partition = image.partition(tp);
         partition.is_some_and(|partition| {
-            proposal.is_before(partition.leader_epoch, partition.partition_epoch)
+            (proposal.leader_epoch, proposal.partition_epoch)
+                < (partition.leader_epoch, partition.partition_epoch)
         })
     }
 }

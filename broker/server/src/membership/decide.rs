@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use varve_controller::{
-    AlterPartitions, AlteredPartition, BrokerRegistration, HandOver, Handover, Heartbeat,
-    IsrChange, RegisterMember, ReportedLog,
+    AlterPartitions, AlteredPartition, BrokerRegistration, ChangeError, HandOver, Handover,
+    Heartbeat, IsrChange, RegisterMember, ReportLogs, ReportedLog, Withdraw,
 };
 use varve_metadata::Endpoint;
 use varve_partition::cluster_clock::time_in_message;
@@ -13,9 +13,11 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::alter_partition::{
     AlterPartitionResult, AlterPartitionTopicResponse,
 };
+use varve_protocol::messages::step_down::PartitionVersion;
 use varve_protocol::messages::{
     AlterPartitionRequest, AlterPartitionResponse, BrokerHeartbeatRequest, BrokerHeartbeatResponse,
-    BrokerRegistrationRequest, BrokerRegistrationResponse,
+    BrokerRegistrationRequest, BrokerRegistrationResponse, ReportLogsRequest, ReportLogsResponse,
+    StepDownRequest, StepDownResponse,
 };
 use varve_protocol::release::{ClusterVersion, Release};
 use varve_protocol::vocabulary::{
@@ -116,31 +118,19 @@ fn cluster_time_ms(
     metadata.clock().on_heartbeat(broker, wall, broker_count, now).map_or(-1, |time| time.0)
 }
 
-/// Decides a leader's proposals for in-sync replicas (KIP-497), and takes the logs that replicas
-/// report.
+/// Decides a leader's proposals for in-sync replicas (KIP-497).
 pub(crate) async fn alter_partition(
     metadata: &MetadataHandle,
     request: AlterPartitionRequest,
 ) -> AlterPartitionResponse {
     let leader = BrokerId(request.broker_id);
     let mut changes = Vec::new();
-    let mut reports = Vec::new();
-    let mut handovers = Vec::new();
+
     for topic in request.topics {
         for proposal in topic.partitions {
             let partition = PartitionIndex(proposal.partition_index);
             let partition = TopicIdPartition { topic_id: topic.topic_id, partition };
             let leader_epoch = LeaderEpoch(proposal.leader_epoch);
-            if proposal.hands_over {
-                handovers.push(Handover { partition, partition_epoch: proposal.partition_epoch });
-                continue;
-            }
-            if let Some(log) = decode_report(&proposal.log) {
-                let broker = leader;
-                let broker_epoch = request.broker_epoch;
-                reports.push(ReportedLog { partition, broker, broker_epoch, leader_epoch, log });
-                continue;
-            }
             let members = proposal.new_isr_with_epochs.iter();
             let member = |member: &varve_protocol::messages::alter_partition::BrokerState| {
                 (BrokerId(member.broker_id), member.broker_epoch)
@@ -154,17 +144,12 @@ pub(crate) async fn alter_partition(
         }
     }
     let names: Vec<TopicIdPartition> = changes.iter().map(|change| change.partition).collect();
-    // A report proposes no ISR. Its sender learns the result of an election from the metadata.
-    let taken = |report: &ReportedLog| (report.partition, Err(ErrorCode::OperationNotAttempted));
-    let mut taken: Vec<_> = reports.iter().map(taken).collect();
-    let handed_over = hand_over(metadata, HandOver { leader, handovers }).await;
-    taken.extend(handed_over.into_iter().map(|(name, code)| (name, Err(code))));
-    let change = AlterPartitions { leader, epoch: request.broker_epoch, changes, reports };
+    let change = AlterPartitions { leader, epoch: request.broker_epoch, changes };
     let mut response = AlterPartitionResponse::default();
     match metadata.submit(change).await {
         Ok(results) => {
             let mut topics: BTreeMap<TopicId, Vec<AlterPartitionResult>> = BTreeMap::new();
-            for (name, result) in names.into_iter().zip(results).chain(taken) {
+            for (name, result) in names.into_iter().zip(results) {
                 topics
                     .entry(name.topic_id)
                     .or_default()
@@ -179,19 +164,57 @@ pub(crate) async fn alter_partition(
     response
 }
 
-/// Returns a code for each partition that was decided. The leader repeats the others.
-async fn hand_over(
+/// Takes the logs that the replicas of a broker report for elections.
+pub(crate) async fn report_logs(
     metadata: &MetadataHandle,
-    change: HandOver,
-) -> Vec<(TopicIdPartition, ErrorCode)> {
-    if change.handovers.is_empty() {
-        return Vec::new();
+    broker: BrokerId,
+    request: &ReportLogsRequest,
+) -> ReportLogsResponse {
+    let reports = request.logs.iter().map(|log| ReportedLog {
+        partition: TopicIdPartition { topic_id: log.topic_id, partition: log.partition },
+        broker,
+        broker_epoch: request.broker_epoch,
+        leader_epoch: log.leader_epoch,
+        log: decode_report(log),
+    });
+    let result = metadata.submit(ReportLogs(reports.collect())).await;
+    ReportLogsResponse { error_code: result.err().map_or(0, |error| error.code().code()) }
+}
+
+/// Decides the withdrawals and handovers of a broker. A restart of that broker changes the epochs of
+/// its partitions, so the requests of an earlier process change nothing.
+pub(crate) async fn step_down(
+    metadata: &MetadataHandle,
+    broker: BrokerId,
+    request: &StepDownRequest,
+) -> StepDownResponse {
+    let handover = |asked: &PartitionVersion| Handover {
+        partition: asked.name(),
+        partition_epoch: asked.partition_epoch,
+    };
+    let decided = async {
+        let mut results = Vec::new();
+        if !request.withdrawals.is_empty() {
+            results = metadata
+                .submit(Withdraw { broker, partitions: request.withdrawals.clone() })
+                .await?;
+        }
+        if !request.handovers.is_empty() {
+            let handovers = request.handovers.iter().map(handover).collect();
+            results.extend(metadata.submit(HandOver { leader: broker, handovers }).await?);
+        }
+        Ok::<_, ChangeError>(results)
+    };
+    match decided.await {
+        Ok(results) => StepDownResponse {
+            error_code: 0,
+            results: results
+                .into_iter()
+                .map(|result| result.err().map_or(0, ErrorCode::code))
+                .collect(),
+        },
+        Err(error) => StepDownResponse { error_code: error.code().code(), results: Vec::new() },
     }
-    let names: Vec<_> = change.handovers.iter().map(|handover| handover.partition).collect();
-    let results = metadata.submit(change).await.unwrap_or_default();
-    let codes =
-        results.into_iter().map(|result| result.err().unwrap_or(ErrorCode::NewLeaderElected));
-    names.into_iter().zip(codes).collect()
 }
 
 fn partition_result(

@@ -17,10 +17,11 @@ use varve_net::listener::{
 use varve_net::peers::{
     HelloError, Lane, LocalIdentity, LogExtent, PeerHost, PeerIdentity, check_certificate,
 };
-use varve_partition::replica_fetch::{FetchLimits, LeaderSession, ReplicationThrottle};
+use varve_partition::replica_fetch::{
+    FetchLimits, LeaderSession, ReplicationThrottle, read_copies,
+};
 use varve_partition::shard::{FollowerProgress, Partitions};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::messages::CommitRemoteLogsRequest;
 use varve_protocol::messages::peer_hello::KnownPeer;
 use varve_protocol::messages::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse, AlterPartitionRequest,
@@ -28,10 +29,15 @@ use varve_protocol::messages::{
     ForwardRequest, PeerHelloRequest, PeerHelloResponse, PingRequest, PingResponse,
     QuorumMessagesRequest, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaProgressRequest,
 };
+use varve_protocol::messages::{
+    CommitRemoteLogsRequest, FetchCopiesRequest, FetchCopiesResponse, ReportLogsRequest,
+    StepDownRequest, StepDownResponse,
+};
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition,
 };
 use varve_protocol::wire::{ApiKey, Reader, RequestHeader};
+use varve_replication::ProgressReport;
 use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::metrics::RejectReason;
 use varve_runtime::{Executor, clock};
@@ -168,6 +174,9 @@ impl InternalService {
             }
             ApiKey::ReplicaFetch => self.on_fetch(peer, session, incoming),
             ApiKey::ReplicaProgress => self.on_progress(peer, incoming),
+            ApiKey::FetchCopies => self.on_fetch_copies(peer, incoming),
+            ApiKey::ReportLogs => self.on_report_logs(peer, incoming),
+            ApiKey::StepDown => self.on_step_down(peer, incoming),
             ApiKey::Forward => self.on_forward(peer, incoming),
             ApiKey::CountUnread => self.on_count_unread(peer, incoming),
             ApiKey::AllocateProducerIds => self.on_allocate(peer, incoming),
@@ -335,11 +344,13 @@ impl InternalService {
                 let partition = PartitionIndex(reported.partition);
                 FollowerProgress {
                     partition: TopicIdPartition { topic_id, partition },
-                    leader_epoch: LeaderEpoch(reported.leader_epoch),
-                    log_end: Offset(reported.log_end),
-                    durable_end: Offset(reported.durable_end),
-                    log_start: Offset(reported.log_start),
-                    compacted_end: Offset(reported.compacted_end),
+                    report: ProgressReport {
+                        leader_epoch: LeaderEpoch(reported.leader_epoch),
+                        log_end: Offset(reported.log_end),
+                        durable_end: Offset(reported.durable_end),
+                        log_start: Offset(reported.log_start),
+                        compacted_end: Offset(reported.compacted_end),
+                    },
                 }
             });
             partitions.follower_progress(peer.broker, broker_epoch, progress.collect());
@@ -458,6 +469,58 @@ impl InternalService {
         Ok(later(async move {
             let response = decide::alter_partition(&metadata, request).await;
             respond::<AlterPartitionRequest>(header, &response)
+        }))
+    }
+
+    fn on_fetch_copies(
+        &self,
+        peer: PeerIdentity,
+        incoming: IncomingRequest,
+    ) -> Result<Handled, String> {
+        let header = incoming.header;
+        let request: FetchCopiesRequest = incoming.decode()?;
+        let code = self.check_epoch(peer.broker, request.broker_epoch);
+        let partitions = self.parts.partitions.borrow().clone().filter(|_| code == ErrorCode::None);
+        Ok(later(async move {
+            let response = match partitions {
+                Some(partitions) => read_copies(&partitions, &request).await,
+                None => FetchCopiesResponse::default(),
+            };
+            respond::<FetchCopiesRequest>(header, &response)
+        }))
+    }
+
+    fn on_report_logs(
+        &self,
+        peer: PeerIdentity,
+        incoming: IncomingRequest,
+    ) -> Result<Handled, String> {
+        let header = incoming.header;
+        let request: ReportLogsRequest = incoming.decode()?;
+        let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
+        Ok(later(async move {
+            respond::<ReportLogsRequest>(
+                header,
+                &decide::report_logs(&metadata, peer.broker, &request).await,
+            )
+        }))
+    }
+
+    fn on_step_down(
+        &self,
+        peer: PeerIdentity,
+        incoming: IncomingRequest,
+    ) -> Result<Handled, String> {
+        let header = incoming.header;
+        let request: StepDownRequest = incoming.decode()?;
+        let code = self.check_epoch(peer.broker, request.broker_epoch);
+        let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
+        Ok(later(async move {
+            let response = match code {
+                ErrorCode::None => decide::step_down(&metadata, peer.broker, &request).await,
+                code => StepDownResponse { error_code: code.code(), results: Vec::new() },
+            };
+            respond::<StepDownRequest>(header, &response)
         }))
     }
 

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use varve_metadata::topic_config::{MinInSync, StaticConfig};
 use varve_metadata::{Delta, MetadataImage, PartitionImage, TopicImage};
-use varve_partition::shard::{PartitionRole, ReplicaRack};
+use varve_partition::shard::PartitionRole;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_replication::{AckRule, Assignment};
 
 use super::hosted::hosted_partitions;
 
@@ -96,14 +97,12 @@ fn role(
     partition: &PartitionImage,
     rule: MinInSync,
 ) -> PartitionRole {
-    let replica = |id: &BrokerId| ReplicaRack {
-        id: *id,
-        rack: image.broker(*id).and_then(|broker| broker.rack.as_deref()).map(Arc::from),
+    let replica = |id: &BrokerId| {
+        (*id, image.broker(*id).and_then(|broker| broker.rack.as_deref()).map(Arc::from))
     };
     let is_ejected =
         |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.ejected_for.is_some());
-    PartitionRole {
-        partition: name,
+    let assignment = Assignment {
         leader: partition.leader,
         leader_epoch: partition.leader_epoch,
         partition_epoch: partition.partition_epoch,
@@ -114,10 +113,13 @@ fn role(
         recovery: partition.recovery,
         // A recovery can leave a single broker, which has no controller to report to.
         is_handover_due: partition.is_handover_due && partition.replicas.len() > 1,
-        min_insync_replicas: rule.replicas(partition.replication_factor()),
-        min_insync_domains: rule.domains(),
+        rule: AckRule {
+            replicas_min: rule.replicas(partition.replication_factor()),
+            domains_min: rule.domains(),
+        },
         remote: partition.remote,
-    }
+    };
+    PartitionRole { partition: name, assignment }
 }
 
 #[cfg(test)]
@@ -140,7 +142,7 @@ mod tests {
             record.adding = Some(adding.iter().copied().map(BrokerId).collect());
             let delta = apply(&mut image, &[MetadataRecord::PartitionChange(record)]);
             let roles = changed_roles(&image, &delta, BrokerId(1), &StaticConfig::default());
-            roles[0].min_insync_replicas
+            roles[0].assignment.rule.replicas_min
         };
         assert_eq!(minimum_after(&[2, 3]), 1);
         assert_eq!(minimum_after(&[]), 2);
@@ -173,7 +175,7 @@ mod tests {
         let reported: Vec<_> = roles.iter().map(|role| role.partition.partition.0).collect();
         assert_eq!(reported, [0], "only what it holds");
         let racks: Vec<_> =
-            roles[0].replicas.iter().map(|replica| replica.rack.as_deref()).collect();
+            roles[0].assignment.replicas.iter().map(|(_, rack)| rack.as_deref()).collect();
         assert_eq!(racks, [Some("r1"), Some("elsewhere")]);
         assert_eq!(restart("elsewhere", IncarnationId(101)), []);
     }

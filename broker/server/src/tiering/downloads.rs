@@ -1,24 +1,23 @@
-//! Writes records from the bucket to local logs: for a leader that lacks them, and for a repair.
+//! Writes records from the bucket to local logs: for a leader that lacks them. Also loads producers.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use varve_metadata::MetadataImage;
-use varve_partition::shard::{PartitionHandle, ReplicaAppendError, UploadedBatches};
-use varve_protocol::condition::BucketActivity;
+use varve_partition::shard::{BucketResponse, PartitionHandle};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::{BatchHeader, patch_base_offset_and_epoch};
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch};
-use varve_tier::{Continuation, RemoteError, RemotePartition, Store};
+use varve_protocol::vocabulary::LeaderEpoch;
+use varve_replication::{Loaded, ReplicateError};
+use varve_storage::ProducerHistory;
+use varve_tier::{Continuation, RemoteError, RemotePartition};
 
+use super::backups::check_newest_backup;
 use super::commits::commit;
+use super::uploads::UNCLEAN_ELECTION;
 use crate::broker::Broker;
-use crate::remote::{Failure, Tier};
+use crate::remote::Tier;
 
-const REPAIR_INTERVAL: Duration = Duration::from_millis(250);
 const SYNC_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Debug, thiserror::Error)]
@@ -29,51 +28,30 @@ pub(super) enum LoadError {
         "{0}; check the endpoint or the mount of the bucket first; then put the object back, or restore an older backup into a new cluster, or set unclean.leader.election.enable=true for this topic to continue without its records"
     )]
     Damaged(RemoteError),
+    #[error(
+        "{0}; check the endpoint or the mount of the bucket first; then put the object back, or set unclean.leader.election.enable=true for this topic to continue and risk duplicates"
+    )]
+    DamagedProducers(RemoteError),
     #[error("the controller has not confirmed that damaged objects are skipped: {}", .0.message())]
     Commit(ErrorCode),
     #[error(transparent)]
-    Append(#[from] ReplicaAppendError),
-}
-
-/// Whether the metadata names this broker as the leader, but its log lacks uploaded records.
-pub(super) fn waits_for_load(
-    image: &MetadataImage,
-    handle: &PartitionHandle,
-    broker: BrokerId,
-) -> bool {
-    let role = handle.role();
-    let known = image.partition(&handle.partition());
-    role.leader.is_none()
-        && known.is_some_and(|partition| {
-            partition.leader == Some(broker) && partition.leader_epoch == role.leader_epoch
-        })
-}
-
-/// Whether some partition [waits for its load](waits_for_load).
-pub(super) fn is_any_waiting(broker: &Broker) -> bool {
-    let image = broker.metadata.image();
-    let names = image
-        .topics()
-        .filter(|topic| topic.is_tiered())
-        .flat_map(|topic| topic.topic_id_partitions());
-    let mut handles = names.filter_map(|name| broker.partitions.get(&name));
-    handles.any(|handle| waits_for_load(&image, &handle, broker.metadata.broker_id()))
+    Append(#[from] ReplicateError),
 }
 
 /// Replaces the log by one that continues the uploaded records. `is_begun` says whether an earlier call for the
 /// same leader epoch has already replaced it. It leaves out a missing or corrupt object if `may_skip` then returns true.
 ///
 /// From such a gap on, all batches get the new leader epoch. So replicas that have the skipped records truncate there.
-pub(super) async fn load<'a>(
+pub(super) async fn load(
     broker: &Broker,
-    store: &Store,
+    tier: &Tier,
     handle: &PartitionHandle,
     at: &RemotePartition,
     is_begun: &mut bool,
-    may_skip: impl Fn() -> BoxFuture<'a, bool>,
 ) -> Result<(), LoadError> {
+    let store = &tier.store;
     let skip = async |error: RemoteError| match error.is_damage() {
-        true if may_skip().await => {
+        true if may_skip(broker, tier, at).await => {
             tracing::error!(partition = %at.name, %error, "skipped damaged object, its records are lost");
             Ok(())
         }
@@ -111,18 +89,13 @@ pub(super) async fn load<'a>(
             tokio::time::sleep(SYNC_CHECK_INTERVAL).await;
         }
         let cleaned_end = (!*is_begun).then_some(continuation.cleaned_end);
-        let uploaded = UploadedBatches {
-            partition: at.name,
-            leader_epoch: at.leader_epoch,
-            cleaned_end,
-            batches,
-        };
-        let result = handle.append_uploaded(uploaded).await;
+        let loaded = Loaded { epoch: at.leader_epoch, cleaned_end, batches: batches.into() };
+        let result = handle.apply(BucketResponse::Loaded(loaded)).await;
         // A full disk may have taken only some of the markers.
         *is_begun = result.is_ok() || (*is_begun && !is_last);
         match result {
             Ok(()) if !is_last => {}
-            Ok(()) | Err(ReplicaAppendError::NotFollower) => return Ok(()),
+            Ok(()) | Err(ReplicateError::RoleChanged) => return Ok(()),
             Err(error) => return Err(error.into()),
         }
     }
@@ -145,28 +118,33 @@ fn with_epoch(batches: &[u8], epoch: LeaderEpoch) -> Bytes {
     batches.into()
 }
 
-/// Offers the uploaded records to the repairs of this broker's logs, which also ask the other replicas. A copy is
-/// no source, because it has values that compaction has removed.
-pub(super) async fn repair_logs(broker: Arc<Broker>, tier: Arc<Tier>) {
-    loop {
-        tokio::time::sleep(REPAIR_INTERVAL).await;
-        if broker.vitals.disk().unreadable_logs == 0 {
-            broker.remote.end(BucketActivity::Repair);
-            continue;
-        }
-        for (name, offset) in broker.partitions.wanted_copies().await {
-            let Some(handle) = broker.partitions.get(&name) else { continue };
-            let at = handle.remote();
-            if at.log.contains(offset) && !at.log.lost().contains(&offset) {
-                let downloaded = tier.store.download(&at, offset).await;
-                broker.remote.note(
-                    BucketActivity::Repair,
-                    downloaded.as_ref().map(drop).map_err(Failure::of_cluster),
-                );
-                if let Ok((batches, _)) = downloaded {
-                    handle.add_copies(offset, batches).await;
-                }
+/// For a replica that has lost its snapshots. Followers load the producers too, so that a later failover does not need the bucket.
+pub(super) async fn load_producers(
+    broker: &Broker,
+    tier: &Tier,
+    at: &RemotePartition,
+) -> Result<ProducerHistory, LoadError> {
+    match tier.store.producers(at).await {
+        Err(error) if error.is_damage() => {
+            if !may_skip(broker, tier, at).await {
+                return Err(LoadError::DamagedProducers(error));
             }
+            tracing::error!(partition = %at.name, %error, "lost producer state because of a damaged manifest, retries can create duplicates");
+            Ok(ProducerHistory::default())
         }
+        result => Ok(result?),
     }
+}
+
+/// Whether to continue without a missing or corrupt object.
+async fn may_skip(broker: &Broker, tier: &Tier, at: &RemotePartition) -> bool {
+    let image = broker.metadata.image();
+    let is_allowed = image.topic_by_id(at.name.topic_id).is_some_and(|topic| {
+        broker.metadata.layers(&image).topic_values(&topic.configs).boolean(UNCLEAN_ELECTION)
+    });
+    // With a wrong endpoint or a missing mount, all objects are missing.
+    is_allowed
+        && image.bucket().usable_url() == Some(&tier.url)
+        && check_newest_backup(broker, tier).await.is_ok()
+        && tier.store.check_not_empty().await.is_ok()
 }

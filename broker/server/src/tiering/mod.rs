@@ -6,8 +6,8 @@
 //! - `backups`: the controller writes its metadata, and deletes garbage.
 //! - `audits`: the controller looks for missing and corrupt objects.
 //! - `manifests`: each broker puts back the lost manifests that it has cached.
-//! - `downloads`: a replica loads or repairs its log from the bucket.
-//! - `producers`: a replica loads the producers that it has lost.
+//! - `downloads`: a replica loads its log or its producers from the bucket.
+//! - `requests`: runs downloads and checks when a replica requests them.
 //! - `restore`: the controller of a new cluster takes over a bucket.
 
 mod audits;
@@ -17,13 +17,14 @@ mod downloads;
 mod error;
 mod local_retention;
 mod manifests;
-mod producers;
+mod requests;
 mod restore;
 mod uploads;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
 use varve_protocol::condition::BucketActivity;
 
 pub(crate) use self::audits::verify;
@@ -32,7 +33,6 @@ pub(crate) use self::commits::{commit_start, decide_commits};
 pub(crate) use self::error::BackupError;
 pub(crate) use self::restore::{RestoreOptions, restore};
 use crate::broker::Broker;
-use crate::remote::Failure;
 
 /// How often the URL of the bucket is compared.
 const URL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -42,16 +42,8 @@ pub(crate) async fn run(broker: Arc<Broker>) {
     loop {
         let index = broker.metadata.applied_index();
         let Some(tier) = broker.remote.tier() else {
-            let url = broker.remote.url();
-            let note = |activity, is_blocked| {
-                let result = if is_blocked { Err("the bucket is not open") } else { Ok(()) };
-                broker.remote.note(activity, result.map_err(Failure::of_cluster));
-            };
-            let lacks_producers =
-                || !producers::waiting(&broker, &broker.metadata.image()).is_empty();
-            note(BucketActivity::Load, url.is_some() && downloads::is_any_waiting(&broker));
-            note(BucketActivity::LoadProducers, url.is_some() && lacks_producers());
-            match url {
+            requests::note_blocked(&broker);
+            match broker.remote.url() {
                 Some(_) => tokio::time::sleep(URL_CHECK_INTERVAL).await,
                 None => broker.metadata.wait_applied_change(index).await,
             }
@@ -62,15 +54,16 @@ pub(crate) async fn run(broker: Arc<Broker>) {
                 tokio::time::sleep(URL_CHECK_INTERVAL).await;
             }
         };
+        // One permit for each KiB of records that are being uploaded or loaded.
+        let memory =
+            Arc::new(Semaphore::new(broker.remote.limits.upload_bytes_max.div_ceil(1_024)));
         tokio::select! {
             biased;
             () = is_replaced => {}
-            () = tier.run(uploads::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
-            () = tier.run(local_retention::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
+            () = tier.run(uploads::run(Arc::clone(&broker), Arc::clone(&tier), Arc::clone(&memory))) => {}
+            () = tier.run(requests::run(Arc::clone(&broker), Arc::clone(&tier), memory)) => {}
             () = tier.run(backups::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
             () = tier.run(manifests::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
-            () = tier.run(producers::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
-            () = tier.run(downloads::repair_logs(Arc::clone(&broker), Arc::clone(&tier))) => {}
         }
         // A request may have failed to open the next bucket already.
         let ended =

@@ -5,14 +5,13 @@
 //! ```
 //!
 //! A partition has one job at a time. It remembers nothing that matters: each job starts from the pointer.
-//! A leader that lacks uploaded records has a job that loads them instead.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt, select_all};
+use futures_util::future::{BoxFuture, select_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::MissedTickBehavior;
@@ -25,18 +24,15 @@ use varve_protocol::ErrorCode;
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::condition::BucketActivity;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
-use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{MonotonicMs, Offset, TimestampMs, TopicIdPartition};
 use varve_runtime::{clock, spawn};
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::ReadError;
 use varve_tier::backups::OwnerError;
-use varve_tier::{
-    DOWNLOAD_BLOCKS_MAX, NewSegment, RemoteError, RemotePartition, Retention, RetentionPlan, Upload,
-};
+use varve_tier::{NewSegment, RemoteError, RemotePartition, Retention, RetentionPlan, Upload};
 
 use super::backups::check_newest_backup;
 use super::commits::commit;
-use super::downloads::{load, waits_for_load};
 use crate::broker::Broker;
 use crate::remote::{Failure, Tier};
 
@@ -65,8 +61,6 @@ struct Rules {
     limits: [Option<u64>; 2],
     /// Whether the topic is compacted. Its replicas then apply retention, and the copy follows their start.
     is_copied: bool,
-    /// `unclean.leader.election.enable`
-    may_lose_records: bool,
     /// Whether the topic itself has that setting, and not just by a default.
     may_skip_corrupt: bool,
 }
@@ -90,8 +84,6 @@ struct Progress {
     unreadable_since: Option<(Offset, MonotonicMs)>,
     /// The last request for uploads that this broker has seen as the leader, and the log end at that time.
     requested: (u64, Offset),
-    /// The leader epoch for which a load has replaced the log.
-    loading: Option<LeaderEpoch>,
     /// The result of the last job. It stays valid until the pointer moves.
     planned: Option<RetentionPlan>,
     is_busy: bool,
@@ -124,13 +116,8 @@ enum JobError {
     Overtaken(TopicIdPartition),
 }
 
-#[expect(clippy::large_enum_variant, reason = "each is handled at once")]
-enum Event {
-    /// A job has ended with the pointer that it started from, and the next one.
-    Job(RemotePartition, Result<RetentionPlan, JobError>),
-    /// A load has ended, with the next value of [`Progress::loading`].
-    Loaded(TopicIdPartition, Option<LeaderEpoch>, Option<String>),
-}
+/// The pointer that a job has started from, and the next one.
+type JobResult = (RemotePartition, Result<RetentionPlan, JobError>);
 
 /// What the jobs share.
 struct Uploader {
@@ -138,16 +125,15 @@ struct Uploader {
     tier: Arc<Tier>,
     jobs: Semaphore,
     /// One permit for each KiB of segments in memory.
-    memory: Semaphore,
+    memory: Arc<Semaphore>,
     /// Whether this broker has seen that its bucket is the one that the controller owns. Held during that check,
     /// which downloads a backup.
     is_verified: Mutex<bool>,
 }
 
-pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
+pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>, memory: Arc<Semaphore>) {
     let limits = broker.remote.limits;
     assert!(limits.segment_bytes_max <= limits.upload_bytes_max, "a segment can get its memory");
-    let memory = Semaphore::new(limits.upload_bytes_max.div_ceil(1_024));
     let uploader = Uploader {
         broker,
         tier,
@@ -157,7 +143,7 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
     };
     let mut partitions = BTreeMap::<TopicIdPartition, Progress>::new();
     let mut commits = Vec::<RemotePartition>::new();
-    let mut running = FuturesUnordered::<BoxFuture<'_, Event>>::new();
+    let mut running = FuturesUnordered::<BoxFuture<'_, JobResult>>::new();
     let mut committing = Vec::new();
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -171,18 +157,14 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
             }
             results = take_first_ready(&mut committing), if !committing.is_empty() => results,
             Some(event) = running.next() => match event {
-                Event::Loaded(name, loading, error) => {
-                    partitions.entry(name).or_default().loading = loading;
-                    vec![(name, error)]
-                }
-                Event::Job(at, Err(error)) => {
+                (at, Err(error)) => {
                     let since = &mut partitions.entry(at.name).or_default().unreadable_since;
                     if matches!(error, JobError::Unreadable(_)) {
                         *since = since.filter(|waiting| waiting.0 == at.log.end).or(Some((at.log.end, clock::monotonic())));
                     }
                     vec![(at.name, Some(error.to_string()))]
                 }
-                Event::Job(at, Ok(plan)) => {
+                (at, Ok(plan)) => {
                     partitions.entry(at.name).or_default().planned = Some(plan);
                     if plan.log != at.log {
                         commits.push(RemotePartition { log: plan.log, ..at });
@@ -221,15 +203,14 @@ impl Uploader {
     fn start_jobs(
         &self,
         partitions: &mut BTreeMap<TopicIdPartition, Progress>,
-    ) -> Vec<BoxFuture<'_, Event>> {
+    ) -> Vec<BoxFuture<'_, JobResult>> {
         let broker = &self.broker;
         let image = self.broker.metadata.image();
         let now = clock::monotonic();
         let is_space_low = broker.vitals.is_space_low();
-        let mut jobs = Vec::new();
+        let mut jobs = Vec::<BoxFuture<'_, _>>::new();
         let mut lag_bytes = 0;
         let mut before = std::mem::take(partitions);
-        let mut load_error = None;
         let mut upload_error = None;
         self.set_rates(&image);
         for topic in image.topics().filter(|topic| topic.is_tiered()) {
@@ -244,14 +225,6 @@ impl Uploader {
                 let waiting_bytes = state.note_waiting(&handle, &at.log, now);
                 let named = |error| Failure::of_partition(&topic.name, at.name.partition, error);
                 let may_start = !state.is_busy && state.retry_at <= now;
-                if waits_for_load(&image, &handle, broker.metadata.broker_id()) {
-                    load_error = load_error.or_else(|| state.error.as_ref().map(named));
-                    state.is_busy |= may_start;
-                    jobs.extend(may_start.then(|| {
-                        self.load(handle, at, state.loading == Some(at.leader_epoch), rules)
-                    }));
-                    continue;
-                }
                 if !handle.is_leader() {
                     state.due_since = None;
                     state.error = None;
@@ -269,9 +242,7 @@ impl Uploader {
                 upload_error = upload_error.or_else(|| state.error.as_ref().map(named));
                 if may_start {
                     state.is_busy = true;
-                    jobs.push(Box::pin(
-                        async move { Event::Job(at, self.run_job(&handle, job).await) },
-                    ));
+                    jobs.push(Box::pin(async move { (at, self.run_job(&handle, job).await) }));
                 }
             }
         }
@@ -283,7 +254,6 @@ impl Uploader {
         broker.remote.lag_bytes.set(lag_bytes);
         broker.remote.overdue_ms.set(overdue_ms.unsigned_abs());
         broker.remote.note(BucketActivity::Upload, upload_error.map_or(Ok(()), Err));
-        broker.remote.note(BucketActivity::Load, load_error.map_or(Ok(()), Err));
         // Their topics may become tiered again before their jobs end.
         partitions.extend(before.into_iter().filter(|(_, state)| state.is_busy));
         jobs
@@ -320,7 +290,6 @@ impl Uploader {
         Rules {
             now: now.wall,
             is_copied,
-            may_lose_records: values.boolean(UNCLEAN_ELECTION),
             may_skip_corrupt: values.boolean(UNCLEAN_ELECTION)
                 && topic.configs.contains_key(UNCLEAN_ELECTION),
             wait_ms_max: (!values.boolean(REMOTE_COPY_DISABLE))
@@ -328,38 +297,6 @@ impl Uploader {
             retention: self.broker.may_clean_up(image).then_some(retention),
             limits: ["retention.ms", "retention.bytes"].map(limit),
         }
-    }
-
-    fn load(
-        &self,
-        handle: PartitionHandle,
-        at: RemotePartition,
-        mut is_begun: bool,
-        rules: Rules,
-    ) -> BoxFuture<'_, Event> {
-        let limits = self.broker.remote.limits;
-        Box::pin(async move {
-            let _turn = self.jobs.acquire().await;
-            // The blocks, and the batches that are made of them.
-            let size =
-                if at.log.is_copy { 2 * DOWNLOAD_BLOCKS_MAX * limits.block_bytes_max } else { 0 };
-            let _memory =
-                self.memory.acquire_many(permits(size.min(limits.upload_bytes_max))).await;
-            // With a wrong endpoint or a missing mount, all objects are missing.
-            let may_skip = || {
-                async move {
-                    rules.may_lose_records
-                        && self.check_owner().await.is_ok()
-                        && self.tier.store.check_not_empty().await.is_ok()
-                }
-                .boxed()
-            };
-            let error = load(&self.broker, &self.tier.store, &handle, &at, &mut is_begun, may_skip)
-                .await
-                .err()
-                .map(|error| error.to_string());
-            Event::Loaded(at.name, (is_begun && error.is_some()).then_some(at.leader_epoch), error)
-        })
     }
 
     /// A job can wait and upload for minutes. It deletes records only if the settings are the same after that.
@@ -742,7 +679,7 @@ fn can_continue_copy(handle: &PartitionHandle, log: &RemoteLog) -> bool {
 }
 
 /// Of [`Uploader::memory`].
-fn permits(bytes: usize) -> u32 {
+pub(super) fn permits(bytes: usize) -> u32 {
     u32::try_from(bytes.div_ceil(1_024)).expect("it fits into memory")
 }
 

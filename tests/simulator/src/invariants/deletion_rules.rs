@@ -257,7 +257,7 @@ impl DeletionRules {
         let gone = &known[known.partition_point(|batch| batch.next <= from)..];
         let topics = seen.in_effect.iter().filter_map(|image| image.topic_by_id(tp.topic_id));
         // After a crash, the log may show what retention deleted much earlier.
-        let is_earlier = view.role.name == ReplicaRole::Offline;
+        let is_earlier = matches!(view.role.name, ReplicaRole::Leaderless | ReplicaRole::Loading);
         let rules = topics.map(|topic| Retention::of(topic)).filter(|rule| rule.deletes);
         let rules: Vec<_> = rules
             .filter(|rule| is_earlier || self.is_in_effect(tp.topic_id, *rule, seen))

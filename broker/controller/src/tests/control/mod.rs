@@ -15,6 +15,7 @@ use varve_metadata::record::{
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::step_down::PartitionVersion;
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, PartitionIndex, TopicId, TopicIdPartition,
 };
@@ -22,6 +23,7 @@ use varve_protocol::vocabulary::{
 use super::{apply, hand_over, image_with, registration};
 use crate::plan::{
     plan_alter_partition, plan_fence, plan_register_member, plan_shutdown, plan_unfence,
+    plan_withdrawal,
 };
 use crate::{Heartbeat, IsrChange};
 
@@ -151,6 +153,22 @@ fn alter_as(
     isr: &[i32],
 ) -> Result<(), ErrorCode> {
     let request = isr_change(image, index, isr);
+    if !isr.contains(&sender.0) {
+        let IsrChange {
+            partition: TopicIdPartition { topic_id, partition },
+            leader_epoch,
+            partition_epoch,
+            ..
+        } = request;
+        let records = plan_withdrawal(
+            image,
+            &fixed(),
+            sender,
+            PartitionVersion { topic_id, partition, leader_epoch, partition_epoch },
+        )?;
+        apply(image, &records);
+        return Ok(());
+    }
     let (records, altered) = plan_alter_partition(image, &fixed(), sender, &request)?;
     apply(image, &records);
     let known = partition(image, index);

@@ -38,11 +38,6 @@ impl Waiting {
     pub(crate) fn pop_reached(&mut self, high_watermark: Offset) -> Option<WaitingAppend> {
         self.appends.pop_front_if(|append| append.until <= high_watermark)
     }
-
-    /// Removes the next append, whatever the high watermark is.
-    pub(crate) fn pop(&mut self) -> Option<WaitingAppend> {
-        self.appends.pop_front()
-    }
 }
 
 #[cfg(test)]
@@ -65,6 +60,6 @@ mod tests {
             reached.push(append.index);
         }
         assert_eq!(reached, [0, 2]);
-        assert_eq!(waiting.pop().map(|append| append.index), Some(1));
+        assert_eq!(waiting.pop_reached(Offset(9)).map(|append| append.index), Some(1));
     }
 }

@@ -1,4 +1,3 @@
 //! Tests of the internal listener together with the connections and fetchers of other brokers.
 
 mod peers;
-mod replication;

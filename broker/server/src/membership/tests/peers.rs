@@ -314,10 +314,7 @@ async fn has_response<R: Request>(hello: Option<PeerHelloRequest>, request: &R) 
     let counter = Counter::default();
     let mut reader = FrameReader::new(&stream, &budget, &limits(), &counter);
     if let Some(hello) = hello {
-        (&stream)
-            .send(&PeerVersions::default().encode(7, &hello).unwrap(), &counter)
-            .await
-            .unwrap();
+        (&stream).send(&PeerVersions::default().encode(7, &hello).unwrap(), &|_| ()).await.unwrap();
         let (id, response) = PeerVersions::default()
             .decode::<PeerHelloRequest>(reader.next().await.unwrap().bytes)
             .unwrap();
@@ -326,7 +323,7 @@ async fn has_response<R: Request>(hello: Option<PeerHelloRequest>, request: &R) 
     let api_key = R::API.code();
     let api_version = *R::API.broker_versions().end();
     let header = RequestHeader { api_key, api_version, correlation_id: 8, client_id: None };
-    (&stream).send(&encode_request(&header, request).unwrap(), &counter).await.unwrap();
+    (&stream).send(&encode_request(&header, request).unwrap(), &|_| ()).await.unwrap();
     reader.next().await.is_ok()
 }
 

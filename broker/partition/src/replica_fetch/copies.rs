@@ -1,0 +1,152 @@
+//! Carries batches from any replica to one that repairs its log.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use varve_net::peers::{Peers, PrivateLink};
+use varve_protocol::messages::{FetchCopiesRequest, FetchCopiesResponse};
+use varve_protocol::vocabulary::{BrokerId, Offset, TopicIdPartition};
+use varve_replication::{Copies, CopyRequest};
+use varve_runtime::{Executor, spawn};
+use varve_storage::OffsetsChecksum;
+
+use crate::reader::record_set;
+use crate::shard::Partitions;
+
+/// The maximum bytes of records in a response. One batch is always sent, even if it is larger.
+const RESPONSE_BYTES_MAX: usize = 2 << 20;
+
+/// Enough for a full response at 1 Mbit/s.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How often a slow source must respond to a ping. Otherwise the repair asks another replica.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The connection closes after this time without a request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Asks one broker, for one partition at a time. Its own connection delays no other request.
+#[derive(Debug)]
+pub(super) struct CopyFetcher {
+    source: BrokerId,
+    peers: Peers,
+    /// Held to add or take requests.
+    wanted: Mutex<BTreeMap<TopicIdPartition, Offset>>,
+    notify: Notify,
+}
+
+impl CopyFetcher {
+    /// Its task ends when the broker shuts down.
+    pub(super) fn start(
+        source: BrokerId,
+        peers: &Peers,
+        partitions: &Partitions,
+        workers: &dyn Executor,
+    ) -> Arc<Self> {
+        let fetcher = Arc::new(Self {
+            source,
+            peers: peers.clone(),
+            wanted: Mutex::default(),
+            notify: Notify::new(),
+        });
+        let running = Arc::clone(&fetcher).run(partitions.clone());
+        let mut stopped = peers.dialer().shared.stopped();
+        spawn::critical_on(workers, "copy fetcher", async move {
+            tokio::select! {
+                biased;
+                _ = stopped.wait_for(|stop| *stop) => {}
+                () = running => {}
+            }
+        });
+        fetcher
+    }
+
+    pub(super) fn add(&self, partition: TopicIdPartition, offset: Offset) {
+        self.wanted.lock().insert(partition, offset);
+        self.notify.notify_one();
+    }
+
+    async fn run(self: Arc<Self>, partitions: Partitions) {
+        let mut link = None;
+        loop {
+            if tokio::time::timeout(IDLE_TIMEOUT, self.notify.notified()).await.is_err() {
+                link = None;
+                self.notify.notified().await;
+            }
+            link = link.or_else(|| self.peers.private_link(self.source));
+            let wanted = std::mem::take(&mut *self.wanted.lock());
+            for (partition, offset) in wanted {
+                let copies = self.fetch(link.as_ref(), partition, offset).await;
+                // After a failure, the other waiting requests fail at once.
+                link = link.filter(|_| copies.is_some());
+                partitions
+                    .add_copies(partition, CopyRequest { source: self.source, offset }, copies)
+                    .await;
+            }
+        }
+    }
+
+    async fn fetch(
+        &self,
+        link: Option<&PrivateLink>,
+        tp: TopicIdPartition,
+        offset: Offset,
+    ) -> Option<Copies> {
+        let TopicIdPartition { topic_id, partition } = tp;
+        let request =
+            FetchCopiesRequest { broker_epoch: self.peers.epoch(), topic_id, partition, offset };
+        let is_silent = async {
+            loop {
+                tokio::time::sleep(PING_INTERVAL).await;
+                if !self.peers.ping(self.source, 2 * PING_INTERVAL).await {
+                    break;
+                }
+            }
+        };
+        let response = tokio::select! {
+            biased;
+            response = link?.request(&request, RESPONSE_TIMEOUT) => response.ok()?,
+            () = is_silent => return None,
+        };
+        let batches = response.records.to_bytes().ok().filter(|batches| {
+            i64::from(OffsetsChecksum::of(batches).value()) == response.offsets_checksum
+        });
+        Some(Copies { batches: batches.unwrap_or_default(), cleaned_end: response.cleaned_end })
+    }
+}
+
+/// Reads and verifies batches, whatever the role of the replica is. The damaged replica compares
+/// their epochs with its own.
+pub async fn read_copies(
+    partitions: &Partitions,
+    request: &FetchCopiesRequest,
+) -> FetchCopiesResponse {
+    let FetchCopiesRequest { topic_id, partition, offset, .. } = *request;
+    let Some(handle) = partitions.get(&TopicIdPartition { topic_id, partition }) else {
+        return FetchCopiesResponse::default();
+    };
+    spawn::blocking(move || {
+        let reader = handle.reader();
+        match reader.read_checked_for_replication(
+            offset,
+            RESPONSE_BYTES_MAX,
+            reader.log_end(),
+            true,
+        ) {
+            Ok(read) => FetchCopiesResponse {
+                // After the read, so that the batches lack no later tombstone.
+                cleaned_end: reader.cleaned_end(),
+                offsets_checksum: read.offsets_checksum.value().into(),
+                records: record_set(read),
+            },
+            Err(error) => {
+                handle.report(&error);
+                FetchCopiesResponse::default()
+            }
+        }
+    })
+    .await
+}
