@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::acl::Resource;
 use crate::codec::{Text, message, variants};
 
 variants! {
@@ -27,6 +28,17 @@ variants! {
 }
 
 impl Subject {
+    /// What the subject names.
+    #[must_use]
+    pub fn resource(&self) -> Resource<'_> {
+        match self {
+            Self::Topic { name } | Self::Partition { topic: name, .. } => Resource::topic(name),
+            Self::Cluster | Self::Broker { .. } | Self::More { .. } | Self::Other => {
+                Resource::CLUSTER
+            }
+        }
+    }
+
     /// Whether it is this topic or one of its partitions, or may include them.
     #[must_use]
     pub fn concerns(&self, topic: &str) -> bool {

@@ -16,6 +16,8 @@ use varve_protocol::messages::{
 };
 use varve_protocol::wire::ApiKey;
 
+use std::time::Duration;
+
 use super::tenant::Tenant;
 
 const ROUTES: [&str; 6] = [
@@ -122,25 +124,34 @@ fn warnings_about_the_bucket_hide_the_names_that_a_user_may_not_describe() {
     let mut tenant = Tenant::start(&[("remote_storage_url", &url)]);
     tenant.allow(Operation::Describe, Resource::CLUSTER);
     tenant.allow(Operation::DescribeConfigs, Resource::CLUSTER);
-    wait_for("the first backup", PATIENCE, || bucket.path().read_dir().unwrap().next());
-    // A file in the place of the directory of the partitions fails all uploads.
-    std::fs::write(bucket.path().join("p"), "").unwrap();
-    let tiered = [("remote.storage.enable", "true"), ("remote.upload.interval.ms", "1000")];
-    tenant.admin.create_topic("salaries", 1, &tiered).unwrap();
+    tenant.admin.create_topic("salaries", 1, &[("remote.storage.enable", "true")]).unwrap();
     tenant.admin.produce("salaries", 0, batch_of("a")).unwrap();
-    let health = |user| tenant.get(user, "/v1/cluster/health").1;
-    wait_for("the warning", PATIENCE, || health(ADMIN).contains("salaries/0").then_some(()));
+    let backup = tenant.administer(async |admin| admin.back_up(PATIENCE).await).unwrap();
+    let topic = backup.topics.iter().find(|topic| topic.name == "salaries").unwrap();
+    let objects = bucket.path().join("p");
+    std::fs::rename(&objects, bucket.path().join("moved")).unwrap();
+    tenant.administer(async |admin| admin.verify_backup(&backup, topic, 0, |_| ()).await).unwrap();
+    // A file in the place of the directory also fails the next upload.
+    std::fs::write(&objects, "").unwrap();
+    tenant.admin.produce("salaries", 0, batch_of("b")).unwrap();
+    let _ = tenant.administer(async |admin| admin.back_up(Duration::from_millis(300)).await);
     for user in [ADMIN, "ann"] {
-        let [conditions, failures] = block_on(async {
-            let admin = tenant.builder().login(user, PASSWORD).build().await.unwrap().admin();
-            let (_, conditions) = admin.describe_broker_conditions(1).await.unwrap();
-            let failures = admin.describe_tiering(None, None, false).await.unwrap().failures;
-            [conditions, failures]
-                .map(|list| list.iter().map(ToString::to_string).collect::<String>())
+        let (conditions, failures) = wait_for("a failed upload", PATIENCE, || {
+            block_on(async {
+                let admin = tenant.builder().login(user, PASSWORD).build().await.unwrap().admin();
+                let (_, conditions) = admin.describe_broker_conditions(1).await.unwrap();
+                let failures = admin.describe_tiering(None, None, false).await.unwrap().failures;
+                let [conditions, failures] = [conditions, failures]
+                    .map(|list| list.iter().map(ToString::to_string).collect::<String>());
+                failures.contains("cannot upload records").then_some((conditions, failures))
+            })
         });
-        for text in [health(user), tenant.get(user, "/ui").1, conditions, failures] {
-            assert!(text.contains("cannot upload records"), "{user}: {text}");
-            assert_eq!(text.contains("salaries/0"), user == ADMIN, "{user}: {text}");
+        assert_eq!(failures.contains("salaries"), user == ADMIN, "{user}: {failures}");
+        let (status, health) = tenant.get(user, "/v1/cluster/health");
+        assert_eq!(status, 503, "{user}: {health}");
+        for text in [health, tenant.get(user, "/ui").1, conditions] {
+            assert!(text.contains("the bucket lacks offsets"), "{user}: {text}");
+            assert_eq!(text.contains("salaries"), user == ADMIN, "{user}: {text}");
         }
     }
 }

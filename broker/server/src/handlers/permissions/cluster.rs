@@ -28,7 +28,6 @@ whole_requests! {
     DescribeUserScramCredentialsRequest: "Describe Cluster", Describe, |_| Resource::CLUSTER, error_message;
     DescribeClientQuotasRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER, error_message;
     ListConfigResourcesRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER;
-    DescribeEventsRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER, error_message;
     DescribeTieringRequest: "DescribeConfigs Cluster. Lists those with Describe Topic", DescribeConfigs, |_| Resource::CLUSTER, error_message;
     ManageBackupsRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
     UpdateFeaturesRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
@@ -104,6 +103,23 @@ config_requests! {
         AlterConfigs, responses: alter_configs::AlterConfigsResourceResponse, configs;
     IncrementalAlterConfigsRequest: "AlterConfigs Topic, AlterConfigs Group or AlterConfigs Cluster, by the resource. Write Topic for a dead-letter topic",
         AlterConfigs, responses: incremental_alter_configs::AlterConfigsResourceResponse, configs;
+}
+
+impl Permissions for DescribeEventsRequest {
+    const NEEDS: &'static str = "DescribeConfigs Cluster. Lists those with Describe Topic";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        let verdict =
+            Verdict::of(on_cluster(context, DescribeConfigs), |error_code, error_message| {
+                DescribeEventsResponse { error_code, error_message, ..Default::default() }
+            });
+        verdict.filtered(&context.gate, |response, gate| {
+            response.events.retain(|event| {
+                let resource = event.subject.resource();
+                resource == Resource::CLUSTER || gate.shows(Describe, resource)
+            });
+        })
+    }
 }
 
 impl Permissions for DescribeActivityRequest {
