@@ -17,6 +17,7 @@ const SLOWDOWN_MAX: usize = 16;
 /// An entry that is committed within this many ticks ends the backoff.
 const QUICK_COMMIT_TICKS: usize = 2;
 
+#[derive(Debug)]
 pub(super) struct ElectionBackoff {
     /// The election clock advances once in this many ticks.
     slowdown: usize,

@@ -212,9 +212,11 @@ impl CatchUp {
 
     /// Whether this broker's log may be an old copy, as far as the reports show.
     pub(super) fn may_be_old(&self, own: OwnLog<'_>) -> bool {
-        self.doubt.is_some()
-            || self.missing_voters(own).next().is_some()
-            || self.may_have_grown(own)
+        self.doubt.is_some() || self.lacks_reports(own) || self.may_have_grown(own)
+    }
+
+    pub(super) fn lacks_reports(&self, own: OwnLog<'_>) -> bool {
+        self.missing_voters(own).next().is_some()
     }
 
     /// Whether this broker is the sole voter, but not a cluster by itself.

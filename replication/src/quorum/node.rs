@@ -51,6 +51,9 @@ pub struct Quorum {
     pub(super) outbox: Vec<(BrokerId, Bytes)>,
     /// This broker has a pre-vote from a voter whose log may be an old copy.
     pub(super) has_old_voter: bool,
+    /// The term in which this broker has caught up without the reports of all voters. Its leader may have
+    /// been deposed, so the log may still be an old copy. Ends with a vote that skips terms.
+    pub(super) unverified_term: Option<u64>,
     pub(super) has_diverged: bool,
     /// Membership changes up to this entry were already in effect when the log was loaded.
     pub(super) members_as_of: u64,

@@ -13,6 +13,7 @@ use super::guard::{contradicts_committed, position};
 use super::node::Quorum;
 use super::raft_ids::{broker_id, raft_id};
 use super::report::{LogMessage, Position, Query, Report};
+use super::timeouts::SKIPPED_TERMS_MIN;
 
 /// The context of a pre-vote from a voter whose log may be an old copy.
 const MAY_BE_OLD: &[u8] = b"old";
@@ -194,6 +195,9 @@ impl Quorum {
             return;
         }
         self.has_unsaved_state |= self.doubt().is_some();
+        if self.catch_up.as_ref().is_some_and(|catch_up| catch_up.lacks_reports(self.own_log())) {
+            self.unverified_term = Some(raft.term);
+        }
         match &mut self.catch_up {
             Some(catch_up) if !is_current => catch_up.clear_doubt(),
             _ => self.catch_up = None,
@@ -235,11 +239,13 @@ impl Quorum {
         self.has_old_voter |= was_pre_candidate
             && message.msg_type == MessageType::MsgRequestPreVoteResponse
             && message.context == MAY_BE_OLD;
+        // A transfer of leadership begins an election without a pre-vote.
+        let was_candidate = self.node.raft.state == StateRole::Candidate;
         // An error here means that the message has no effect, such as one from a former member.
         let _ = self.node.step(message);
-        let may_be_old =
-            self.catch_up.as_ref().is_some_and(|catch_up| catch_up.may_be_old(self.own_log()));
-        if was_pre_candidate
+        let may_be_old = self.unverified_term.is_some()
+            || self.catch_up.as_ref().is_some_and(|catch_up| catch_up.may_be_old(self.own_log()));
+        if !was_candidate
             && self.node.raft.state == StateRole::Candidate
             && (std::mem::take(&mut self.has_old_voter) || may_be_old)
         {
@@ -248,12 +254,17 @@ impl Quorum {
         if may_be_old {
             self.restrict_responses();
         }
+        let raft = &self.node.raft;
+        self.unverified_term
+            .take_if(|term| raft.vote != INVALID_ID && raft.term - *term >= SKIPPED_TERMS_MIN);
     }
 
     /// Keeps a leader from counting this broker before the bound is known. It acknowledges only
     /// entries that are committed without it, and confirms no leadership.
     fn restrict_responses(&mut self) {
-        let counts = self.bound().is_some() || sabotage::is_on(Sabotage::CountBeforeCatchingUp);
+        let counts = self.catch_up.is_none()
+            || self.bound().is_some()
+            || sabotage::is_on(Sabotage::CountBeforeCatchingUp);
         let committed = self.node.raft.raft_log.committed;
         for response in self.node.raft.msgs.iter_mut().filter(|response| !response.reject) {
             match response.msg_type {

@@ -73,6 +73,7 @@ impl Quorum {
             applied_by: BTreeMap::new(),
             outbox: Vec::new(),
             has_old_voter: false,
+            unverified_term: None,
             has_diverged: false,
             members_as_of: commit,
             has_unsaved_state: false,

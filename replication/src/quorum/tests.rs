@@ -11,6 +11,7 @@ use super::*;
 mod confirmed;
 mod damaged;
 mod lost;
+mod search;
 mod voters;
 
 /// The durable data of a broker.

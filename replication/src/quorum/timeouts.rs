@@ -4,6 +4,8 @@ use varve_protocol::vocabulary::BrokerId;
 
 use super::raft_ids::raft_id;
 
+pub(super) const SKIPPED_TERMS_MIN: u64 = 1 << 10;
+
 /// The raft crate draws random election timeouts whenever its clock restarts. These replace them.
 pub(super) struct ElectionTimeouts {
     seed: u64,
@@ -32,9 +34,8 @@ impl ElectionTimeouts {
     /// How many terms an election skips to find an unused one after `term`. Clients see terms as
     /// 31-bit numbers, so it is at most 2^16.
     pub(super) fn terms_to_skip(&self, term: u64) -> u64 {
-        const MIN: u64 = 1 << 10;
         const END: u64 = 1 << 16;
-        MIN + splitmix64(self.seed ^ !term) % (END - MIN)
+        SKIPPED_TERMS_MIN + splitmix64(self.seed ^ !term) % (END - SKIPPED_TERMS_MIN)
     }
 }
 

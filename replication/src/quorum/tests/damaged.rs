@@ -83,6 +83,36 @@ fn an_old_copy_does_not_outvote_a_running_voter() {
     }
 }
 
+/// Regression: the copy caught up with a deposed leader, and their next election reused the term of the third voter.
+#[test]
+fn an_old_copy_that_follows_a_deposed_leader_still_skips_terms() {
+    for is_transfer in [false, true] {
+        let mut cluster = Cluster::new(&[1, 2, 3], 1);
+        cluster.may_diverge = true;
+        let deposed = cluster.elect_and_propose("a", 3);
+        let copies = cluster.disks.clone();
+        let paused = cluster.running.remove(&deposed).unwrap();
+        let leader = cluster.elect_and_propose("b", 3);
+        let used_term = cluster.running[&leader].0.role().term;
+        let old = cluster.running.keys().copied().find(|id| *id != leader).unwrap();
+        cluster.crash_all(&[leader, old]);
+        cluster.disks.insert(old, copies[&old].clone());
+        cluster.running.insert(deposed, paused);
+        cluster.start(old);
+        cluster.turn(20);
+        assert!(!cluster.running[&old].0.status().is_catching_up);
+        if is_transfer {
+            cluster.running.get_mut(&deposed).unwrap().0.transfer_leadership(old);
+        } else {
+            cluster.isolate(old);
+            cluster.turn(40);
+            cluster.cut.clear();
+        }
+        cluster.turn(40);
+        assert!(cluster.running[&cluster.leader().unwrap()].0.role().term > used_term);
+    }
+}
+
 #[test]
 fn a_marked_copy_waits_for_all_voters() {
     let (mut cluster, intact, old, behind) = Cluster::with_old_copy(2);
