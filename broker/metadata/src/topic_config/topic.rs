@@ -21,6 +21,8 @@ pub fn topic_config(name: &str) -> Option<&'static ConfigDefinition> {
 pub const REMOTE_ENABLE: &str = "remote.storage.enable";
 /// Whether a tiered topic has stopped its uploads.
 pub const REMOTE_COPY_DISABLE: &str = "remote.log.copy.disable";
+/// Whether uploads and loads give up corrupt or missing data.
+pub const REMOTE_SKIP_DAMAGED: &str = "remote.skip.damaged.enable";
 
 const ALWAYS_SYNCED: Support =
     Support::Ignored("every group commit is synced unless write.caching is set");
@@ -348,6 +350,12 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         "false",
         None,
         "Allows turning remote.storage.enable off, which deletes the uploaded records, unless every replica has them on its disk.",
+    ),
+    boolean(
+        REMOTE_SKIP_DAMAGED,
+        "false",
+        None,
+        "Gives up damaged records of a tiered topic: uploads skip corrupt batches of a single replica, and a leader that loads from the bucket skips corrupt or missing objects. Set it only during a repair.",
     ),
     boolean(
         "remote.storage.enable",

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use varve_metadata::topic_config::REMOTE_SKIP_DAMAGED;
 use varve_partition::shard::{BucketResponse, PartitionHandle};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
@@ -14,7 +15,6 @@ use varve_tier::{Continuation, RemoteError, RemotePartition};
 
 use super::backups::check_newest_backup;
 use super::commits::commit;
-use super::uploads::UNCLEAN_ELECTION;
 use crate::broker::Broker;
 use crate::remote::Tier;
 
@@ -25,11 +25,11 @@ pub(super) enum LoadError {
     #[error(transparent)]
     Remote(#[from] RemoteError),
     #[error(
-        "{0}; check the endpoint or the mount of the bucket first; then put the object back, or restore an older backup into a new cluster, or set unclean.leader.election.enable=true for this topic to continue without its records"
+        "{0}; check the endpoint or the mount of the bucket first; then put the object back, or restore an older backup into a new cluster, or set remote.skip.damaged.enable=true for this topic to continue without its records"
     )]
     Damaged(RemoteError),
     #[error(
-        "{0}; check the endpoint or the mount of the bucket first; then put the object back, or set unclean.leader.election.enable=true for this topic to continue and risk duplicates"
+        "{0}; check the endpoint or the mount of the bucket first; then put the object back, or set remote.skip.damaged.enable=true for this topic to continue and risk duplicates"
     )]
     DamagedProducers(RemoteError),
     #[error("the controller has not confirmed that damaged objects are skipped: {}", .0.message())]
@@ -140,7 +140,7 @@ pub(super) async fn load_producers(
 async fn may_skip(broker: &Broker, tier: &Tier, at: &RemotePartition) -> bool {
     let image = broker.metadata.image();
     let is_allowed = image.topic_by_id(at.name.topic_id).is_some_and(|topic| {
-        broker.metadata.layers(&image).topic_values(&topic.configs).boolean(UNCLEAN_ELECTION)
+        broker.metadata.layers(&image).topic_values(&topic.configs).boolean(REMOTE_SKIP_DAMAGED)
     });
     // With a wrong endpoint or a missing mount, all objects are missing.
     is_allowed

@@ -16,7 +16,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::MissedTickBehavior;
 use varve_metadata::topic_config::{
-    REMOTE_COPY_DISABLE, REMOTE_DOWNLOAD_RATE, REMOTE_UPLOAD_INTERVAL, REMOTE_UPLOAD_RATE,
+    REMOTE_COPY_DISABLE, REMOTE_DOWNLOAD_RATE, REMOTE_SKIP_DAMAGED, REMOTE_UPLOAD_INTERVAL,
+    REMOTE_UPLOAD_RATE,
 };
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_partition::shard::PartitionHandle;
@@ -38,7 +39,6 @@ use crate::remote::{Failure, Tier};
 
 const TICK: Duration = Duration::from_millis(250);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(8));
-pub(super) const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
 const JOBS_MAX: usize = 32;
 /// The segments that one job writes in parallel.
 const SEGMENTS_MAX: usize = 4;
@@ -290,8 +290,7 @@ impl Uploader {
         Rules {
             now: now.wall,
             is_copied,
-            may_skip_corrupt: values.boolean(UNCLEAN_ELECTION)
-                && topic.configs.contains_key(UNCLEAN_ELECTION),
+            may_skip_corrupt: values.boolean(REMOTE_SKIP_DAMAGED),
             wait_ms_max: (!values.boolean(REMOTE_COPY_DISABLE))
                 .then(|| layers.broker_integer(REMOTE_UPLOAD_INTERVAL).min(local_ms)),
             retention: self.broker.may_clean_up(image).then_some(retention),

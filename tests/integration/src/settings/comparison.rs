@@ -58,11 +58,19 @@ pub(super) fn check_seen(
     Err(format!("{key}: {found:?} was seen without it and with it, expected {expected:?}"))
 }
 
+/// The settings that the broker reads through a constant.
+const CONSTANTS: [(&str, &str); 3] = [
+    ("remote.log.copy.disable", "REMOTE_COPY_DISABLE"),
+    ("remote.skip.damaged.enable", "REMOTE_SKIP_DAMAGED"),
+    ("remote.storage.enable", "REMOTE_ENABLE"),
+];
+
 /// Checks that the given file reads each setting that has no observation.
 pub(super) fn check_used(unseen: &[(&str, &str, &str)]) {
     for (key, _, file) in unseen {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file);
         let text = std::fs::read_to_string(&path).unwrap();
-        assert!(text.contains(key), "{file} does not use {key}");
+        let constant = CONSTANTS.iter().find(|(known, _)| known == key).map(|(_, name)| name);
+        assert!(text.contains(constant.unwrap_or(key)), "{file} does not use {key}");
     }
 }

@@ -115,9 +115,10 @@ static UNSEEN: &[(&str, &str, &str)] = &[
     ),
     ("local.retention.bytes", NEEDS_BUCKET, "broker/metadata/src/topic_config/log_config.rs"),
     ("local.retention.ms", NEEDS_BUCKET, "broker/metadata/src/topic_config/log_config.rs"),
-    ("remote.log.copy.disable", NEEDS_BUCKET, "storage/src/config.rs"),
+    ("remote.log.copy.disable", NEEDS_BUCKET, "broker/metadata/src/topic_config/log_config.rs"),
     ("remote.log.delete.on.disable", NEEDS_BUCKET, "broker/metadata/src/topic_config/alter.rs"),
-    ("remote.storage.enable", NEEDS_BUCKET, "storage/src/config.rs"),
+    ("remote.skip.damaged.enable", NEEDS_BUCKET, "broker/server/src/tiering/downloads.rs"),
+    ("remote.storage.enable", NEEDS_BUCKET, "broker/metadata/src/topic_config/log_config.rs"),
     (
         "unclean.leader.election.enable",
         "all replicas in sync must be lost; the tests of elections do that to a metadata image",

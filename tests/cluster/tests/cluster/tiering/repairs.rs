@@ -191,7 +191,7 @@ fn a_leader_without_snapshots_and_manifest_continues_only_if_the_topic_allows_it
             failures.iter().any(|it| it.to_string().contains("risk duplicates")),
             "{failures:?}"
         );
-        it.set_topic(&[("unclean.leader.election.enable", "true")]).await.unwrap();
+        it.set_topic(&[("remote.skip.damaged.enable", "true")]).await.unwrap();
         sleep(3 * SECOND).await;
         assert_eq!(it.send_as(20, 0).await, (0, 20));
     });
@@ -303,7 +303,7 @@ fn aborted_records_stay_hidden_if_their_marker_is_only_in_the_bucket() {
 /// Regression: a topic that allowed gaps lost records that were unreadable only for a moment.
 #[test]
 fn uploads_skip_no_records_that_become_readable_again() {
-    let settings = [ONE_REPLICA, ("unclean.leader.election.enable", "true")];
+    let settings = [ONE_REPLICA, ("remote.skip.damaged.enable", "true")];
     check(&settings, async |it| {
         it.move_to(&[4]).await;
         it.cluster.bucket().set_faults(DOWN);
@@ -328,8 +328,7 @@ fn uploads_skip_corrupt_records_only_if_the_operator_gives_them_up() {
     // Within a record, and within the header of the first batch.
     for position in [4_200, 16] {
         check(&[KEEPS_ALL, ONE_REPLICA], async |it| {
-            let unclean = [("unclean.leader.election.enable", "true")];
-            it.set(ConfigResource::Cluster, &unclean).await.unwrap();
+            it.set_topic(&[("unclean.leader.election.enable", "true")]).await.unwrap();
             it.move_to(&[4]).await;
             it.cluster.bucket().set_faults(DOWN);
             it.send(0..60).await;
@@ -346,7 +345,7 @@ fn uploads_skip_corrupt_records_only_if_the_operator_gives_them_up() {
             assert_eq!(described.partitions[0].end, Offset(first_lost));
             assert!(described.failures[0].to_string().contains("not uploaded"), "{described:?}");
 
-            it.set_topic(&unclean).await.unwrap();
+            it.set_topic(&[("remote.skip.damaged.enable", "true")]).await.unwrap();
             it.admin.back_up(60 * SECOND).await.unwrap();
             sleep(10 * SECOND).await;
             it.set_topic(&[("local.retention.ms", "0")]).await.unwrap();
@@ -361,7 +360,7 @@ fn uploads_skip_corrupt_records_only_if_the_operator_gives_them_up() {
 fn uploads_skip_no_records_that_may_end_a_transaction() {
     // The transaction is open at a corrupt record, or a corrupt header costs all of it.
     for (during, position) in [(59, 4_200), (0, 16)] {
-        check(&[KEEPS_ALL, ONE_REPLICA, ("unclean.leader.election.enable", "true")], async |it| {
+        check(&[KEEPS_ALL, ONE_REPLICA, ("remote.skip.damaged.enable", "true")], async |it| {
             it.move_to(&[4]).await;
             it.cluster.bucket().set_faults(DOWN);
             let producer = it.client.producer().transactional_id("writer").build().await.unwrap();
@@ -384,7 +383,7 @@ fn uploads_skip_no_records_that_may_end_a_transaction() {
 #[test]
 fn a_gap_covers_unknown_transactions_but_no_known_abort_marker() {
     let (unclean, small) =
-        (("unclean.leader.election.enable", "true"), ("internal.segment.bytes", "1500"));
+        (("remote.skip.damaged.enable", "true"), ("internal.segment.bytes", "1500"));
     for commits in [true, false] {
         check(&[KEEPS_ALL, ONE_REPLICA, unclean, small], async |it| {
             it.move_to(&[4]).await;

@@ -181,6 +181,7 @@ fn replicas_agree_after_an_unclean_leader_has_skipped_objects() {
                 ("cleanup.policy", "compact"),
                 ("remote.storage.enable", "true"),
                 ("unclean.leader.election.enable", "true"),
+                ("remote.skip.damaged.enable", "true"),
                 ("min.insync.replicas", "1"),
             ];
             it.set_topic(&settings).await.unwrap();
@@ -409,6 +410,7 @@ fn an_unclean_leader_skips_nothing_while_the_whole_bucket_is_missing() {
             ("cleanup.policy", "compact"),
             ("remote.storage.enable", "true"),
             ("unclean.leader.election.enable", "true"),
+            ("remote.skip.damaged.enable", "true"),
             ("min.insync.replicas", "1"),
         ];
         it.set_topic(&settings).await.unwrap();
@@ -643,7 +645,7 @@ fn replicas_keep_their_records_soon_after_the_bucket_is_emptied() {
 /// Turning tiering off once let the log continue in the middle, so groups skipped the new records.
 #[test]
 fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
-    let skip = [("unclean.leader.election.enable", "true")];
+    let skip = [("remote.skip.damaged.enable", "true")];
     for (part, lost, remedy, kept) in [
         (".segment", 1, &skip[..], vec![0, 1, 4, 5]),
         (".segment", 2, &skip, numbers(0..4)),
@@ -670,7 +672,7 @@ fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
             let described =
                 new.admin.describe_tiering(Some(new.leader().0), None, false).await.unwrap();
             assert!(
-                described.failures[0].to_string().contains("unclean.leader.election.enable"),
+                described.failures[0].to_string().contains("remote.skip.damaged.enable"),
                 "{described:?}"
             );
             new.set_topic(remedy).await.unwrap();
@@ -889,7 +891,7 @@ fn a_transaction_keeps_its_outcome_if_its_marker_is_skipped() {
             let settings = [
                 ("cleanup.policy", "compact"),
                 ("remote.storage.enable", "true"),
-                ("unclean.leader.election.enable", "true"),
+                ("remote.skip.damaged.enable", "true"),
             ];
             old.set_topic(&settings).await.unwrap();
             let writer = async |id| old.client.producer().transactional_id(id).build().await;
