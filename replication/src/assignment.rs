@@ -9,7 +9,7 @@ use varve_protocol::vocabulary::{BrokerId, LeaderEpoch};
 use crate::evidence::{LogEnd, Recovery};
 
 /// The replicas, the leader and the acknowledgement rules of a partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Assignment {
     /// The leader; none while no eligible replica is alive.
     pub leader: Option<BrokerId>,
@@ -39,7 +39,7 @@ pub struct Assignment {
 pub type Domain = Option<Arc<str>>;
 
 /// The requirements of `acks=all` for the in-sync replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct AckRule {
     /// The minimum number of replicas (`min.insync.replicas`).
     pub replicas_min: usize,

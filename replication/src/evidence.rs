@@ -28,7 +28,7 @@ pub struct LogReport {
 }
 
 /// How far a log can be trusted. The most trusted state comes first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LogState {
     /// The replica was in sync after its broker's last start, so its disk is still the same.
     KeptRunning,
@@ -44,7 +44,7 @@ pub enum LogState {
 }
 
 message! {
-    #[derive(Copy, Eq)]
+    #[derive(Copy, Eq, Hash)]
     pub struct LogEnd, versions 0..=0, flexible NEVER {
         /// The confirmed epoch, or that of the last record if it is higher. `None` without epochs.
         epoch: Option<LeaderEpoch> = None, 0..;
@@ -56,7 +56,7 @@ message! {
 message! {
     /// The last election of a leader that may lack committed records: an unclean election, or an
     /// election of a restarted replica.
-    #[derive(Copy, Eq)]
+    #[derive(Copy, Eq, Hash)]
     pub struct Recovery, versions 0..=0, flexible NEVER {
         /// The leader epoch that the election started. Further elections keep it until the partition
         /// can commit records again.

@@ -10,7 +10,7 @@ use varve_sabotage::{self as sabotage, Sabotage};
 use crate::replica::{ReplicaRole, RoleView};
 
 /// The position from which a follower fetches one partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct FollowerPosition {
     /// The leader epoch in which the replica follows.
     pub leader_epoch: LeaderEpoch,

@@ -52,7 +52,7 @@ pub(crate) enum FollowerStep {
 }
 
 /// How far the log has been compared with the leader's, in this epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Comparison {
     Unchecked,
     /// The follower has emptied its log, and waits for the next response.
@@ -62,7 +62,7 @@ pub(crate) enum Comparison {
 }
 
 /// A follower's replica of one partition.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FollowerReplica {
     leader: BrokerId,
     epoch: LeaderEpoch,
@@ -191,7 +191,7 @@ impl FollowerReplica {
             self.leader_high_watermark.max(log_start).min(positions.durable_end);
     }
 
-    /// The log was truncated, and the rest is durable. The high watermark goes back only after an
+    /// The log was truncated. The high watermark goes back only after an
     /// unclean election, or if disks have lost durable data.
     pub(crate) fn on_truncated(&mut self, log_end: Offset) {
         assert!(log_end <= self.positions.log_end, "a truncation does not grow a log");
@@ -200,7 +200,11 @@ impl FollowerReplica {
             self.leader_high_watermark = self.leader_high_watermark.min(log_end);
         }
         let high_watermark = self.positions.high_watermark.min(log_end);
-        self.positions = Positions::recovered(self.positions.log_start, high_watermark, log_end);
+        let durable_end = self.positions.durable_end.min(log_end);
+        self.positions = Positions {
+            durable_end,
+            ..Positions::recovered(self.positions.log_start, high_watermark, log_end)
+        };
     }
 
     /// The log is empty, and starts at this offset now.

@@ -14,7 +14,7 @@ use thiserror::Error;
 use varve_protocol::vocabulary::BrokerId;
 
 /// The in-sync replicas of one partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct InSyncReplicas {
     /// The set that the controller committed last.
     ///

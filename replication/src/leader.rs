@@ -30,7 +30,7 @@ const STALL_DIVISOR: i64 = 3;
 const STALL_MS_MIN: i64 = 1_000;
 
 /// When a record on this replica counts towards the high watermark.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Durability {
     /// Once it is on stable storage.
     #[default]
@@ -91,7 +91,7 @@ pub enum FollowerFetchError {
 }
 
 /// The settings of a new leader.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LeaderOptions {
     pub broker: BrokerId,
     /// The partition's metadata, which names this broker as the leader.
@@ -104,7 +104,7 @@ pub(crate) struct LeaderOptions {
 }
 
 /// A planned change of the leader.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Handover {
     began_at: MonotonicMs,
     /// Invariant: no later record is acknowledged before it is committed.
@@ -112,7 +112,7 @@ struct Handover {
 }
 
 /// The leader's replica of one partition.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LeaderReplica {
     options: LeaderOptions,
     positions: Positions,

@@ -6,7 +6,7 @@ use varve_sabotage::{self as sabotage, Sabotage};
 /// The log positions of one replica. All ends are exclusive.
 ///
 /// Invariant: `log_start <= last_stable <= high_watermark <= durable_end <= log_end`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Positions {
     /// The first offset that may be read.
     pub log_start: Offset,

@@ -2,7 +2,7 @@
 
 use varve_protocol::vocabulary::{BrokerEpoch, MonotonicMs, Offset};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Progress {
     /// What the follower has on stable storage. Unknown (none) until its first fetch in this epoch.
     durable_end: Option<Offset>,

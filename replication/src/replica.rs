@@ -12,6 +12,14 @@
 //! bucket   remote.log_start ─────────────── remote.end
 //! log                        start ─────────────────────── high watermark ─── end
 //! ```
+//!
+//! | term | meaning |
+//! |---|---|
+//! | `remote.served()` | The pointer, but empty for the copy of a compacted log. Only a load reads a copy. |
+//! | confirmed follower | The current leader has found its log to be a prefix of its own. |
+//! | confirmed epoch | The last leader epoch whose start the log has reached. It ranks the log in elections. |
+//! | doubt | The disk may have lost records. It ends when the replica is in sync. |
+//! | undecided election | A better log can still take over. [`Assignment::elected_end`] is set until then. |
 
 mod action;
 mod input;
@@ -46,7 +54,7 @@ use crate::leader::{FollowerFetch, FollowerFetchError, LeaderOptions, LeaderRepl
 use crate::positions::Positions;
 
 /// One replica of a partition.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Replica {
     settings: ReplicaSettings,
     /// The latest metadata. A leader can know a newer ISR from the controller's response.
@@ -72,7 +80,7 @@ pub struct Replica {
 /// ```
 /// Nearly always, `Loading` ends within the same input. The positions outlive a role. All other
 /// state of a role belongs to one leader epoch.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Role {
     /// Keeps its log, and reports it for an election unless it is in sync.
     Leaderless {
@@ -80,8 +88,8 @@ enum Role {
         since: Option<MonotonicMs>,
     },
     Follower(FollowerReplica),
-    /// Serves nobody. Consumers may have read the offsets below `uploaded_end`, so it never uses
-    /// them again, even if tiering is turned off meanwhile.
+    /// Serves nobody. Consumers may have read the offsets below `uploaded_end`, so it continues
+    /// after them, even if tiering is turned off while it waits.
     Loading {
         positions: Positions,
         uploaded_end: Offset,
@@ -99,7 +107,7 @@ enum Defect {
 }
 
 /// What the owner has already been told. An action follows only if something differs from this.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Sent {
     high_watermark: Offset,
     last_stable: Offset,
@@ -188,15 +196,15 @@ impl Replica {
         let facts = cx.log.facts();
         let remote = self.assignment.remote;
         let high_watermark = self.positions().high_watermark;
-        let uploaded_end = match sabotage::is_on(Sabotage::DeleteBeforeUpload) {
+        let deletable_end = match sabotage::is_on(Sabotage::DeleteBeforeUpload) {
             true => high_watermark,
             false => self.deletable_end().max(facts.start),
         };
         // Only the leader deletes the last copy of a record. Followers take its log start.
         let may_delete = self.leader().is_some() || sabotage::is_on(Sabotage::RetainOnFollowers);
         let (limit, retention) = match self.settings.tiering {
-            Tiering::Tiered => (uploaded_end, Retention::Report),
-            Tiering::ReadOnly if remote.has_records() => (uploaded_end, Retention::Delete),
+            Tiering::Tiered => (deletable_end, Retention::Report),
+            Tiering::ReadOnly if remote.has_records() => (deletable_end, Retention::Delete),
             Tiering::Off | Tiering::Copied | Tiering::ReadOnly => {
                 (high_watermark, if may_delete { Retention::Delete } else { Retention::Keep })
             }
@@ -506,7 +514,7 @@ impl Replica {
         };
         is_role_settled
             && self.repair.is_none()
-            && !self.needs_election()
+            && !self.sent.has_asked_controller
             && self.pending_start().is_none()
     }
 
@@ -859,6 +867,7 @@ impl Replica {
         let is_elected = self.is_elected();
         let mut positions = *self.positions();
         let mut leaderless_since = None;
+        let mut uploaded_end = Offset(0);
         match &mut self.role {
             Role::Leader(leader) if is_same && is_elected => {
                 return leader.on_assignment(self.assignment.clone(), cx.now);
@@ -869,8 +878,11 @@ impl Replica {
             Role::Leader(leader) => {
                 positions.durable_end = leader.synced_end().max(positions.high_watermark)
             }
-            // Its log has proved to be incomplete.
-            Role::Loading { .. } => self.was_in_sync = false,
+            Role::Loading { uploaded_end: known, .. } => {
+                uploaded_end = *known;
+                // Its log has proved to be incomplete.
+                self.was_in_sync = false;
+            }
             Role::Follower(_) => cx.actions.push(Action::Unfollow),
             Role::Leaderless { since, .. } => leaderless_since = *since,
         }
@@ -886,7 +898,7 @@ impl Replica {
         if is_elected {
             let starts_alone =
                 self.leader().is_none() && before.replicas.len() <= 1 && !self.is_replicated();
-            self.role = Role::Loading { positions, uploaded_end: Offset(0) };
+            self.role = Role::Loading { positions, uploaded_end };
             if starts_alone && !lacks_uploaded(cx.log, &self.assignment.remote) {
                 // No other replica has what the start has cut. On a full disk, the log continues at the cut.
                 let _ = cx.log.apply(LogChange::SkipLostOffsets(leader_epoch));
@@ -985,9 +997,10 @@ impl Replica {
     /// The report for the controller: if an election is needed, or if this replica has missed an
     /// undecided one and has a better log than its winner.
     fn log_report(&self, facts: &LogFacts, cx: &Context<'_>) -> Option<LogReport> {
-        let rival = match self.needs_election() {
-            true => None,
-            false => Some(self.assignment.elected_end().filter(|_| !self.is_in_sync())?),
+        let rival = match self.assignment.elected_end() {
+            _ if self.needs_election() => None,
+            Some(elected) if !self.is_in_sync() => Some(elected),
+            _ => return None,
         };
         // No other replica may have the uncommitted records that this one cannot read.
         let unreadable = cx.log.first_unreadable(self.positions().high_watermark);
@@ -1355,3 +1368,6 @@ fn apply_or_retry(change: LogChange<'_>, cx: &mut Context<'_>) {
 fn update<T: Copy + PartialEq>(known: &mut T, value: T) -> bool {
     std::mem::replace(known, value) != value
 }
+
+#[cfg(test)]
+mod tests;

@@ -24,7 +24,7 @@ message! {
     }
 
     /// The part of a partition that is in the bucket: `log_start..end`.
-    #[derive(Copy, Eq)]
+    #[derive(Copy, Eq, Hash)]
     pub struct RemoteLog, versions 0..=0, flexible 0 {
         manifest: ObjectId = ObjectId::default(), 0..;
         /// The first offset of the partition in any tier. Invariant: at most `end`.
@@ -46,7 +46,7 @@ message! {
     }
 
     /// Names an object of a partition. The default names none.
-    #[derive(Copy, Eq, PartialOrd, Ord)]
+    #[derive(Copy, Eq, PartialOrd, Ord, Hash)]
     pub struct ObjectId, versions 0..=0, flexible 0 {
         /// The version of the manifest that the object was written for, from 1.
         version: u64 = 0, 0..;

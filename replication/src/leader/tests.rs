@@ -219,8 +219,7 @@ fn a_follower_with_deleted_records_does_not_join() {
     leader.on_log_start(Offset(4));
     check(
         leader,
-        "t1 -> hw=5
-         f2:5/5^3 ->
+        "f2:5/5^3 ->
          f2:5/5^4 -> isr=1,2@10",
     );
 }

@@ -51,7 +51,7 @@ pub enum AppendRejection {
 }
 
 /// The positions of a follower whose log the leader of `leader_epoch` has confirmed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ProgressReport {
     pub leader_epoch: LeaderEpoch,
     pub log_start: Offset,
@@ -62,7 +62,7 @@ pub struct ProgressReport {
 }
 
 /// A change of the partition. The controller rejects it if one of the epochs has changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposal {
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: i32,
@@ -70,7 +70,7 @@ pub struct Proposal {
 }
 
 /// What a [`Proposal`] asks for.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ProposalKind {
     /// Another ISR with this leader. The controller rejects a new member whose broker epoch has
     /// changed since it caught up (KIP-903). `None` if the epoch is unknown.
@@ -82,7 +82,7 @@ pub enum ProposalKind {
 }
 
 /// What a replica needs from the bucket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum BucketRequest {
     /// The batches with which it can lead in this epoch. Pass them to `on_loaded`.
     Load(LeaderEpoch),

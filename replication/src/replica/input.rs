@@ -27,7 +27,7 @@ impl std::fmt::Debug for Context<'_> {
 }
 
 /// The settings of the broker and of the topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ReplicaSettings {
     pub broker: BrokerId,
     /// A follower that has not been caught up for this long leaves the ISR

@@ -49,7 +49,7 @@ pub trait ReplicaLog {
 }
 
 /// The facts that are cheap enough to read after each input.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LogFacts {
     pub start: Offset,
     pub durable_end: Offset,

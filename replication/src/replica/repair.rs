@@ -12,7 +12,7 @@ use varve_protocol::vocabulary::{BrokerId, MonotonicMs, Offset};
 const BACKOFF_MS: i64 = 2_000;
 
 /// A request for the batches from an offset on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CopyRequest {
     pub source: BrokerId,
     pub offset: Offset,
@@ -29,7 +29,7 @@ pub(super) enum CopyResult {
 /// The repair of one log. A round asks every other replica for every wanted offset, one request at
 /// a time. A follower also continues to fetch. So a truncation or a new log start ends a range that
 /// no replica has.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Repair {
     pending: Option<CopyRequest>,
     /// The requests of this round that are not sent yet.
