@@ -13,6 +13,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, TopicId, TopicIdPartition};
+use varve_replication::{AckRule, Assignment};
 
 use super::broker_image::BrokerImage;
 use super::topic_image::{PartitionImage, TopicImage};
@@ -20,7 +21,7 @@ use crate::bucket::BucketRecord;
 use crate::security_image::SecurityImage;
 use crate::shared_list::SharedList;
 use crate::topic_config::{
-    AlterError, ConfigLayers, ConfigMap, GroupValues, SETTING_BYTES_MAX, StaticConfig,
+    AlterError, ConfigLayers, ConfigMap, GroupValues, MinInSync, SETTING_BYTES_MAX, StaticConfig,
 };
 
 /// The size of a setting's record without its strings, rounded up.
@@ -374,6 +375,33 @@ impl MetadataImage {
         // Copies a part of the map and of the topic when an older image shares them.
         let topic = self.topics.get_mut(&topic_id).map(Arc::make_mut);
         topic.ok_or(ApplyError::UnknownTopic { record, topic_id })
+    }
+
+    /// What the replicas of a partition need to know. `rule` is that of its topic.
+    #[must_use]
+    pub fn assignment(&self, partition: &PartitionImage, rule: MinInSync) -> Assignment {
+        let replica = |id: &BrokerId| {
+            (*id, self.broker(*id).and_then(|broker| broker.rack.as_deref()).map(Arc::from))
+        };
+        let is_ejected =
+            |id: &BrokerId| self.broker(*id).is_some_and(|broker| broker.ejected_for.is_some());
+        Assignment {
+            leader: partition.leader,
+            leader_epoch: partition.leader_epoch,
+            partition_epoch: partition.partition_epoch,
+            replicas: partition.replicas.iter().map(replica).collect(),
+            isr: partition.isr.clone(),
+            elr: partition.elr.clone(),
+            ejected: partition.replicas.iter().copied().filter(is_ejected).collect(),
+            recovery: partition.recovery,
+            // A recovery can leave a single broker, which has no controller to report to.
+            is_handover_due: partition.is_handover_due && partition.replicas.len() > 1,
+            rule: AckRule {
+                replicas_min: rule.replicas(partition.replication_factor()),
+                domains_min: rule.domains(),
+            },
+            remote: partition.remote,
+        }
     }
 }
 

@@ -7,7 +7,6 @@ use varve_metadata::topic_config::{MinInSync, StaticConfig};
 use varve_metadata::{Delta, MetadataImage, PartitionImage, TopicImage};
 use varve_partition::shard::PartitionRole;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
-use varve_replication::{AckRule, Assignment};
 
 use super::hosted::hosted_partitions;
 
@@ -97,29 +96,7 @@ fn role(
     partition: &PartitionImage,
     rule: MinInSync,
 ) -> PartitionRole {
-    let replica = |id: &BrokerId| {
-        (*id, image.broker(*id).and_then(|broker| broker.rack.as_deref()).map(Arc::from))
-    };
-    let is_ejected =
-        |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.ejected_for.is_some());
-    let assignment = Assignment {
-        leader: partition.leader,
-        leader_epoch: partition.leader_epoch,
-        partition_epoch: partition.partition_epoch,
-        replicas: partition.replicas.iter().map(replica).collect(),
-        isr: partition.isr.clone(),
-        elr: partition.elr.clone(),
-        ejected: partition.replicas.iter().copied().filter(is_ejected).collect(),
-        recovery: partition.recovery,
-        // A recovery can leave a single broker, which has no controller to report to.
-        is_handover_due: partition.is_handover_due && partition.replicas.len() > 1,
-        rule: AckRule {
-            replicas_min: rule.replicas(partition.replication_factor()),
-            domains_min: rule.domains(),
-        },
-        remote: partition.remote,
-    };
-    PartitionRole { partition: name, assignment }
+    PartitionRole { partition: name, assignment: image.assignment(partition, rule) }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Three replicas and their committed records, with any sequence of messages, crashes and
-//! elections; see `varve_replication::model`.
+//! elections; see `varve_search::walk`.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|input: &[u8]| varve_replication::model::run_input(input));
+fuzz_target!(|input: &[u8]| varve_search::walk(input).unwrap());
