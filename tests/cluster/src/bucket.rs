@@ -46,6 +46,8 @@ struct State {
     faults: BucketFaults,
     random: Random,
     request_counts: BTreeMap<&'static str, u64>,
+    /// Whether a test or a second cluster changes objects.
+    has_other_writers: bool,
 }
 
 /// A path, and its next content unless it is deleted.
@@ -62,12 +64,31 @@ impl SimBucket {
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let (objects, late, faults, request_counts) = Default::default();
-        let state = State { objects, late, faults, random: Random::new(seed), request_counts };
+        let state = State {
+            objects,
+            late,
+            faults,
+            random: Random::new(seed),
+            request_counts,
+            has_other_writers: false,
+        };
         Self { state: Arc::new(Mutex::new(state)), broker: None }
     }
 
     pub(crate) fn for_broker(&self, broker: BrokerId) -> Self {
         Self { broker: Some(broker), ..self.clone() }
+    }
+
+    /// The same bucket, for a second cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn share(&self) -> Self {
+        self.state.lock().has_other_writers = true;
+        self.clone()
+    }
+
+    pub(crate) fn has_other_writers(&self) -> bool {
+        self.state.lock().has_other_writers
     }
 
     pub fn set_faults(&self, faults: BucketFaults) {
@@ -90,6 +111,7 @@ impl SimBucket {
 
     /// Replaces or deletes an object, as another program would.
     pub fn tamper(&self, path: &str, content: Option<Bytes>) {
+        self.state.lock().has_other_writers = true;
         let _ =
             self.state.lock().apply((path.to_owned(), content.map(|it| (it, PutMode::Overwrite))));
     }

@@ -1,34 +1,34 @@
 //! The handle that a test holds.
 
 use std::future::poll_fn;
+use std::ops::Deref;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use thiserror::Error;
-use varve_client::{Client, ClientBuilder, ConnectError, Dial, Stream};
+use varve_client::{Client, ClientBuilder, ConnectError};
 use varve_config::{BrokerConfig, ByteSize, DurationMs, Voter};
-use varve_metadata::{MetadataImage, PartitionImage};
-use varve_protocol::ApiKey;
-use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
-use varve_server::broker::Broker;
-use varve_server::coordinator::groups::partition_of;
+use varve_protocol::vocabulary::BrokerId;
 use varve_server::lifecycle::Setup;
-use varve_server::metadata_log::InternalTopic;
 use varve_storage::{ShardOptions, SimDisk};
 
 use crate::bucket::SimBucket;
+use crate::coverage::Coverage;
+use crate::handle::{ClusterHandle, LostMessage, id_of};
+use crate::invariants::{Invariants, Violation};
+use crate::machine::{INTERNAL_PORT, Machine};
 use crate::network::Node;
 use crate::random::Random;
-use crate::simulation::{Exit, KAFKA_PORT, Simulation, Timing, WALL_MS, host};
+use crate::simulation::{Exit, KAFKA_PORT, Simulation, Step, Timing, host, panic_message};
 use crate::spawn::spawn;
-use crate::tap::{Tap, Verdict};
+use crate::trace::Trace;
 
 /// At most this many brokers vote in the metadata quorum.
 const VOTERS_MAX: usize = 5;
-const INTERNAL_PORT: u16 = 9192;
+
 /// The partitions of each internal topic.
 const INTERNAL_PARTITIONS: i32 = 6;
 /// How long a cluster may take to start, or to recover from a fault.
@@ -46,36 +46,23 @@ pub struct TestCluster {
 type Configure = fn(&mut BrokerConfig, &mut Setup);
 
 struct Inner {
-    simulation: Simulation,
-    bucket: SimBucket,
+    handle: ClusterHandle,
     /// The failure domain of each broker.
     racks: Vec<String>,
     configure: Configure,
     /// Guards the state; held briefly.
     state: Mutex<State>,
-    /// Guards the message that the taps lose; held for a copy.
-    lost_end_txn: Arc<Mutex<Option<LostMessage>>>,
 }
 
 struct State {
-    disks: Vec<SimDisk>,
-    random: Random,
+    machines: Vec<Machine>,
+    invariants: Invariants,
+    coverage: Coverage,
     step_count: u64,
     /// `cluster.voters` of all brokers.
     voters: Vec<BrokerId>,
     /// The machines whose current broker may exit.
     expected_exits: Vec<usize>,
-    /// Why a broker has ended by itself.
-    failure: Option<String>,
-}
-
-/// The message that [`TestCluster::lose_end_txn`] loses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LostMessage {
-    /// The broker does not receive the request.
-    Request,
-    /// The broker processes the request, but the client does not receive the response.
-    Response,
 }
 
 /// The condition that a [`TestCluster`] did not reach in time.
@@ -128,98 +115,62 @@ impl TestCluster {
     /// Configures a client that is connected to this cluster in memory. Its random choices depend on the cluster's seed,
     /// and its timestamps come from the cluster's clock.
     pub fn client_builder(&self) -> ClientBuilder {
-        let servers: Vec<_> =
-            self.machines().map(|it| format!("{}:{KAFKA_PORT}", host(it))).collect();
-        let lost = Arc::clone(&self.inner.lost_end_txn);
-        let tap = move |_| EndTxnTap { lost: Arc::clone(&lost), correlation_id: None };
-        let cluster = self.clone();
-        Client::builder(&servers.join(","))
-            .dial_with(self.inner.simulation.dialer().with_tap(tap))
-            .seed(self.inner.state.lock().random.draw())
-            .wall_clock(move || cluster.wall_ms())
-    }
-
-    /// The date of the cluster, in milliseconds since 1970.
-    #[must_use]
-    pub fn wall_ms(&self) -> i64 {
-        WALL_MS + self.now().as_millis() as i64
-    }
-
-    /// Opens a connection, for frames that the client would not send.
-    ///
-    /// # Errors
-    /// The broker does not listen.
-    #[doc(hidden)]
-    pub async fn dial(&self, broker: BrokerId) -> std::io::Result<Box<dyn Stream>> {
-        self.inner.simulation.dialer().dial(&host(self.index(broker)), KAFKA_PORT).await
-    }
-
-    /// Whether all running brokers have started, and their metadata meets the condition.
-    #[doc(hidden)]
-    pub fn has_applied(&self, condition: impl Fn(&MetadataImage) -> bool) -> bool {
-        let running_count = self.brokers().into_iter().filter(|id| self.is_running(*id)).count();
-        self.serving().filter(|broker| condition(&broker.metadata.load())).count() == running_count
-    }
-
-    /// The brokers' numbers.
-    #[must_use]
-    pub fn brokers(&self) -> Vec<BrokerId> {
-        self.machines().map(id_of).collect()
+        // The client keeps the cluster running.
+        let inner = Arc::clone(&self.inner);
+        self.client_at(KAFKA_PORT).wall_clock(move || inner.handle.wall_ms())
     }
 
     /// Kills a broker's process. Its operating system continues, so all written data remains, and
     /// connections are closed.
     pub fn crash(&self, broker: BrokerId) {
-        let index = self.index(broker);
-        self.inner.replace_disk(index, |disk, _| disk.after_kill());
-        self.inner.simulation.kill(index);
+        let State { machines, invariants, .. } = &mut *self.inner.state.lock();
+        machines[self.index(broker)].kill(invariants);
     }
 
     /// Cuts the power of a broker's machine. Any part of the unsynced data is lost, and connections
     /// do not report an end.
     pub fn power_cut(&self, broker: BrokerId) {
-        let index = self.index(broker);
-        self.inner.replace_disk(index, SimDisk::after_power_cut);
-        self.inner.simulation.cut_power(index);
+        let State { machines, invariants, .. } = &mut *self.inner.state.lock();
+        machines[self.index(broker)].cut_power(self.draw(), invariants);
     }
 
     /// Stops a broker's process, as SIGSTOP does. Its operating system still accepts connections and receives requests,
     /// but nothing responds.
     pub fn stop(&self, broker: BrokerId) {
         if self.is_running(broker) {
-            self.inner.simulation.pause(self.index(broker));
+            self.simulation().pause(self.index(broker));
         }
     }
 
     /// Continues a broker after [`stop`](Self::stop). It processes all that it has received since.
     pub fn resume(&self, broker: BrokerId) {
-        self.inner.simulation.resume(self.index(broker));
+        self.simulation().resume(self.index(broker));
     }
 
     /// Lets each sync of a broker take `delay` longer, for the time `lasting`. With
     /// [`Duration::MAX`] as the delay, its disk hangs.
     pub fn delay_syncs(&self, broker: BrokerId, delay: Duration, lasting: Duration) {
         let until_us = as_us(self.now() + lasting);
-        self.inner.simulation.delay_syncs(self.index(broker), as_us(delay), until_us);
+        self.simulation().delay_syncs(self.index(broker), as_us(delay), until_us);
     }
 
     /// Delays all that a broker sends to other brokers, for the time `lasting`.
     pub fn delay_links(&self, broker: BrokerId, delay: Duration, lasting: Duration) {
         let (from, until_us) = (self.index(broker), as_us(self.now() + lasting));
         for to in self.machines() {
-            self.inner.simulation.delay_link(from, to, as_us(delay), until_us);
+            self.simulation().delay_link(from, to, as_us(delay), until_us);
         }
     }
 
     /// Fills the disk of a broker, as another program would, or frees that space again.
     pub fn set_disk_full(&self, broker: BrokerId, is_full: bool) {
-        let disk = &self.inner.state.lock().disks[self.index(broker)];
+        let disk = &self.inner.state.lock().machines[self.index(broker)].disk;
         disk.set_capacity(is_full.then(|| disk.bytes_used() + FULL_DISK_FREE_BYTES));
     }
 
     /// Fails the next sync of a broker. It then uses its disk no more until a restart.
     pub fn fail_disk(&self, broker: BrokerId) {
-        self.inner.state.lock().disks[self.index(broker)].fail_sync_at(0);
+        self.inner.state.lock().machines[self.index(broker)].disk.fail_sync_at(0);
     }
 
     /// Starts a broker again after [`crash`](Self::crash) or [`power_cut`](Self::power_cut).
@@ -234,33 +185,24 @@ impl TestCluster {
         self.inner.state.lock().expected_exits.push(self.index(broker));
     }
 
-    /// The disk of a broker. Change it only while the broker does not run.
+    /// The disk of a broker. The test may change its files, so it counts as damaged from now on.
     #[must_use]
     pub fn disk(&self, broker: BrokerId) -> SimDisk {
-        self.inner.state.lock().disks[self.index(broker)].clone()
-    }
-
-    /// The bucket that tiered topics use, once `remote.storage.url` is set.
-    #[must_use]
-    pub fn bucket(&self) -> &SimBucket {
-        &self.inner.bucket
+        let State { machines, invariants, .. } = &mut *self.inner.state.lock();
+        let machine = &mut machines[self.index(broker)];
+        machine.on_damaged(true, invariants);
+        machine.disk.clone()
     }
 
     /// Gives a broker that does not run an empty disk.
     pub fn erase_disk(&self, broker: BrokerId) {
-        self.inner.replace_disk(self.index(broker), |_, seed| SimDisk::new(seed));
+        self.restore_disk(broker, &SimDisk::new(0));
     }
 
     /// Gives a broker that does not run the files of an earlier copy of its disk.
     pub fn restore_disk(&self, broker: BrokerId, backup: &SimDisk) {
-        self.inner.replace_disk(self.index(broker), |disk, _| disk.restored_from(backup));
-    }
-
-    /// The machines and their network, for further faults.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn simulation(&self) -> &Simulation {
-        &self.inner.simulation
+        let restored = self.disk(broker).restored_from(backup);
+        self.inner.state.lock().machines[self.index(broker)].disk = restored;
     }
 
     /// Changes `cluster.voters` for all later starts.
@@ -292,55 +234,15 @@ impl TestCluster {
     /// From now on, loses this message whenever a client commits or aborts a transaction, and closes
     /// the connection. [`heal`](Self::heal) ends this.
     pub fn lose_end_txn(&self, message: LostMessage) {
-        *self.inner.lost_end_txn.lock() = Some(message);
+        self.set_lost_end_txn(Some(message));
     }
 
     /// Ends all network partitions, isolations and losses of messages. Pending frames arrive.
     pub fn heal(&self) {
-        *self.inner.lost_end_txn.lock() = None;
-        for (from, to) in self.inner.simulation.stalled_links() {
-            self.inner.simulation.flow(from, to);
+        self.set_lost_end_txn(None);
+        for (from, to) in self.simulation().stalled_links() {
+            self.simulation().flow(from, to);
         }
-    }
-
-    /// The leader of a partition, by the newest metadata of any broker. None if the partition does
-    /// not exist or has no leader. A broker that has just failed may still be returned.
-    #[must_use]
-    pub fn leader_of(&self, topic: &str, partition: i32) -> Option<BrokerId> {
-        self.partition_image(topic, partition)?.leader
-    }
-
-    /// The in-sync replicas of a partition, including the leader.
-    #[must_use]
-    pub fn in_sync(&self, topic: &str, partition: i32) -> Vec<BrokerId> {
-        self.partition_image(topic, partition).map(|it| it.isr).unwrap_or_default()
-    }
-
-    /// The coordinator of a group. None before the first request for a coordinator. A broker that
-    /// has just failed may still be returned.
-    #[must_use]
-    pub fn coordinator_of(&self, group: &str) -> Option<BrokerId> {
-        self.coordinator(InternalTopic::ConsumerOffsets, group)
-    }
-
-    /// The coordinator of a transactional ID. None as for [`coordinator_of`](Self::coordinator_of).
-    #[must_use]
-    pub fn transaction_coordinator_of(&self, transactional_id: &str) -> Option<BrokerId> {
-        self.coordinator(InternalTopic::TransactionState, transactional_id)
-    }
-
-    /// The leader of the metadata quorum, if there is one.
-    #[must_use]
-    pub fn controller(&self) -> Option<BrokerId> {
-        let controllers = self.serving().filter(|broker| broker.metadata.is_controller());
-        let newest = controllers.max_by_key(|broker| broker.metadata.quorum_status().role.term)?;
-        Some(newest.metadata.broker_id())
-    }
-
-    /// Whether a broker's process runs.
-    #[must_use]
-    pub fn is_running(&self, broker: BrokerId) -> bool {
-        self.inner.simulation.is_running(self.index(broker))
     }
 
     /// Waits until every broker serves and every replica is in sync.
@@ -348,63 +250,20 @@ impl TestCluster {
     /// # Errors
     /// [`WaitTimeout`] after a minute of virtual time.
     pub async fn settled(&self) -> Result<(), WaitTimeout> {
-        let is_settled = || {
-            let image = self.newest_image().unwrap_or_default();
-            let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
-            self.is_ready()
-                && partitions.all(|it| it.leader.is_some() && it.isr.len() == it.replicas.len())
-        };
-        self.wait("not every broker serves with all replicas in sync", is_settled).await
-    }
-
-    /// The virtual time since the cluster was created.
-    #[must_use]
-    pub fn now(&self) -> Duration {
-        Duration::from_millis(self.inner.simulation.now_us() / 1_000)
+        self.wait("not every broker serves with all replicas in sync", || self.is_settled()).await
     }
 
     /// A hash of all events in the cluster and on its connections so far. Two identical runs have
     /// the same hash.
     #[must_use]
     pub fn history(&self) -> u64 {
-        self.inner.simulation.history()
+        self.simulation().history()
     }
 
     /// The number of events so far.
     #[must_use]
     pub fn events(&self) -> u64 {
         self.inner.state.lock().step_count
-    }
-
-    fn coordinator(&self, topic: InternalTopic, key: &str) -> Option<BrokerId> {
-        let count = self.newest_image()?.topic(topic.name())?.partition_count();
-        self.leader_of(topic.name(), partition_of(key, count))
-    }
-
-    fn partition_image(&self, topic: &str, partition: i32) -> Option<PartitionImage> {
-        self.newest_image()?.topic(topic)?.partition(PartitionIndex(partition)).cloned()
-    }
-
-    /// The newest metadata of any running broker.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn newest_image(&self) -> Option<Arc<MetadataImage>> {
-        Some(self.serving().max_by_key(|broker| broker.metadata.applied_index())?.metadata.image())
-    }
-
-    fn is_ready(&self) -> bool {
-        let count = self.machines().len();
-        let is_ready = |broker: &Arc<Broker>| {
-            let active_count = broker.metadata.load().brokers().filter(|it| it.is_active()).count();
-            broker.metadata.controller().is_some() && active_count == count
-        };
-        self.serving().filter(is_ready).count() == count
-    }
-
-    fn serving(&self) -> impl Iterator<Item = Arc<Broker>> {
-        let failure = self.inner.state.lock().failure.clone();
-        assert_eq!(failure, None, "a simulated broker has failed");
-        self.machines().filter_map(|index| self.inner.simulation.broker(index))
     }
 
     async fn wait(&self, failure: &str, is_so: impl Fn() -> bool) -> Result<(), WaitTimeout> {
@@ -419,20 +278,8 @@ impl TestCluster {
     }
 
     fn separate(&self, machine: usize, other: Node) {
-        self.inner.simulation.stall(Node::Machine(machine), other);
-        self.inner.simulation.stall(other, Node::Machine(machine));
-    }
-
-    fn machines(&self) -> std::ops::Range<usize> {
-        0..self.inner.racks.len()
-    }
-
-    /// The machine of a broker in [`Self::simulation`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn index(&self, broker: BrokerId) -> usize {
-        let index = self.machines().find(|index| id_of(*index) == broker);
-        index.unwrap_or_else(|| panic!("the cluster has no broker {broker}"))
+        self.simulation().stall(Node::Machine(machine), other);
+        self.simulation().stall(other, Node::Machine(machine));
     }
 }
 
@@ -445,9 +292,7 @@ impl Inner {
         config.node.id = id_of(index).0;
         config.rack = Some(self.racks[index].clone());
         config.cluster.voters = self.state.lock().voters.iter().map(voter).collect();
-        config.listeners.kafka.advertised = Some(format!("{}:{KAFKA_PORT}", host(index)));
-        config.listeners.internal.bind.set_port(INTERNAL_PORT);
-        config.listeners.internal.advertised = Some(internal(index));
+
         config.groups.initial_rebalance_delay_ms = DurationMs(0);
         config.groups.offsets_partitions = INTERNAL_PARTITIONS;
         config.transactions.state_partitions = INTERNAL_PARTITIONS;
@@ -461,76 +306,82 @@ impl Inner {
             fast_append_bytes: 64 << 10,
             ..ShardOptions::default()
         };
-        let bucket = Some(Arc::new(self.bucket.for_broker(id_of(index))) as _);
-        let mut setup = Setup { storage, reserve_bytes: 0, bucket, ..Setup::default() };
+
+        let mut setup = Setup { storage, reserve_bytes: 0, ..Setup::default() };
         (self.configure)(&mut config, &mut setup);
-        let disk = self.state.lock().disks[index].clone();
-        self.simulation.start(index, disk, config, setup);
+        let machine = &mut self.state.lock().machines[index];
+        machine.config = config;
+        machine.setup = setup;
+        machine.start();
     }
 
-    fn replace_disk(&self, index: usize, after_fault: impl FnOnce(&SimDisk, u64) -> SimDisk) {
-        let mut state = self.state.lock();
-        let seed = state.random.draw();
-        state.disks[index] = after_fault(&state.disks[index], seed);
-    }
-
-    /// Runs the brokers until the cluster is dropped. After a failure of one, all are ended, so that
-    /// the test cannot pass.
+    /// Runs the brokers until the cluster is dropped.
     async fn drive(cluster: Weak<Self>) {
         poll_fn(|context| {
             let Some(inner) = cluster.upgrade() else { return Poll::Ready(()) };
-            while let Poll::Ready(Some(step)) = inner.simulation.poll_step(context, u64::MAX >> 16)
+            while let Poll::Ready(Some(step)) =
+                inner.handle.simulation().poll_step(context, u64::MAX >> 16)
             {
-                let mut state = inner.state.lock();
-                state.step_count += 1;
-                match step.exit {
-                    // The power has failed at a sync.
-                    None | Some(Exit::NotStarted(_) | Exit::Failed)
-                        if state.disks[step.machine].is_off() =>
-                    {
-                        inner.simulation.cut_power(step.machine);
-                    }
-                    None => {}
-                    Some(Exit::Stopped) => inner.simulation.kill(step.machine),
-                    Some(Exit::NotStarted(_) | Exit::Failed)
-                        if state.expected_exits.contains(&step.machine) =>
-                    {
-                        inner.simulation.kill(step.machine);
-                    }
-                    Some(exit) => {
-                        state.failure = Some(format!("{}: {exit:?}", host(step.machine)));
-                        (0..inner.racks.len()).for_each(|index| inner.simulation.kill(index));
-                    }
-                }
+                inner.on_step(step);
             }
             Poll::Pending
         })
         .await;
     }
-}
 
-/// Loses EndTxn requests, or their responses.
-#[derive(Debug)]
-struct EndTxnTap {
-    lost: Arc<Mutex<Option<LostMessage>>>,
-    /// Of the response to lose.
-    correlation_id: Option<Bytes>,
-}
-
-impl Tap for EndTxnTap {
-    fn on_request(&mut self, frame: Bytes) -> Verdict {
-        let is_end_txn = frame.starts_with(&ApiKey::EndTxn.code().to_be_bytes());
-        match self.lost.lock().filter(|_| is_end_txn) {
-            Some(LostMessage::Request) => return Verdict::Lose,
-            Some(LostMessage::Response) => self.correlation_id = Some(frame.slice(4..8)),
-            None => {}
+    fn on_step(&self, step: Step) {
+        let State { machines, invariants, coverage, step_count, expected_exits, .. } =
+            &mut *self.state.lock();
+        *step_count += 1;
+        let machine = &mut machines[step.machine];
+        if !matches!(step.exit, Some(Exit::Panicked(_))) {
+            // The power has failed at a sync.
+            if machine.disk.is_off() {
+                return machine.cut_power(self.handle.draw(), invariants);
+            }
+            let checked = catch_unwind(AssertUnwindSafe(|| {
+                machine.check(step.task, invariants, coverage, &mut Trace::new(false))?;
+                let mut violations = invariants.take_violations();
+                violations.retain(|(tp, violation)| !invariants.is_unpromised_loss(*tp, violation));
+                violations.pop().map_or(Ok(()), |(_, violation)| Err(violation))
+            }));
+            match checked {
+                Ok(Ok(())) => {}
+                Ok(Err(Violation { invariant, what })) => {
+                    self.handle.fail(format!("violated \"{invariant}\": {what}"))
+                }
+                Err(panic) => self.handle.fail(panic_message(&*panic)),
+            }
+            machine.note_disk_failure(invariants);
         }
-        Verdict::Pass
+        match step.exit {
+            None => {}
+            Some(Exit::Stopped) => machine.kill(invariants),
+            Some(Exit::NotStarted(_) | Exit::Failed) if expected_exits.contains(&step.machine) => {
+                machine.kill(invariants)
+            }
+            Some(exit) => {
+                self.handle.fail(format!("{}: {exit:?}", host(step.machine)));
+                machines.iter_mut().for_each(|machine| machine.kill(invariants));
+            }
+        }
     }
+}
 
-    fn on_response(&mut self, frame: Bytes) -> Verdict {
-        let is_lost = self.correlation_id.as_ref().is_some_and(|id| frame.starts_with(id));
-        if is_lost { Verdict::Lose } else { Verdict::Pass }
+impl Deref for TestCluster {
+    type Target = ClusterHandle;
+
+    fn deref(&self) -> &ClusterHandle {
+        &self.inner.handle
+    }
+}
+
+/// A test cannot pass after a violation.
+impl Drop for TestCluster {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.assert_no_failure();
+        }
     }
 }
 
@@ -610,20 +461,22 @@ impl TestClusterBuilder {
         let Self { seed, racks, timing, configure, bucket } = self;
         let mut random = Random::new(seed);
         let simulation = Simulation::new(racks.len(), timing, random.draw());
-        let disks = racks.iter().map(|_| SimDisk::new(random.draw())).collect();
+        let disks: Vec<_> = racks.iter().map(|_| SimDisk::new(random.draw())).collect();
+        let bucket = bucket.map_or_else(|| SimBucket::new(seed), |bucket| bucket.share());
+        let handle = ClusterHandle::new(Arc::new(simulation), bucket, random);
+        let machines =
+            (0..).zip(disks).map(|(index, disk)| Machine::new(&handle, index, disk)).collect();
         // An odd number, so that every voter counts.
         let voters = (0..(racks.len().min(VOTERS_MAX) - 1) | 1).map(id_of).collect();
-        let (expected_exits, failure) = (Vec::new(), None);
-        let state =
-            Mutex::new(State { disks, random, step_count: 0, voters, expected_exits, failure });
-        let inner = Arc::new(Inner {
-            simulation,
-            racks,
-            configure,
-            state,
-            bucket: bucket.unwrap_or_else(|| SimBucket::new(seed)),
-            lost_end_txn: Arc::default(),
+        let state = Mutex::new(State {
+            machines,
+            invariants: Invariants::default(),
+            coverage: Coverage::default(),
+            step_count: 0,
+            voters,
+            expected_exits: Vec::new(),
         });
+        let inner = Arc::new(Inner { handle, racks, configure, state });
         spawn(tokio::task::unconstrained(Inner::drive(Arc::downgrade(&inner))));
         let cluster = TestCluster { inner };
         cluster.machines().for_each(|index| cluster.inner.start(index));
@@ -635,8 +488,4 @@ impl TestClusterBuilder {
 
 fn as_us(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX >> 24)
-}
-
-fn id_of(machine: usize) -> BrokerId {
-    BrokerId(i32::try_from(machine + 1).expect("brokers are few"))
 }

@@ -47,13 +47,18 @@
 //! the clocks, the connections, and disks that lose data which was not synced. TLS, QUIC and the HTTP
 //! port are not available.
 //!
+//! The cluster checks varve's own invariants after each step of a broker. A violation fails the test.
+//!
 //! [`simulation`] gives finer control. varve's own simulator uses it.
 #![forbid(unsafe_code)]
 
 mod bucket;
 mod clock;
 mod cluster;
+mod durable_log;
 mod event_queue;
+mod handle;
+
 mod network;
 mod random;
 mod run;
@@ -63,7 +68,20 @@ mod spawn;
 mod tap;
 mod trace;
 
+// For the simulator.
+#[doc(hidden)]
+pub mod coverage;
+#[doc(hidden)]
+pub mod group_messages;
+#[doc(hidden)]
+pub mod invariants;
+#[doc(hidden)]
+pub mod machine;
+#[doc(hidden)]
+pub mod process;
+
 pub use bucket::{BucketFaults, SimBucket};
-pub use cluster::{LostMessage, TestCluster, TestClusterBuilder, WaitTimeout};
+pub use cluster::{TestCluster, TestClusterBuilder, WaitTimeout};
+pub use handle::{ClusterHandle, LostMessage};
 pub use run::run;
 pub use varve_protocol::vocabulary::BrokerId;

@@ -81,6 +81,7 @@ impl Simulation {
             random,
             machines: (0..machine_count).map(|_| Machine::default()).collect(),
             next_thread: 0,
+            clock_changes: Vec::new(),
             trace: Trace::new(false),
         };
         let timer = Mutex::new(Box::pin(tokio::time::sleep_until(origin)));
@@ -154,7 +155,7 @@ impl Simulation {
     ///
     /// # Panics
     /// If the machine has a process.
-    pub fn start(&self, machine: usize, disk: SimDisk, config: BrokerConfig, setup: Setup) {
+    pub(crate) fn start(&self, machine: usize, disk: SimDisk, config: BrokerConfig, setup: Setup) {
         let (shutdown, is_requested) = oneshot::channel();
         let mut state = self.lock();
         state.network.restore_power(machine);
@@ -239,7 +240,22 @@ impl Simulation {
 
     /// Sets how far the wall clock of a machine is ahead.
     pub fn set_wall_skew(&self, machine: usize, skew_ms: i64) {
-        self.lock().machines[machine].wall_skew_ms = skew_ms;
+        let mut state = self.lock();
+        state.machines[machine].wall_skew_ms = skew_ms;
+        state.clock_changes.push((machine, skew_ms));
+    }
+
+    #[must_use]
+    pub fn wall_skew_ms(&self, machine: usize) -> i64 {
+        self.state.lock().machines[machine].wall_skew_ms
+    }
+
+    pub(crate) fn take_clock_changes(&self) -> Vec<(usize, i64)> {
+        std::mem::take(&mut self.state.lock().clock_changes)
+    }
+
+    pub(crate) fn machine_count(&self) -> usize {
+        self.state.lock().machines.len()
     }
 
     /// Lets a host name resolve to a machine, or to none.

@@ -9,12 +9,12 @@ use clap::Parser;
 use parking_lot::Mutex;
 use varve_simulator::Scenario;
 use varve_simulator::clock;
-use varve_simulator::coverage::Branch;
 use varve_simulator::profile::Profile;
 use varve_simulator::sabotage::Bug;
 use varve_simulator::seeds::{SeedsOptions, Summary};
 use varve_simulator::stored_seeds::{FailedSeed, Finding, StoredSeeds, Target};
 use varve_simulator::{Length, Outcome, RunOptions, seeds, simulate, spawn};
+use varve_test::coverage::Branch;
 
 const SEEDS_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/seeds.txt");
 

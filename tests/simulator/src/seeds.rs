@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use parking_lot::Mutex;
+use varve_test::coverage::Coverage;
 
-use super::coverage::Coverage;
 use super::profile::{Length, Profile};
 use super::world::{Outcome, RunOptions, simulate};
 use crate::profile::Scenario;

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::coverage::Branch;
+use varve_test::coverage::Branch;
+
 use crate::profile::{Length, PROFILE_PERIOD, Profile, Scenario};
 use crate::sabotage::Bug;
 use crate::world::{RunOptions, simulate};

@@ -28,14 +28,16 @@ mod workloads;
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use varve_protocol::vocabulary::BrokerId;
-use varve_test::TestCluster;
+use varve_test::coverage::{Branch, Coverage};
+use varve_test::invariants::{CheckResult, Invariants, Violation};
+use varve_test::machine::Machine;
 use varve_test::simulation::{EventQueue, Random, Simulation, Timing, Trace, panic_message};
+use varve_test::{ClusterHandle, SimBucket, TestCluster};
 
-use crate::coverage::{Branch, Coverage};
-use crate::invariants::{CheckResult, Invariants, Violation};
-use crate::machine::Machine;
+use crate::machine::new_machine;
 use crate::profile::Scenario;
 use crate::profile::{Length, Profile};
 use crate::sabotage::{Armed, Bug};
@@ -128,7 +130,7 @@ pub(super) struct World {
     /// makes clients draw more or fewer numbers.
     event_queue: EventQueue<(Event, u64)>,
     pub(super) machines: Vec<Machine>,
-    pub(super) simulation: Simulation,
+    pub(super) simulation: Arc<Simulation>,
     pub(super) connections: Connections<World>,
     /// Whether the faults have ended.
     pub(super) is_healed: bool,
@@ -277,13 +279,7 @@ impl World {
     fn new(seed: u64, RunOptions { keeps_lines, bug, length, .. }: RunOptions) -> Self {
         let mut random = Random::new(seed).fork();
         let profile = Profile::of(seed, length);
-        let machine = |id| Machine::new(BrokerId(id), random.draw(), &profile);
-        let machines = (1..=profile.brokers).map(machine).collect::<Vec<_>>();
-        for (machine, bug) in machines.iter().zip(std::iter::repeat(bug)) {
-            if let Some(bug) = bug {
-                bug.arm(&machine.disk);
-            }
-        }
+        let disk_seeds: Vec<_> = (0..profile.brokers).map(|_| random.draw()).collect();
         let (finish_us, maintain_us) = (profile.finish_us, profile.maintain_us);
         let timing = Timing {
             latency_us: profile.latency_us,
@@ -294,8 +290,18 @@ impl World {
                 ("compaction", maintain_us),
             ],
         };
+        let simulation = Arc::new(Simulation::new(disk_seeds.len(), timing, random.draw()));
+        let cluster =
+            ClusterHandle::new(Arc::clone(&simulation), SimBucket::new(seed), Random::new(!seed));
+        let machines: Vec<_> = (0..)
+            .zip(disk_seeds)
+            .map(|(index, seed)| new_machine(&cluster, index, seed, &profile))
+            .collect();
+        if let Some(bug) = bug {
+            machines.iter().for_each(|machine| bug.arm(&machine.disk));
+        }
         let mut world = Self {
-            simulation: Simulation::new(machines.len(), timing, random.draw()),
+            simulation,
             connections: Connections::new(),
             seed,
             clients: Clients::new(&profile),
@@ -408,7 +414,7 @@ impl World {
         }
         self.prepare_start(index);
         let machine = &mut self.machines[index];
-        machine.start(index, &self.simulation);
+        machine.start();
         self.trace.line(self.now_us, format_args!("{} starts, run {}", machine.id, machine.run));
         if self.damages.has(index) {
             self.coverage.hit(Branch::StartWithDamage);

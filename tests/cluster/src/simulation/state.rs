@@ -55,6 +55,8 @@ pub(super) struct State {
     pub(super) network: Network,
     pub(super) machines: Vec<Machine>,
     pub(super) next_thread: u64,
+    /// The machines and their new skews, until the invariants receive them.
+    pub(super) clock_changes: Vec<(usize, i64)>,
     pub(super) trace: Trace,
 }
 

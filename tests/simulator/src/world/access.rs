@@ -20,9 +20,9 @@ use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
 use varve_server::lifecycle::Setup;
 use varve_test::TestCluster;
+use varve_test::invariants::{CheckResult, Violation, violated};
 use varve_test::simulation::{Random, WALL_MS, call};
 
-use crate::invariants::{CheckResult, Violation, violated};
 use crate::spawn;
 
 const TOPIC: &str = "secret";

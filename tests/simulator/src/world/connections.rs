@@ -15,9 +15,8 @@ use varve_protocol::ErrorCode;
 use varve_protocol::messages::produce::ProduceResponse;
 use varve_protocol::vocabulary::Offset;
 use varve_protocol::wire::{Message, Reader, Request, ResponseHeader};
+use varve_test::invariants::CheckResult;
 use varve_test::simulation::MemoryStream;
-
-use crate::invariants::CheckResult;
 
 /// Where a request goes, and how.
 #[derive(Clone, Copy, Debug)]

@@ -3,9 +3,9 @@
 
 use varve_controller::QUIET_MS_MAX;
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
+use varve_test::coverage::Branch;
+use varve_test::invariants::CheckResult;
 
-use crate::coverage::Branch;
-use crate::invariants::CheckResult;
 use crate::world::workloads::applications::ApplicationEvent;
 use crate::world::workloads::clients::{ClientEvent, PRODUCERS};
 use crate::world::workloads::operations::CACHED_TOPIC;

@@ -18,10 +18,10 @@ use varve_protocol::vocabulary::{BrokerId, TimestampMs};
 use varve_server::recovery::{self, Loss, Recovery, RecoveryError};
 use varve_storage::Disk;
 use varve_test::TestCluster;
+use varve_test::coverage::Branch;
+use varve_test::invariants::{CheckResult, Violation, violated};
 use varve_test::simulation::{Random, WALL_MS};
 
-use crate::coverage::Branch;
-use crate::invariants::{CheckResult, Violation, violated};
 use crate::spawn;
 
 const TOPIC: &str = "ledger";

@@ -5,12 +5,13 @@ pub(super) mod damage;
 pub(super) mod full_disks;
 
 use varve_protocol::vocabulary::BrokerId;
+use varve_test::coverage::Branch;
+use varve_test::invariants::CheckResult;
+use varve_test::process::Process;
 use varve_test::simulation::Node;
 
 use super::workloads::administrator::TOPIC;
-use crate::coverage::Branch;
-use crate::invariants::CheckResult;
-use crate::process::Process;
+use crate::machine::change_storage;
 use crate::profile::Fault;
 use crate::world::{Event, FaultStep, World, index_of};
 
@@ -100,7 +101,10 @@ impl World {
                 self.damages.last_copies.on_expiry();
                 // The jump is shorter than a day, after which brokers forget an inactive producer.
                 let hours = i64::try_from(self.random.below(21)).expect("it is small") - 10;
-                self.set_wall_skew(target, self.machines[target].wall_skew_ms + hours * 3_600_000);
+                self.simulation.set_wall_skew(
+                    target,
+                    self.simulation.wall_skew_ms(target) + hours * 3_600_000,
+                );
                 if self.random.one_in(2) {
                     let wrong_us = self.random.skewed(2_000_000);
                     self.after(wrong_us, Event::FaultStep(FaultStep::CorrectClock(target)));
@@ -205,7 +209,7 @@ impl World {
             }
             FaultStep::IsolateLeader => self.isolate_leader(),
             FaultStep::LiftRetention => self.lift_retention(),
-            FaultStep::CorrectClock(index) => self.set_wall_skew(index, 0),
+            FaultStep::CorrectClock(index) => self.simulation.set_wall_skew(index, 0),
             FaultStep::Backup => self.take_next_backup(),
             FaultStep::PrepareDamage => self.prepare_damage(),
 
@@ -216,12 +220,8 @@ impl World {
 
     /// A write or sync has failed. The process restarts after a while.
     pub(crate) fn on_failed_disk(&mut self, index: usize) {
-        if self.machines[index].has_failed {
-            return;
-        }
         self.coverage.hit(Branch::FailedDisk);
-        self.machines[index].has_failed = true;
-        self.invariants.on_failed_disk(self.machines[index].id);
+
         self.trace.line(self.now_us, format_args!("{}'s disk fails", self.machines[index].id));
         let delay_us = self.random.skewed(1_000_000);
         let run = self.machines[index].run;
@@ -248,7 +248,7 @@ impl World {
         let is_resized = self.profile.resizes && self.random.one_in(2);
         if is_resized {
             self.coverage.hit(Branch::StorageChanged);
-            self.machines[index].change_storage(&mut self.random);
+            change_storage(&mut self.machines[index], &mut self.random);
         }
         // A start with other settings replaces files.
         if self.profile.has(Fault::PowerCutAtSync)
@@ -365,13 +365,12 @@ impl World {
         }
         let now_us = self.now_us;
         let machine = &mut self.machines[index];
-        let Some(broker) = machine.broker.take() else { return };
+        if machine.broker.is_none() {
+            return;
+        }
         self.coverage.hit(Branch::Kill);
         self.trace.line(now_us, format_args!("{} is killed", machine.id));
-        self.invariants.on_crash(machine.id, &broker, &machine.disk);
-        machine.disk = machine.disk.after_kill();
-        machine.paused_until_us = machine.paused_until_us.min(now_us);
-        self.simulation.kill(index);
+        machine.kill(&mut self.invariants);
         self.start_later(index);
     }
 
@@ -380,13 +379,12 @@ impl World {
         let now_us = self.now_us;
         let draw = self.random.draw();
         let machine = &mut self.machines[index];
-        let Some(broker) = machine.broker.take() else { return };
+        if machine.broker.is_none() {
+            return;
+        }
         self.coverage.hit(Branch::PowerCut);
         self.trace.line(now_us, format_args!("{} loses its power", machine.id));
-        self.invariants.on_crash(machine.id, &broker, &machine.disk);
-        machine.disk = machine.disk.after_power_cut(draw);
-        machine.paused_until_us = now_us;
-        self.simulation.cut_power(index);
+        machine.cut_power(draw, &mut self.invariants);
         self.start_later(index);
     }
 
@@ -407,12 +405,6 @@ impl World {
             self.simulation.pause(index);
             self.after(pause_us, Event::FaultStep(FaultStep::Resume(index)));
         }
-    }
-
-    pub(crate) fn set_wall_skew(&mut self, index: usize, skew_ms: i64) {
-        self.machines[index].wall_skew_ms = skew_ms;
-        self.simulation.set_wall_skew(index, skew_ms);
-        self.invariants.deletion_rules.on_clock_set(self.machines[index].id, skew_ms);
     }
 
     fn stall(&mut self, directions: &[(usize, usize)]) {

@@ -14,11 +14,11 @@ use varve_client::{ConfigResource, NewTopic};
 use varve_config::BrokerConfig;
 use varve_server::lifecycle::Setup;
 use varve_test::TestCluster;
+use varve_test::invariants::{CheckResult, violated};
 use varve_test::simulation::Random;
 
 use super::link::{NO_FAULT, Run, SECOND};
 use super::outages::Outages;
-use crate::invariants::{CheckResult, violated};
 
 const FAULTS: u64 = 6;
 const CONVERGENCE_S_MAX: u64 = 90;

@@ -9,9 +9,8 @@ use varve_client::{ConfigChange, ConfigResource, Stream};
 use varve_protocol::vocabulary::BrokerId;
 use varve_protocol::wire::Request;
 use varve_test::TestCluster;
+use varve_test::invariants::{CheckResult, Violation};
 use varve_test::simulation::{Random, call};
-
-use crate::invariants::{CheckResult, Violation};
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// A raw client closes its connection after this time without a response.

@@ -10,13 +10,13 @@ use tokio::time::sleep;
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::vocabulary::BrokerId;
 use varve_storage::SimDisk;
+use varve_test::invariants::{CheckResult, violated};
 use varve_test::simulation::{Node, Random};
 use varve_test::{BucketFaults, TestCluster};
 
 use super::faults::damage::Damage;
 use super::faults::damage::files::{Files, mark};
 use super::link::SECOND;
-use crate::invariants::{CheckResult, violated};
 use crate::profile::{FAULTS, Fault};
 
 /// Less than half a day, because brokers forget an inactive producer after a day.

@@ -1,17 +1,11 @@
 //! Checks a broker after each of its steps, and handles the end of its process.
 
-use varve_protocol::vocabulary::TopicIdPartition;
-use varve_storage::Disk;
-use varve_test::simulation::{Exit, Step, WALL_MS};
+use varve_test::coverage::Branch;
+use varve_test::invariants::{CheckResult, violated};
+use varve_test::machine::STARTS;
+use varve_test::simulation::{Exit, Step};
 
-use crate::coverage::Branch;
-use crate::invariants::{CheckResult, violated};
-use crate::process::ReplicaView;
 use crate::world::{World, panicked};
-
-/// Only these tasks change what the invariants check.
-const CHECKED_TASKS: [&str; 4] = ["main", "metadata", "metadata publisher", "log shard"];
-const STARTS: &str = "a broker starts after a crash";
 
 impl World {
     pub(crate) fn on_step(&mut self, Step { machine: index, task, exit }: Step) -> CheckResult {
@@ -36,44 +30,31 @@ impl World {
             self.lose_power(index);
             return Ok(());
         }
-        if task == "main" {
-            process.broker = self.simulation.broker(index);
-        }
-        if CHECKED_TASKS.contains(&task) && process.has_metadata() {
-            self.check_broker(index)?;
-        }
-        if self.machines[index].disk.latch().is_closed() {
+        self.check_broker(index, task)?;
+        if self.machines[index].note_disk_failure(&mut self.invariants) {
             self.on_failed_disk(index);
         }
         exit.map_or(Ok(()), |exit| self.on_exit(index, &exit))
     }
 
-    fn check_broker(&mut self, index: usize) -> CheckResult {
-        let (machine, now_us) = (&mut self.machines[index], self.now_us);
-        let (id, run) = (machine.id, machine.run);
-        let broker = machine.broker.as_ref().expect("it has just run");
-        if let Some(corruption) = broker.take_corruption().filter(|_| !machine.was_damaged) {
-            return violated(STARTS, format!("broker {id} finds corruption: {corruption}"));
-        }
-        let role_views = broker.take_role_views();
-        for (tp, view) in &role_views {
-            self.trace.line(now_us, format_args!("  {id} {}", became(tp, view)));
-            machine.roles_changed_us.insert(*tp, now_us);
-        }
-        if machine.served_run != run && broker.is_fenced(id) == Some(false) {
-            machine.served_run = run;
-        }
-        if self.damages.has_lost_metadata() {
+    fn check_broker(&mut self, index: usize, task: &str) -> CheckResult {
+        let move_count = self.invariants.newest.move_count;
+        let checked = self.machines[index].check(
+            task,
+            &mut self.invariants,
+            &mut self.coverage,
+            &mut self.trace,
+        );
+        if checked == Ok(false) {
             return Ok(());
         }
-        let wall_ms = WALL_MS + (now_us / 1_000).cast_signed() + machine.wall_skew_ms;
-        let move_count = self.invariants.newest.move_count;
-        let checked =
-            self.invariants.after_step(id, run, wall_ms, broker, role_views, &mut self.coverage);
         if self.invariants.newest.move_count != move_count && !self.damages.has_lost() {
             self.damages.last_copies.on_expiry();
         }
-        checked.or_else(|violation| self.excuse_lost_metadata(violation))?;
+        checked.map(drop).or_else(|violation| self.excuse_lost_metadata(violation))?;
+        if self.damages.has_lost_metadata() {
+            return Ok(());
+        }
         for (tp, violation) in self.invariants.take_violations() {
             self.excuse_lost_records(tp, violation)?;
         }
@@ -112,20 +93,4 @@ impl World {
         }
         Ok(())
     }
-}
-
-/// Describes a replica with a new role in the trace.
-fn became(tp: &TopicIdPartition, view: &ReplicaView) -> String {
-    let (role, at) = (&view.role, &view.positions);
-    let in_sync: Vec<i32> = role.isr.iter().map(|id| id.0).collect();
-    format!(
-        "{:?} of {}@{}: partition epoch {}, {in_sync:?} in sync, hw {}, {}/{}",
-        role.name,
-        tp.partition,
-        role.leader_epoch,
-        role.partition_epoch,
-        at.high_watermark,
-        at.durable_end,
-        at.log_end
-    )
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use varve_client::{Admin, ConfigChange, ConfigResource, NewTopic, TopicPartition};
+use varve_test::invariants::{CheckResult, violated};
 use varve_test::simulation::Random;
 use varve_test::{BucketFaults, TestCluster};
 
@@ -22,7 +23,6 @@ pub(super) use self::topics::configure;
 use self::topics::{BOUNDED, GONE, HEALTHY, KEPT, RETENTION_BYTES, SINGLE, TABLE, UNCLEAN};
 use super::link::{Link, NO_FAULT, Run, SECOND};
 use super::outages::Outages;
-use crate::invariants::{CheckResult, violated};
 use crate::spawn;
 
 const FAULTS: u64 = 5;

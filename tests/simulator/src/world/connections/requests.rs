@@ -9,9 +9,9 @@ use tokio::io::AsyncWrite;
 use varve_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use varve_protocol::vocabulary::{Acks, TopicIdPartition};
 use varve_protocol::wire::{Request, RequestHeader, encode_request};
+use varve_test::invariants::CheckResult;
 
 use super::{Callback, Connection, Route, decode_response};
-use crate::invariants::CheckResult;
 use crate::world::World;
 
 /// How long a broker waits for its followers.

@@ -3,9 +3,9 @@
 //! broker starts with the present addresses of the voters.
 
 use varve_config::Voter;
+use varve_test::coverage::Branch;
+use varve_test::machine::INTERNAL_PORT;
 
-use crate::coverage::Branch;
-use crate::machine::INTERNAL_PORT;
 use crate::world::World;
 
 /// The number of addresses for each broker.
@@ -36,7 +36,7 @@ impl World {
             }
             self.set_address(index, address);
         }
-        self.machines[index].voters = self.current_voters();
+        self.machines[index].config.cluster.voters = self.current_voters();
     }
 
     /// Changes the addresses of all brokers while none is running. Each gets the address of the
@@ -67,7 +67,7 @@ impl World {
                 .broker
                 .as_ref()
                 .is_some_and(|broker| broker.is_fenced(machine.id).is_none());
-            if is_new && machine.voters != current {
+            if is_new && machine.config.cluster.voters != current {
                 self.kill(index);
             }
         }

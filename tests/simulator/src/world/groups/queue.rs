@@ -20,9 +20,9 @@ use varve_protocol::messages::share_fetch::{
     AcknowledgeType, AcknowledgementBatch, AcquiredRecords, SharePartition, ShareTopic,
 };
 use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
+use varve_test::invariants::CheckResult;
 use varve_test::simulation::Random;
 
-use crate::invariants::CheckResult;
 use crate::spawn;
 use crate::world::link::{Link, NO_FAULT, Run, SECOND};
 

@@ -17,6 +17,7 @@ use varve_client::{
     Admin, BackupSource, Client, CommitPolicy, CommittedOffset, ConfigChange, ConfigResource,
     ErrorCode, IsolationLevel, OffsetReset, ProducerRecord, TopicPartition,
 };
+use varve_test::invariants::{CheckResult, Violation};
 use varve_test::simulation::Random;
 use varve_test::{BucketFaults, TestCluster};
 
@@ -24,7 +25,6 @@ use super::bucket::Inspector;
 use super::records::{Ledger, give_up_corrupt_records};
 use super::table::{Rows, Table};
 use super::topics::{BOUNDED, HEALTHY, KEPT, TABLE, configure};
-use crate::invariants::{CheckResult, Violation};
 use crate::spawn;
 use crate::world::link::{Link, Run, SECOND};
 use crate::world::outages::Outages;

@@ -3,11 +3,11 @@
 use varve_protocol::messages::update_features::{FeatureUpdate, UpdateFeaturesRequest};
 use varve_protocol::release::ClusterVersion;
 use varve_storage::directory_version;
+use varve_test::coverage::Branch;
+use varve_test::invariants::{CheckResult, violated};
 use varve_test::simulation::Exit;
 
 use super::Upgrades;
-use crate::coverage::Branch;
-use crate::invariants::{CheckResult, violated};
 use crate::world::{World, index_of};
 
 const NEXT: ClusterVersion = ClusterVersion(ClusterVersion::NEWEST.0 + 1);
@@ -27,7 +27,7 @@ impl World {
         } else {
             return;
         };
-        let newest = &mut self.machines[index].release.newest_version;
+        let newest = &mut self.machines[index].setup.release.newest_version;
         if wants_next {
             self.upgrades.upgraded.push(index);
         } else if *newest == NEXT {
@@ -40,7 +40,7 @@ impl World {
     pub(crate) fn continue_upgrade(&mut self) {
         let is_final = self.invariants.newest.image.cluster_version() == NEXT;
         let index = self.random.index(self.machines.len());
-        let is_old = self.machines[index].release.newest_version < NEXT;
+        let is_old = self.machines[index].setup.release.newest_version < NEXT;
         if !self.is_healed && (is_old || self.random.one_in(if is_final { 4 } else { 16 })) {
             self.kill(index);
         } else if !is_final {
@@ -51,7 +51,7 @@ impl World {
             let route = self.any_broker();
             self.submit(route, &request, |it| (it.error_code == 0).then_some(Branch::Finalized));
             // The controller does not notice this before the request arrives.
-            let mut releases = self.machines.iter().map(|it| it.release.newest_version);
+            let mut releases = self.machines.iter().map(|it| it.setup.release.newest_version);
             let may_succeed = releases.all(|newest| newest == NEXT);
             let is_running = self.machines[index].broker.is_some();
             if may_succeed && is_running && !self.is_healed && self.random.one_in(2) {
@@ -70,7 +70,7 @@ impl World {
         let mut registered = self.invariants.newest.image.brokers();
         let may_be_final =
             *has_finalized && registered.all(|it| upgraded.contains(&index_of(it.id)));
-        let is_old = self.machines[index].release.newest_version < NEXT;
+        let is_old = self.machines[index].setup.release.newest_version < NEXT;
         if is_for_version && is_old && may_be_final {
             self.coverage.hit(Branch::OldReleaseRejected);
             rejected.push(index);
@@ -89,7 +89,9 @@ impl World {
             return Ok(());
         }
         let mut registered = image.brokers().map(|broker| broker.newest_version);
-        if machine.release.newest_version < version || registered.any(|newest| newest < version) {
+        if machine.setup.release.newest_version < version
+            || registered.any(|newest| newest < version)
+        {
             return violated(
                 "all brokers support the cluster version",
                 format!("on {id}: {image:?}"),

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 use varve_protocol::ErrorCode;
 use varve_protocol::records::ValidatedBatch;
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
+use varve_test::group_messages::GroupResponse;
 
-use crate::group_messages::GroupResponse;
 use crate::profile::Profile;
 use crate::world::frame_order::FrameOrder;
 use crate::world::workloads::administrator::Administrator;

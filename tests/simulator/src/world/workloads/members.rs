@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::join_group::JoinGroupResponse;
+use varve_test::group_messages::GroupRequest;
+use varve_test::invariants::Asked;
 
-use crate::group_messages::GroupRequest;
-use crate::invariants::Asked;
 use crate::profile::Profile;
 use crate::world::frame_order::FrameOrder;
 

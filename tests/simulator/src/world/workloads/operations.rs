@@ -7,9 +7,9 @@ use varve_protocol::messages::create_topics::CreatableTopic;
 use varve_protocol::records::{BatchBuilder, BatchHeader, Compression, NewRecord};
 use varve_protocol::vocabulary::Acks;
 use varve_protocol::vocabulary::TimestampMs;
+use varve_test::coverage::Branch;
+use varve_test::invariants::SCRATCH_PREFIX;
 
-use crate::coverage::Branch;
-use crate::invariants::SCRATCH_PREFIX;
 use crate::world::connections::{Route, produced};
 use crate::world::workloads::administrator::requests::new_topic;
 use crate::world::workloads::administrator::{KEYED_TOPIC, TOPIC};

@@ -3,10 +3,10 @@
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::TopicIdPartition;
 use varve_storage::{Disk, DiskFault, SimDisk, mark_restored};
+use varve_test::coverage::Branch;
 use varve_test::simulation::Random;
 
 use super::Damage;
-use crate::coverage::Branch;
 
 const SECTOR_BYTES: u64 = 512;
 /// The position of the first batch in a segment.

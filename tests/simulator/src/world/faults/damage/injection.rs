@@ -1,10 +1,10 @@
 //! Chooses the disk, the moment and the other faults, and replaces whole disks.
 
 use varve_storage::SimDisk;
+use varve_test::coverage::Branch;
 
 use super::files::{Files, mark};
 use super::{Backup, Damage};
-use crate::coverage::Branch;
 use crate::world::{Event, FaultStep, World, index_of};
 
 /// Repeated damage begins after this time, so that there are records to lose.
@@ -158,10 +158,10 @@ impl World {
         let mut damage = self.damages.disks.remove(&index).unwrap_or_default();
         apply(self, index, &mut damage);
         let machine = &mut self.machines[index];
-        machine.was_damaged = true;
+
         damage.run = machine.run;
         damage.cached_until_us = self.now_us + self.random.skewed(500_000);
-        self.invariants.on_damaged(machine.id, damage.may_hide_records);
+        machine.on_damaged(damage.may_hide_records, &mut self.invariants);
         self.damages.disks.insert(index, damage);
         if is_first {
             self.schedule_repair_check(index);

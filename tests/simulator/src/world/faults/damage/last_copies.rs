@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use varve_protocol::records::Batches;
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
+use varve_test::coverage::Branch;
+use varve_test::invariants::{BatchMark, CheckResult, violated};
+use varve_test::machine::Machine;
 
 use super::BatchId;
 use super::files::kind_of;
-use crate::coverage::Branch;
-use crate::invariants::{BatchMark, CheckResult, violated};
-use crate::machine::Machine;
 use crate::world::World;
 
 impl World {

@@ -14,11 +14,13 @@
 
 use varve_protocol::vocabulary::Acks;
 use varve_protocol::vocabulary::{BrokerId, TimestampMs, TopicIdPartition};
+use varve_test::coverage::Branch;
+use varve_test::invariants::{
+    CheckResult, Violation, is_about_lost_records, is_about_quorum, violated,
+};
 use varve_test::simulation::WALL_MS;
 
 use super::Aftermath;
-use crate::coverage::Branch;
-use crate::invariants::{CheckResult, Violation, is_about_lost_records, is_about_quorum, violated};
 use crate::world::connections::Route;
 use crate::world::workloads::operations::anonymous_batch;
 use crate::world::{Event, World, index_of};

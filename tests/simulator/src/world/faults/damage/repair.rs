@@ -4,9 +4,9 @@
 //! read it from the start, without a page cache, is in sync and can read all its logs.
 
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_test::coverage::Branch;
+use varve_test::process::Process;
 
-use crate::coverage::Branch;
-use crate::process::Process;
 use crate::world::{Event, World};
 
 const CHECK_INTERVAL_US: u64 = 100_000;

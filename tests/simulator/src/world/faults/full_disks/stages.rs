@@ -5,13 +5,13 @@ use varve_protocol::messages::create_topics::CreatableTopic;
 use varve_protocol::vocabulary::Acks;
 use varve_protocol::vocabulary::{Offset, TimestampMs, TopicIdPartition};
 use varve_storage::{AppendOrigin, Disk};
+use varve_test::coverage::Branch;
+use varve_test::invariants::Violation;
+use varve_test::machine::Machine;
+use varve_test::process::ReplicaView;
 use varve_test::simulation::WALL_MS;
 
 use super::{FullDisks, Remedy, Stage};
-use crate::coverage::Branch;
-use crate::invariants::Violation;
-use crate::machine::Machine;
-use crate::process::ReplicaView;
 use crate::world::connections::{Route, produced};
 use crate::world::workloads::administrator::requests::new_topic;
 use crate::world::workloads::operations::anonymous_batch;
@@ -166,7 +166,7 @@ impl World {
                 }
 
                 // Records do not expire on a broker with a wrong clock, so the operator corrects it.
-                (0..self.machines.len()).for_each(|index| self.set_wall_skew(index, 0));
+                (0..self.machines.len()).for_each(|index| self.simulation.set_wall_skew(index, 0));
                 self.set_topic_config(BULK_TOPIC, "retention.ms", "1000");
             }
         }

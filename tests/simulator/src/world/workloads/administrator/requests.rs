@@ -19,11 +19,11 @@ use varve_protocol::messages::init_producer_id::InitProducerIdRequest;
 use varve_protocol::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use varve_protocol::vocabulary::TopicIdPartition;
 use varve_protocol::wire::Request;
+use varve_test::coverage::Branch;
+use varve_test::invariants::violated;
+use varve_test::machine::INTERNAL_PORT;
 
 use super::TOPIC_RESOURCE;
-use crate::coverage::Branch;
-use crate::invariants::violated;
-use crate::machine::INTERNAL_PORT;
 use crate::world::World;
 use crate::world::connections::Route;
 

@@ -9,10 +9,10 @@ use varve_client::{
 };
 use varve_protocol::messages::offset_commit::OffsetCommitRequest;
 use varve_protocol::vocabulary::BrokerId;
+use varve_test::coverage::Branch;
+use varve_test::invariants::{CheckResult, Consumed, violated};
 
 use super::{ApplicationEvent, Report};
-use crate::coverage::Branch;
-use crate::invariants::{CheckResult, Consumed, violated};
 use crate::spawn;
 use crate::world::workloads::administrator::TOPIC;
 use crate::world::{World, index_of};
@@ -111,7 +111,7 @@ impl World {
     }
 
     /// Returns whether there was a record.
-    fn receive_record(&mut self, index: usize) -> Result<bool, crate::invariants::Violation> {
+    fn receive_record(&mut self, index: usize) -> Result<bool, varve_test::invariants::Violation> {
         let (consumer, events) =
             self.applications.members[index].consumer.as_mut().expect("checked");
         let received = consumer.poll_recv(&mut Context::from_waker(Waker::noop()));

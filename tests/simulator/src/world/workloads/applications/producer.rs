@@ -8,10 +8,10 @@ use varve_client::{ProduceError, ProducerRecord, RecordMetadata};
 use varve_protocol::messages::produce::ProduceRequest;
 use varve_protocol::records::{DecompressLimits, RecordBatch};
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
+use varve_test::coverage::Branch;
+use varve_test::invariants::{CheckResult, Sent, violated};
 
 use super::{ApplicationEvent, Report, decode_request};
-use crate::coverage::Branch;
-use crate::invariants::{CheckResult, Sent, violated};
 use crate::spawn;
 use crate::world::World;
 use crate::world::connections::{decode_response, result};

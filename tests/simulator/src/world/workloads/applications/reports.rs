@@ -7,13 +7,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use varve_client::{Client, ClientBuilder, ConnectError};
 use varve_protocol::ApiKey;
+use varve_test::coverage::Branch;
+use varve_test::invariants::CheckResult;
 use varve_test::simulation::{KAFKA_PORT, Random, WALL_MS, host};
 
 use super::tap;
 use super::tap::ReportingTap;
 use super::{ApplicationEvent, Report, decode_request};
-use crate::coverage::Branch;
-use crate::invariants::CheckResult;
 use crate::spawn;
 use crate::world::workloads::clients::ClientEvent;
 use crate::world::{Event, World};

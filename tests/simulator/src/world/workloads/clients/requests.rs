@@ -8,11 +8,11 @@ use varve_protocol::vocabulary::Acks;
 use varve_protocol::vocabulary::{
     Offset, ProducerEpoch, ProducerId, TimestampMs, TopicIdPartition,
 };
+use varve_test::coverage::Branch;
+use varve_test::invariants::{CheckResult, Demand, Invariants, Sent, spurious};
 use varve_test::simulation::WALL_MS;
 
 use super::{ClientEvent, Open, PRODUCERS, Request};
-use crate::coverage::Branch;
-use crate::invariants::{CheckResult, Demand, Invariants, Sent, spurious};
 use crate::profile::Timestamps;
 use crate::world::connections::{Route, produced};
 use crate::world::{Event, World, index_of};
@@ -316,7 +316,7 @@ fn batch(
 fn finished(mut builder: BatchBuilder, producer: usize, sequence: i32) -> ValidatedBatch {
     let id = i64::try_from(producer).expect("producers are few");
     builder.set_producer(
-        ProducerId(crate::invariants::PRODUCER_IDS_FROM + id),
+        ProducerId(varve_test::invariants::PRODUCER_IDS_FROM + id),
         ProducerEpoch(0),
         sequence,
     );

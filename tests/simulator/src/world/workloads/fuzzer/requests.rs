@@ -6,10 +6,10 @@ use varve_protocol::ApiKey;
 use varve_protocol::messages;
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
 use varve_protocol::wire::Request;
+use varve_test::coverage::Branch;
 
 use super::values::{Subject, Values};
 use super::{MAINTAINED_BROKER, MAINTENANCE};
-use crate::coverage::Branch;
 
 use crate::world::connections::Route;
 use crate::world::workloads::administrator::{BROKER_RESOURCE, partition_for};

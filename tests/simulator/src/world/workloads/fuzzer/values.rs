@@ -8,10 +8,10 @@ use varve_protocol::ApiKey;
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
 use varve_protocol::wire::{FieldName, FieldValues};
+use varve_test::invariants::SCRATCH_PREFIX;
 use varve_test::simulation::{Random, WALL_MS};
 
 use super::{ClientState, MAINTAINED_BROKER, MAINTENANCE};
-use crate::invariants::SCRATCH_PREFIX;
 use crate::world::workloads::administrator::{BROKER_RESOURCE, TOPIC, TOPIC_RESOURCE};
 
 /// One of this many values is unusual or invalid.

@@ -11,8 +11,8 @@ use varve_protocol::messages::offset_commit::{
 use varve_protocol::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
 use varve_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use varve_protocol::wire::Request;
+use varve_test::group_messages::{GroupRequest, GroupRequestKind, GroupResponse};
 
-use crate::group_messages::{GroupRequest, GroupRequestKind, GroupResponse};
 use crate::world::World;
 use crate::world::connections::{Route, result};
 use crate::world::workloads::administrator::TOPIC;

@@ -2,12 +2,12 @@
 
 use varve_protocol::ErrorCode;
 use varve_protocol::vocabulary::TopicIdPartition;
+use varve_test::coverage::Branch;
+use varve_test::group_messages::{GroupRequest, GroupRequestKind, GroupResponse};
+use varve_test::invariants::{CheckResult, Invariants};
 
 use super::Member;
 use super::{MemberState, PATIENCE_US, Request};
-use crate::coverage::Branch;
-use crate::group_messages::{GroupRequest, GroupRequestKind, GroupResponse};
-use crate::invariants::{CheckResult, Invariants};
 use crate::world::workloads::administrator::partition_for;
 use crate::world::workloads::clients::ClientEvent;
 use crate::world::{Event, World};

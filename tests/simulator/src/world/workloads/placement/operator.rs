@@ -8,9 +8,9 @@ use varve_protocol::messages::alter_placement as action;
 use varve_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use varve_protocol::messages::{AlterPlacementRequest, AlterStopPermitRequest};
 use varve_protocol::vocabulary::BrokerId;
+use varve_test::coverage::Branch;
+use varve_test::invariants::{CheckResult, violated};
 
-use crate::coverage::Branch;
-use crate::invariants::{CheckResult, violated};
 use crate::world::World;
 use crate::world::workloads::administrator::requests::new_topic;
 use crate::world::workloads::administrator::{BROKER_RESOURCE, TOPIC};

@@ -7,9 +7,9 @@ use varve_protocol::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use varve_protocol::vocabulary::TopicIdPartition;
+use varve_test::coverage::Branch;
+use varve_test::invariants::{CheckResult, Invariants, stable_reads, violated};
 
-use crate::coverage::Branch;
-use crate::invariants::{CheckResult, Invariants, stable_reads, violated};
 use crate::world::connections::{Route, result};
 use crate::world::workloads::clients::ClientEvent;
 use crate::world::{Event, World};
@@ -118,7 +118,7 @@ impl World {
         tp: TopicIdPartition,
         from: i64,
         data: &PartitionData,
-    ) -> Result<Option<i64>, crate::invariants::Violation> {
+    ) -> Result<Option<i64>, varve_test::invariants::Violation> {
         if result(data.error_code) == Err(ErrorCode::OffsetOutOfRange) {
             // The invariants of the log start check that the records may be deleted.
             let broker = self.machines[machine].broker.as_ref();

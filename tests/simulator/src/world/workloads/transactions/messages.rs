@@ -17,11 +17,11 @@ use varve_protocol::messages::write_txn_markers::{
 use varve_protocol::records::{Batches, DecompressLimits, EndTransactionMarker};
 use varve_protocol::vocabulary::{Acks, ProducerEpoch, ProducerId, TopicIdPartition};
 use varve_protocol::wire::Request;
+use varve_test::invariants::Sent;
 
 use super::{
     Step, TRANSACTION_TOPIC, TransactionEvent, TransactionRequest, TransactionResponse, id_name,
 };
-use crate::invariants::Sent;
 use crate::world::World;
 use crate::world::connections::{Route, produced, result};
 

@@ -7,10 +7,10 @@ use varve_protocol::messages::fetch::PartitionData;
 use varve_protocol::records::{Batches, DecompressLimits, EndTransactionMarker, RecordBatch};
 use varve_protocol::vocabulary::TopicIdPartition;
 use varve_server::coordinator::transactions::TransactionState;
+use varve_test::invariants::{CheckResult, TransactionalRecord};
+use varve_test::process::Process;
 
 use super::{IDS, TransactionEvent, id_name};
-use crate::invariants::{CheckResult, TransactionalRecord};
-use crate::process::Process;
 use crate::world::{World, index_of};
 
 impl World {

@@ -6,11 +6,11 @@ use varve_protocol::records::{
     BatchBuilder, Compression, NewRecord, ValidatedBatch, ValidationLimits, validate_batch,
 };
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
+use varve_test::coverage::Branch;
+use varve_test::invariants::CheckResult;
 
 use super::{IDS, Producer, Request, Step, Transaction, TransactionEvent, Transactions, id_name};
 use super::{TransactionRequest, TransactionResponse};
-use crate::coverage::Branch;
-use crate::invariants::CheckResult;
 use crate::world::connections::Route;
 use crate::world::workloads::administrator::partition_for;
 use crate::world::workloads::clients::{ClientEvent, PRODUCERS};

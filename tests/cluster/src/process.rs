@@ -24,7 +24,7 @@ use crate::durable_log::{DurableLogState, RecordingLog};
 pub struct Process {
     pub(crate) probe: Arc<Probe>,
     /// Set once the broker serves.
-    pub(crate) broker: Option<Arc<Broker>>,
+    pub broker: Option<Arc<Broker>>,
 }
 
 /// The state of a member of the metadata quorum.
@@ -106,15 +106,15 @@ struct Replica {
 
 impl Process {
     /// Whether the broker has opened its metadata. It does that in its first step.
-    pub(crate) fn has_metadata(&self) -> bool {
+    pub fn has_metadata(&self) -> bool {
         self.probe.observed.lock().metadata.is_some()
     }
 
-    pub(crate) fn is_serving(&self) -> bool {
+    pub fn is_serving(&self) -> bool {
         self.broker.is_some()
     }
 
-    pub(crate) fn metadata(&self) -> MetadataView {
+    pub fn metadata(&self) -> MetadataView {
         let observed = self.probe.observed.lock();
         let metadata = observed.metadata.as_ref().expect("a broker without metadata has exited");
         let (status, image) = (metadata.quorum_status(), metadata.committed());
@@ -122,7 +122,7 @@ impl Process {
     }
 
     /// Whether a majority has agreed on a time since the start, and this broker has received it.
-    pub(crate) fn has_cluster_time(&self) -> bool {
+    pub fn has_cluster_time(&self) -> bool {
         let any = Now { monotonic: MonotonicMs(0), wall: TimestampMs(0) };
         self.probe
             .observed
@@ -133,7 +133,7 @@ impl Process {
     }
 
     /// The images whose settings the logs may have now. A change reaches them after requests see it.
-    pub(crate) fn images_in_effect(&self) -> Vec<Arc<MetadataImage>> {
+    pub fn images_in_effect(&self) -> Vec<Arc<MetadataImage>> {
         let Observed { metadata, images, .. } = &mut *self.probe.observed.lock();
         let Some(metadata) = metadata else { return Vec::new() };
         let image = metadata.image();
@@ -147,49 +147,49 @@ impl Process {
 
     /// Whether this run is registered and fenced, according to its own metadata. `None` if it is not
     /// registered.
-    pub(crate) fn is_fenced(&self, id: BrokerId) -> Option<bool> {
+    pub fn is_fenced(&self, id: BrokerId) -> Option<bool> {
         let (image, incarnation) = (self.metadata().image, self.probe.observed.lock().incarnation);
         image.broker(id).filter(|own| own.incarnation == incarnation).map(|own| own.is_fenced)
     }
 
     /// The entries that the metadata log must hold durably.
-    pub(crate) fn durable_log(&self) -> DurableLogState {
+    pub fn durable_log(&self) -> DurableLogState {
         self.probe.durable_log.lock().clone()
     }
 
-    pub(crate) fn durable_log_version(&self) -> u64 {
+    pub fn durable_log_version(&self) -> u64 {
         self.probe.durable_log.lock().version
     }
 
     /// Grows whenever a replica may have changed. 0 until all shards run.
-    pub(crate) fn shard_version(&self) -> u64 {
+    pub fn shard_version(&self) -> u64 {
         let observed = self.probe.observed.lock();
         let all_run = !observed.shards.is_empty() && observed.shards.iter().all(Option::is_some);
         if all_run { observed.version } else { 0 }
     }
 
     /// The first corruption that the recovery of the logs has found.
-    pub(crate) fn take_corruption(&self) -> Option<String> {
+    pub fn take_corruption(&self) -> Option<String> {
         self.probe.observed.lock().corruption.take()
     }
 
     /// The partitions that have a log, with the versions of their views.
-    pub(crate) fn partitions(&self) -> Vec<(TopicIdPartition, u64)> {
+    pub fn partitions(&self) -> Vec<(TopicIdPartition, u64)> {
         let observed = self.probe.observed.lock();
         let replicas = observed.shards.iter().flatten().flatten();
         replicas.map(|(tp, replica)| (*tp, replica.view.version)).collect()
     }
 
-    pub(crate) fn replica(&self, tp: &TopicIdPartition) -> Option<ReplicaView> {
+    pub fn replica(&self, tp: &TopicIdPartition) -> Option<ReplicaView> {
         self.probe.observed.lock().replica(tp).map(|replica| replica.view.clone())
     }
 
     /// The state of replicas right after each role change since the last call.
-    pub(crate) fn take_role_views(&self) -> Vec<(TopicIdPartition, ReplicaView)> {
+    pub fn take_role_views(&self) -> Vec<(TopicIdPartition, ReplicaView)> {
         std::mem::take(&mut self.probe.observed.lock().role_views)
     }
 
-    pub(crate) fn coordinators(&self) -> Vec<CoordinatorView> {
+    pub fn coordinators(&self) -> Vec<CoordinatorView> {
         let mut views = Vec::new();
         let Some(broker) = &self.broker else { return views };
         broker.groups.each_active(|partition, epoch, coordinator| {
@@ -206,14 +206,14 @@ impl Process {
 
     /// Returns all records of a replica from an offset on, including uncommitted ones. `None` if
     /// they cannot be read to the end.
-    pub(crate) fn records(&self, tp: &TopicIdPartition, from: Offset) -> Option<Bytes> {
+    pub fn records(&self, tp: &TopicIdPartition, from: Offset) -> Option<Bytes> {
         let (records, is_complete) = self.readable_records(tp, from);
         is_complete.then_some(records)
     }
 
     /// Returns the records of a replica from an offset up to the first one that cannot be read, and
     /// whether they reach the end of the log.
-    pub(crate) fn readable_records(&self, tp: &TopicIdPartition, from: Offset) -> (Bytes, bool) {
+    pub fn readable_records(&self, tp: &TopicIdPartition, from: Offset) -> (Bytes, bool) {
         let mut records = BytesMut::new();
         let reached_end = self.probe.observed.lock().replica(tp).and_then(|replica| {
             let (mut next, end) = (from, replica.reader.log_end());
@@ -318,6 +318,13 @@ impl Replica {
 }
 
 impl ReplicaView {
+    /// The first offset in any tier.
+    #[must_use]
+    pub fn first_offset(&self) -> i64 {
+        let remote = self.role.pointer.served();
+        remote.first_offset(self.log.0).0
+    }
+
     /// Most steps change few replicas, and this is faster than a new view.
     fn is_current(&self, replicas: Replicas<'_>, tp: &TopicIdPartition) -> bool {
         let Some((partition, reader)) = replicas.get(tp) else { return false };

@@ -12,13 +12,13 @@ pub struct Violation {
 pub type CheckResult = Result<(), Violation>;
 
 /// Whether a violation shows that the quorum has two histories.
-pub(crate) fn is_about_quorum(violation: &Violation) -> bool {
+pub fn is_about_quorum(violation: &Violation) -> bool {
     ["leader completeness", "election safety", "log matching", "the quorum has one history"]
         .contains(&violation.invariant)
 }
 
 /// Whether a violation is the first sign of a leader that lacks committed records or a deletion.
-pub(crate) fn is_about_lost_records(violation: &Violation) -> bool {
+pub fn is_about_lost_records(violation: &Violation) -> bool {
     [
         "in-sync and eligible replicas have all committed records",
         "committed records never change",
@@ -31,6 +31,6 @@ pub(crate) fn is_about_lost_records(violation: &Violation) -> bool {
 }
 
 /// Creates a violation of `invariant`.
-pub(crate) fn violated(invariant: &'static str, what: String) -> CheckResult {
+pub fn violated(invariant: &'static str, what: String) -> CheckResult {
     Err(Violation { invariant, what })
 }

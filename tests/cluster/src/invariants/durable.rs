@@ -5,6 +5,8 @@ use super::replica_log::{BatchMark, Changed};
 use super::{CheckResult, violated};
 use crate::coverage::{Branch, Coverage};
 
+pub(super) const NAME: &str = "durable records survive a crash";
+
 pub(super) fn check(
     changed: &Changed,
     batches: &[BatchMark],
@@ -22,7 +24,7 @@ pub(super) fn check(
                 "{tp} on {id}: durable end {}, {batch:?} is {found:?} after the crash",
                 before.durable
             );
-            return violated("durable records survive a crash", what);
+            return violated(NAME, what);
         }
     }
     let end = batches.last().map_or(0, |batch| batch.next);

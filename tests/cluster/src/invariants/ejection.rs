@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{BrokerFault, MetadataImage};
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
+use super::settings::values;
 use super::{CheckResult, violated};
 use crate::coverage::{Branch, Coverage};
 
@@ -52,10 +52,9 @@ impl Ejections {
         old: &MetadataImage,
         new: &MetadataImage,
     ) -> CheckResult {
-        let fixed = StaticConfig::default();
         let is_hung = new.broker(id).and_then(|it| it.ejected_for) == Some(BrokerFault::HungDisk);
         for topic in new.topics() {
-            let min = new.config_layers(None, &fixed).topic_values(&topic.configs).min_in_sync();
+            let min = values(new, topic).min_in_sync();
             for (tp, now) in topic.topic_id_partitions().zip(&topic.partitions) {
                 let before = old.partition(&tp).expect("an ejection creates no partition");
                 let least = min.replicas(now.replication_factor());

@@ -10,7 +10,7 @@ use super::{BatchMark, CheckResult, Replicas, violated};
 const WINDOW: usize = 5;
 
 /// Checks a batch that broker `id` has just rejected as out of order.
-pub(crate) fn check(
+pub fn check(
     id: BrokerId,
     Sent { tp, producer, crc, .. }: Sent,
     replicas: &Replicas,

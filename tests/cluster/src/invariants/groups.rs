@@ -61,7 +61,7 @@ impl Groups {
     ///
     /// # Errors
     /// The first violation.
-    pub(crate) fn on_response(
+    pub fn on_response(
         &mut self,
         id: BrokerId,
         request: &GroupRequest,

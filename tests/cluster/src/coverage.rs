@@ -64,6 +64,7 @@ branches! {
     Balanced => "placement: balanced and still",
     RightsRevoked => "access: rights revoked during faults",
     QueueFinished => "groups: queue finished, consumer group stable",
+    UploadCompared => "tiering: upload compared with the committed records",
     RecordsTiered => "tiering: records read from the bucket, garbage deleted",
     MostVotersLost => "recovery: two of three voters lost",
     AllVotersLost => "recovery: all voters lost",
@@ -288,7 +289,7 @@ branches! {
 }
 
 impl Branch {
-    /// These occur in only a few of 1,000 seeds. Each has a [stored seed](crate::stored_seeds).
+    /// These occur in only a few of 1,000 seeds. Each has a stored seed in the simulator.
     pub const RARE: [Self; 3] =
         [Self::LastCopySetAside, Self::UnrecognisedCopy, Self::LossBeyondPromise];
     /// This many seeds must reach the rare branches too.

@@ -4,15 +4,15 @@ use varve_protocol::ErrorCode;
 use varve_protocol::messages::join_group::JoinGroupResponse;
 
 #[derive(Clone, Debug)]
-pub(crate) struct GroupRequest {
-    pub(crate) group: String,
-    pub(crate) member: String,
-    pub(crate) generation: i32,
-    pub(crate) kind: GroupRequestKind,
+pub struct GroupRequest {
+    pub group: String,
+    pub member: String,
+    pub generation: i32,
+    pub kind: GroupRequestKind,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum GroupRequestKind {
+pub enum GroupRequestKind {
     Join,
     /// The leader lists the members with their partitions.
     Sync(Vec<(String, String)>),
@@ -24,7 +24,7 @@ pub(crate) enum GroupRequestKind {
 }
 
 #[derive(Debug)]
-pub(crate) enum GroupResponse {
+pub enum GroupResponse {
     Joined(JoinGroupResponse),
     /// The partitions, separated by commas.
     Assigned(String),

@@ -10,6 +10,7 @@ use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
 
 use super::replica_log::Records;
 use super::seen::SeenReplica;
+use super::settings::values;
 use super::{CheckResult, violated};
 use crate::coverage::{Branch, Coverage};
 
@@ -40,7 +41,7 @@ impl Caching {
 
     /// The newest metadata shows which topics have the setting.
     pub(super) fn on_image(&mut self, image: &MetadataImage) {
-        let has_setting = image.topics().filter(|topic| topic.configs.contains_key(SETTING));
+        let has_setting = image.topics().filter(|topic| values(image, topic).boolean(SETTING));
         self.topics.extend(has_setting.map(|topic| topic.id));
         // A replica that is added again starts with an empty log.
         self.replicas

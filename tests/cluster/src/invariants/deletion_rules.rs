@@ -3,20 +3,22 @@
 //!
 //! A rule is in effect until a second after the cluster has replaced it, whatever a broker has. Only a leader
 //! applies retention. It uses its own wall clock, if a majority agrees with it. A follower deletes
-//! what its leader has deleted.
+//! what its leader has deleted. Any replica may delete what the bucket has, and the rules then apply to the bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use varve_metadata::TopicImage;
+use varve_metadata::{MetadataImage, TopicImage};
 use varve_partition::shard::ReplicaRole;
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
-use varve_test::simulation::WALL_MS;
 
 use super::replica_log::Changed;
 use super::seen::SeenReplica;
+use super::settings::values;
 use super::{BatchMark, CheckResult, Committed, Compaction, Seen, violated};
 use crate::coverage::{Branch, Coverage};
+use crate::simulation::WALL_MS;
 
 const NAME: &str = "only an active deletion rule removes records";
 
@@ -39,6 +41,10 @@ pub struct DeletionRules {
     allowed: BTreeMap<Replica, i64>,
     /// By partition: the highest log start of a leader.
     led: BTreeMap<TopicIdPartition, i64>,
+    /// By partition: the highest end of the records that brokers read from the bucket.
+    uploaded: BTreeMap<TopicIdPartition, i64>,
+    /// The latest time of a wall clock that a majority may have shared.
+    trusted_ms_max: i64,
     /// By partition: the highest offset of any DeleteRecords request.
     requested: BTreeMap<TopicIdPartition, i64>,
     /// The partitions from which retention has deleted records.
@@ -63,15 +69,12 @@ struct Retention {
 }
 
 impl Retention {
-    fn of(topic: &TopicImage) -> Self {
-        let number = |name: &str, default| {
-            topic.configs.get(name).map_or(default, |value| value.parse().expect("it was checked"))
-        };
-        let policy = topic.configs.get("cleanup.policy").map_or("delete", String::as_str);
+    fn of(image: &MetadataImage, topic: &TopicImage) -> Self {
+        let values = values(image, topic);
         Self {
-            deletes: policy.split(',').any(|name| name == "delete"),
-            time_ms: number("retention.ms", 7 * 24 * 60 * 60 * 1_000),
-            size_bytes: number("retention.bytes", -1),
+            deletes: values.has_policy("delete"),
+            time_ms: values.integer("retention.ms"),
+            size_bytes: values.integer("retention.bytes"),
         }
     }
 }
@@ -93,11 +96,51 @@ impl DeletionRules {
     pub(super) fn on_newest(&mut self, seen: &Seen) {
         let topics = seen.metadata.image.topics();
         for topic in topics.filter(|topic| !topic.name.starts_with(super::SCRATCH_PREFIX)) {
-            let rule = Retention::of(topic);
+            let rule = Retention::of(&seen.metadata.image, topic);
             if let Some(old) = self.rules.insert(topic.id, rule).filter(|old| *old != rule) {
                 self.replaced.push((topic.id, old, self.true_ms(seen)));
             }
         }
+    }
+
+    pub(super) fn on_uploaded(&mut self, tp: TopicIdPartition, remote: &RemoteLog) {
+        let end = self.uploaded.entry(tp).or_default();
+        *end = remote.served().end.0.max(*end);
+    }
+
+    /// Checks the start of a new pointer. Its commit can be late, so each rule that the topic ever had counts.
+    ///
+    /// docs/guarantees.md: "A deletion or a part of a compaction that has begun is completed."
+    pub(super) fn check_remote_start(
+        &mut self,
+        tp: TopicIdPartition,
+        remote: &RemoteLog,
+        committed: &Committed,
+    ) -> CheckResult {
+        let start = remote.log_start.0;
+        let from = self.deleted(tp).max(self.requested(tp));
+        let known = committed.of(tp);
+        let (gone, kept) = known.split_at(known.partition_point(|batch| batch.base < start));
+        let replaced = self.replaced.iter().filter(|(topic, ..)| *topic == tp.topic_id);
+        let rules = replaced.map(|(_, rule, _)| rule).chain(self.rules.get(&tp.topic_id));
+        let rules: Vec<_> = rules.filter(|rule| rule.deletes).collect();
+        let mut behind_bytes: i64 = kept.iter().map(|batch| batch.bytes as i64).sum();
+        for batch in gone.iter().rev().take_while(|batch| batch.next.min(start) > from) {
+            let age_ms = self.trusted_ms_max.saturating_sub(batch.max_timestamp);
+            let allows = |rule: &&Retention| {
+                (0..=behind_bytes).contains(&rule.size_bytes)
+                    || (0..=age_ms).contains(&rule.time_ms)
+            };
+            if !rules.iter().any(allows) {
+                return violated(
+                    NAME,
+                    format!("{tp}: {remote:?} removes {batch:?}; the rules are {rules:?}"),
+                );
+            }
+            behind_bytes += batch.bytes as i64;
+        }
+        self.led.insert(tp, start.max(self.deleted(tp)));
+        Ok(())
     }
 
     fn true_ms(&self, seen: &Seen) -> i64 {
@@ -119,6 +162,9 @@ impl DeletionRules {
     }
 
     pub(super) fn on_time(&mut self, seen: &Seen) {
+        if self.may_trust_clock(seen) {
+            self.trusted_ms_max = self.trusted_ms_max.max(seen.wall_ms);
+        }
         if !seen.has_cluster_time && seen.wall_ms != self.true_ms(seen) {
             self.misled.insert((seen.id, seen.run));
         }
@@ -216,7 +262,11 @@ impl DeletionRules {
             let is_leader = view.role.name == ReplicaRole::Leader;
             let has_role_view = seen.role_views.iter().any(|(other, _)| *other == tp);
             let followed = if is_leader && !has_role_view { 0 } else { led };
-            let from = allowed.max(followed).max(self.requested(tp));
+            let uploaded = self.uploaded.get(&tp).copied().unwrap_or(0);
+            if uploaded > allowed {
+                self.retained.insert(tp);
+            }
+            let from = allowed.max(followed).max(self.requested(tp)).max(uploaded);
             if start > from {
                 let checked = if view.role.name == ReplicaRole::Follower && !has_role_view {
                     let what =
@@ -235,7 +285,7 @@ impl DeletionRules {
         }
         if view.role.name == ReplicaRole::Leader {
             let led = self.led.entry(tp).or_default();
-            *led = start.max(*led);
+            *led = view.first_offset().max(*led);
         }
         Ok(())
     }
@@ -255,10 +305,13 @@ impl DeletionRules {
         let known = &known[..known.partition_point(|batch| batch.base < start)];
         let all = &known[known.partition_point(|batch| batch.next <= before)..];
         let gone = &known[known.partition_point(|batch| batch.next <= from)..];
-        let topics = seen.in_effect.iter().filter_map(|image| image.topic_by_id(tp.topic_id));
+        let rules = seen
+            .in_effect
+            .iter()
+            .filter_map(|image| Some(Retention::of(image, image.topic_by_id(tp.topic_id)?)));
         // After a crash, the log may show what retention deleted much earlier.
         let is_earlier = matches!(view.role.name, ReplicaRole::Leaderless | ReplicaRole::Loading);
-        let rules = topics.map(|topic| Retention::of(topic)).filter(|rule| rule.deletes);
+        let rules = rules.filter(|rule| rule.deletes);
         let rules: Vec<_> = rules
             .filter(|rule| is_earlier || self.is_in_effect(tp.topic_id, *rule, seen))
             .collect();

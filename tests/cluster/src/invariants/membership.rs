@@ -10,6 +10,7 @@ use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use super::ejection::Ejections;
 use super::moves::check_moves;
+use super::settings::values;
 use super::{CheckResult, Seen, Violation, violated};
 use crate::coverage::{Branch, Coverage};
 use crate::process::ReplicaView;
@@ -30,6 +31,14 @@ impl Newest {
     #[must_use]
     pub fn holds(&self, tp: TopicIdPartition, id: BrokerId) -> bool {
         self.image.partition(&tp).is_some_and(|partition| partition.isr.contains(&id))
+    }
+
+    /// The `min.insync.replicas` of a partition, unless it is deleted.
+    #[must_use]
+    pub fn min_in_sync(&self, tp: TopicIdPartition) -> Option<usize> {
+        let topic = self.image.topic_by_id(tp.topic_id)?;
+        let factor = topic.partition(tp.partition)?.replication_factor();
+        Some(values(&self.image, topic).min_in_sync().replicas(factor).min(factor))
     }
 
     /// Whether a broker is registered and fenced.
@@ -125,7 +134,9 @@ fn check(
         (true, false) => coverage.hit(Branch::Reassigned),
         _ => {}
     }
-    let has_changed = before != now;
+    // The pointer to the bucket has its own version.
+    let has_changed =
+        before != now && *before != PartitionImage { remote: before.remote, ..now.clone() };
     if before.leader_epoch > now.leader_epoch
         || before.partition_epoch > now.partition_epoch
         || (has_changed && before.partition_epoch == now.partition_epoch)

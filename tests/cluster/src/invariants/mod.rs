@@ -2,6 +2,7 @@
 //! invariant is a value that receives what was observed, and returns a violation if there is one.
 
 mod acknowledged;
+mod bucket;
 mod caching;
 mod committed;
 mod committed_offsets;
@@ -29,8 +30,9 @@ mod quorum_log;
 mod records;
 mod replica_log;
 mod seen;
-pub(crate) mod spurious;
-pub(crate) mod stable_reads;
+mod settings;
+pub mod spurious;
+pub mod stable_reads;
 mod state_machine;
 mod strong_isr;
 mod transactions;
@@ -40,8 +42,11 @@ mod violation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use varve_metadata::MetadataImage;
 use varve_partition::shard::ReplicaRole;
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition,
+};
 use varve_replication::quorum::QuorumStatus;
 use varve_storage::{Disk, SimDisk};
 
@@ -60,15 +65,17 @@ pub use seen::Seen;
 use seen::SeenReplica;
 pub use transactions::{TransactionalRecord, Transactions};
 pub use violation::{CheckResult, Violation};
-pub(super) use violation::{is_about_lost_records, is_about_quorum, violated};
+pub use violation::{is_about_lost_records, is_about_quorum, violated};
 
 use super::coverage::{Branch, Coverage};
+use crate::bucket::SimBucket;
 use crate::durable_log::DurableLogState;
+use crate::handle::{ClusterHandle, id_of};
 use crate::process::{Process, ReplicaView};
 
 /// The logs of topics whose names begin with this are not checked. Arbitrary requests may destroy
 /// their records.
-pub(crate) const SCRATCH_PREFIX: &str = "scratch";
+pub const SCRATCH_PREFIX: &str = "scratch";
 
 /// The versions of a broker's state that were checked last. Unchanged state is not checked again.
 #[derive(Debug, Default)]
@@ -91,9 +98,14 @@ pub struct Invariants {
     durable_logs: BTreeMap<BrokerId, DurableLogState>,
     last_seen: BTreeMap<BrokerId, LastSeen>,
     scratch_topics: BTreeSet<TopicId>,
-    /// The partitions with a violation. Their history may have two branches, so they are not checked again.
-    violated: BTreeSet<TopicIdPartition>,
-    /// Their violations, until [`Self::take_violations`].
+    /// Whether the metadata has violated an invariant. All others rest on it.
+    has_ended: bool,
+    /// The partitions whose committed records are unknown: they were written in another cluster, or their history may
+    /// have two branches after a violation. Only the invariants of a single replica still apply.
+    without_history: BTreeSet<TopicIdPartition>,
+    /// The partitions that have had an unclean election.
+    unclean: BTreeSet<TopicIdPartition>,
+    /// The violations of partitions, until [`Self::take_violations`].
     violations: Vec<(TopicIdPartition, Violation)>,
     elections: election_safety::ElectionSafety,
     quorum: quorum_commit::QuorumCommit,
@@ -129,20 +141,24 @@ pub struct Invariants {
 }
 
 impl Invariants {
-    /// Checks a broker after a step, with the time of its wall clock, and the states
+    /// Checks a broker after a step, with the states
     /// of its replicas during the step.
     ///
     /// # Errors
     /// The first violation in the metadata. [`Self::take_violations`] returns those of partitions.
-    pub fn after_step(
+    pub(crate) fn after_step(
         &mut self,
         id: BrokerId,
         run: u64,
-        wall_ms: i64,
+        cluster: &ClusterHandle,
         broker: &Process,
         mut role_views: Vec<(TopicIdPartition, ReplicaView)>,
         coverage: &mut Coverage,
     ) -> CheckResult {
+        if self.has_ended {
+            return Ok(());
+        }
+        self.receive_changes(cluster);
         let (metadata, last_seen) = (broker.metadata(), self.last_seen.entry(id).or_default());
         let (durable_log_version, shard_version) =
             (broker.durable_log_version(), broker.shard_version());
@@ -189,7 +205,7 @@ impl Invariants {
         let seen = Seen {
             id,
             run,
-            wall_ms,
+            wall_ms: cluster.wall_ms() + cluster.simulation().wall_skew_ms(cluster.index(id)),
             metadata,
             has_cluster_time: broker.has_cluster_time(),
             in_effect: broker.images_in_effect(),
@@ -200,10 +216,36 @@ impl Invariants {
             replicas,
         };
         let records = |tp: &TopicIdPartition, from: Offset| broker.readable_records(tp, from);
-        self.check(seen, &records, coverage)
+        self.check(seen, &records, cluster.bucket(), coverage)
+            .inspect_err(|_| self.has_ended = true)
     }
 
-    fn check(&mut self, seen: Seen, records: Records<'_>, coverage: &mut Coverage) -> CheckResult {
+    /// Notes the changed clocks and the DeleteRecords requests since the last step.
+    fn receive_changes(&mut self, cluster: &ClusterHandle) {
+        for (machine, skew_ms) in cluster.simulation().take_clock_changes() {
+            self.deletion_rules.on_clock_set(id_of(machine), skew_ms);
+        }
+        for topic in cluster.take_deletions() {
+            let Some(topic_id) = self.newest.image.topic_id(&topic.name) else { continue };
+            for deletion in topic.partitions {
+                let tp = TopicIdPartition {
+                    topic_id,
+                    partition: PartitionIndex(deletion.partition_index),
+                };
+                // -1 stands for the high watermark at the time when the request arrives.
+                let before = if deletion.offset == -1 { i64::MAX } else { deletion.offset };
+                self.deletion_rules.on_requested(tp, before);
+            }
+        }
+    }
+
+    fn check(
+        &mut self,
+        seen: Seen,
+        records: Records<'_>,
+        bucket: &SimBucket,
+        coverage: &mut Coverage,
+    ) -> CheckResult {
         if let Some(durable_log) = &seen.durable_log {
             if self.monotonic.is_new_run(seen.id, seen.run) {
                 self.on_reopened_metadata(seen.id, durable_log)?;
@@ -222,6 +264,7 @@ impl Invariants {
             is_changed = self.newest.on_image(&seen, coverage)?;
             if is_changed {
                 self.handovers.on_image(&old, &self.newest.image, &self.replicas, coverage)?;
+                self.check_pointers(&old, bucket, coverage);
             }
         }
         if is_changed {
@@ -235,6 +278,7 @@ impl Invariants {
         // without them has left the ISR. A role change does not modify records, so the records from
         // before the step are still valid.
         for (tp, view) in &seen.role_views {
+            self.check_alone(SeenReplica { seen: &seen, tp: *tp, view });
             self.check_partition(*tp, |this| {
                 this.check_role(SeenReplica { seen: &seen, tp: *tp, view })
             });
@@ -250,6 +294,7 @@ impl Invariants {
         }
         for (tp, view) in &seen.replicas {
             let replica = SeenReplica { seen: &seen, tp: *tp, view };
+            self.check_alone(replica);
             self.check_partition(*tp, |this| match this.caching.is_cached(*tp) {
                 true => this.caching.check(replica, records, coverage),
                 false => this.check_replica(replica, records, coverage),
@@ -262,6 +307,7 @@ impl Invariants {
             if is_changed {
                 changed.extend(self.committed.partitions());
             }
+            changed.retain(|tp| self.has_history(*tp));
             for tp in changed {
                 self.check_partition(tp, |this| {
                     strong_isr::check(&this.newest, &this.replicas, &this.committed, tp)
@@ -271,7 +317,78 @@ impl Invariants {
         Ok(())
     }
 
-    /// The first violation of each partition since the last call.
+    /// The invariants that need no history.
+    fn check_alone(&mut self, replica @ SeenReplica { seen, tp, view }: SeenReplica<'_>) {
+        let checked = self
+            .leaders
+            .check(seen, tp, view)
+            .and_then(|()| self.last_stable.check(seen, tp, view))
+            .and_then(|()| bucket::check_leader(replica));
+        self.violations.extend(checked.err().map(|violation| (tp, violation)));
+    }
+
+    /// Compares the newest metadata with the previous one.
+    fn check_pointers(&mut self, old: &MetadataImage, bucket: &SimBucket, coverage: &mut Coverage) {
+        let new = Arc::clone(&self.newest.image);
+        for topic in new.topics() {
+            for (tp, now) in topic.topic_id_partitions().zip(&topic.partitions) {
+                self.deletion_rules.on_uploaded(tp, &now.remote);
+                let Some(before) = old.partition(&tp) else {
+                    if now.remote.end.0 > 0 {
+                        self.end_history(tp);
+                    }
+                    continue;
+                };
+                if now.leader.is_some_and(|leader| before.is_unclean_election(leader, now.recovery))
+                {
+                    self.unclean.insert(tp);
+                }
+                if before.remote == now.remote || !topic.is_tiered() || !self.has_history(tp) {
+                    continue;
+                }
+                self.check_partition(tp, |this| {
+                    bucket::check_upload(
+                        tp,
+                        &before.remote,
+                        now,
+                        &this.committed,
+                        bucket,
+                        coverage,
+                    )?;
+                    this.deletion_rules.check_remote_start(tp, &now.remote, &this.committed)
+                });
+            }
+        }
+    }
+
+    /// Whether [`Self::committed`] has all committed records of a partition.
+    #[must_use]
+    pub fn has_history(&self, tp: TopicIdPartition) -> bool {
+        !self.without_history.contains(&tp) && !self.caching.is_cached(tp)
+    }
+
+    /// Ends the invariants that compare a partition with its committed records.
+    pub fn end_history(&mut self, tp: TopicIdPartition) {
+        self.without_history.insert(tp);
+    }
+
+    /// Whether a violation shows a loss that a scripted test has caused. The simulator has stricter rules.
+    ///
+    /// docs/guarantees.md: "You give up the promise with `acks=1`, `min.insync.replicas=1`, `write.caching=true` or an
+    /// unclean election."
+    /// docs/guarantees.md: "Records that only these two disks had can be gone."
+    pub(crate) fn is_unpromised_loss(&self, tp: TopicIdPartition, violation: &Violation) -> bool {
+        let Some(partition) = self.newest.image.partition(&tp) else { return false };
+        let damaged_count =
+            partition.replicas.iter().filter(|id| self.replicas.is_damaged(**id)).count();
+        let is_beyond =
+            self.unclean.contains(&tp) || Some(damaged_count) >= self.newest.min_in_sync(tp);
+        // An only replica stays in sync after a restart.
+        let is_only_copy = partition.replicas.len() == 1 && violation.invariant == durable::NAME;
+        is_beyond && (is_about_lost_records(violation) || is_only_copy)
+    }
+
+    /// The violations of partitions since the last call.
     pub fn take_violations(&mut self) -> Vec<(TopicIdPartition, Violation)> {
         std::mem::take(&mut self.violations)
     }
@@ -281,10 +398,10 @@ impl Invariants {
         tp: TopicIdPartition,
         check: impl FnOnce(&mut Self) -> CheckResult,
     ) {
-        if !self.violated.contains(&tp)
+        if !self.without_history.contains(&tp)
             && let Err(violation) = check(self)
         {
-            self.violated.insert(tp);
+            self.without_history.insert(tp);
             self.violations.push((tp, violation));
         }
     }
@@ -296,9 +413,9 @@ impl Invariants {
         if self.caching.is_cached(tp) {
             return Ok(());
         }
-        self.leaders.check(seen, tp, view)?;
+
         self.high_watermarks.check(replica, &self.replicas, &self.newest)?;
-        self.last_stable.check(seen, tp, view)?;
+
         self.replicas.complete(tp, seen.id, view);
         self.committed.on_view(seen, tp, view, &mut self.replicas)
     }
@@ -361,9 +478,9 @@ impl Invariants {
             is_excused,
             coverage,
         )?;
-        self.leaders.check(seen, tp, view)?;
+
         self.high_watermarks.check(replica, &self.replicas, &self.newest)?;
-        self.last_stable.check(seen, tp, view)?;
+
         self.committed.on_view(seen, tp, view, &mut self.replicas)
     }
 

@@ -16,6 +16,7 @@ use varve_protocol::records::{Batches, Compression, DecompressLimits, RecordBatc
 use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
 
 use super::replica_log::mark;
+use super::settings::values;
 use super::{BatchMark, CheckResult, Committed, Seen, Violation, violated};
 use crate::coverage::{Branch, Coverage};
 
@@ -115,12 +116,11 @@ impl Compaction {
     /// The newest metadata shows which topics are compacted.
     pub(super) fn on_image(&mut self, image: &MetadataImage) {
         for topic in image.topics() {
-            let policy = topic.configs.get("cleanup.policy").map_or("", String::as_str);
-            if !policy.contains("compact") && !self.topics.contains_key(&topic.id) {
+            let values = values(image, topic);
+            if !values.has_policy("compact") && !self.topics.contains_key(&topic.id) {
                 continue;
             }
-            let retention_ms = topic.configs.get("delete.retention.ms");
-            let retention_ms = retention_ms.and_then(|text| text.parse().ok()).unwrap_or(DAY_MS);
+            let retention_ms = values.integer("delete.retention.ms");
             let shortest = self.topics.entry(topic.id).or_insert(retention_ms);
             *shortest = retention_ms.min(*shortest);
         }

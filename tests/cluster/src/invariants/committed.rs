@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use varve_partition::shard::ReplicaRole;
-use varve_protocol::vocabulary::TopicIdPartition;
+use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 
 use super::records::Records;
 use super::replica_log::{BatchMark, ReplicaLog, Replicas};
@@ -57,7 +57,7 @@ impl Committed {
         let committed = self.partitions.entry(tp).or_default();
         let high_watermark = view.positions.high_watermark.0;
         if view.role.name == ReplicaRole::Leader {
-            committed.add_all(tp, log, high_watermark, &mut self.records)?;
+            committed.add_all(tp, log, view, &mut self.records)?;
         }
         let Some(log) = replicas.get_mut(tp, seen.id) else { return Ok(()) };
         while let (Some(own), Some(known)) =
@@ -91,16 +91,18 @@ impl CommittedLog {
         &mut self,
         tp: TopicIdPartition,
         log: &ReplicaLog,
-        high_watermark: i64,
+        view: &ReplicaView,
         records: &mut Records,
     ) -> CheckResult {
         let known = self.batches.len();
+        // Replicas must know the producers of uploaded records too.
+        let start = view.role.pointer.served().first_offset(Offset(log.start)).0;
         for batch in log.batches.iter().skip(known) {
-            if batch.next > high_watermark {
+            if batch.next > view.positions.high_watermark.0 {
                 break;
             }
-            self.add(tp, *batch, log.start)?;
-            records.on_committed(tp, batch, log.start)?;
+            self.add(tp, *batch, start)?;
+            records.on_committed(tp, batch, start)?;
         }
         Ok(())
     }

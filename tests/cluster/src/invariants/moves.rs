@@ -1,8 +1,8 @@
 //! A move never takes an in-sync set below `min.insync.replicas` (KIP-455).
 
 use varve_metadata::MetadataImage;
-use varve_metadata::topic_config::StaticConfig;
 
+use super::settings::values;
 use super::{CheckResult, violated};
 use crate::coverage::{Branch, Coverage};
 
@@ -15,7 +15,6 @@ pub(super) fn check_moves(
     coverage: &mut Coverage,
     move_count: &mut u64,
 ) -> CheckResult {
-    let fixed = StaticConfig::default();
     for topic in new.topics() {
         for (tp, now) in topic.topic_id_partitions().zip(&topic.partitions) {
             let Some(before) = old.partition(&tp).filter(|it| it.replicas != now.replicas) else {
@@ -26,7 +25,7 @@ pub(super) fn check_moves(
             if removed.any(|id| new.broker(*id).is_some_and(|it| it.is_fenced)) && !now.is_pinned {
                 coverage.hit(Branch::DeadReplicaReplaced);
             }
-            let min = new.config_layers(None, &fixed).topic_values(&topic.configs).min_in_sync();
+            let min = values(new, topic).min_in_sync();
             let least = min.replicas(now.replication_factor()).min(now.replicas.len());
             if entry_count == 1 && now.isr.len() < before.isr.len().min(least) {
                 let what = format!("{tp}: {before:?}, {now:?}");

@@ -34,7 +34,7 @@ impl LogStarts {
         if let Some((deleted, _)) = self.deleted.get_mut(&tp)
             && view.role.name == ReplicaRole::Leader
         {
-            *deleted = view.log.0.0.min(*deleted);
+            *deleted = view.first_offset().min(*deleted);
         }
     }
 
@@ -69,7 +69,7 @@ impl LogStarts {
         }
         let (deleted, epoch) = self.deleted.get(&tp).copied().unwrap_or_default();
         let leads = view.role.name == ReplicaRole::Leader && view.role.leader_epoch >= epoch;
-        if leads && now < deleted {
+        if leads && view.first_offset() < deleted {
             let what = format!("{tp} on {}: starts at {now}, deleted up to {deleted}", seen.id);
             return violated("deleted records do not reappear", what);
         }

@@ -11,7 +11,7 @@ use super::{Committed, Compaction, Violation};
 ///
 /// # Errors
 /// If the records are not committed.
-pub(crate) fn check(
+pub fn check(
     tp: TopicIdPartition,
     id: BrokerId,
     position: i64,
