@@ -87,7 +87,9 @@ impl SimBucket {
         self.clone()
     }
 
-    pub(crate) fn has_other_writers(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_other_writers(&self) -> bool {
         self.state.lock().has_other_writers
     }
 

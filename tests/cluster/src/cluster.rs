@@ -205,11 +205,6 @@ impl TestCluster {
         self.inner.state.lock().machines[self.index(broker)].disk = restored;
     }
 
-    /// Changes `cluster.voters` for all later starts.
-    pub fn set_voters(&self, voters: Vec<BrokerId>) {
-        self.inner.state.lock().voters = voters;
-    }
-
     /// Blocks all traffic between the brokers of `one` and those of `other`. Clients still reach
     /// all brokers.
     pub fn partition(&self, one: &[BrokerId], other: &[BrokerId]) {

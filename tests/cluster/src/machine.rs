@@ -121,6 +121,14 @@ impl Machine {
         self.cluster.simulation().cut_power(self.index);
     }
 
+    /// Freezes the process, and puts a machine with an empty disk in its place. Returns the new index of the old one.
+    pub fn replace(&mut self, invariants: &mut Invariants) -> usize {
+        self.take_process(invariants);
+        self.disk = self.disk.restored_from(&SimDisk::new(0));
+        self.cluster.simulation().pause(self.index);
+        self.cluster.simulation().replace(self.index)
+    }
+
     /// The broker must notice the damage of its disk, unless it `may_be_hidden`.
     pub fn on_damaged(&mut self, may_be_hidden: bool, invariants: &mut Invariants) {
         self.was_damaged = true;

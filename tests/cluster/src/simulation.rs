@@ -81,6 +81,7 @@ impl Simulation {
             random,
             machines: (0..machine_count).map(|_| Machine::default()).collect(),
             next_thread: 0,
+            places: (0..machine_count).collect(),
             clock_changes: Vec::new(),
             trace: Trace::new(false),
         };
@@ -145,6 +146,7 @@ impl Simulation {
         }
         let ended = state.scheduler.put_back(id, task, !matches!(polled, Ok(Poll::Pending)));
         let exit = state.machines[machine].process.as_mut().and_then(|it| it.exit.take());
+        let machine = state.index_at(machine);
         drop(state);
         drop_tasks(ended);
         let exit = polled.err().map(|panic| Exit::Panicked(panic_message(&*panic))).or(exit);
@@ -156,6 +158,7 @@ impl Simulation {
     /// # Panics
     /// If the machine has a process.
     pub(crate) fn start(&self, machine: usize, disk: SimDisk, config: BrokerConfig, setup: Setup) {
+        let machine = self.place(machine);
         let (shutdown, is_requested) = oneshot::channel();
         let mut state = self.lock();
         state.network.restore_power(machine);
@@ -184,6 +187,7 @@ impl Simulation {
 
     /// Requests an orderly shutdown, as SIGTERM does once the broker serves.
     pub fn shut_down(&self, machine: usize) {
+        let machine = self.place(machine);
         let process = &mut self.lock().machines[machine].process;
         drop(process.as_mut().and_then(|process| process.shutdown.take()));
     }
@@ -191,6 +195,7 @@ impl Simulation {
     /// Ends the process. Its operating system closes the connections. Destructors still change the
     /// disk, so copy it first.
     pub fn kill(&self, machine: usize) {
+        let machine = self.place(machine);
         let mut state = self.lock();
         let process = state.machines[machine].process.take();
         let tasks = state.scheduler.remove(|thread| thread.machine == machine);
@@ -202,12 +207,14 @@ impl Simulation {
 
     /// Like [`Self::kill`], but the machine sends nothing until the next start.
     pub fn cut_power(&self, machine: usize) {
-        self.lock().network.cut_power(machine);
+        let place = self.place(machine);
+        self.lock().network.cut_power(place);
         self.kill(machine);
     }
 
     /// Polls the woken tasks with this name for a last time, before the process is ended.
     pub fn run_last(&self, machine: usize, name: &str) {
+        let machine = self.place(machine);
         let mut tasks = self.lock().scheduler.take_named(machine, name);
         tasks.iter_mut().for_each(|task| _ = poll(task));
         self.lock().network.cut_power(machine);
@@ -216,37 +223,44 @@ impl Simulation {
 
     /// Stops the process, as SIGSTOP does. Its operating system still accepts connections.
     pub fn pause(&self, machine: usize) {
+        let machine = self.place(machine);
         self.lock().scheduler.pause(machine);
     }
 
     pub fn resume(&self, machine: usize) {
+        let machine = self.place(machine);
         self.lock().scheduler.resume(machine);
     }
 
     pub fn slow_disk_until(&self, machine: usize, until_us: u64) {
+        let machine = self.place(machine);
         self.lock().machines[machine].slow_until_us = until_us;
     }
 
     /// Adds a delay to each sync until `until_us`. With `u64::MAX`, the disk hangs until then.
     pub fn delay_syncs(&self, machine: usize, delay_us: u64, until_us: u64) {
+        let machine = self.place(machine);
         let machine = &mut self.lock().machines[machine];
         (machine.sync_delay_us, machine.delayed_until_us) = (delay_us, until_us);
     }
 
     /// Adds a delay to everything that one machine sends to another, until `until_us`.
     pub fn delay_link(&self, from: usize, to: usize, delay_us: u64, until_us: u64) {
-        self.lock().network.delay((Node::Machine(from), Node::Machine(to)), delay_us, until_us);
+        let link = self.link(Node::Machine(from), Node::Machine(to));
+        self.lock().network.delay(link, delay_us, until_us);
     }
 
     /// Sets how far the wall clock of a machine is ahead.
     pub fn set_wall_skew(&self, machine: usize, skew_ms: i64) {
         let mut state = self.lock();
-        state.machines[machine].wall_skew_ms = skew_ms;
+        let place = state.places[machine];
+        state.machines[place].wall_skew_ms = skew_ms;
         state.clock_changes.push((machine, skew_ms));
     }
 
     #[must_use]
     pub fn wall_skew_ms(&self, machine: usize) -> i64 {
+        let machine = self.place(machine);
         self.state.lock().machines[machine].wall_skew_ms
     }
 
@@ -260,23 +274,27 @@ impl Simulation {
 
     /// Lets a host name resolve to a machine, or to none.
     pub fn set_host(&self, host: &str, machine: Option<usize>) {
+        let machine = machine.map(|machine| self.place(machine));
         self.lock().network.set_host(host, machine);
     }
 
     #[must_use]
     pub fn resolve(&self, host: &str) -> Option<usize> {
-        self.state.lock().network.resolve(host)
+        let state = self.state.lock();
+        state.network.resolve(host).map(|place| state.index_at(place))
     }
 
     /// The link delivers nothing in this direction until [`Self::flow`]. Connections between
     /// machines break after three seconds.
     pub fn stall(&self, from: Node, to: Node) {
+        let (from, to) = self.link(from, to);
         self.lock().network.stall(from, to);
     }
 
     /// The links from a machine to the others drop large packets, as after a wrong MTU. Each counts as stalled
     /// until [`Self::flow`].
     pub fn drop_large_packets(&self, from: usize) {
+        let from = self.place(from);
         let mut state = self.lock();
         for to in (0..state.machines.len()).filter(|to| *to != from) {
             state.network.drop_large_packets(Node::Machine(from), Node::Machine(to));
@@ -284,16 +302,28 @@ impl Simulation {
     }
 
     pub fn flow(&self, from: Node, to: Node) {
+        let (from, to) = self.link(from, to);
         self.lock().network.flow(from, to);
     }
 
     #[must_use]
     pub fn stalled_links(&self) -> Vec<(Node, Node)> {
-        self.state.lock().network.stalled_links()
+        let state = self.state.lock();
+        let known = |node| match node {
+            Node::Machine(place) => Node::Machine(state.index_at(place)),
+            other => other,
+        };
+        state
+            .network
+            .stalled_links()
+            .into_iter()
+            .map(|(from, to)| (known(from), known(to)))
+            .collect()
     }
 
     /// Breaks all connections between two nodes.
     pub fn reset(&self, one: Node, other: Node) {
+        let (one, other) = self.link(one, other);
         self.lock().network.reset(one, other);
     }
 
@@ -301,6 +331,7 @@ impl Simulation {
     /// power.
     #[must_use]
     pub fn connect_directly(&self, machine: usize) -> Option<std::io::Result<MemoryStream>> {
+        let machine = self.place(machine);
         let connected = self.lock().network.connect(Node::Direct, machine, KAFKA_PORT)?;
         Some(connected.map(|end| MemoryStream::new(&self.state, end)))
     }
@@ -309,6 +340,7 @@ impl Simulation {
     /// the body, unless the broker does not serve.
     #[must_use]
     pub fn http_get(&self, machine: usize, path: &'static str) -> oneshot::Receiver<(u16, String)> {
+        let machine = self.place(machine);
         let (sender, response) = oneshot::channel();
         let state = self.lock();
         let process = state.machines[machine].process.as_ref();
@@ -329,12 +361,14 @@ impl Simulation {
 
     #[must_use]
     pub fn is_running(&self, machine: usize) -> bool {
+        let machine = self.place(machine);
         self.state.lock().machines[machine].process.is_some()
     }
 
     /// The broker of a machine, once it serves. Do not keep it.
     #[must_use]
     pub fn broker(&self, machine: usize) -> Option<Arc<Broker>> {
+        let machine = self.place(machine);
         self.state.lock().machines[machine].process.as_ref()?.broker.clone()
     }
 
@@ -349,6 +383,30 @@ impl Simulation {
     #[must_use]
     pub fn history(&self) -> u64 {
         self.state.lock().trace.hash()
+    }
+
+    /// Gives the index and the name for clients to a new machine. Returns the new index of the old one.
+    pub(crate) fn replace(&self, machine: usize) -> usize {
+        let mut state = self.lock();
+        let added = state.machines.len();
+        let old = std::mem::replace(&mut state.places[machine], added);
+        state.places.push(old);
+        let wall_skew_ms = state.machines[old].wall_skew_ms;
+        state.machines.push(Machine { wall_skew_ms, ..Machine::default() });
+        state.network.set_host(&host(machine), Some(added));
+        added
+    }
+
+    fn place(&self, machine: usize) -> usize {
+        self.state.lock().places[machine]
+    }
+
+    fn link(&self, from: Node, to: Node) -> (Node, Node) {
+        let place = |node| match node {
+            Node::Machine(machine) => Node::Machine(self.place(machine)),
+            other => other,
+        };
+        (place(from), place(to))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

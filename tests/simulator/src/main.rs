@@ -9,7 +9,6 @@ use clap::Parser;
 use parking_lot::Mutex;
 use varve_simulator::Scenario;
 use varve_simulator::clock;
-use varve_simulator::profile::Profile;
 use varve_simulator::sabotage::Bug;
 use varve_simulator::seeds::{SeedsOptions, Summary};
 use varve_simulator::stored_seeds::{FailedSeed, Finding, StoredSeeds, Target};
@@ -45,7 +44,7 @@ struct Arguments {
     /// Leaves out the seeds with another number of brokers.
     #[arg(long)]
     brokers: Option<i32>,
-    /// Runs only this cluster, for every seed.
+    /// Gives every seed this feature, and no other.
     #[arg(long, value_name = "SCENARIO")]
     only: Option<Scenario>,
     /// Runs only this seed.
@@ -104,9 +103,7 @@ fn find_bug(name: &str) -> Result<Bug, String> {
 fn run_one(seed: u64, arguments: &Arguments) -> ExitCode {
     let (keeps_lines, bug, length) = (arguments.trace, arguments.bug, arguments.length());
     let options = RunOptions { keeps_lines, bug, length, only: arguments.only };
-    if keeps_lines {
-        println!("{:?}", Profile::of(seed, length));
-    }
+
     let outcome = simulate(seed, options);
     for line in &outcome.lines {
         println!("{line}");

@@ -7,10 +7,10 @@ use varve_test::simulation::Random;
 /// Seeds that differ by a multiple of this have the same profile, but other events.
 pub(crate) const PROFILE_PERIOD: u64 = 3_000_000_000;
 
-/// A cluster of a run. Each seed runs the main one, and some run others after it.
+/// Restricts a run to one feature, so that its bugs are quick to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Scenario {
-    /// All kinds of clients and faults, with invariants after each step.
+    /// The clients and faults of the seed, without any of the features below.
     Main,
     /// A consumer group and a share group.
     Groups,
@@ -20,6 +20,10 @@ pub enum Scenario {
     Disaster,
     /// Logins and ACLs.
     Access,
+    /// A topic that is deleted and created again.
+    Recreation,
+    /// Replaced processes that continue.
+    Replacement,
 }
 
 /// The length of a run.
@@ -35,7 +39,9 @@ pub enum Length {
 /// The kind of one run.
 #[derive(Clone, Debug)]
 pub struct Profile {
-    /// How long faults are injected, in microseconds.
+    /// When random faults begin, in microseconds. Features need some time for their topics.
+    pub calm_us: u64,
+    /// When the faults end.
     pub faults_us: u64,
     /// The average time between two faults.
     pub fault_every_us: u64,
@@ -115,14 +121,26 @@ pub struct Profile {
     pub balances: bool,
     /// Whether every two brokers share a rack.
     pub shares_racks: bool,
-    /// Whether a second cluster loses its quorum for good, and is recovered.
+    /// Whether the cluster loses its quorum for good at the end, and is recovered.
     pub has_disaster: bool,
-    /// Whether a second cluster with logins and ACLs runs afterwards.
+    /// Whether there are logins and ACLs.
     pub has_logins: bool,
-    /// Whether a second cluster with a consumer group and a share group runs afterwards.
+    /// Whether there is a group of KIP-848 and a share group.
     pub has_groups: bool,
-    /// Whether a cluster with tiered topics runs afterwards.
+    /// Whether there are tiered topics and a faulty bucket.
     pub has_tiering: bool,
+    /// Whether the topics of the usual producers are tiered too.
+    pub tiers_all: bool,
+    /// Whether a topic is deleted and created again.
+    pub recreates_topic: bool,
+    /// Whether frozen processes are replaced, and then continue.
+    pub replaces_processes: bool,
+    /// Whether a process restarts after a failed sync, with data in the page cache that the disk lacks.
+    pub keeps_page_cache: bool,
+    /// Whether clients other than those of the features send few requests.
+    pub is_focused: bool,
+    /// Whether the cluster starts empty to restore a backup. It then has no clients of its own.
+    pub restores: bool,
     /// Whether most of the client crate's consumers use the protocol of KIP-848.
     pub mixes_protocols: bool,
     /// The timestamps of the records.
@@ -200,7 +218,7 @@ pub enum Fault {
     WrongMtu,
 }
 
-pub(crate) const FAULTS: [Fault; 22] = [
+const FAULTS: [Fault; 22] = [
     Fault::Kill,
     Fault::Shutdown,
     Fault::PowerCut,
@@ -228,13 +246,84 @@ pub(crate) const FAULTS: [Fault; 22] = [
 impl Profile {
     /// Returns the profile of a seed.
     #[must_use]
-    pub fn of(seed: u64, length: Length) -> Self {
+    pub fn of(seed: u64, length: Length, only: Option<Scenario>) -> Self {
         let random = &mut Random::new(seed % PROFILE_PERIOD);
         let mut profile = Self::draw_short(random);
+        if let Some(scenario) = only {
+            profile.restrict(scenario);
+        }
         if length == Length::Long {
             profile.calm(random);
         }
+        if profile.has_feature_clients() {
+            profile.calm_us = 4_000_000;
+            profile.faults_us += profile.calm_us;
+            profile.produce_every_us = profile.produce_every_us.max(30_000);
+        }
         profile
+    }
+
+    /// The profile of a new cluster that restores a backup.
+    pub(crate) fn for_restore(seed: u64) -> Self {
+        let random = &mut Random::new(!seed);
+        let mut profile = Self::of(seed, Length::Short, Some(Scenario::Tiering));
+        profile.restores = true;
+        profile.calm_us = 500_000;
+        profile.faults_us = random.between(4_000_000, 10_000_000);
+        profile.brokers = random.between(1, 4) as i32;
+        if profile.brokers < 3 {
+            // docs/guarantees.md: "With default settings and three replicas, no damage to one broker's disk loses an
+            // acknowledged record"
+            profile.voters = 1;
+            profile.repeats_damage = false;
+            profile.weights.retain(|(fault, _)| *fault != Fault::DiskDamage);
+        }
+        profile
+    }
+
+    fn restrict(&mut self, scenario: Scenario) {
+        self.has_groups = scenario == Scenario::Groups;
+        self.has_tiering = scenario == Scenario::Tiering;
+        self.has_disaster = scenario == Scenario::Disaster;
+        self.has_logins = scenario == Scenario::Access;
+        self.recreates_topic = scenario == Scenario::Recreation;
+        self.replaces_processes = scenario == Scenario::Replacement;
+        self.tiers_all = false;
+        self.keeps_page_cache = false;
+        if scenario == Scenario::Main {
+            return;
+        }
+        *self = Self {
+            is_focused: true,
+            faults_us: if self.has_disaster { 4_000_000 } else { 18_000_000 },
+            fault_every_us: self.fault_every_us.max(1_500_000),
+            latency_us: self.latency_us.min(500),
+            sync_us: self.sync_us.min(500),
+            maintain_us: self.maintain_us.min(12_000),
+            produce_every_us: 250_000,
+            read_every_us: 200_000,
+            brokers: if self.has_tiering { 4 } else { self.brokers.min(5) },
+            voters: 3,
+            min_insync: 2,
+            damaged_disks_max: 1,
+            groups: 0,
+            changes_voters: false,
+            transactions: false,
+            retains: false,
+            compacts: false,
+            caches: false,
+            floods: false,
+            fills_disks: false,
+            upgrades: false,
+            balances: false,
+            ..self.clone()
+        };
+    }
+
+    /// Whether a feature has clients of its own.
+    #[must_use]
+    pub fn has_feature_clients(&self) -> bool {
+        self.has_groups || self.has_tiering || self.has_logins || self.recreates_topic
     }
 
     fn calm(&mut self, random: &mut Random) {
@@ -305,6 +394,13 @@ impl Profile {
             has_logins: false,
             has_groups: false,
             has_tiering: false,
+            calm_us: 0,
+            tiers_all: false,
+            recreates_topic: false,
+            replaces_processes: false,
+            keeps_page_cache: false,
+            is_focused: false,
+            restores: false,
             mixes_protocols: false,
             rolls_often: pick(&[0, 1]) == 1,
             repeats_damage: pick(&[0, 1]) == 1,
@@ -342,6 +438,11 @@ impl Profile {
         profile.has_groups = copy.one_in(6);
         profile.mixes_protocols = copy.one_in(2);
         profile.has_tiering = copy.one_in(8);
+        // Uploads of tiny segments could not keep up with large records.
+        profile.tiers_all = copy.one_in(2) && profile.has_tiering && profile.value_bytes_max <= 200;
+        profile.recreates_topic = copy.one_in(8);
+        profile.replaces_processes = copy.one_in(6) && profile.has_damage();
+        profile.keeps_page_cache = copy.one_in(4);
         profile
     }
 
@@ -362,14 +463,14 @@ impl Profile {
     /// Whether disks are damaged.
     #[must_use]
     pub fn has_damage(&self) -> bool {
-        self.repeats_damage || self.has(Fault::DiskDamage)
+        self.repeats_damage || self.has(Fault::DiskDamage) || self.replaces_processes
     }
 
     /// Whether clients send arbitrary requests. Their topics can have a single replica, which does
     /// not survive damage.
     #[must_use]
     pub fn has_arbitrary_requests(&self) -> bool {
-        !self.has_damage()
+        !self.has_damage() && !self.is_focused
     }
 
     /// Whether one disk at a time is damaged often, and the topics must survive that.

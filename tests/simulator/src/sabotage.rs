@@ -12,7 +12,7 @@ pub struct Bug {
     /// The bug must be found within this number of relevant seeds, regardless of the first
     /// seed.
     pub seeds_max: u64,
-    /// The cluster that reveals the bug.
+    /// The feature that reveals the bug.
     pub scenario: Scenario,
     component: Component,
     /// Whether a run with this profile is likely to reveal the bug. The search skips other seeds.

@@ -45,7 +45,8 @@ pub struct SeedsOptions {
 
 impl SeedsOptions {
     fn wants(&self, seed: u64) -> bool {
-        self.brokers.is_none_or(|brokers| Profile::of(seed, self.length).brokers == brokers)
+        self.brokers
+            .is_none_or(|brokers| Profile::of(seed, self.length, self.only).brokers == brokers)
     }
 }
 

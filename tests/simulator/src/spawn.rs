@@ -1,6 +1,7 @@
 //! The only file of this crate that starts threads and tasks.
 
 use parking_lot::Mutex;
+use tokio::task::AbortHandle;
 
 /// Calls `body` for each item, on several threads.
 pub fn for_each<T>(threads: usize, items: impl Iterator<Item = T> + Send, body: impl Fn(T) + Sync) {
@@ -14,6 +15,6 @@ pub fn for_each<T>(threads: usize, items: impl Iterator<Item = T> + Send, body: 
 
 /// Starts a task of a client. It ends with the run.
 #[expect(clippy::disallowed_methods, reason = "tasks start here")]
-pub(crate) fn task(body: impl Future<Output = ()> + Send + 'static) {
-    tokio::spawn(body);
+pub(crate) fn task(body: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+    tokio::spawn(body).abort_handle()
 }

@@ -101,7 +101,7 @@ impl Target {
         }
     }
 
-    /// The only cluster that runs for this target.
+    /// The only feature of the runs for this target.
     #[must_use]
     pub fn scenario(self) -> Scenario {
         match self {
@@ -152,7 +152,9 @@ impl Target {
     /// If a seed fails without a deliberate bug.
     pub fn search(self, from: u64, former: Option<u64>) -> Result<Option<Finding>, FailedSeed> {
         let seeds = from..from.saturating_add(SEARCH_RANGE);
-        let is_relevant = |seed: &u64| self.is_relevant(&Profile::of(*seed, Length::Short));
+        let is_relevant = |seed: &u64| {
+            self.is_relevant(&Profile::of(*seed, Length::Short, Some(self.scenario())))
+        };
         let former = former.filter(is_relevant).map(|seed| seed % PROFILE_PERIOD);
         seeds
             .filter(is_relevant)

@@ -7,20 +7,21 @@
 //! | `connections`, `frame_order` | how raw clients send requests |
 //! | `step` | what follows a step of a broker |
 //! | `convergence` | the stable state at the end |
-//! | `access` | logins and ACLs during faults, after some runs |
-//! | `groups` | a consumer group and a share group during faults, after some runs |
-//! | `disaster` | a recovery from the loss of the quorum, after some runs |
+//! | `features`, `link` | how the clients of the next row run beside the others |
+//! | `access`, `groups`, `recreation`, `tiering` | ACLs; KIP-848 and share groups; a recreated topic; tiered topics |
+//! | `disaster` | a recovery from the loss of the quorum, at the end of some runs |
 
 mod access;
 mod connections;
 mod convergence;
 mod disaster;
 mod faults;
+mod features;
 mod frame_order;
 mod groups;
 mod link;
 mod logs;
-mod outages;
+mod recreation;
 mod step;
 mod tiering;
 mod upgrades;
@@ -29,13 +30,14 @@ mod workloads;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use varve_protocol::vocabulary::BrokerId;
 use varve_test::coverage::{Branch, Coverage};
 use varve_test::invariants::{CheckResult, Invariants, Violation};
 use varve_test::machine::Machine;
 use varve_test::simulation::{EventQueue, Random, Simulation, Timing, Trace, panic_message};
-use varve_test::{ClusterHandle, SimBucket, TestCluster};
+use varve_test::{ClusterHandle, SimBucket};
 
 use crate::machine::new_machine;
 use crate::profile::Scenario;
@@ -44,6 +46,7 @@ use crate::sabotage::{Armed, Bug};
 use crate::world::connections::Connections;
 use crate::world::faults::damage::Damages;
 use crate::world::faults::full_disks::FullDisks;
+use crate::world::features::Features;
 use crate::world::logs::Logs;
 use crate::world::upgrades::Upgrades;
 use crate::world::workloads::applications::Applications;
@@ -85,6 +88,10 @@ pub(super) enum Event {
     CheckRepair(usize),
     Heal,
     CheckConvergence,
+    /// Starts the clients of features, and collects their results.
+    CheckFeatures,
+    /// Ends [`World::run_for`].
+    Wake,
 }
 
 /// The later steps of a fault.
@@ -109,6 +116,12 @@ pub(super) enum FaultStep {
     IsolateLeader,
     /// An operator reacts to a network partition.
     LiftRetention,
+    /// The bucket gets other faults.
+    DisturbBucket,
+    /// An isolated machine reaches the applications again.
+    ReachClients(usize),
+    /// A process is replaced, or a replaced one continues.
+    Replace,
     /// A disk is copied.
     Backup,
     /// The faults that precede damage.
@@ -131,6 +144,18 @@ pub(super) struct World {
     event_queue: EventQueue<(Event, u64)>,
     pub(super) machines: Vec<Machine>,
     pub(super) simulation: Arc<Simulation>,
+    cluster: ClusterHandle,
+    /// The setting `cluster.voters`.
+    voters: Vec<BrokerId>,
+    features: Features,
+    /// The cluster that restores a backup of this one.
+    restored: Option<Box<World>>,
+    /// The usual clients end before a disaster.
+    has_clients: bool,
+    /// The machines with a disk that a recovery has excluded.
+    lost_machines: Vec<usize>,
+    logs: Option<Logs>,
+    steps_at_once: u64,
     pub(super) connections: Connections<World>,
     /// Whether the faults have ended.
     pub(super) is_healed: bool,
@@ -172,7 +197,7 @@ pub struct RunOptions {
     pub bug: Option<Bug>,
     /// The length of the run.
     pub length: Length,
-    /// Runs only this cluster, whatever the profile says.
+    /// Gives the run this feature, and no other.
     pub only: Option<Scenario>,
 }
 
@@ -180,85 +205,17 @@ pub struct RunOptions {
 #[must_use]
 pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
     let _armed = Armed::new(options.bug);
-    let mut outcome = Outcome::default();
-    let runs = |scenario, by_default| options.only.map_or(by_default, |only| only == scenario);
-    if runs(Scenario::Main, true) {
-        outcome = varve_test::run(tokio::task::unconstrained(async {
-            let mut world = World::new(seed, options);
-            let ran = world.run().await;
-            self::outcome(world, ran.err())
-        }));
-    }
-    let profile = Profile::of(seed, options.length);
-    let builder = |random: &mut Random| {
-        TestCluster::builder().seed(seed).brokers(if random.one_in(2) { 3 } else { 5 })
-    };
-    if outcome.violation.is_none() && runs(Scenario::Tiering, profile.has_tiering) {
-        add_cluster(&mut outcome, options.keeps_lines, async {
-            let cluster = TestCluster::builder()
-                .seed(seed)
-                .brokers(4)
-                .configure(tiering::configure)
-                .start()
-                .await;
-            tiering::run(&cluster, &mut Random::new(seed.rotate_left(48)))
-                .await
-                .map(|()| (Branch::RecordsTiered, totals(&cluster)))
-        });
-    }
-    if outcome.violation.is_none() && runs(Scenario::Groups, profile.has_groups) {
-        add_cluster(&mut outcome, options.keeps_lines, async {
-            let mut random = Random::new(seed.rotate_left(16));
-            let cluster =
-                TestCluster::builder().seed(seed).configure(groups::configure).start().await;
-            groups::run(&cluster, &mut random)
-                .await
-                .map(|()| (Branch::QueueFinished, totals(&cluster)))
-        });
-    }
-    if outcome.violation.is_none() && runs(Scenario::Disaster, profile.has_disaster) {
-        add_cluster(&mut outcome, options.keeps_lines, async {
-            let mut random = Random::new(!seed);
-            let cluster = builder(&mut random).start().await;
-            disaster::run(&cluster, random).await.map(|kind| (kind, totals(&cluster)))
-        });
-    }
-    if outcome.violation.is_none() && runs(Scenario::Access, profile.has_logins) {
-        add_cluster(&mut outcome, options.keeps_lines, async {
-            let mut random = Random::new(seed.rotate_left(32));
-            let cluster = builder(&mut random).configure(access::configure).start().await;
-            access::run(&cluster, random).await.map(|()| (Branch::RightsRevoked, totals(&cluster)))
-        });
-    }
-    outcome
-}
-
-/// The hash of a cluster's history, its events, and its time in microseconds.
-fn totals(cluster: &TestCluster) -> [u64; 3] {
-    [cluster.history(), cluster.events(), cluster.now().as_micros() as u64]
-}
-
-/// `run` returns what it has covered, and its [`totals`].
-fn add_cluster(
-    outcome: &mut Outcome,
-    keeps_lines: bool,
-    run: impl Future<Output = Result<(Branch, [u64; 3]), Violation>>,
-) {
-    let logs = keeps_lines.then(Logs::collect);
-    let ran = catch_unwind(AssertUnwindSafe(|| varve_test::run(run)));
-    outcome.lines.extend(logs.iter().map(Logs::take).collect::<String>().lines().map(Into::into));
-    match ran.unwrap_or_else(|panic| Err(panicked(panic_message(&*panic)))) {
-        Ok((kind, [history, events, simulated_us])) => {
-            outcome.events += events;
-            outcome.simulated_us += simulated_us;
-            outcome.coverage.hit(kind);
-            outcome.hash ^= history;
-        }
-        Err(violation) => outcome.violation = Some(violation),
-    }
+    varve_test::run(tokio::task::unconstrained(async {
+        let profile = Profile::of(seed, options.length, options.only);
+        let mut world = World::new(seed, profile, SimBucket::new(seed), options);
+        world.logs = options.keeps_lines.then(Logs::collect);
+        let ran = world.run().await;
+        outcome(world, ran.err())
+    }))
 }
 
 fn outcome(mut world: World, violation: Option<Violation>) -> Outcome {
+    world.end_restored_cluster();
     world.trace.note(&[world.simulation.history()]);
     if let Some(violation) = &violation {
         let Violation { invariant, what } = violation;
@@ -276,9 +233,14 @@ fn outcome(mut world: World, violation: Option<Violation>) -> Outcome {
 }
 
 impl World {
-    fn new(seed: u64, RunOptions { keeps_lines, bug, length, .. }: RunOptions) -> Self {
+    fn new(
+        seed: u64,
+        profile: Profile,
+        bucket: SimBucket,
+        RunOptions { keeps_lines, bug, .. }: RunOptions,
+    ) -> Self {
         let mut random = Random::new(seed).fork();
-        let profile = Profile::of(seed, length);
+
         let disk_seeds: Vec<_> = (0..profile.brokers).map(|_| random.draw()).collect();
         let (finish_us, maintain_us) = (profile.finish_us, profile.maintain_us);
         let timing = Timing {
@@ -291,8 +253,7 @@ impl World {
             ],
         };
         let simulation = Arc::new(Simulation::new(disk_seeds.len(), timing, random.draw()));
-        let cluster =
-            ClusterHandle::new(Arc::clone(&simulation), SimBucket::new(seed), Random::new(!seed));
+        let cluster = ClusterHandle::new(Arc::clone(&simulation), bucket, Random::new(!seed));
         let machines: Vec<_> = (0..)
             .zip(disk_seeds)
             .map(|(index, seed)| new_machine(&cluster, index, seed, &profile))
@@ -302,6 +263,14 @@ impl World {
         }
         let mut world = Self {
             simulation,
+            cluster,
+            features: Features::default(),
+            restored: None,
+            logs: None,
+            steps_at_once: 0,
+            has_clients: true,
+            voters: (1..=profile.voters).map(BrokerId).collect(),
+            lost_machines: Vec::new(),
             connections: Connections::new(),
             seed,
             clients: Clients::new(&profile),
@@ -337,41 +306,86 @@ impl World {
             let after_us = world.random.below(200_000);
             world.after(after_us, Event::Start(machine));
         }
-        world.begin_clients();
+        if !world.profile.restores {
+            world.begin_clients();
+        }
         world.begin_faults();
+        world.begin_features();
         world
     }
 
     async fn run(&mut self) -> CheckResult {
-        let logs = self.trace.is_read().then(Logs::collect);
-        let mut steps_at_once = 0;
         while !self.is_over {
-            let Some(until_us) = self.event_queue.next_us() else {
-                return stuck("no events are left");
-            };
-            let step = poll_fn(|context| self.simulation.poll_step(context, until_us)).await;
-            let before_us = std::mem::replace(&mut self.now_us, self.simulation.now_us());
-            steps_at_once = if self.now_us == before_us { steps_at_once + 1 } else { 0 };
-            if steps_at_once > STEPS_AT_ONCE_MAX {
-                let what = format!("{step:?} runs again and again");
-                return Err(Violation { invariant: "tasks wait before they repeat", what });
-            }
-            self.events += 1;
-            let broker = step.as_ref().map_or(0, |step| step.machine + 1);
-            for line in logs.iter().map(Logs::take).collect::<String>().lines() {
-                self.trace.line(self.now_us, format_args!("LOG {broker} {line}"));
-            }
-            let checked = catch_unwind(AssertUnwindSafe(|| {
-                self.receive_reports()?;
-                match step {
-                    Some(step) => self.on_step(step)?,
-                    None => self.next_event()?,
-                }
-                self.receive_responses()
-            }));
-            checked.unwrap_or_else(|panic| Err(panicked(panic_message(&*panic))))?;
+            self.next_step().await?;
+        }
+        if self.profile.has_disaster && self.coverage.count(Branch::Healed) > 0 {
+            self.run_disaster().await?;
         }
         Ok(())
+    }
+
+    async fn run_for(&mut self, duration_us: u64) -> CheckResult {
+        let until_us = self.now_us + duration_us;
+        self.at(until_us, Event::Wake);
+        while self.now_us < until_us {
+            self.next_step().await?;
+        }
+        Ok(())
+    }
+
+    /// Runs a task of a broker or an event, in this cluster or in the restored one.
+    async fn next_step(&mut self) -> CheckResult {
+        poll_fn(|context| {
+            if let Some(restored) = &mut self.restored
+                && let Poll::Ready(checked) = restored.poll_step(context)
+            {
+                for line in self.logs.iter().map(Logs::take).collect::<String>().lines() {
+                    restored.trace.line(restored.now_us, format_args!("LOG {line}"));
+                }
+                return Poll::Ready(checked.map_err(|Violation { invariant, what }| Violation {
+                    invariant,
+                    what: format!("in the restored cluster: {what}"),
+                }));
+            }
+            self.poll_step(context)
+        })
+        .await
+    }
+
+    fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<CheckResult> {
+        let Some(until_us) = self.event_queue.next_us() else {
+            return Poll::Ready(stuck("no events are left"));
+        };
+        let step = ready!(self.simulation.poll_step(context, until_us));
+        let before_us = std::mem::replace(&mut self.now_us, self.simulation.now_us());
+        self.steps_at_once = if self.now_us == before_us { self.steps_at_once + 1 } else { 0 };
+        if self.steps_at_once > STEPS_AT_ONCE_MAX {
+            let what = format!("{step:?} runs again and again");
+            return Poll::Ready(Err(Violation {
+                invariant: "tasks wait before they repeat",
+                what,
+            }));
+        }
+        self.events += 1;
+        let broker = step.as_ref().map_or(0, |step| step.machine + 1);
+        for line in self.logs.iter().map(Logs::take).collect::<String>().lines() {
+            self.trace.line(self.now_us, format_args!("LOG {broker} {line}"));
+        }
+        let checked = catch_unwind(AssertUnwindSafe(|| {
+            self.run_clients(Self::receive_reports)?;
+            match step {
+                Some(step) => self.on_step(step)?,
+                None => self.next_event()?,
+            }
+            self.run_clients(Self::receive_responses)
+        }));
+        Poll::Ready(checked.unwrap_or_else(|panic| Err(panicked(panic_message(&*panic)))))
+    }
+
+    /// Clients continue after a loss of committed metadata, but all their checks rest on it.
+    fn run_clients(&mut self, act: impl FnOnce(&mut Self) -> CheckResult) -> CheckResult {
+        let checked = if self.has_clients { act(self) } else { Ok(()) };
+        if self.damages.has_lost_metadata() { Ok(()) } else { checked }
     }
 
     pub(super) fn after(&mut self, delay_us: u64, event: Event) {
@@ -391,8 +405,9 @@ impl World {
                 self.start(machine);
                 Ok(())
             }
-            Event::Client(_) if self.damages.has_lost() => Ok(()),
-            Event::Client(event) => self.client(event),
+            Event::Client(event) => self.run_clients(|world| world.client(event)),
+            Event::CheckFeatures => self.run_clients(Self::check_features),
+            Event::Wake => Ok(()),
             Event::InjectFault => self.inject_next_fault(),
             Event::FaultStep(fault_step) => self.fault_step(fault_step),
             Event::CheckRepair(index) => {

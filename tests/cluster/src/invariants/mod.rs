@@ -141,6 +141,18 @@ pub struct Invariants {
 }
 
 impl Invariants {
+    /// The invariants of a cluster that was recovered from the loss of its quorum. Its partitions may have lost records.
+    #[must_use]
+    pub fn after_recovery(before: &Self) -> Self {
+        let topics = before.newest.image.topics();
+        let known = topics
+            .flat_map(|topic| topic.topic_id_partitions())
+            .chain(before.committed.partitions());
+        let mut invariants = Self { without_history: known.collect(), ..Self::default() };
+        invariants.acknowledged.count = before.acknowledged.count;
+        invariants
+    }
+
     /// Checks a broker after a step, with the states
     /// of its replicas during the step.
     ///

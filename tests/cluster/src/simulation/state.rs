@@ -54,6 +54,8 @@ pub(super) struct State {
     pub(super) scheduler: Scheduler<Arc<dyn Thread>>,
     pub(super) network: Network,
     pub(super) machines: Vec<Machine>,
+    /// For each index that callers use: the index in `machines`. They differ after a replacement.
+    pub(super) places: Vec<usize>,
     pub(super) next_thread: u64,
     /// The machines and their new skews, until the invariants receive them.
     pub(super) clock_changes: Vec<(usize, i64)>,
@@ -83,6 +85,11 @@ pub(super) struct Process {
 }
 
 impl State {
+    /// The index by which callers know a machine.
+    pub(super) fn index_at(&self, place: usize) -> usize {
+        self.places.iter().position(|known| *known == place).expect("each machine has an index")
+    }
+
     /// tokio's clock advances while the simulation waits.
     pub(super) fn follow_clock(&mut self) {
         let elapsed_us = (crate::clock::now() - self.origin).as_micros();

@@ -144,6 +144,7 @@ impl Dial for Dialer {
         let (Self { state, new_tap }, host) = (self.clone(), host.to_owned());
         Box::pin(async move {
             let machine = state.lock().network.resolve(&host).ok_or(io::ErrorKind::NotFound)?;
+            let machine = state.lock().index_at(machine);
             let stream = connect(&state, Node::Clients, &host, port).await?;
             if let Some(tap) = new_tap.map(|new_tap| new_tap(machine)) {
                 state.lock().network.set_tap(stream.end, tap);

@@ -337,3 +337,15 @@ fn records_without_a_key_avoid_a_dead_broker() {
         });
     }
 }
+
+/// No call of the client shows this bug.
+#[test]
+#[should_panic(expected = "violated")]
+fn a_violated_invariant_fails_the_test() {
+    varve_test::run(async {
+        let cluster = TestCluster::start(1).await;
+        let producer = cluster.client().await.producer().build().await.unwrap();
+        varve_sabotage::set(Some(varve_sabotage::Sabotage::HighWatermarkAheadOfDurable));
+        crate::send(&producer, 0..10).await;
+    });
+}

@@ -11,6 +11,7 @@ mod lag;
 mod late_requests;
 mod lost_rack;
 mod queues;
+mod quotes;
 mod replaced_brokers;
 mod retention;
 mod shutdown;

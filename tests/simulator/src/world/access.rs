@@ -1,4 +1,4 @@
-//! A second cluster whose clients log in, while brokers fail and an administrator changes users and ACLs.
+//! Clients that log in at a second listener, while brokers fail and an administrator changes users and ACLs.
 //!
 //! - `denied` has no right in any state of the metadata, although ACLs that allow everything come and go.
 //! - `former-N` has lost its password or its ACL, and each broker that ran at that time has applied this.
@@ -9,82 +9,117 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
-use varve_client::{Admin, AdminError, Client, NewTopic, ProducerRecord, Stream, TopicId};
-use varve_config::{BrokerConfig, DurationMs};
+use varve_client::{Admin, AdminError, Client, Dial, NewTopic, ProducerRecord, Stream, TopicId};
+use varve_config::DurationMs;
 use varve_metadata::MetadataImage;
 use varve_protocol::ErrorCode;
-use varve_protocol::acl::{Acl, Operation, Permission, Resource};
+use varve_protocol::acl::{ANONYMOUS, Acl, Operation, Permission, Resource};
 use varve_protocol::codec::Secret;
 use varve_protocol::messages::*;
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
-use varve_server::lifecycle::Setup;
-use varve_test::TestCluster;
-use varve_test::invariants::{CheckResult, Violation, violated};
-use varve_test::simulation::{Random, WALL_MS, call};
+use varve_test::invariants::{CheckResult, violated};
+use varve_test::machine::Machine;
+use varve_test::simulation::{Random, WALL_MS, call, host};
 
-use crate::spawn;
+use super::index_of;
+use super::link::{Run, SECOND, repeat};
 
-const TOPIC: &str = "secret";
+pub(super) const TOPIC: &str = "secret";
+const PORT: u16 = 9093;
 const PASSWORD: &str = "password";
 const ROUNDS: u64 = 4;
-const SECOND: Duration = Duration::from_secs(1);
+
 /// An intruder tries another broker after this time without a response.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 struct Findings {
-    violation: Option<Violation>,
     /// The users `former-0` up to this number, exclusive, have lost their right.
     revoked_count: u64,
     /// The requests that were served although their user may lose its right later.
     served_count: u64,
     acknowledged_count: u64,
-    is_over: bool,
 }
 
-pub(super) fn configure(config: &mut BrokerConfig, setup: &mut Setup) {
-    config.listeners.kafka.auth = vec!["password".to_owned()];
+impl Findings {
+    fn has_successes(&self) -> bool {
+        self.served_count > 0 && self.acknowledged_count > 0
+    }
+}
+
+pub(super) fn configure(Machine { id, config, setup, .. }: &mut Machine) {
+    let mut listener = config.listeners.kafka.clone();
+    listener.bind.set_port(PORT);
+    listener.advertised = Some(format!("{}:{PORT}", host(index_of(*id))));
+    listener.auth = vec!["password".to_owned()];
+    config.listeners.others.insert("login".to_owned(), listener);
     config.security.session_max_ms = Some(DurationMs(8_000));
     setup.admin_password = Some(Secret::new(PASSWORD));
     setup.snapshot_bytes_min = 500;
 }
 
-pub(super) async fn run(cluster: &TestCluster, mut random: Random) -> CheckResult {
-    sleep(2 * SECOND).await;
-    let log_in = async |user| {
-        cluster.client_builder().login(user, PASSWORD).build().await.expect("no fault has occurred")
-    };
-    let admin = log_in("admin").await.admin();
-    let topic = admin.create_topic(NewTopic::new(TOPIC).partitions(1).replication_factor(3)).await;
-    let topic_id = topic.expect("no fault has occurred").topic_id;
+/// Allows everything to the other clients, which do not log in.
+pub(super) async fn admit_anonymous(run: Run) -> CheckResult {
+    let admin = log_in(&run, "admin").await.admin();
+    let resources = [
+        Resource::CLUSTER,
+        Resource::topic("*"),
+        Resource::group("*"),
+        Resource::transactional_id("*"),
+    ];
+    grant(&run, &admin, &resources.map(|resource| Acl::allow(ANONYMOUS, Operation::All, resource)))
+        .await
+}
+
+async fn grant(run: &Run, admin: &Admin, rights: &[Acl]) -> CheckResult {
+    retry(|| admin.create_acls(rights)).await?;
+    wait_until_applied(run, |image| rights.iter().all(|acl| image.security().acls.contains(acl)))
+        .await;
+    Ok(())
+}
+
+async fn log_in(run: &Run, user: &str) -> Client {
+    wait_until_applied(run, |image| image.security().users.contains_key(user)).await;
+    repeat(|| run.cluster.client_at(PORT).login(user, PASSWORD).build()).await
+}
+
+async fn wait_until_applied(run: &Run, is_applied: impl Fn(&MetadataImage) -> bool) {
+    while run.cluster.newest_image().is_none() || !run.cluster.has_applied(&is_applied) {
+        sleep(SECOND / 100).await;
+    }
+}
+
+pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
+    let admin = log_in(&run, "admin").await.admin();
+    let topic_id = run
+        .create_topic(&admin, TOPIC, NewTopic::new(TOPIC).partitions(1).replication_factor(3))
+        .await;
     let formers: Vec<_> = (0..ROUNDS).map(|round| format!("former-{round}")).collect();
     for user in formers.iter().map(String::as_str).chain(["denied", "allowed"]) {
         retry(|| async { admin.set_password(user, &Secret::new(PASSWORD)).await }).await?;
     }
     let rights: Vec<_> =
         formers.iter().map(|user| right(user, TOPIC)).chain([right("allowed", TOPIC)]).collect();
-    retry(|| admin.create_acls(&rights)).await?;
-    sleep(SECOND).await;
+    grant(&run, &admin, &rights).await?;
 
     let findings = Arc::new(Mutex::new(Findings::default()));
-    spawn::task(produce(log_in("allowed").await, Arc::clone(&findings)));
+    run.spawn(produce(run.clone(), Arc::clone(&findings)));
     for round in (0..ROUNDS).map(Some).chain([None, None]) {
-        let intruder =
-            Intruder { cluster: cluster.clone(), random: random.fork(), topic_id, round };
-        spawn::task(intruder.run(Arc::clone(&findings)));
+        let intruder = Intruder { run: run.clone(), random: random.fork(), topic_id, round };
+        run.spawn(intruder.run(Arc::clone(&findings)));
     }
-    spawn::task(inject_faults(cluster.clone(), random.fork(), Arc::clone(&findings)));
+    while !findings.lock().has_successes() {
+        sleep(SECOND / 10).await;
+    }
     for (round, former) in (0..).zip(&formers) {
         change_acls(&admin, round, &mut random).await?;
-        revoke(cluster, &admin, former, random.one_in(2)).await?;
+        revoke(&run, &admin, former, random.one_in(2)).await?;
         findings.lock().revoked_count += 1;
     }
     sleep(4 * SECOND).await;
-    findings.lock().is_over = true;
-    let mut findings = findings.lock();
-    assert!(findings.served_count > 0 && findings.acknowledged_count > 0, "no request was served");
-    findings.violation.take().map_or(Ok(()), Err)
+    run.wait_for_end_of_faults().await;
+    Ok(())
 }
 
 fn right(user: &str, topic: &str) -> Acl {
@@ -110,12 +145,7 @@ async fn change_acls(admin: &Admin, round: u64, random: &mut Random) -> CheckRes
 }
 
 /// Brokers that do not run at the end must not serve the user when they start.
-async fn revoke(
-    cluster: &TestCluster,
-    admin: &Admin,
-    user: &str,
-    deletes_user: bool,
-) -> CheckResult {
+async fn revoke(run: &Run, admin: &Admin, user: &str, deletes_user: bool) -> CheckResult {
     let acl = right(user, TOPIC);
     let filters = [acl.clone().into()];
     match deletes_user {
@@ -125,14 +155,12 @@ async fn revoke(
     let is_applied = |image: &MetadataImage| {
         !image.security().users.contains_key(user) || !image.security().acls.contains(&acl)
     };
-    while !cluster.has_applied(is_applied) {
-        sleep(SECOND / 100).await;
-    }
+    wait_until_applied(run, is_applied).await;
     Ok(())
 }
 
 async fn retry<T, F: Future<Output = Result<T, AdminError>>>(call: impl Fn() -> F) -> CheckResult {
-    for _ in 0..20 {
+    loop {
         match call().await {
             Ok(_) => return Ok(()),
             Err(error) if error.is_retriable() => sleep(SECOND / 10).await,
@@ -141,44 +169,19 @@ async fn retry<T, F: Future<Output = Result<T, AdminError>>>(call: impl Fn() -> 
             }
         }
     }
-    violated(
-        "the cluster recovers after the faults end",
-        "the administrator cannot change the ACLs".to_owned(),
-    )
 }
 
-async fn inject_faults(cluster: TestCluster, mut random: Random, findings: Arc<Mutex<Findings>>) {
-    let all = cluster.brokers();
-    while !findings.lock().is_over {
-        sleep(Duration::from_millis(200 + random.below(1_500))).await;
-        let any = all[random.index(all.len())];
-        let broker = cluster.controller().filter(|_| random.one_in(2)).unwrap_or(any);
-        match random.below(6) {
-            0 | 1 => cluster.crash(broker),
-            2 => cluster.power_cut(broker),
-            3 => cluster.stop(broker),
-            4 => cluster.partition(&[broker], &all),
-            _ => all.iter().for_each(|broker| cluster.crash(*broker)),
-        }
-        sleep(Duration::from_millis(random.below(3_000))).await;
-        cluster.resume(broker);
-        cluster.heal();
-        all.iter().for_each(|broker| cluster.restart(*broker));
-        while random.one_in(2) && cluster.settled().await.is_err() {}
-    }
-}
-
-async fn produce(client: Client, findings: Arc<Mutex<Findings>>) {
-    let Ok(producer) = client.producer().build().await else { return };
-    while !findings.lock().is_over {
+async fn produce(run: Run, findings: Arc<Mutex<Findings>>) {
+    let client = log_in(&run, "allowed").await;
+    let producer = repeat(|| client.producer().build()).await;
+    loop {
         match producer.send(ProducerRecord::new(TOPIC, "record")).await {
             Ok(_) => findings.lock().acknowledged_count += 1,
             Err(error)
                 if error.is_fatal()
                     || error.code() == Some(ErrorCode::TopicAuthorizationFailed) =>
             {
-                findings.lock().violation =
-                    violated("an allowed user is never denied", error.to_string()).err();
+                run.check(false, "an allowed user is never denied", || error.to_string());
             }
             Err(_) => {}
         }
@@ -188,7 +191,7 @@ async fn produce(client: Client, findings: Arc<Mutex<Findings>>) {
 
 /// Sends its requests to any broker.
 struct Intruder {
-    cluster: TestCluster,
+    run: Run,
     random: Random,
     topic_id: TopicId,
     /// The round in which it loses its right; `None` for `denied`.
@@ -198,15 +201,15 @@ struct Intruder {
 impl Intruder {
     async fn run(mut self, findings: Arc<Mutex<Findings>>) {
         let user = self.round.map_or("denied".to_owned(), |round| format!("former-{round}"));
-        let brokers = self.cluster.brokers();
-        while !findings.lock().is_over {
+        let brokers = self.run.cluster.brokers();
+        loop {
             sleep(Duration::from_millis(self.random.below(800))).await;
             let broker = brokers[self.random.index(brokers.len())];
             let Ok(Some(mut stream)) = timeout(10 * PATIENCE, self.log_in(broker, &user)).await
             else {
                 continue;
             };
-            while !findings.lock().is_over {
+            loop {
                 let is_denied =
                     self.round.is_none_or(|round| round < findings.lock().revoked_count);
                 let Ok(Some((api, is_served))) =
@@ -216,8 +219,7 @@ impl Intruder {
                 };
                 if is_served && is_denied {
                     let what = format!("broker {broker} has served {api} for {user}");
-                    findings.lock().violation =
-                        violated("a denied user never succeeds", what).err();
+                    self.run.check(false, "a denied user never succeeds", || what);
                 }
                 findings.lock().served_count += u64::from(is_served);
                 sleep(Duration::from_millis(self.random.below(200))).await;
@@ -228,7 +230,7 @@ impl Intruder {
     /// Connects as early as a starting broker allows.
     async fn log_in(&self, broker: BrokerId, user: &str) -> Option<Box<dyn Stream>> {
         let mut stream = loop {
-            match self.cluster.dial(broker).await {
+            match self.run.cluster.simulation().dialer().dial(&host(index_of(broker)), PORT).await {
                 Ok(stream) => break stream,
                 Err(_) => sleep(SECOND / 50).await,
             }

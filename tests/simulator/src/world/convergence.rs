@@ -6,6 +6,7 @@ use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 use varve_test::coverage::Branch;
 use varve_test::invariants::CheckResult;
 
+use crate::world::link::TRANSACTION_TIMEOUT;
 use crate::world::workloads::applications::ApplicationEvent;
 use crate::world::workloads::clients::{ClientEvent, PRODUCERS};
 use crate::world::workloads::operations::CACHED_TOPIC;
@@ -40,15 +41,26 @@ impl World {
     }
 
     pub(crate) fn check_convergence(&mut self) -> CheckResult {
-        if self.damages.has_lost() {
-            self.is_over = self.check_aftermath()?;
+        if self.is_aftermath_over() {
+            self.is_over = true;
+            return self.check_last_copies();
+        }
+        if self.damages.has_lost_metadata() {
             self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
+            return Ok(());
+        }
+        // The clients of the former cluster check that a restored one serves.
+        if self.profile.restores {
             return Ok(());
         }
         self.give_up_lost_cached_records();
         self.check_placement()?;
         let is_filling = self.full_disks.is_under_way();
         let why_not_converged = if is_filling { None } else { self.why_not_converged() };
+        if why_not_converged.is_none() && self.damages.has_lost() {
+            self.check_last_copies()?;
+            self.damages.last_copies.on_expiry();
+        }
         if why_not_converged.is_none() && !self.fill_disks()? {
             self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
             return Ok(());
@@ -74,6 +86,7 @@ impl World {
                 self.coverage.hit(Branch::StoppedBeyondPromise);
                 self.trace.line(self.now_us, format_args!("STOPPED: {what}"));
                 self.is_over = true;
+                self.clients.all_partitions().iter().try_for_each(|tp| self.compare_in_sync(tp))?;
                 self.check_last_copies()
             }
             Some(what) if self.now_us > self.convergence.until_us => {
@@ -117,7 +130,7 @@ impl World {
             return Some("the minimum waiting time has not passed".to_owned());
         }
         let ejected = self.ejected_broker();
-        if let Some(what) = self.unrepaired_disk() {
+        if let Some(what) = self.unrepaired_disk().or_else(|| self.replaced_process()) {
             return Some(what);
         }
         // Producers stop when each has an acknowledgement for a record that it sent after the
@@ -128,7 +141,9 @@ impl World {
         if let Some(what) = self.applications.why_not_converged(self.convergence.healed_us) {
             return Some(what);
         }
-        if let Some(what) = self.transactions.why_not_converged(self.convergence.healed_us) {
+        if let Some(what) = self.transactions.why_not_converged(self.convergence.healed_us)
+            && !self.has_lost_transactions()
+        {
             return Some(what);
         }
         self.clients.stop();
@@ -140,10 +155,23 @@ impl World {
             return Some(what);
         }
         self.members.stop();
+        if self.profile.has_feature_clients() && !self.features.have_ended() {
+            // They have their own limits, but the replicas must not wait for those.
+            let mut partitions =
+                tps.iter().filter_map(|tp| self.invariants.newest.image.partition(tp));
+            if let Some(behind) =
+                partitions.find(|partition| partition.isr.len() < partition.replicas.len())
+            {
+                return Some(format!("a partition is not in sync: {behind:?}"));
+            }
+            self.convergence.until_us =
+                self.convergence.until_us.max(self.now_us + CONVERGENCE_US_MAX);
+            return Some("the clients of features have not ended".to_owned());
+        }
         if self.clients.has_open_batches() || !self.applications.is_idle() {
             return Some("batches have no response".to_owned());
         }
-        if !self.transactions.is_idle() {
+        if !self.transactions.is_idle() && !self.has_lost_transactions() {
             return Some("producers have not finished their transactions".to_owned());
         }
         if let Some(what) =
@@ -175,7 +203,7 @@ impl World {
                     let view = leader.and_then(|broker| broker.replica(tp));
                     return Some(format!("{id}: {tp} has {partition:?}; its leader: {view:?}"));
                 }
-                let end = self.invariants.committed.end(*tp);
+                let end = self.committed_end(*tp);
                 let is_replica = partition.replicas.contains(&id);
                 let Some(replica) = broker.replica(tp).filter(|_| is_replica) else {
                     if is_replica || broker.replica(tp).is_some() {
@@ -197,8 +225,13 @@ impl World {
         if hashes.windows(2).any(|pair| pair[0] != pair[1]) {
             return Some(format!("the metadata differs: {hashes:?}"));
         }
-        if let Some(what) = self.open_transaction() {
-            let limit_us = 2 * self.transactions.timeout_us() + MARKER_US_MAX;
+        if let Some(what) = self.open_transaction().filter(|_| !self.has_lost_transactions()) {
+            let of_features = if self.profile.has_feature_clients() {
+                TRANSACTION_TIMEOUT.as_secs() * 1_000_000
+            } else {
+                0
+            };
+            let limit_us = 2 * self.transactions.timeout_us().max(of_features) + MARKER_US_MAX;
             let until_us =
                 *self.convergence.transactions_until_us.get_or_insert(self.now_us + limit_us);
             if self.now_us > until_us {
@@ -228,7 +261,11 @@ impl World {
         let invariants = &self.invariants;
         for machine in &self.machines {
             let Some(broker) = &machine.broker else { continue };
-            for coordinator in broker.coordinators() {
+            for coordinator in broker
+                .coordinators()
+                .into_iter()
+                .filter(|coordinator| invariants.has_history(coordinator.partition))
+            {
                 invariants.groups.on_coordinator(machine.id, &coordinator, &invariants.newest)?;
             }
         }

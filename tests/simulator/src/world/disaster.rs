@@ -1,152 +1,161 @@
-//! A second cluster that loses most of its voters, or all its metadata, while it acknowledges records
-//! and brokers crash. An operator then follows docs/operations.md.
+//! The end of some runs: the cluster loses most of its voters, or all its metadata, while it acknowledges records and
+//! has more faults. An operator then follows docs/operations.md.
 //!
-//! It is separate from the first cluster, because a recovery breaks the invariants of the quorum.
+//! A recovery begins a new history of the quorum, so the invariants start again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
-use varve_client::{
-    Admin, Client, CommitPolicy, ConfigChange, ConfigResource, NewTopic, OffsetReset,
-    ProducerRecord, TopicPartition,
-};
-use varve_metadata::topic_config::{BALANCER_DELAY, VOTER_COUNT};
+use tokio::time::sleep;
+use varve_client::{CommitPolicy, NewTopic, OffsetReset, ProducerRecord, TopicPartition};
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
 use varve_server::recovery::{self, Loss, Recovery, RecoveryError};
-use varve_storage::Disk;
-use varve_test::TestCluster;
+use varve_storage::{Disk, SimDisk};
 use varve_test::coverage::Branch;
-use varve_test::invariants::{CheckResult, Violation, violated};
-use varve_test::simulation::{Random, WALL_MS};
+use varve_test::invariants::{CheckResult, Invariants, Violation, violated};
+use varve_test::simulation::WALL_MS;
 
-use crate::spawn;
+use super::link::{Link, Run, SECOND};
+use super::workloads::applications::Applications;
+use super::{World, access, index_of};
+use crate::profile::Fault;
 
 const TOPIC: &str = "ledger";
 const PARTITIONS: i32 = 3;
-const SECOND: Duration = Duration::from_secs(1);
+const SECOND_US: u64 = 1_000_000;
 /// A recovered cluster serves within this time.
-const SERVES_WITHIN: Duration = Duration::from_secs(60);
+const SERVES_WITHIN_US: u64 = 60 * SECOND_US;
 
 /// The values by partition and offset.
 type Records = BTreeMap<(i32, i64), String>;
 
-struct Disaster<'a> {
-    cluster: &'a TestCluster,
-    random: Random,
-    /// `None` stops the producers.
-    acknowledged: Arc<Mutex<Option<Records>>>,
-}
-
-/// Returns the kind of disaster.
-pub(super) async fn run(cluster: &TestCluster, random: Random) -> Result<Branch, Violation> {
-    let acknowledged = Arc::new(Mutex::new(Some(Records::new())));
-    let mut disaster = Disaster { cluster, random, acknowledged };
-    let voters = disaster.prepare().await;
-    let steady = disaster.run_until_all_brokers_end().await;
-    // Later acknowledgements would come from the recovered cluster.
-    let acknowledged = disaster.acknowledged.lock().take().unwrap_or_default();
-    let (lost, kind) = disaster.destroy(voters);
-    let mut survivors = cluster.brokers();
-    survivors.retain(|id| !lost.contains(id));
-    let (recovery, unnamed) = disaster.recover(&survivors)?;
-    survivors.retain(|id| !unnamed.contains(id));
-    unnamed.iter().for_each(|id| cluster.erase_disk(*id));
-    let records = timeout(SERVES_WITHIN, disaster.resume(&recovery, &survivors, &lost)).await;
-    let records = records.map_err(|_| Violation {
-        invariant: "a recovered cluster serves within a minute",
-        what: format!("{:?}", recovery.plan),
-    })??;
-    // A plan knows only what the survivors know.
-    let is_informed = survivors.iter().any(|id| steady.contains(id));
-    let keeps_all = kind == Branch::AllMetadataLost && unnamed.is_empty();
-    check_loss(&recovery, &acknowledged, &records, is_informed, keeps_all)?;
-    Ok(kind)
-}
-
-impl Disaster<'_> {
-    /// Starts the load. Returns the three voters.
-    async fn prepare(&mut self) -> Vec<BrokerId> {
-        let client = self.cluster.client().await;
-        let admin = client.admin();
-        let settings =
-            [ConfigChange::set(BALANCER_DELAY, "0"), ConfigChange::set(VOTER_COUNT, "3")];
-        let altered = admin.alter_config(&ConfigResource::Cluster, &settings, false).await;
-        altered.expect("no fault has occurred");
-        let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).replication_factor(3);
-        let topic = topic.config("min.insync.replicas", self.random.between(1, 2).to_string());
-        admin.create_topic(topic).await.expect("no fault has occurred");
-        let voters = loop {
-            sleep(2 * SECOND).await;
-            let voters = admin.describe_quorum().await.expect("no fault has occurred").voters;
-            if voters.len() == 3 {
-                break voters.iter().map(|voter| BrokerId(voter.id)).collect();
-            }
-        };
-        let settings = [ConfigChange::set(BALANCER_DELAY, "600000")];
-        let altered = admin.alter_config(&ConfigResource::Cluster, &settings, false).await;
-        altered.expect("no fault has occurred");
-        sleep(SECOND).await;
-        for partition in 0..PARTITIONS {
-            spawn::task(produce(client.clone(), partition, Arc::clone(&self.acknowledged)));
+impl World {
+    pub(super) async fn run_disaster(&mut self) -> CheckResult {
+        self.has_clients = false;
+        self.applications = Applications::new(&self.profile);
+        let broker = self.machines[0].broker.as_ref().expect("the cluster is at rest");
+        let voters = broker.metadata().status.membership.voters.clone();
+        let acknowledged = Arc::new(Mutex::new(Some(Records::new())));
+        let load = Run::start(&self.cluster, |run| {
+            start_load(Link::new(&run, &mut self.random), Arc::clone(&acknowledged))
+        });
+        self.finish(&load, self.now_us, "the cluster recovers after the faults end").await?;
+        let informed = self.run_until_all_brokers_end(&load).await?;
+        load.stop();
+        // Later acknowledgements would come from the recovered cluster.
+        let acknowledged = acknowledged.lock().take().unwrap_or_default();
+        let (lost, kind) = self.destroy(voters);
+        let mut survivors = self.cluster.brokers();
+        survivors.retain(|id| !lost.contains(id));
+        let (recovery, unnamed) = self.recover(&survivors)?;
+        survivors.retain(|id| !unnamed.contains(id));
+        self.trace
+            .line(self.now_us, format_args!("DISASTER {kind:?}, {lost:?}: {:?}", recovery.plan));
+        self.invariants = Invariants::after_recovery(&self.invariants);
+        let began_us = self.now_us;
+        self.start_survivors(&recovery, &survivors).await?;
+        self.expect_rejection(&lost).await?;
+        let others = self.cluster.brokers().into_iter().filter(|id| *id != recovery.voter);
+        self.voters = others.take(2).chain([recovery.voter]).collect();
+        for id in lost.iter().chain(&unnamed) {
+            self.machines[index_of(*id)].disk = SimDisk::new(self.random.draw());
+            self.start_now(*id);
         }
-        voters
+        // docs/operations.md: "The plan knows only what the survivors know."
+        let is_informed = survivors.iter().any(|id| informed.contains(id));
+        let keeps_all = kind == Branch::AllMetadataLost && unnamed.is_empty();
+        let has_logins = self.profile.has_logins;
+        let audit = Run::start(&self.cluster, |run| async move {
+            while !run.cluster.is_settled() {
+                sleep(SECOND / 10).await;
+            }
+            if has_logins {
+                access::admit_anonymous(run.clone()).await?;
+            }
+            check_loss(&recovery, &acknowledged, &read_all(&run).await, is_informed, keeps_all)
+        });
+        self.finish(&audit, began_us, "a recovered cluster serves within a minute").await?;
+        self.coverage.hit(kind);
+        Ok(())
     }
 
-    /// Returns the brokers that have not crashed before.
-    async fn run_until_all_brokers_end(&mut self) -> Vec<BrokerId> {
-        let all = self.cluster.brokers();
-        let (admin, mut steady) = (self.cluster.client().await.admin(), all.clone());
-        for _ in 0..self.random.below(9) {
-            sleep(Duration::from_millis(self.random.below(1_500))).await;
-            let broker = all[self.random.index(all.len())];
-            if self.random.one_in(3) {
-                self.move_a_partition(&admin, &all);
-                continue;
+    async fn finish(&mut self, run: &Run, began_us: u64, invariant: &'static str) -> CheckResult {
+        while !run.is_done() {
+            if self.now_us > began_us + SERVES_WITHIN_US {
+                let image = &self.invariants.newest.image;
+                let behind = image.topics().find(|topic| {
+                    topic
+                        .partitions
+                        .iter()
+                        .any(|partition| partition.isr.len() < partition.replicas.len())
+                });
+                let absent = image.brokers().find(|broker| !broker.is_active());
+                return violated(invariant, format!("{absent:?}, {behind:?}"));
             }
-            steady.retain(|id| *id != broker);
-            match self.cluster.is_running(broker) {
-                true if self.random.one_in(2) => self.cluster.crash(broker),
-                true => self.cluster.power_cut(broker),
-                false => self.cluster.restart(broker),
+            self.run_for(SECOND_US / 10).await?;
+            run.result()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the brokers that have the newest metadata.
+    async fn run_until_all_brokers_end(&mut self, load: &Run) -> Result<Vec<BrokerId>, Violation> {
+        for _ in 0..self.random.below(7) {
+            let pause_us = self.random.below(1_500_000);
+            self.run_for(pause_us).await?;
+            let index = self.random.index(self.machines.len());
+            let fault = self.profile.fault(&mut self.random);
+            // docs/guarantees.md: "Records that only these two disks had can be gone."
+            if fault != Fault::DiskDamage && self.random.one_in(3) {
+                // A sick disk or link recovers before the brokers end.
+                self.profile.faults_us = self.now_us + SECOND_US;
+                self.inject(fault)?;
+            } else if self.machines[index].broker.is_some() {
+                self.machines[index].down_until_us = u64::MAX;
+                self.crash(index);
+            } else {
+                self.start_now(self.machines[index].id);
             }
         }
+        load.heal_clients();
         // A new replica gets its label within a second.
-        sleep(Duration::from_millis(1_500 + self.random.below(1_000))).await;
-        // Labels are not synced, so they survive only the end of a process for certain.
-        let running = all.iter().filter(|id| self.cluster.is_running(**id));
-        running.for_each(|id| self.cluster.crash(*id));
-        steady
-    }
-
-    fn move_a_partition(&mut self, admin: &Admin, all: &[BrokerId]) {
-        let partition = TopicPartition::new(TOPIC, self.random.index(PARTITIONS as usize) as i32);
-        let brokers = all.iter().cycle().skip(self.random.index(all.len())).take(3);
-        let (admin, moves) = (admin.clone(), [(partition, Some(brokers.map(|id| id.0).collect()))]);
-        spawn::task(async move { drop(timeout(SECOND, admin.alter_reassignments(&moves)).await) });
+        let pause_us = 1_500_000 + self.random.below(SECOND_US);
+        self.run_for(pause_us).await?;
+        let mut informed = self.cluster.brokers();
+        informed.retain(|id| self.invariants.has_all_metadata(*id));
+        self.end_faults();
+        for index in 0..self.machines.len() {
+            self.machines[index].down_until_us = u64::MAX;
+            // Labels are not synced, so they survive only the end of a process for certain.
+            self.kill(index);
+        }
+        Ok(informed)
     }
 
     /// Returns the brokers whose disks are lost.
     fn destroy(&mut self, mut voters: Vec<BrokerId>) -> (Vec<BrokerId>, Branch) {
-        let all = self.cluster.brokers();
         if self.random.one_in(3) {
             // One broker may keep its metadata, however old that is.
-            let spared = all.get(self.random.index(2 * all.len()));
-            for disk in all.iter().filter(|id| Some(*id) != spared).map(|id| self.cluster.disk(*id))
-            {
-                disk.remove("metadata").and_then(|()| disk.sync_dir("")).expect("it exists");
+            let spared = self.random.index(2 * self.machines.len());
+            for machine in self.machines.iter().filter(|machine| index_of(machine.id) != spared) {
+                machine
+                    .disk
+                    .remove("metadata")
+                    .and_then(|()| machine.disk.sync_dir(""))
+                    .expect("it exists");
             }
             return (Vec::new(), Branch::AllMetadataLost);
         }
-        for broker in &all {
-            self.cluster.power_cut(*broker);
+        for machine in &mut self.machines {
+            machine.cut_power(self.random.draw(), &mut self.invariants);
         }
-        if all.len() > 3 && self.random.one_in(2) {
+        if self.machines.len() > voters.len() && self.random.one_in(2) {
             return (voters, Branch::AllVotersLost);
         }
-        voters.remove(self.random.index(3));
+        for _ in 0..(voters.len() - 1) / 2 {
+            voters.remove(self.random.index(voters.len()));
+        }
         (voters, Branch::MostVotersLost)
     }
 
@@ -155,7 +164,7 @@ impl Disaster<'_> {
         let recover = || {
             let (mut scans, mut unnamed) = (Vec::new(), Vec::new());
             for id in survivors {
-                let disk = self.cluster.disk(*id);
+                let disk = self.machines[index_of(*id)].disk.clone();
                 let names = disk.list("")?;
                 let shard_count = names.iter().filter(|it| it.name.starts_with("shard-")).count();
                 match recovery::scan(&disk, shard_count as u32, |_| {}) {
@@ -165,7 +174,11 @@ impl Disaster<'_> {
             }
             let recovery = Recovery::plan(scans)?;
             for id in survivors.iter().filter(|id| !unnamed.contains(id)) {
-                recovery.apply(*id, self.cluster.disk(*id), TimestampMs(WALL_MS))?;
+                recovery.apply(
+                    *id,
+                    self.machines[index_of(*id)].disk.clone(),
+                    TimestampMs(WALL_MS),
+                )?;
             }
             Ok((recovery, unnamed))
         };
@@ -175,61 +188,88 @@ impl Disaster<'_> {
         })
     }
 
-    /// Starts all brokers, adds a record to each partition, and reads up to it.
-    async fn resume(
+    /// The others must wait for the best copy, so its broker is often the late one.
+    async fn start_survivors(
         &mut self,
         recovery: &Recovery,
         survivors: &[BrokerId],
-        lost: &[BrokerId],
-    ) -> Result<Records, Violation> {
-        let cluster = self.cluster;
-        let others = cluster.brokers().into_iter().filter(|id| *id != recovery.voter);
-        let voters = others.take(2).chain([recovery.voter]).collect();
-        // The others must wait for the best copy, so its broker is often the late one.
-        let best = recovery.plan.partitions.iter().filter_map(|it| Some(it.best?.0));
+    ) -> CheckResult {
+        if !self.voters.contains(&recovery.voter) {
+            self.voters[0] = recovery.voter;
+        }
+        let planned = recovery.plan.partitions.iter().filter(|partition| partition.topic == TOPIC);
+        let best = planned.filter_map(|partition| Some(partition.best?.0));
         let candidates: Vec<_> =
             best.chain([survivors[self.random.index(survivors.len())]]).collect();
         let late = candidates[self.random.index(candidates.len())];
-        survivors.iter().filter(|id| **id != late).for_each(|id| cluster.restart(*id));
+        survivors.iter().filter(|id| **id != late).for_each(|id| self.start_now(*id));
         if !self.random.one_in(4) {
-            sleep(15 * SECOND).await;
+            self.run_for(15 * SECOND_US).await?;
         }
-        cluster.restart(late);
-        for broker in lost {
-            cluster.restart(*broker);
-            cluster.expect_exit(*broker);
-        }
-        sleep(10 * SECOND).await;
-        if let Some(old) = lost.iter().find(|id| cluster.is_running(**id)) {
-            violated("a lost data directory is rejected", format!("broker {old} still runs"))?;
-        }
-        cluster.set_voters(voters);
-        lost.iter().for_each(|id| cluster.erase_disk(*id));
-        cluster.brokers().into_iter().for_each(|id| cluster.restart(id));
-        while cluster.settled().await.is_err() {}
+        self.start_now(late);
+        Ok(())
+    }
 
-        let client = cluster.client().await;
-        let producer = client.producer().build().await.expect("the cluster has settled");
-        let mut records = Records::new();
-        for partition in 0..PARTITIONS {
-            let last = ProducerRecord::new(TOPIC, "last").partition(partition);
-            let last = producer.send(last).await.expect("the cluster has settled").offset;
-            let consumer = client.consumer("audit").assign([(TOPIC, partition)]);
-            let consumer = consumer.auto_offset_reset(OffsetReset::Earliest);
-            let built = consumer.commit(CommitPolicy::Manual).build().await;
-            let mut consumer = built.expect("the cluster has settled");
-            while !records.contains_key(&(partition, last)) {
-                let record = consumer.recv().await.ok().flatten().expect("all records are intact");
-                let value = record.value_str().expect("a producer has written it").to_owned();
-                records.insert((partition, record.offset), value);
-            }
+    async fn expect_rejection(&mut self, lost: &[BrokerId]) -> CheckResult {
+        self.lost_machines = lost.iter().copied().map(index_of).collect();
+        for id in lost {
+            self.start_now(*id);
+            self.machines[index_of(*id)].down_until_us = u64::MAX;
         }
-        Ok(records)
+        let until_us = self.now_us + 10 * SECOND_US;
+        while let Some(old) = lost.iter().find(|id| self.cluster.is_running(**id)) {
+            if self.now_us >= until_us {
+                return violated(
+                    "a lost data directory is rejected",
+                    format!("broker {old} still runs"),
+                );
+            }
+            self.run_for(SECOND_US).await?;
+        }
+        self.lost_machines.clear();
+        Ok(())
+    }
+
+    fn start_now(&mut self, id: BrokerId) {
+        self.machines[index_of(id)].down_until_us = 0;
+        self.start(index_of(id));
     }
 }
 
-async fn produce(client: Client, partition: i32, acknowledged: Arc<Mutex<Option<Records>>>) {
-    let Ok(producer) = client.producer().build().await else { return };
+/// Starts the producers, and an operator who moves their partitions.
+async fn start_load(mut link: Link, acknowledged: Arc<Mutex<Option<Records>>>) -> CheckResult {
+    let run = link.run.clone();
+    let admin = run.client().await.admin();
+    let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).replication_factor(3);
+    let topic = topic.config("min.insync.replicas", link.random.between(1, 2).to_string());
+    // Most clocks may be wrong.
+    run.create_topic(
+        &admin,
+        TOPIC,
+        topic.config("message.timestamp.after.max.ms", i64::MAX.to_string()),
+    )
+    .await;
+    sleep(2 * SECOND).await;
+    for partition in 0..PARTITIONS {
+        run.spawn(produce(run.clone(), partition, Arc::clone(&acknowledged)));
+    }
+    run.spawn(async move {
+        let all = link.run.cluster.brokers();
+        link.pause(3_000).await;
+        while !link.run.is_healed() {
+            let partition =
+                TopicPartition::new(TOPIC, link.random.index(PARTITIONS as usize) as i32);
+            let brokers = all.iter().cycle().skip(link.random.index(all.len())).take(3);
+            let moves = [(partition, Some(brokers.map(|id| id.0).collect()))];
+            drop(tokio::time::timeout(SECOND, admin.alter_reassignments(&moves)).await);
+            link.pause(3_000).await;
+        }
+    });
+    Ok(())
+}
+
+async fn produce(run: Run, partition: i32, acknowledged: Arc<Mutex<Option<Records>>>) {
+    let producer = run.producer(None).await;
     for number in 0.. {
         let value = format!("record {number}");
         let record = ProducerRecord::new(TOPIC, value.clone()).partition(partition);
@@ -240,6 +280,27 @@ async fn produce(client: Client, partition: i32, acknowledged: Arc<Mutex<Option<
         };
         sleep(SECOND / 50).await;
     }
+}
+
+/// Adds a record to each partition, and reads up to it.
+async fn read_all(run: &Run) -> Records {
+    let client = run.client().await;
+    let producer = run.producer(None).await;
+    let mut records = Records::new();
+    for partition in 0..PARTITIONS {
+        let last = ProducerRecord::new(TOPIC, "last").partition(partition);
+        let last = producer.send(last).await.expect("the cluster has settled").offset;
+        let consumer = client.consumer("audit").assign([(TOPIC, partition)]);
+        let consumer = consumer.auto_offset_reset(OffsetReset::Earliest);
+        let built = consumer.commit(CommitPolicy::Manual).build().await;
+        let mut consumer = built.expect("the cluster has settled");
+        while !records.contains_key(&(partition, last)) {
+            let record = consumer.recv().await.ok().flatten().expect("all records are intact");
+            let value = record.value_str().expect("a producer has written it").to_owned();
+            records.insert((partition, record.offset), value);
+        }
+    }
+    records
 }
 
 fn check_loss(

@@ -5,11 +5,13 @@ pub(super) mod damage;
 pub(super) mod full_disks;
 
 use varve_protocol::vocabulary::BrokerId;
+use varve_test::BucketFaults;
 use varve_test::coverage::Branch;
 use varve_test::invariants::CheckResult;
 use varve_test::process::Process;
 use varve_test::simulation::Node;
 
+use super::tiering::{HEALTHY, KEPT};
 use super::workloads::administrator::TOPIC;
 use crate::machine::change_storage;
 use crate::profile::Fault;
@@ -17,20 +19,30 @@ use crate::world::{Event, FaultStep, World, index_of};
 
 /// The approximate number of syncs during a start.
 const STARTING_SYNCS: u64 = 30;
+/// Two clocks differ by less than a day.
+const SKEW_MS_MAX: i64 = 10 * 3_600_000;
 
 impl World {
     pub(crate) fn begin_faults(&mut self) {
         self.after(self.profile.faults_us, Event::Heal);
-        let delay_us = 500_000 + self.random.skewed(self.profile.fault_every_us);
+        let delay_us =
+            self.profile.calm_us + 500_000 + self.random.skewed(self.profile.fault_every_us);
         self.after(delay_us, Event::InjectFault);
         self.begin_damage();
         if self.profile.isolates_before_expiry() {
-            self.after(2_500_000, Event::FaultStep(FaultStep::ShortenRetention));
+            self.after(
+                self.profile.calm_us + 2_500_000,
+                Event::FaultStep(FaultStep::ShortenRetention),
+            );
         }
         // In a third of all seeds, one broker is silent for so long that others replace it.
         if self.seed.is_multiple_of(3) {
             let delay_us = self.random.between(2_000_000, self.profile.faults_us / 2);
-            self.after(delay_us, Event::FaultStep(FaultStep::Silence));
+            self.after(self.profile.calm_us + delay_us, Event::FaultStep(FaultStep::Silence));
+        }
+        if self.profile.has_tiering {
+            self.cluster.bucket().set_faults(HEALTHY);
+            self.after(self.profile.calm_us, Event::FaultStep(FaultStep::DisturbBucket));
         }
     }
 
@@ -41,9 +53,13 @@ impl World {
         let delay_us = self.random.skewed(self.profile.fault_every_us);
         self.after(delay_us, Event::InjectFault);
         let fault = self.profile.fault(&mut self.random);
+        self.inject(fault)
+    }
+
+    pub(crate) fn inject(&mut self, fault: Fault) -> CheckResult {
         let target = self.random.index(self.machines.len());
         let count = self.machines.len();
-        let other = (target + 1 + self.random.index(count - 1)) % count;
+        let other = (target + 1 + self.random.index(count.max(2) - 1)) % count;
         self.trace.note(&[self.now_us, fault as u64, target as u64]);
         let id = self.machines[target].id;
         self.trace.line(self.now_us, format_args!("FAULT {fault:?} on {id}"));
@@ -90,6 +106,9 @@ impl World {
                     (0..self.machines.len()).filter(|one| *one != target).collect();
                 let both = others.iter().flat_map(|one| [(target, *one), (*one, target)]);
                 self.stall(&both.collect::<Vec<_>>());
+                if self.profile.has_feature_clients() && self.random.one_in(2) {
+                    self.isolate_from_clients(target);
+                }
             }
             Fault::Reset => {
                 self.coverage.hit(Branch::Reset);
@@ -99,12 +118,10 @@ impl World {
             Fault::ClockJump => {
                 self.coverage.hit(Branch::ClockJump);
                 self.damages.last_copies.on_expiry();
-                // The jump is shorter than a day, after which brokers forget an inactive producer.
+                // docs/guarantees.md: "A log forgets a producer after `producer.id.expiration.ms` (one day)."
                 let hours = i64::try_from(self.random.below(21)).expect("it is small") - 10;
-                self.simulation.set_wall_skew(
-                    target,
-                    self.simulation.wall_skew_ms(target) + hours * 3_600_000,
-                );
+                let skew_ms = self.simulation.wall_skew_ms(target) + hours * 3_600_000;
+                self.simulation.set_wall_skew(target, skew_ms.clamp(-SKEW_MS_MAX, SKEW_MS_MAX));
                 if self.random.one_in(2) {
                     let wrong_us = self.random.skewed(2_000_000);
                     self.after(wrong_us, Event::FaultStep(FaultStep::CorrectClock(target)));
@@ -181,11 +198,7 @@ impl World {
             }
             FaultStep::Resume(_) => {}
             FaultStep::Room(index) => self.make_room(index),
-            // A restart of the process alone would read data from the page cache that is not on the
-            // disk.
-            FaultStep::Repair(index, run) if self.machines[index].run == run => {
-                self.lose_power(index)
-            }
+            FaultStep::Repair(index, run) if self.machines[index].run == run => self.kill(index),
             FaultStep::Repair(..) => {}
             FaultStep::Again if !self.is_healed => {
                 self.coverage.hit(Branch::BackToBack);
@@ -209,7 +222,11 @@ impl World {
             }
             FaultStep::IsolateLeader => self.isolate_leader(),
             FaultStep::LiftRetention => self.lift_retention(),
+            FaultStep::CorrectClock(_) if self.is_healed && self.profile.has_tiering => {}
             FaultStep::CorrectClock(index) => self.simulation.set_wall_skew(index, 0),
+            FaultStep::DisturbBucket => self.disturb_bucket(),
+            FaultStep::ReachClients(index) => self.reach_clients(index),
+            FaultStep::Replace => self.continue_replacement(),
             FaultStep::Backup => self.take_next_backup(),
             FaultStep::PrepareDamage => self.prepare_damage(),
 
@@ -270,6 +287,20 @@ impl World {
             (0..self.machines.len()).for_each(|index| self.lose_power(index));
             self.change_all_addresses();
         }
+        self.end_faults();
+        self.restart_unreachable();
+        self.members.wake();
+        self.applications.end_faults();
+        if self.profile.has_tiering {
+            self.cluster.bucket().set_faults(HEALTHY);
+            self.let_time_pass();
+        }
+        self.begin_convergence();
+        Ok(())
+    }
+
+    /// Repairs links and disks, and starts the brokers that are down.
+    pub(crate) fn end_faults(&mut self) {
         self.is_healed = true;
         self.trace.line(self.now_us, format_args!("HEAL"));
         for from in 0..self.machines.len() {
@@ -277,6 +308,7 @@ impl World {
                 self.flow(from, to);
             }
             self.make_room(from);
+            self.reach_clients(from);
             let machine = &mut self.machines[from];
             machine.paused_until_us = machine.paused_until_us.min(self.now_us);
             machine.slow_until_us = machine.slow_until_us.min(self.now_us);
@@ -288,11 +320,50 @@ impl World {
                 self.after(delay_us, Event::Start(from));
             }
         }
-        self.restart_unreachable();
-        self.members.wake();
-        self.applications.end_faults();
-        self.begin_convergence();
-        Ok(())
+    }
+
+    /// Moves all clocks beyond the timestamps that wrong clocks have written, so that local copies can expire.
+    fn let_time_pass(&mut self) {
+        if self.coverage.count(Branch::ClockJump) > 0 {
+            self.damages.last_copies.on_expiry();
+            (0..self.machines.len())
+                .for_each(|index| self.simulation.set_wall_skew(index, SKEW_MS_MAX));
+        }
+    }
+
+    /// Requests to the bucket fail, for all brokers or for one. Sometimes all replicas of a tiered topic also lose
+    /// their producer snapshots, so that only the bucket has the producers.
+    fn disturb_bucket(&mut self) {
+        if self.is_healed {
+            return;
+        }
+        let delay_us = self.random.between(500_000, 5_000_000);
+        self.after(delay_us, Event::FaultStep(FaultStep::DisturbBucket));
+        let one_in = [None, None, Some(1), Some(4), Some(20)][self.random.index(5)];
+        let only_for = self.cluster.leader_of(KEPT, 0).filter(|_| self.random.one_in(3));
+        self.trace
+            .line(self.now_us, format_args!("FAULT bucket: one in {one_in:?} for {only_for:?}"));
+        self.cluster.bucket().set_faults(BucketFaults { one_in, only_for, ..HEALTHY });
+        let topic = self.invariants.newest.image.topic_id(KEPT).filter(|_| self.random.one_in(3));
+        let Some(directory) = topic.map(|id| format!("p/{:032x}", id.0)) else { return };
+        self.trace.line(self.now_us, format_args!("FAULT snapshots in {directory} are lost"));
+        for disk in self.machines.iter().map(|machine| &machine.disk) {
+            let is_lost =
+                |path: &&String| path.starts_with(&directory) && path.ends_with(".snapshot");
+            disk.files().iter().filter(is_lost).for_each(|path| disk.lose_file(path));
+        }
+    }
+
+    fn isolate_from_clients(&mut self, index: usize) {
+        self.simulation.stall(Node::Machine(index), Node::Clients);
+        self.simulation.stall(Node::Clients, Node::Machine(index));
+        let stall_us = self.random.skewed(1_000_000);
+        self.after(stall_us, Event::FaultStep(FaultStep::ReachClients(index)));
+    }
+
+    fn reach_clients(&self, index: usize) {
+        self.simulation.flow(Node::Machine(index), Node::Clients);
+        self.simulation.flow(Node::Clients, Node::Machine(index));
     }
 
     /// A sick disk or link lasts about as long as an ejection takes, or much longer.
@@ -360,8 +431,11 @@ impl World {
     /// Kills the process. The operating system continues.
     pub(crate) fn kill(&mut self, index: usize) {
         if self.machines[index].has_failed {
-            // The disk lacks data that the page cache shows; see [`FaultStep::Repair`].
-            return self.lose_power(index);
+            // The disk lacks data that the page cache shows.
+            if !self.profile.keeps_page_cache {
+                return self.lose_power(index);
+            }
+            self.coverage.hit(Branch::RestartAfterFailedSync);
         }
         let now_us = self.now_us;
         let machine = &mut self.machines[index];

@@ -1,4 +1,4 @@
-//! A second cluster with a consumer group (KIP-848) and a share group (KIP-932), while brokers fail and
+//! A consumer group (KIP-848) and a share group (KIP-932), while brokers fail and
 //! the offsets topic is compacted.
 //!
 //! Raw clients lose and repeat requests, and check the invariants at each response. Consumers of the
@@ -7,64 +7,32 @@
 mod members;
 mod queue;
 
-use std::time::Duration;
-
 use tokio::time::sleep;
 use varve_client::{ConfigResource, NewTopic};
-use varve_config::BrokerConfig;
-use varve_server::lifecycle::Setup;
-use varve_test::TestCluster;
 use varve_test::invariants::{CheckResult, violated};
 use varve_test::simulation::Random;
 
-use super::link::{NO_FAULT, Run, SECOND};
-use super::outages::Outages;
+use super::link::{Run, SECOND};
 
-const FAULTS: u64 = 6;
+pub(super) const TOPICS: [&str; 3] = [members::TOPIC, queue::TOPIC, queue::DEAD_LETTERS];
 const CONVERGENCE_S_MAX: u64 = 90;
 
-pub(super) fn configure(config: &mut BrokerConfig, setup: &mut Setup) {
-    setup.reserve_bytes = 64 << 10;
-    config.groups.offsets_partitions = 2;
-}
-
-pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResult {
-    let run = Run::new(cluster);
-    let admin = cluster.client().await.admin();
-    let create = async |topic: NewTopic| {
-        admin.create_topic(topic.replication_factor(3)).await.expect(NO_FAULT).topic_id
-    };
-    let consumed = create(NewTopic::new(members::TOPIC).partitions(members::PARTITIONS)).await;
-    let shared = create(NewTopic::new(queue::TOPIC).partitions(queue::PARTITIONS)).await;
-    create(
-        NewTopic::new(queue::DEAD_LETTERS)
-            .partitions(1)
-            .config("errors.deadletterqueue.group.enable", "true"),
-    )
-    .await;
-    admin.list_group_offsets(members::GROUP, None).await.expect(NO_FAULT);
-    let compacted = [
-        ("min.cleanable.dirty.ratio", "0.1"),
-        ("segment.ms", "1000"),
-        ("delete.retention.ms", "2000"),
-    ];
-    run.configure(ConfigResource::Topic("__consumer_offsets".to_owned()), &compacted).await;
+pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
+    let admin = run.client().await.admin();
+    let topic =
+        |name: &str, partitions| NewTopic::new(name).partitions(partitions).replication_factor(3);
+    let consumed =
+        run.create_topic(&admin, members::TOPIC, topic(members::TOPIC, members::PARTITIONS)).await;
+    let shared =
+        run.create_topic(&admin, queue::TOPIC, topic(queue::TOPIC, queue::PARTITIONS)).await;
+    let dead_letters =
+        topic(queue::DEAD_LETTERS, 1).config("errors.deadletterqueue.group.enable", "true");
+    run.create_topic(&admin, queue::DEAD_LETTERS, dead_letters).await;
     run.configure(ConfigResource::Cluster, &[("log.cleaner.backoff.ms", "500")]).await;
-    let group = members::start(&run, consumed, random).await;
-    let queue = queue::start(&run, shared, random).await;
-    let mut outages = Outages::new(cluster, random);
-    for _ in 0..FAULTS {
-        sleep(Duration::from_millis(200 + random.below(2_000))).await;
-        let roles = [
-            cluster.coordinator_of(members::GROUP),
-            cluster.coordinator_of(queue::GROUP),
-            cluster.leader_of(queue::TOPIC, 0),
-            cluster.controller(),
-        ];
-        outages.inject(&roles).await?;
-        run.result()?;
-    }
-    run.end_faults();
+    let group = members::start(&run, consumed, &mut random).await;
+    let queue = queue::start(&run, shared, &mut random).await;
+    run.wait_for_end_of_faults().await;
+    run.heal_clients();
     let mut why_not_converged = None;
     for _ in 0..CONVERGENCE_S_MAX {
         sleep(SECOND).await;

@@ -1,26 +1,37 @@
-//! The connections of raw clients, and the run that they report to.
+//! What the clients of a feature share, and the connections of the raw ones.
 
+use std::fmt::Display;
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
-use varve_client::{ConfigChange, ConfigResource, Stream};
+use varve_client::{
+    Admin, Client, ConfigChange, ConfigResource, NewTopic, Producer, Stream, TopicId,
+};
 use varve_protocol::vocabulary::BrokerId;
 use varve_protocol::wire::Request;
-use varve_test::TestCluster;
 use varve_test::invariants::{CheckResult, Violation};
-use varve_test::simulation::{Random, call};
+use varve_test::simulation::{KAFKA_PORT, Random, call, panic_message};
+use varve_test::{ClusterHandle, SimBucket};
+
+use crate::spawn;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
+pub(super) const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// A raw client closes its connection after this time without a response.
 const PATIENCE: Duration = Duration::from_millis(1_500);
-pub(super) const NO_FAULT: &str = "no fault has occurred";
 
-/// What all clients share.
+/// What the clients of a feature share with each other and with the world.
 #[derive(Clone)]
 pub(super) struct Run {
-    pub(super) cluster: TestCluster,
+    pub(super) cluster: ClusterHandle,
     /// Held for one change.
     state: Arc<Mutex<RunState>>,
 }
@@ -28,15 +39,117 @@ pub(super) struct Run {
 #[derive(Default)]
 struct RunState {
     violation: Option<Violation>,
+    have_faults_ended: bool,
+    /// Whether the clients make no more mistakes, and the writers end.
     is_healed: bool,
+    is_done: bool,
+    tasks: Vec<AbortHandle>,
+    cluster_request: Option<(SimBucket, oneshot::Sender<Run>)>,
 }
 
 impl Run {
-    pub(super) fn new(cluster: &TestCluster) -> Self {
+    pub(super) fn new(cluster: &ClusterHandle) -> Self {
         Self { cluster: cluster.clone(), state: Arc::default() }
     }
 
-    pub(super) fn end_faults(&self) {
+    /// Starts the main task of a feature.
+    pub(super) fn start<F: Future<Output = CheckResult> + Send + 'static>(
+        cluster: &ClusterHandle,
+        body: impl FnOnce(Self) -> F,
+    ) -> Self {
+        let run = Self::new(cluster);
+        let body = body(run.clone());
+        let state = Arc::clone(&run.state);
+        run.spawn(async move {
+            let result = body.await;
+            let mut state = state.lock();
+            state.violation = state.violation.take().or(result.err());
+            state.is_done = true;
+        });
+        run
+    }
+
+    /// Starts a client. Its panic is a violation.
+    pub(super) fn spawn(&self, client: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(client));
+    }
+
+    fn spawn_boxed(&self, mut client: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        let run = self.clone();
+        let task = spawn::task(poll_fn(move |context| {
+            catch_unwind(AssertUnwindSafe(|| client.as_mut().poll(context))).unwrap_or_else(
+                |panic| {
+                    run.check(false, "assertions hold", || panic_message(&*panic));
+                    Poll::Ready(())
+                },
+            )
+        }));
+        self.state.lock().tasks.push(task);
+    }
+
+    /// Whether the main task has ended.
+    pub(super) fn is_done(&self) -> bool {
+        self.state.lock().is_done
+    }
+
+    /// Ends all clients.
+    pub(super) fn stop(&self) {
+        self.state.lock().tasks.drain(..).for_each(|task| task.abort());
+    }
+
+    pub(super) fn on_faults_ended(&self) {
+        self.state.lock().have_faults_ended = true;
+    }
+
+    pub(super) fn has_faults(&self) -> bool {
+        !self.state.lock().have_faults_ended
+    }
+
+    pub(super) async fn wait_for_end_of_faults(&self) {
+        while self.has_faults() {
+            sleep(SECOND / 10).await;
+        }
+    }
+
+    /// Starts an empty cluster with faults of its own.
+    pub(super) async fn start_cluster(&self, bucket: SimBucket) -> Self {
+        let (reply, started) = oneshot::channel();
+        self.state.lock().cluster_request = Some((bucket, reply));
+        started.await.expect("the world outlives its clients")
+    }
+
+    pub(super) fn take_cluster_request(&self) -> Option<(SimBucket, oneshot::Sender<Self>)> {
+        self.state.lock().cluster_request.take()
+    }
+
+    pub(super) async fn client(&self) -> Client {
+        repeat(|| self.cluster.client_at(KAFKA_PORT).build()).await
+    }
+
+    pub(super) async fn producer(&self, transactional_id: Option<&str>) -> Producer {
+        let client = self.client().await;
+        repeat(|| match transactional_id {
+            Some(id) => client
+                .producer()
+                .transactional_id(id)
+                .transaction_timeout(TRANSACTION_TIMEOUT)
+                .build(),
+            None => client.producer().build(),
+        })
+        .await
+    }
+
+    pub(super) async fn create_topic(&self, admin: &Admin, name: &str, topic: NewTopic) -> TopicId {
+        repeat(|| async {
+            let created = admin.create_topic(topic.clone()).await.map(|topic| topic.topic_id);
+            created.or_else(|error| {
+                self.cluster.newest_image().and_then(|image| image.topic_id(name)).ok_or(error)
+            })
+        })
+        .await
+    }
+
+    pub(super) fn heal_clients(&self) {
         self.state.lock().is_healed = true;
     }
 
@@ -65,13 +178,8 @@ impl Run {
     pub(super) async fn configure(&self, resource: ConfigResource, settings: &[(&str, &str)]) {
         let changes: Vec<_> =
             settings.iter().map(|(key, value)| ConfigChange::set(*key, *value)).collect();
-        self.cluster
-            .client()
-            .await
-            .admin()
-            .alter_config(&resource, &changes, false)
-            .await
-            .expect(NO_FAULT);
+        let admin = self.client().await.admin();
+        repeat(|| admin.alter_config(&resource, &changes, false)).await;
     }
 }
 
@@ -119,5 +227,18 @@ impl Link {
             timeout(PATIENCE, exchange).await.ok().flatten().filter(|_| !self.slips(25))?;
         self.open = Some(open);
         Some(response)
+    }
+}
+
+/// Repeats a call until it succeeds. The world limits the time after the faults.
+pub(super) async fn repeat<T, E: Display, F: Future<Output = Result<T, E>>>(
+    call: impl Fn() -> F,
+) -> T {
+    loop {
+        match call().await {
+            Ok(result) => return result,
+            Err(error) => tracing::info!(%error, "failed to prepare a client, retrying"),
+        }
+        sleep(SECOND / 5).await;
     }
 }

@@ -1,7 +1,7 @@
 //! Checks a broker after each of its steps, and handles the end of its process.
 
 use varve_test::coverage::Branch;
-use varve_test::invariants::{CheckResult, violated};
+use varve_test::invariants::{CheckResult, Invariants, violated};
 use varve_test::machine::STARTS;
 use varve_test::simulation::{Exit, Step};
 
@@ -9,11 +9,20 @@ use crate::world::{World, panicked};
 
 impl World {
     pub(crate) fn on_step(&mut self, Step { machine: index, task, exit }: Step) -> CheckResult {
+        if index >= self.machines.len() {
+            return self.on_replaced_step(index, exit);
+        }
         let machine = &mut self.machines[index];
         let id = machine.id;
         self.trace.line(self.now_us, format_args!("{id} {task}"));
         if let Some(Exit::Panicked(what)) = exit {
             return Err(panicked(format!("broker {id}, task {task}: {what}")));
+        }
+        if self.lost_machines.contains(&index) {
+            if exit.is_some() {
+                machine.kill(&mut Invariants::default());
+            }
+            return Ok(());
         }
         let process = machine.broker.as_mut().expect("a task belongs to a process");
         if machine.disk.is_off() {
@@ -38,6 +47,7 @@ impl World {
     }
 
     fn check_broker(&mut self, index: usize, task: &str) -> CheckResult {
+        let newest_index = self.invariants.newest.index;
         let move_count = self.invariants.newest.move_count;
         let checked = self.machines[index].check(
             task,
@@ -48,8 +58,12 @@ impl World {
         if checked == Ok(false) {
             return Ok(());
         }
-        if self.invariants.newest.move_count != move_count && !self.damages.has_lost() {
+        if self.invariants.newest.move_count != move_count {
             self.damages.last_copies.on_expiry();
+        }
+        if self.invariants.newest.index != newest_index {
+            self.clients.administrator.feature_partitions = self.feature_partitions();
+            self.note_exposure();
         }
         checked.map(drop).or_else(|violation| self.excuse_lost_metadata(violation))?;
         if self.damages.has_lost_metadata() {
@@ -75,11 +89,11 @@ impl World {
             _ if is_outdated || is_replaced => {}
             Exit::NotStarted(_) if machine.has_failed => {}
             Exit::NotStarted(_) if machine.was_full => self.coverage.hit(Branch::FullAtStart),
-            Exit::NotStarted(error) if !self.damages.has_lost() => {
+            Exit::NotStarted(error) if !self.damages.has_lost_metadata() => {
                 return violated(STARTS, format!("broker {}: {error}", machine.id));
             }
             // A broker exits if it finds that its metadata has diverged.
-            Exit::Failed if !machine.was_damaged && !self.damages.has_lost() => {
+            Exit::Failed if !machine.was_damaged && !self.damages.has_lost_metadata() => {
                 return violated(
                     "a broker with an intact disk keeps running",
                     machine.id.to_string(),

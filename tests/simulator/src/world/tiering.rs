@@ -1,4 +1,4 @@
-//! A second cluster with tiered topics, while brokers and the bucket fail, replicas move, and operators delete
+//! Tiered topics, while brokers and the bucket fail, replicas move, and operators delete
 //! records and topics. Segments, blocks and pages are tiny. A third of the runs end with a restore.
 
 mod bucket;
@@ -7,70 +7,59 @@ mod restore;
 mod table;
 mod topics;
 
-use std::time::Duration;
-
 use tokio::time::{sleep, timeout};
 use varve_client::{Admin, ConfigChange, ConfigResource, NewTopic, TopicPartition};
 use varve_test::invariants::{CheckResult, violated};
 use varve_test::simulation::Random;
-use varve_test::{BucketFaults, TestCluster};
 
 use self::bucket::Inspector;
 use self::records::{Ledger, give_up_corrupt_records};
 use self::restore::{Commits, History};
 use self::table::Table;
-pub(super) use self::topics::configure;
-use self::topics::{BOUNDED, GONE, HEALTHY, KEPT, RETENTION_BYTES, SINGLE, TABLE, UNCLEAN};
-use super::link::{Link, NO_FAULT, Run, SECOND};
-use super::outages::Outages;
-use crate::spawn;
+use self::topics::{BOUNDED, GONE, RETENTION_BYTES, SINGLE, TABLE, UNCLEAN};
+pub(super) use self::topics::{HEALTHY, KEPT, configure};
+use super::link::{Link, Run, SECOND};
 
-const FAULTS: u64 = 5;
+/// The topics that survive a damaged disk, and those that need not.
+pub(super) const TOPICS: [&str; 3] = [KEPT, BOUNDED, TABLE];
+pub(super) const FRAGILE_TOPICS: [&str; 3] = [SINGLE, UNCLEAN, GONE];
 /// After this time without faults, the run removes what no broker can repair.
 const SETTLING_S: u64 = 20;
 const CONVERGENCE_S_MAX: u64 = 120;
 
-pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResult {
-    let (run, admin) = (Run::new(cluster), cluster.client().await.admin());
-    cluster.bucket().set_faults(HEALTHY);
+pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
+    let random = &mut random;
+    let admin = run.client().await.admin();
     let intervals = [
         ("remote.upload.interval.ms", ["200", "1500"][random.index(2)]),
         ("remote.backup.interval.ms", "500"),
         ("log.cleaner.backoff.ms", "100"),
     ];
     run.configure(ConfigResource::Cluster, &intervals).await;
-    create_topics(&admin).await;
+    create_topics(&run, &admin).await;
     let (ledger, mut inspector) = (Ledger::start(&run, random).await, Inspector::default());
-    spawn::task(operate(Link::new(&run, random), ledger.clone()));
+    run.spawn(operate(Link::new(&run, random), ledger.clone()));
     let table = Table::start(&run, random);
     let commits = Commits::start(Link::new(&run, random), ledger.clone());
-    let mut outages = Outages::new(cluster, random);
-    for _ in 0..FAULTS {
-        sleep(Duration::from_millis(200 + random.below(2_000))).await;
-        let one_in = [None, None, Some(1), Some(4), Some(20)][random.index(5)];
-        let only_for = cluster.leader_of(KEPT, 0).filter(|_| random.one_in(3));
-        cluster.bucket().set_faults(BucketFaults { one_in, only_for, ..HEALTHY });
-        let leaders =
-            [KEPT, KEPT, BOUNDED, SINGLE, UNCLEAN, TABLE].map(|topic| cluster.leader_of(topic, 0));
-        outages.inject(&[&leaders[..], &[cluster.controller()]].concat()).await?;
-        inspector.check(&run).await;
-        run.result()?;
+    for tick in 1.. {
+        if !run.has_faults() {
+            break;
+        }
+        sleep(SECOND / 4).await;
+        if tick % 16 == 0 {
+            inspector.check(&run).await;
+        }
     }
-    cluster.bucket().set_faults(HEALTHY);
     if random.one_in(3) {
-        let history =
-            History { ledger, table, commits, has_damaged_files: outages.has_damaged_files };
+        let history = History { ledger, table, commits };
         return restore::run(&run, &history, random.one_in(2), random).await;
     }
-    run.end_faults();
+    run.heal_clients();
     let (mut why_not_converged, mut link) = (None, Link::new(&run, random));
     for second in 0..CONVERGENCE_S_MAX {
         sleep(SECOND).await;
-        // A marker with a timestamp in the future delays local retention.
-        if second == SETTLING_S {
-            outages.let_time_pass();
-        }
-        if second >= SETTLING_S && outages.has_damaged_files {
+
+        if second >= SETTLING_S {
             give_up_corrupt_records(&mut link, &admin).await;
         }
         // A request of the operator that has timed out can still be applied after its last one.
@@ -97,7 +86,7 @@ pub(super) async fn run(cluster: &TestCluster, random: &mut Random) -> CheckResu
     )
 }
 
-async fn create_topics(admin: &Admin) {
+async fn create_topics(run: &Run, admin: &Admin) {
     let topic = |name: &str, replicas| {
         let topic = NewTopic::new(name)
             .partitions(1)
@@ -108,7 +97,8 @@ async fn create_topics(admin: &Admin) {
     let unclean = topic(UNCLEAN, 2)
         .config("unclean.leader.election.enable", "true")
         .config("write.caching", "true");
-    for topic in [
+    let names = [KEPT, BOUNDED, SINGLE, UNCLEAN, GONE, TABLE];
+    for (name, topic) in names.into_iter().zip([
         topic(KEPT, 3).partitions(2),
         topic(BOUNDED, 3).config("retention.bytes", RETENTION_BYTES.to_string()),
         topic(SINGLE, 1),
@@ -118,14 +108,14 @@ async fn create_topics(admin: &Admin) {
             .config("cleanup.policy", "compact")
             .config("min.cleanable.dirty.ratio", "0.01")
             .config("delete.retention.ms", "0"),
-    ] {
-        admin.create_topic(topic).await.expect(NO_FAULT);
+    ]) {
+        run.create_topic(admin, name, topic).await;
     }
 }
 
 /// Any of its requests may fail.
 async fn operate(mut link: Link, ledger: Ledger) {
-    let admin = link.run.cluster.client().await.admin();
+    let admin = link.run.client().await.admin();
     let set = async |topic: &str, key: &str, value: bool| {
         let confirmation = ConfigChange::set("remote.log.delete.on.disable", "true");
         let change = [ConfigChange::set(key, value.to_string()), confirmation];
@@ -135,7 +125,9 @@ async fn operate(mut link: Link, ledger: Ledger) {
         link.pause(3_000).await;
         let (choice, is_on) = (link.random.below(8), link.random.one_in(2));
         let mut brokers = link.run.cluster.brokers();
-        brokers.remove(link.random.index(brokers.len()));
+        while brokers.len() > 3 {
+            brokers.remove(link.random.index(brokers.len()));
+        }
         brokers.rotate_left(link.random.index(3));
         let (topic, partition) = [(KEPT, 0), (KEPT, 1), (TABLE, 0)][link.random.index(3)];
         let (moved, before) = (

@@ -75,9 +75,7 @@ impl World {
     pub(crate) fn receive_responses(&mut self) -> CheckResult {
         self.connections.read();
         while let Some((callback, frame)) = self.connections.done.pop_front() {
-            if !self.damages.has_lost() {
-                callback(self, frame)?;
-            }
+            callback(self, frame)?;
         }
         Ok(())
     }

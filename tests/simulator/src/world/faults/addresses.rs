@@ -28,7 +28,7 @@ impl World {
             let mut free = self.all_addresses();
             free.retain(|address| {
                 let owner = self.simulation.resolve(address);
-                owner.is_none_or(|owner| self.machines[owner].broker.is_none())
+                owner.is_none_or(|owner| !self.simulation.is_running(owner))
             });
             let address = free.swap_remove(self.random.index(free.len()));
             if self.machines[index].address != address {
@@ -92,7 +92,7 @@ impl World {
     }
 
     fn current_voters(&self) -> Vec<Voter> {
-        let machines = self.machines.iter().take_while(|one| one.id.0 <= self.profile.voters);
+        let machines = self.machines.iter().filter(|one| self.voters.contains(&one.id));
         machines
             .map(|one| Voter { id: one.id.0, address: format!("{}:{INTERNAL_PORT}", one.address) })
             .collect()

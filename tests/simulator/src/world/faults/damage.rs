@@ -9,11 +9,12 @@
 //!                       └────┘ more damage
 //! ```
 
-pub(crate) mod files;
+mod files;
 mod injection;
 mod last_copies;
 mod loss;
 mod repair;
+mod replacement;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,10 +31,17 @@ pub(crate) struct Damages {
     /// More disks are damaged than the topics tolerate, and no intact disk is sure to have
     /// everything. The cluster may stop, or lose records.
     is_exposed: bool,
+    /// The partitions for which that is so.
+    exposed: BTreeSet<TopicIdPartition>,
     /// The last time at which a link between two brokers was stalled or reset.
     pub(crate) disconnected_us: u64,
     pub(crate) last_copies: LastCopies,
-    aftermath: Option<Aftermath>,
+    /// The process that was replaced, until it exits.
+    replaced: Option<replacement::Replaced>,
+    /// Whether a partition has had an excused loss.
+    has_lost_records: bool,
+    /// The time of an excused loss of metadata.
+    metadata_lost_us: Option<u64>,
 }
 
 /// The damage of one disk.
@@ -55,13 +63,6 @@ pub(crate) struct Damage {
     is_marked: bool,
 }
 
-impl Damage {
-    /// Whether only another broker can show that records or metadata are missing.
-    pub(crate) fn may_leave_no_trace(&self) -> bool {
-        self.may_hide_records || self.outdated_quorum_copies >= 2
-    }
-}
-
 #[derive(Debug)]
 struct Backup {
     disk: SimDisk,
@@ -77,23 +78,13 @@ impl Damages {
 
     /// Whether the cluster has lost records or metadata in a way that no design can prevent.
     pub(crate) fn has_lost(&self) -> bool {
-        self.aftermath.is_some()
+        self.has_lost_records || self.has_lost_metadata()
     }
 
     /// Whether that loss includes committed metadata, on which all invariants rest.
     pub(crate) fn has_lost_metadata(&self) -> bool {
-        self.aftermath.as_ref().is_some_and(|aftermath| aftermath.has_lost_metadata)
+        self.metadata_lost_us.is_some()
     }
-}
-
-/// The time after an excused loss.
-#[derive(Debug)]
-struct Aftermath {
-    until_us: u64,
-    /// Whether leaders receive new records. A better log cannot be elected after that.
-    has_writes: bool,
-    /// Leader epochs may be used twice if committed metadata is lost.
-    has_lost_metadata: bool,
 }
 
 /// The base offset, the leader epoch and the CRC.

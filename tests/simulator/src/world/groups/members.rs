@@ -22,7 +22,6 @@ use varve_protocol::messages::offset_commit::{
 use varve_protocol::messages::{ConsumerGroupHeartbeatRequest, OffsetCommitRequest};
 use varve_test::simulation::Random;
 
-use crate::spawn;
 use crate::world::link::{Link, Run, SECOND};
 
 pub(super) const GROUP: &str = "readers";
@@ -69,15 +68,15 @@ pub(super) async fn start(run: &Run, topic_id: TopicId, random: &mut Random) -> 
         let (process, epoch, revoked, abandoned_in) = (0, 0, None, None);
         let member =
             Member { link, beliefs, index, topic_id, process, epoch, revoked, abandoned_in };
-        spawn::task(member.run());
+        run.spawn(member.run());
     }
-    spawn::task(come_and_go(Link::new(run, random)));
+    run.spawn(come_and_go(Link::new(run, random)));
     beliefs
 }
 
 /// A consumer of the client crate, with either protocol. So the group changes its type.
 async fn come_and_go(mut link: Link) {
-    let client = link.run.cluster.client().await;
+    let client = link.run.client().await;
     let strategy =
         [AssignmentStrategy::Range, AssignmentStrategy::CooperativeSticky][link.random.index(2)];
     while !link.run.is_healed() {

@@ -23,8 +23,7 @@ use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
 use varve_test::invariants::CheckResult;
 use varve_test::simulation::Random;
 
-use crate::spawn;
-use crate::world::link::{Link, NO_FAULT, Run, SECOND};
+use crate::world::link::{Link, Run, SECOND};
 
 pub(super) const GROUP: &str = "workers";
 pub(super) const TOPIC: &str = "jobs";
@@ -82,18 +81,22 @@ pub(super) async fn start(run: &Run, topic_id: TopicId, random: &mut Random) -> 
         ("share.retry.backoff.ms", ["0", "100"][random.index(2)]),
     ];
     run.configure(ConfigResource::Group(GROUP.to_owned()), &settings).await;
+    // A broker without these settings would use the defaults.
+    while !run.cluster.has_applied(|image| !image.group_values(GROUP).0.is_empty()) {
+        tokio::time::sleep(SECOND / 10).await;
+    }
     let ledger = Ledger::default();
     for is_transactional in [false, true] {
         ledger.0.lock().producers += 1;
-        spawn::task(produce(Link::new(run, random), ledger.clone(), is_transactional));
+        run.spawn(produce(Link::new(run, random), ledger.clone(), is_transactional));
     }
     for index in 0..2 * PARTITIONS {
         let name = TopicIdPartition { topic_id, partition: PartitionIndex(index % PARTITIONS) };
-        spawn::task(
+        run.spawn(
             Worker { link: Link::new(run, random), ledger: ledger.clone(), index, name }.run(),
         );
     }
-    spawn::task(work_with_crate(Link::new(run, random), ledger.clone()));
+    run.spawn(work_with_crate(Link::new(run, random), ledger.clone()));
     ledger
 }
 
@@ -111,7 +114,7 @@ impl Ledger {
     }
 
     pub(super) async fn check_outcomes(&self, run: &Run) -> CheckResult {
-        let (client, at) = (run.cluster.client().await, TopicPartition::new(DEAD_LETTERS, 0));
+        let (client, at) = (run.client().await, TopicPartition::new(DEAD_LETTERS, 0));
         let (mut letters, mut offset) = (BTreeSet::new(), 0);
         loop {
             let mut page =
@@ -143,14 +146,8 @@ impl Ledger {
 }
 
 async fn produce(mut link: Link, ledger: Ledger, is_transactional: bool) {
-    let builder = link.run.cluster.client().await.producer();
-    let builder = if is_transactional {
-        builder.transactional_id("writer").transaction_timeout(5 * SECOND)
-    } else {
-        builder
-    };
-    let (producer, position) =
-        (builder.build().await.expect(NO_FAULT), |it: RecordMetadata| (it.partition, it.offset));
+    let producer = link.run.producer(is_transactional.then_some("writer")).await;
+    let position = |written: RecordMetadata| (written.partition, written.offset);
     while !link.run.is_healed() {
         link.pause(if is_transactional { 1_000 } else { 200 }).await;
         let record = ProducerRecord::new(TOPIC, "job")
@@ -178,7 +175,7 @@ async fn produce(mut link: Link, ledger: Ledger, is_transactional: bool) {
 
 /// A share consumer of the client crate, which restarts from time to time.
 async fn work_with_crate(mut link: Link, ledger: Ledger) {
-    let client = link.run.cluster.client().await;
+    let client = link.run.client().await;
     loop {
         let queue = client
             .share_consumer(GROUP)

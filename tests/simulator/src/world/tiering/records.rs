@@ -31,8 +31,7 @@ use varve_protocol::vocabulary::{PartitionIndex, ProducerEpoch, ProducerId, Time
 use varve_test::simulation::Random;
 
 use super::topics::{BOUNDED, GONE, KEPT, RETENTION_BYTES, SINGLE, UNCLEAN};
-use crate::spawn;
-use crate::world::link::{Link, NO_FAULT, Run, SECOND};
+use crate::world::link::{Link, Run, SECOND};
 
 /// The values of records that are never committed begin with it.
 pub(super) const ABORTED: u8 = b'a';
@@ -70,13 +69,13 @@ impl Ledger {
     pub(super) async fn start(run: &Run, random: &mut Random) -> Self {
         let ledger = Self::default();
         ledger.0.lock().clients = 4;
-        let repeater = Repeater::start(Link::new(run, random)).await;
-        spawn::task(repeater.run());
-        spawn::task(produce(Link::new(run, random), ledger.clone()));
-        spawn::task(produce_transactions(Link::new(run, random), ledger.clone()));
-        spawn::task(produce_to_fragile(Link::new(run, random), ledger.clone()));
+        let link = Link::new(run, random);
+        run.spawn(async move { Repeater::start(link).await.run().await });
+        run.spawn(produce(Link::new(run, random), ledger.clone()));
+        run.spawn(produce_transactions(Link::new(run, random), ledger.clone()));
+        run.spawn(produce_to_fragile(Link::new(run, random), ledger.clone()));
         for _ in 0..2 {
-            spawn::task(read_anywhere(Link::new(run, random), ledger.clone()));
+            run.spawn(read_anywhere(Link::new(run, random), ledger.clone()));
         }
         ledger
     }
@@ -156,7 +155,7 @@ impl Ledger {
 
     /// Reads everything, and compares searches with that.
     pub(super) async fn check_outcomes(&self, mut link: Link) {
-        let (run, admin) = (link.run.clone(), link.run.cluster.client().await.admin());
+        let (run, admin) = (link.run.clone(), link.run.client().await.admin());
         for (topic, partition) in PARTITIONS {
             let start = offset(&admin, topic, partition, OffsetSpec::Earliest)
                 .await
@@ -427,7 +426,7 @@ fn position(it: RecordMetadata) -> (i32, i64) {
 }
 
 async fn produce(mut link: Link, ledger: Ledger) {
-    let producer = link.run.cluster.client().await.producer().build().await.expect(NO_FAULT);
+    let producer = link.run.producer(None).await;
     while !link.run.is_healed() {
         link.pause(200).await;
         let at = PARTITIONS[link.random.index(3)];
@@ -448,8 +447,7 @@ async fn produce(mut link: Link, ledger: Ledger) {
 }
 
 async fn produce_transactions(mut link: Link, ledger: Ledger) {
-    let builder = link.run.cluster.client().await.producer().transactional_id("writer");
-    let producer = builder.transaction_timeout(5 * SECOND).build().await.expect(NO_FAULT);
+    let producer = link.run.producer(Some("archiver")).await;
     while !link.run.is_healed() {
         link.pause(1_000).await;
         let Ok(transaction) = producer.begin().await else { break };
@@ -531,7 +529,11 @@ impl Repeater {
         while batches.len() < count {
             let request = InitProducerIdRequest { transactional_id: None, ..Default::default() };
             let response = link.call(None, 1, &request).await.filter(|it| it.error_code == 0);
-            let Some(id) = response.map(|it| ProducerId(it.producer_id)) else { continue };
+            let Some(id) = response.map(|it| ProducerId(it.producer_id)) else {
+                link.open = None;
+                link.pause(100).await;
+                continue;
+            };
             let batch =
                 new_batch(&mut link, |builder| _ = builder.set_producer(id, ProducerEpoch(0), 0));
             batches.push((batch, None));
@@ -550,21 +552,8 @@ impl Repeater {
                     || format!("{first}, then {offset}"),
                 );
             }
-            if !self.link.run.is_healed() && self.link.random.one_in(20) {
-                self.lose_snapshots();
-            }
-            self.link.pause(1_000).await;
-        }
-    }
 
-    /// Removes the producer snapshots of all replicas.
-    fn lose_snapshots(&self) {
-        let cluster = &self.link.run.cluster;
-        let image = cluster.newest_image().unwrap_or_default();
-        let Some(id) = image.topic_id(KEPT).map(|it| format!("{:032x}", it.0)) else { return };
-        for disk in image.brokers().map(|it| cluster.disk(it.id)) {
-            let is_lost = |path: &&String| path.contains(&id) && path.ends_with(".snapshot");
-            disk.files().iter().filter(is_lost).for_each(|path| disk.lose_file(path));
+            self.link.pause(1_000).await;
         }
     }
 }

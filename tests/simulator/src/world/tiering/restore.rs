@@ -14,20 +14,17 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use varve_client::backups::BackupDescription;
 use varve_client::{
-    Admin, BackupSource, Client, CommitPolicy, CommittedOffset, ConfigChange, ConfigResource,
-    ErrorCode, IsolationLevel, OffsetReset, ProducerRecord, TopicPartition,
+    Admin, BackupSource, Client, CommitPolicy, CommittedOffset, ConfigResource, ErrorCode,
+    IsolationLevel, OffsetReset, ProducerRecord, TopicPartition,
 };
 use varve_test::invariants::{CheckResult, Violation};
 use varve_test::simulation::Random;
-use varve_test::{BucketFaults, TestCluster};
 
 use super::bucket::Inspector;
 use super::records::{Ledger, give_up_corrupt_records};
 use super::table::{Rows, Table};
-use super::topics::{BOUNDED, HEALTHY, KEPT, TABLE, configure};
-use crate::spawn;
+use super::topics::{BOUNDED, KEPT, TABLE};
 use crate::world::link::{Link, Run, SECOND};
-use crate::world::outages::Outages;
 
 const GROUP: &str = "readers";
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -42,8 +39,8 @@ impl Commits {
     pub(super) fn start(mut link: Link, ledger: Ledger) -> Self {
         let commits = Self::default();
         let known = commits.clone();
-        spawn::task(async move {
-            let admin = link.run.cluster.client().await.admin();
+        link.run.clone().spawn(async move {
+            let admin = link.run.client().await.admin();
             while !link.run.is_healed() {
                 link.pause(400).await;
                 let offset = ledger.end(0);
@@ -67,7 +64,6 @@ pub(super) struct History {
     pub(super) ledger: Ledger,
     pub(super) table: Table,
     pub(super) commits: Commits,
-    pub(super) has_damaged_files: bool,
 }
 
 /// The clients of `old` are still running, and so is that cluster unless it `is_destroyed` after a backup.
@@ -81,13 +77,11 @@ pub(super) async fn run(
     let committed = history.commits.last_confirmed();
     let mut bucket = old.cluster.bucket().clone();
     if is_destroyed {
-        let (admin, mut link) = (old.cluster.client().await.admin(), Link::new(old, random));
+        let (admin, mut link) = (old.client().await.admin(), Link::new(old, random));
         within("a backup is written", async {
             while admin.back_up(10 * SECOND).await.is_err() {
                 sleep(SECOND).await;
-                if history.has_damaged_files {
-                    give_up_corrupt_records(&mut link, &admin).await;
-                }
+                give_up_corrupt_records(&mut link, &admin).await;
             }
         })
         .await?;
@@ -95,23 +89,20 @@ pub(super) async fn run(
         bucket = bucket.copy();
     } else {
         // The backup must be kept while the restore reads it.
-        let (admin, change) = (
-            old.cluster.client().await.admin(),
-            [ConfigChange::set("remote.backup.interval.ms", "8000")],
-        );
-        while admin.alter_config(&ConfigResource::Cluster, &change, false).await.is_err() {}
+        old.configure(ConfigResource::Cluster, &[("remote.backup.interval.ms", "8000")]).await;
     }
-    let builder = TestCluster::builder().seed(random.draw()).brokers(random.between(1, 4) as i32);
-    let new = Run::new(&builder.bucket(bucket.clone()).configure(configure).start().await);
-    let client = new.cluster.client().await;
-    bucket
-        .set_faults(BucketFaults { one_in: [None, Some(8), Some(30)][random.index(3)], ..HEALTHY });
-    let mut faults = random.fork();
-    let restoring = within("a restore ends", restore(&new, !is_destroyed, random));
-    let (backup, repaired) = tokio::join!(restoring, inject_faults(&new.cluster, &mut faults));
-    let backup = repaired.and(backup)?;
-    bucket.set_faults(HEALTHY);
-    old.end_faults();
+    within("a backup is written", async {
+        // A new cluster would take an empty bucket for its own.
+        while !bucket.objects().keys().any(|path| path.starts_with("backup/")) {
+            sleep(SECOND).await;
+        }
+    })
+    .await?;
+    let new = old.start_cluster(bucket).await;
+    let backup = within("a restore ends", restore(&new, !is_destroyed, random)).await?;
+    new.wait_for_end_of_faults().await;
+    let client = new.client().await;
+    old.heal_clients();
     within("the clients end", async {
         while history.ledger.has_clients() || history.table.has_writers() {
             sleep(SECOND).await
@@ -176,18 +167,14 @@ async fn within<T>(invariant: &'static str, task: impl Future<Output = T>) -> Re
 
 /// As an operator who repeats the command. Returns the backup that the cluster has restored.
 async fn restore(new: &Run, takes_any: bool, random: &mut Random) -> BackupDescription {
-    let (mut plans, began) = (BTreeMap::new(), new.cluster.now());
+    let mut plans = BTreeMap::new();
     loop {
-        // One attempt needs dozens of requests in a row, so it may fail for as long as the bucket has faults.
-        if new.cluster.now() - began > PATIENCE / 2 {
-            new.cluster.bucket().set_faults(HEALTHY);
-        }
         let restored = new.cluster.newest_image().map(|it| it.bucket().restored_from);
         if let Some(plan) = restored.and_then(|number| plans.remove(&number)) {
             return plan;
         }
         sleep(SECOND / 10).await;
-        let Ok(admin) = new.cluster.try_client().await.map(|it| it.admin()) else { continue };
+        let admin = new.client().await.admin();
         let Ok(newest) = admin.plan_restore(&BackupSource::default()).await else { continue };
         let older = newest.number.saturating_sub(random.below(2)).max(1);
         let Ok(plan) = admin
@@ -201,16 +188,6 @@ async fn restore(new: &Run, takes_any: bool, random: &mut Random) -> BackupDescr
             tracing::warn!(%error, "failed to restore");
         }
     }
-}
-
-async fn inject_faults(cluster: &TestCluster, random: &mut Random) -> CheckResult {
-    let mut outages = Outages::new(cluster, random);
-    for _ in 0..random.below(4) {
-        sleep(Duration::from_millis(random.below(2_000))).await;
-        let any = cluster.brokers()[random.index(cluster.brokers().len())];
-        outages.inject(&[cluster.leader_of(TABLE, 0), cluster.controller(), Some(any)]).await?;
-    }
-    Ok(())
 }
 
 async fn append(client: &Client, topic: &'static str, partition: i32) -> i64 {

@@ -13,8 +13,7 @@ use varve_test::simulation::Random;
 use super::bucket::{download_all, frozen, partitions};
 use super::records::ABORTED;
 use super::topics::TABLE;
-use crate::spawn;
-use crate::world::link::{Link, NO_FAULT, Run, SECOND};
+use crate::world::link::{Link, Run, SECOND};
 
 /// The first few keys change often, so that compaction keeps old values of the others.
 const KEYS: u64 = 24;
@@ -41,12 +40,12 @@ impl Table {
     pub(super) fn start(run: &Run, random: &mut Random) -> Self {
         let table = Self::default();
         table.0.lock().writers = 3;
-        spawn::task(table.clone().write(Link::new(run, random)));
+        run.spawn(table.clone().write(Link::new(run, random)));
         // Transactions that overlap are open at the last stable offset.
         for id in ["left", "right"] {
-            spawn::task(table.clone().write_transactions(Link::new(run, random), id));
+            run.spawn(table.clone().write_transactions(Link::new(run, random), id));
         }
-        spawn::task(table.clone().collect_copies(run.clone()));
+        run.spawn(table.clone().collect_copies(run.clone()));
         table
     }
 
@@ -119,7 +118,7 @@ impl Table {
     }
 
     async fn write(self, mut link: Link) {
-        let producer = link.run.cluster.client().await.producer().build().await.expect(NO_FAULT);
+        let producer = link.run.producer(None).await;
         while !link.run.is_healed() {
             link.pause(120).await;
             let kind = Some(b'p').filter(|_| !link.random.one_in(3));
@@ -133,8 +132,7 @@ impl Table {
     }
 
     async fn write_transactions(self, mut link: Link, id: &'static str) {
-        let builder = link.run.cluster.client().await.producer().transactional_id(id);
-        let producer = builder.transaction_timeout(5 * SECOND).build().await.expect(NO_FAULT);
+        let producer = link.run.producer(Some(id)).await;
         while !link.run.is_healed() {
             link.pause(200).await;
             let Ok(transaction) = producer.begin().await else { break };

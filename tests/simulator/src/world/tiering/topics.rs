@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use varve_config::BrokerConfig;
-use varve_server::lifecycle::Setup;
 use varve_test::BucketFaults;
+use varve_test::machine::Machine;
 use varve_tier::TierLimits;
 
 use crate::world::link::SECOND;
 
 /// Loses nothing. Users delete records of its second partition.
-pub(super) const KEPT: &str = "kept";
+pub(in crate::world) const KEPT: &str = "kept";
 /// Has `retention.bytes`.
 pub(super) const BOUNDED: &str = "bounded";
 pub(super) const RETENTION_BYTES: u64 = 4_000;
@@ -33,16 +32,15 @@ pub(super) const LIMITS: TierLimits = TierLimits {
     request_timeout: SECOND,
     backups_kept: 3,
 };
-pub(super) const HEALTHY: BucketFaults = BucketFaults {
+pub(in crate::world) const HEALTHY: BucketFaults = BucketFaults {
     latency: Duration::from_millis(30),
     one_in: None,
     only_for: None,
     ignores_conditions: false,
 };
 
-pub(in crate::world) fn configure(config: &mut BrokerConfig, setup: &mut Setup) {
-    config.remote_storage_url = Some("s3://simulated".to_owned());
-    config.transactions.state_partitions = 1;
-    setup.reserve_bytes = 64 << 10;
-    (setup.tier, setup.storage.checkpoint_interval_ms) = (LIMITS, 1_000);
+pub(in crate::world) fn configure(machine: &mut Machine) {
+    machine.config.remote_storage_url = Some("s3://simulated".to_owned());
+    machine.setup.tier = LIMITS;
+    machine.setup.storage.checkpoint_interval_ms = 1_000;
 }

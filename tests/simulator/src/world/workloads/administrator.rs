@@ -28,6 +28,8 @@ pub(crate) struct Administrator {
     pub(crate) transaction_partitions: Vec<TopicIdPartition>,
     /// The partitions that store the state of transactions.
     pub(crate) coordinator_partitions: Vec<TopicIdPartition>,
+    /// The partitions of features that must survive damage.
+    pub(crate) feature_partitions: Vec<TopicIdPartition>,
     /// A reassignment that will be undone at once.
     undo: Option<(TopicIdPartition, Vec<i32>)>,
 }

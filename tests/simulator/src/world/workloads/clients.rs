@@ -142,8 +142,8 @@ impl Clients {
         self.tps.clone()
     }
 
-    /// The partitions that producers write to, that of the compacted topic, and those of groups and
-    /// transactions.
+    /// The partitions that producers write to, that of the compacted topic, and those of groups,
+    /// transactions and features.
     pub(crate) fn all_partitions(&self) -> Vec<TopicIdPartition> {
         let administrator = &self.administrator;
         let of_transactions = administrator
@@ -152,7 +152,7 @@ impl Clients {
             .chain(&administrator.coordinator_partitions);
         let others =
             self.keyed.iter().chain(&administrator.group_partitions).chain(of_transactions);
-        self.tps.iter().chain(others).copied().collect()
+        self.tps.iter().chain(others).chain(&administrator.feature_partitions).copied().collect()
     }
 
     /// The partition of the compacted topic.

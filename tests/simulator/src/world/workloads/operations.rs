@@ -11,6 +11,7 @@ use varve_test::coverage::Branch;
 use varve_test::invariants::SCRATCH_PREFIX;
 
 use crate::world::connections::{Route, produced};
+use crate::world::tiering::FRAGILE_TOPICS;
 use crate::world::workloads::administrator::requests::new_topic;
 use crate::world::workloads::administrator::{KEYED_TOPIC, TOPIC};
 use crate::world::workloads::clients::ClientEvent;
@@ -83,7 +84,7 @@ impl World {
     /// Deletes all temporary topics. Returns whether there are any.
     pub(crate) fn delete_flood(&mut self) -> bool {
         let names = self.invariants.newest.image.topics().map(|topic| topic.name.to_string());
-        let flood: Vec<_> = names.filter(|name| is_temporary(name)).collect();
+        let flood: Vec<_> = names.filter(|name| self.is_temporary(name)).collect();
         if flood.is_empty() {
             return false;
         }
@@ -121,7 +122,11 @@ impl World {
                     return Ok(());
                 };
                 world.coverage.hit(Branch::LeaderAcknowledged);
-                let log = world.invariants.replicas.get(tp, world.machines[index].id);
+                let log = world
+                    .invariants
+                    .replicas
+                    .get(tp, world.machines[index].id)
+                    .filter(|_| world.invariants.has_history(tp));
                 let batch = log.and_then(|log| {
                     log.batches.iter().rfind(|batch| (batch.base, batch.crc) == (offset.0, crc))
                 });
@@ -130,13 +135,23 @@ impl World {
         );
     }
 
+    /// Whether a topic is deleted before the end of the run.
+    fn is_temporary(&self, topic: &str) -> bool {
+        topic.starts_with(FLOOD_PREFIX)
+            || topic.starts_with(SCRATCH_PREFIX)
+            || (self.features.have_ended() && FRAGILE_TOPICS.contains(&topic))
+    }
+
     /// Returns logs of deleted topics that a broker still has.
     pub(crate) fn stray_logs(&self) -> Option<String> {
-        if !self.profile.floods && !self.profile.has_arbitrary_requests() {
+        if !self.profile.floods
+            && !self.profile.has_feature_clients()
+            && !self.profile.has_arbitrary_requests()
+        {
             return None;
         }
         let image = &self.invariants.newest.image;
-        if image.topics().any(|topic| is_temporary(&topic.name)) {
+        if image.topics().any(|topic| self.is_temporary(&topic.name)) {
             return Some("topics still wait for deletion".to_owned());
         }
         for machine in &self.machines {
@@ -149,11 +164,6 @@ impl World {
         }
         None
     }
-}
-
-/// Whether a topic is deleted before the end of the run.
-fn is_temporary(topic: &str) -> bool {
-    topic.starts_with(FLOOD_PREFIX) || topic.starts_with(SCRATCH_PREFIX)
 }
 
 /// A batch with one record and without a producer id, so that brokers do not remember it.

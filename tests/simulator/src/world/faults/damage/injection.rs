@@ -5,6 +5,7 @@ use varve_test::coverage::Branch;
 
 use super::files::{Files, mark};
 use super::{Backup, Damage};
+use crate::world::tiering::FRAGILE_TOPICS;
 use crate::world::{Event, FaultStep, World, index_of};
 
 /// Repeated damage begins after this time, so that there are records to lose.
@@ -17,7 +18,10 @@ impl World {
         if self.profile.has_damage() {
             self.after(0, Event::FaultStep(FaultStep::Backup));
         }
-        self.schedule_next_damage(QUIET_US);
+        self.schedule_next_damage(self.profile.calm_us + QUIET_US);
+        if self.profile.replaces_processes {
+            self.after(self.profile.calm_us + QUIET_US, Event::FaultStep(FaultStep::Replace));
+        }
     }
 
     /// In some runs, the next damage follows soon after each repair.
@@ -88,7 +92,7 @@ impl World {
         }
         let index = self.choose_disk();
         // An old copy agrees with a broker that is behind, so it is the hardest to notice.
-        if behind.is_some() && self.profile.tests_old_voter() {
+        if behind.is_some() && self.profile.tests_old_voter() && self.random.one_in(2) {
             self.damage_disk(index, Self::restore_backup);
             return self.restart_together(index);
         }
@@ -152,7 +156,11 @@ impl World {
         }
     }
 
-    fn damage_disk(&mut self, index: usize, apply: impl FnOnce(&mut Self, usize, &mut Damage)) {
+    pub(super) fn damage_disk(
+        &mut self,
+        index: usize,
+        apply: impl FnOnce(&mut Self, usize, &mut Damage),
+    ) {
         self.count_situation(index);
         let is_first = !self.damages.has(index);
         let mut damage = self.damages.disks.remove(&index).unwrap_or_default();
@@ -163,6 +171,15 @@ impl World {
         damage.cached_until_us = self.now_us + self.random.skewed(500_000);
         machine.on_damaged(damage.may_hide_records, &mut self.invariants);
         self.damages.disks.insert(index, damage);
+        // docs/guarantees.md: "You give up the promise with `acks=1`, `min.insync.replicas=1`"
+        let image = self.invariants.newest.image.clone();
+        for topic in FRAGILE_TOPICS.iter().filter_map(|name| image.topic(name)) {
+            for (tp, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
+                if partition.replicas.contains(&machine.id) {
+                    self.invariants.end_history(tp);
+                }
+            }
+        }
         if is_first {
             self.schedule_repair_check(index);
         }

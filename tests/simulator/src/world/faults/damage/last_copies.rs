@@ -61,12 +61,16 @@ impl World {
     }
 
     pub(crate) fn check_last_copies(&mut self) -> CheckResult {
+        if self.damages.last_copies.batches.is_empty() {
+            return Ok(());
+        }
         let is_set_aside = |path: &str| kind_of(path) == Branch::DamagedOtherFile;
         let set_aside: BTreeSet<_> =
             self.machines.iter().flat_map(|machine| stored(machine, is_set_aside)).collect();
         for (tp, batches) in &self.damages.last_copies.batches {
             let in_logs: BTreeSet<_> = self.machines.iter().flat_map(|it| in_log(it, tp)).collect();
-            let deleted = self.invariants.deletion_rules.requested(*tp);
+            let Some(partition) = self.invariants.newest.image.partition(tp) else { continue };
+            let deleted = self.invariants.deletion_rules.requested(*tp).max(partition.remote.end.0);
             for batch in batches.iter().filter(|it| it.0 >= deleted && !in_logs.contains(it)) {
                 if !set_aside.contains(batch) {
                     let what = format!("{tp}: no disk has the batch {batch:?} any more");

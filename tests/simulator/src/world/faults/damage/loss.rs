@@ -7,25 +7,19 @@
 //! - A disk has returned to an earlier state without a trace, and no broker that has the newer
 //!   records or entries can be reached.
 //!
-//! The history of that partition then has two branches, so its invariants end. Those of the others continue, unless
-//! metadata is lost. Faults and clients end, and the brokers run for some more seconds.
-//! They must not panic, their in-sync replicas must
-//! agree, and they must keep the last copy of each record.
+//! The history of that partition then has two branches, so the checks that rest on it end. The faults end too. All
+//! clients and all other checks continue, the cluster must recover, and it must keep the last copy of each record.
+//! After a loss of metadata, only that last check remains, and brokers must not panic.
 
-use varve_protocol::vocabulary::Acks;
-use varve_protocol::vocabulary::{BrokerId, TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 use varve_test::coverage::Branch;
 use varve_test::invariants::{
     CheckResult, Violation, is_about_lost_records, is_about_quorum, violated,
 };
-use varve_test::simulation::WALL_MS;
 
-use super::Aftermath;
-use crate::world::connections::Route;
-use crate::world::workloads::operations::anonymous_batch;
 use crate::world::{Event, World, index_of};
 
-/// How long the brokers run after a loss.
+/// How long the brokers run after a loss of metadata.
 const AFTERMATH_US: u64 = 8_000_000;
 /// A broker that has been reachable for this time has told the others what it has.
 const REACHABLE_US: u64 = 3_000_000;
@@ -33,16 +27,19 @@ const REACHABLE_US: u64 = 3_000_000;
 impl World {
     /// Notes whether the damage exceeds what the cluster must survive. That stays so until all disks
     /// are repaired.
-    pub(super) fn note_exposure(&mut self) {
+    pub(crate) fn note_exposure(&mut self) {
+        if !self.is_beyond_promise() {
+            return;
+        }
         let is_damaged = |id: &BrokerId| self.damages.has(index_of(*id));
         let has_no_intact_candidate = |tp: &TopicIdPartition| {
             let partition = self.invariants.newest.image.partition(tp);
             partition.is_some_and(|it| it.isr.iter().chain(&it.elr).all(is_damaged))
         };
-        let is_exposed = self.is_beyond_promise()
-            && (self.is_quorum_exposed()
-                || self.clients.all_partitions().iter().any(has_no_intact_candidate));
-        self.damages.is_exposed |= is_exposed;
+        let mut exposed = self.clients.all_partitions();
+        exposed.retain(has_no_intact_candidate);
+        self.damages.is_exposed |= self.is_quorum_exposed() || !exposed.is_empty();
+        self.damages.exposed.extend(exposed);
     }
 
     /// Whether more disks are damaged than the topics tolerate.
@@ -65,7 +62,9 @@ impl World {
     pub(crate) fn excuse_lost_metadata(&mut self, violation: Violation) -> CheckResult {
         self.note_exposure();
         let reason = self.why_metadata_is_lost().filter(|_| is_about_quorum(&violation));
-        self.excuse(violation, reason)
+        self.excuse(violation, reason)?;
+        self.damages.metadata_lost_us = Some(self.now_us);
+        Ok(())
     }
 
     /// Returns the violation, unless it shows a loss in this partition that no design can prevent.
@@ -76,22 +75,42 @@ impl World {
     ) -> CheckResult {
         self.note_exposure();
         let reason = self.why_records_are_lost(tp).filter(|_| is_about_lost_records(&violation));
-        self.excuse(violation, reason)
+        self.excuse(violation, reason)?;
+        self.damages.has_lost_records = true;
+        self.features.on_lost(&self.topic_name(tp));
+        Ok(())
+    }
+
+    /// Whether a partition that transactions or their offsets need has had an excused loss.
+    pub(crate) fn has_lost_transactions(&self) -> bool {
+        let administrator = &self.clients.administrator;
+        let all = [
+            &administrator.transaction_partitions,
+            &administrator.coordinator_partitions,
+            &administrator.group_partitions,
+        ];
+        all.into_iter().flatten().any(|tp| !self.invariants.has_history(*tp))
+    }
+
+    /// The end of the committed records. After a loss, only the leader shows it.
+    pub(crate) fn committed_end(&self, tp: TopicIdPartition) -> i64 {
+        if self.invariants.has_history(tp) {
+            return self.invariants.committed.end(tp);
+        }
+        let leader =
+            self.invariants.newest.image.partition(&tp).and_then(|partition| partition.leader);
+        let view = leader.and_then(|id| self.machines[index_of(id)].broker.as_ref()?.replica(&tp));
+        view.map_or(0, |view| view.positions.high_watermark.0)
     }
 
     fn excuse(&mut self, violation: Violation, reason: Option<Branch>) -> CheckResult {
         let Some(reason) = reason else { return Err(violation) };
         self.coverage.hit(reason);
         self.trace.line(self.now_us, format_args!("EXCUSED, {}: {violation:?}", reason.name()));
-        let has_lost_metadata = is_about_quorum(&violation);
-        if let Some(aftermath) = &mut self.damages.aftermath {
-            aftermath.has_lost_metadata |= has_lost_metadata;
-            return Ok(());
+        if !self.damages.has_lost() {
+            self.add_last_copies();
+            self.after(0, Event::Heal);
         }
-        self.add_last_copies();
-        let (until_us, has_writes) = (self.now_us + AFTERMATH_US, self.random.one_in(2));
-        self.damages.aftermath = Some(Aftermath { until_us, has_writes, has_lost_metadata });
-        self.after(0, Event::Heal);
         Ok(())
     }
 
@@ -117,7 +136,7 @@ impl World {
         // Two damaged candidates suffice for an election, unless both know of their damage.
         let has_accomplice = self.damages.disks.len() > 1
             && self.damages.disks.values().any(|it| !it.is_recognisable);
-        if self.damages.is_exposed || has_accomplice {
+        if self.damages.exposed.contains(&tp) || has_accomplice {
             return Some(Branch::LossBeyondPromise);
         }
         let has_all = |id| self.invariants.has_all_records(tp, id);
@@ -137,29 +156,13 @@ impl World {
         is_connected && reachable.any(|machine| has_all(machine.id))
     }
 
-    /// Takes the place of the check for a stable cluster after a loss. Returns whether the run has
-    /// ended.
-    pub(crate) fn check_aftermath(&mut self) -> Result<bool, Violation> {
-        let Some(aftermath) = &self.damages.aftermath else { return Ok(false) };
-        if self.now_us >= aftermath.until_us {
-            if !aftermath.has_lost_metadata {
-                self.clients.all_partitions().iter().try_for_each(|tp| self.compare_in_sync(tp))?;
-            }
-            self.check_last_copies()?;
-            return Ok(true);
-        }
-        let has_writes = aftermath.has_writes;
-        for tp in if has_writes { self.clients.tps() } else { Vec::new() } {
-            let (index, batch) = (self.look_up(tp), anonymous_batch(100, TimestampMs(WALL_MS)));
-            self.request(Route::to(index), &self.produce_request(tp, batch, Acks::All), |_, _| {
-                Ok(())
-            });
-        }
-        Ok(false)
+    /// Whether the brokers have run long enough after a loss of metadata.
+    pub(crate) fn is_aftermath_over(&self) -> bool {
+        self.damages.metadata_lost_us.is_some_and(|lost_us| self.now_us >= lost_us + AFTERMATH_US)
     }
 
     /// Checks that the in-sync replicas have the same records, as far as they can read them.
-    fn compare_in_sync(&self, tp: &TopicIdPartition) -> CheckResult {
+    pub(crate) fn compare_in_sync(&self, tp: &TopicIdPartition) -> CheckResult {
         if self.invariants.compaction.is_compacted(*tp) {
             return Ok(());
         }

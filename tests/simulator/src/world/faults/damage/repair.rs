@@ -17,7 +17,7 @@ impl World {
     }
 
     pub(crate) fn check_repair(&mut self, index: usize) {
-        if self.damages.has_lost() {
+        if self.damages.has_lost_metadata() {
             return;
         }
         self.note_exposure();
@@ -38,6 +38,7 @@ impl World {
         self.damages.disks.remove(&index);
         if self.damages.disks.is_empty() {
             self.damages.is_exposed = false;
+            self.damages.exposed.clear();
             self.schedule_next_damage(0);
         }
     }

@@ -18,12 +18,17 @@ const COMPACTED: &[(&str, &str)] = &[
     ("segment.ms", "1000"),
     ("delete.retention.ms", "2000"),
 ];
+const TIERED: &[(&str, &str)] = &[("remote.storage.enable", "true"), ("local.retention.ms", "0")];
 /// Nothing is moved or deleted before this time, so that the first records are written.
 const QUIET_US: u64 = 2_000_000;
 
 impl World {
     pub(crate) fn administer(&mut self) {
         self.after(self.profile.administer_every_us, Event::Client(ClientEvent::Administer));
+        // After a loss of metadata, nothing shows which copies a change would remove.
+        if !self.features.admit_anonymous() || self.damages.has_lost_metadata() {
+            return;
+        }
         self.learn_topics();
         if self.profile.deletes && !self.is_healed && self.random.one_in(4) {
             self.delete_records();
@@ -38,7 +43,7 @@ impl World {
     }
 
     fn is_busy(&self) -> bool {
-        self.now_us > QUIET_US && !self.is_healed
+        self.now_us > QUIET_US.max(self.profile.calm_us) && !self.is_healed
     }
 
     fn learn_topics(&mut self) {
@@ -73,11 +78,19 @@ impl World {
 
     /// Returns the next topic to create, if one is missing.
     fn missing_topic(&self) -> Option<CreatableTopic> {
-        let internal = if self.profile.compacts { COMPACTED } else { &[] };
+        let tiered = if self.profile.tiers_all { TIERED } else { &[] };
+        let internal =
+            if self.profile.compacts || self.profile.has_groups || self.profile.has_tiering {
+                COMPACTED
+            } else {
+                &[]
+            };
         if self.clients.tps().is_empty() {
-            return Some(self.topic(TOPIC, self.profile.partitions, &[]));
+            return Some(self.topic(TOPIC, self.profile.partitions, tiered));
         }
-        let has_transactions = self.profile.transactions || self.profile.has_arbitrary_requests();
+        let has_transactions = self.profile.transactions
+            || self.profile.has_arbitrary_requests()
+            || self.profile.has_feature_clients();
         let has_groups = self.profile.groups > 0 || has_transactions;
         if has_groups && self.clients.administrator.group_partitions.is_empty() {
             return Some(self.topic(GROUP_TOPIC, 2, internal));
@@ -87,7 +100,7 @@ impl World {
         }
         if self.profile.transactions && self.clients.administrator.transaction_partitions.is_empty()
         {
-            return Some(self.topic(TRANSACTION_TOPIC, PARTITIONS, &[]));
+            return Some(self.topic(TRANSACTION_TOPIC, PARTITIONS, tiered));
         }
         if self.profile.compacts && self.clients.keyed().is_none() {
             return Some(self.topic(KEYED_TOPIC, 1, COMPACTED));
@@ -106,7 +119,7 @@ impl World {
             }
             return;
         }
-        if self.profile.upgrades {
+        if self.profile.upgrades && self.now_us >= self.profile.calm_us {
             self.continue_upgrade();
         }
         if self.profile.balances && self.place_replicas() {
@@ -148,7 +161,9 @@ impl World {
     /// Moves the replicas of a partition, or cancels such a move.
     fn reassign(&mut self, tp: TopicIdPartition) {
         let mut brokers: Vec<i32> = (1..=self.profile.brokers).collect();
-        let count = if self.random.one_in(4) { 2 + self.random.index(2) } else { 3 };
+        // With two replicas, the default of `min.insync.replicas` is 1.
+        let may_shrink = !self.clients.administrator.feature_partitions.contains(&tp);
+        let count = if may_shrink && self.random.one_in(4) { 2 + self.random.index(2) } else { 3 };
         let mut replicas = Vec::new();
         while replicas.len() < count {
             replicas.push(brokers.swap_remove(self.random.index(brokers.len())));

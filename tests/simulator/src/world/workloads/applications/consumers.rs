@@ -141,7 +141,9 @@ impl World {
             self.now_us,
             format_args!("consumer {index} receives {} of {}", record.offset, record.partition),
         );
-        self.consumed(record.partition).on_record(index, record.offset)?;
+        if self.has_history(record.partition) {
+            self.consumed(record.partition).on_record(index, record.offset)?;
+        }
         self.applications.members[index].open.push(record);
         Ok(true)
     }
@@ -158,7 +160,7 @@ impl World {
                 self.coverage.hit(Branch::PositionReset);
                 positions.into_iter().map(|(partition, _)| partition).collect()
             }
-            Event::Truncated { .. } => {
+            Event::Truncated { ref partition, .. } if self.has_history(partition.partition) => {
                 let what = format!("member {index}: {event:?}");
                 return violated("records that a consumer has read are not truncated", what);
             }
@@ -181,9 +183,12 @@ impl World {
     }
 
     pub(super) fn on_commit_request(&mut self, request: &OffsetCommitRequest) -> CheckResult {
-        let mut partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
-        partitions
-            .try_for_each(|it| self.consumed(it.partition_index).on_commit(it.committed_offset))
+        for commit in request.topics.iter().flat_map(|topic| &topic.partitions) {
+            if self.has_history(commit.partition_index) {
+                self.consumed(commit.partition_index).on_commit(commit.committed_offset)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns a partition with committed records that no consumer has processed.
@@ -192,9 +197,13 @@ impl World {
         self.clients.tps().into_iter().find_map(|tp| {
             let first = self.consumed(tp.partition.0).first_unprocessed();
             let end = self.invariants.committed.end(tp);
-            (first < end)
+            (first < end && self.invariants.has_history(tp))
                 .then(|| format!("the consumers have processed {first} of {end} records of {tp}"))
         })
+    }
+
+    fn has_history(&self, partition: i32) -> bool {
+        self.invariants.has_history(self.clients.tp(partition))
     }
 
     fn consumed(&mut self, partition: i32) -> &mut Consumed {

@@ -93,12 +93,15 @@ impl World {
             let what = format!("record {record} has its result after {took:?}");
             return violated("a record has its result within delivery_timeout", what);
         }
-        let records = &mut self.invariants.committed.records;
+
         match result {
             Ok(RecordMetadata { partition, offset, .. }) => {
                 let latest = &mut self.applications.acknowledged_made_us[partition as usize];
                 *latest = (*latest).max(made_us);
-                records.on_written(record, offset)
+                if !self.invariants.has_history(self.clients.tp(partition)) {
+                    return Ok(());
+                }
+                self.invariants.committed.records.on_written(record, offset)
             }
             Err(error) if error.possibly_written() => {
                 self.coverage.hit(Branch::CrateUnknown);
@@ -106,7 +109,7 @@ impl World {
             }
             Err(_) => {
                 self.coverage.hit(Branch::CrateUnwritten);
-                records.on_unwritten(record)
+                self.invariants.committed.records.on_unwritten(record)
             }
         }
     }

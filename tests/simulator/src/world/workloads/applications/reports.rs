@@ -49,7 +49,7 @@ impl World {
             };
             match report {
                 Report::Request(frame) => self.on_client_request(frame)?,
-                _ if self.damages.has_lost() => {}
+
                 Report::ProducerBuilt(producer) => self.applications.producer = Some(producer),
                 Report::ConsumerBuilt(member, it) => {
                     self.applications.members[member].on_built(*it)
@@ -67,7 +67,7 @@ impl World {
     fn on_client_request(&mut self, frame: Bytes) -> CheckResult {
         match tap::api_of(&frame) {
             Some(ApiKey::Produce) => self.on_produce_request(&decode_request(frame).0),
-            Some(ApiKey::OffsetCommit) if !self.damages.has_lost() => {
+            Some(ApiKey::OffsetCommit) => {
                 return self.on_commit_request(&decode_request(frame).0);
             }
             Some(ApiKey::OffsetForLeaderEpoch) => self.coverage.hit(Branch::PositionConfirmed),

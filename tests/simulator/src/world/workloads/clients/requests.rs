@@ -213,6 +213,9 @@ impl World {
         let machine = &self.machines[index];
         self.trace
             .line(self.now_us, format_args!("  {} responds to {sent:?}: {result:?}", machine.id));
+        if !self.invariants.has_history(sent.tp) {
+            return Ok(());
+        }
         let offset = match result {
             Ok(offset) => offset,
             // A replica that copies a compacted log learns only the last batch of each producer.
@@ -250,6 +253,7 @@ impl World {
             }
             Some(_) => {}
         }
+        let tp = self.clients.target(partition);
         self.clients.requests.remove(&number);
         self.trace.line(self.now_us, format_args!("client {producer} gets {number}: {result:?}"));
         let window = &mut self.clients.windows[producer][partition];
@@ -272,7 +276,8 @@ impl World {
             window.leader = None;
         }
         let may_forget = self.profile.loses_records() || partition >= self.clients.tps.len();
-        if may_forget && result == Some(Err(ErrorCode::OutOfOrderSequenceNumber)) {
+        let is_lost = !self.invariants.has_history(tp);
+        if (may_forget || is_lost) && result == Some(Err(ErrorCode::OutOfOrderSequenceNumber)) {
             window.is_forgotten = true;
             window.open.clear();
             return;

@@ -56,7 +56,9 @@ impl World {
         for machine in 0..self.machines.len() {
             self.inspect_metadata(machine, &image);
             self.inspect_logs(machine, &image);
-            self.inspect_coordinators(machine, &image);
+            if !self.has_lost_transactions() {
+                self.inspect_coordinators(machine, &image);
+            }
         }
         self.inspect_http(self.seed as usize % self.machines.len());
         self.inspection.results.iter().find_map(|((machine, question), result)| {
@@ -130,7 +132,7 @@ impl World {
         let (name, partitions) = (TOPIC.to_owned(), tps.iter().map(latest).collect());
         let topics = vec![ListOffsetsTopic { name, partitions }];
         let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
-        let end = |tp| (leader(image, tp) == Some(id)).then(|| self.invariants.committed.end(tp));
+        let end = |tp| (leader(image, tp) == Some(id)).then(|| self.committed_end(tp));
         let ends: Vec<_> = tps.into_iter().map(end).collect();
         self.expect(machine, &request, ends, |response| {
             let partitions = response.topics.into_iter().flat_map(|topic| topic.partitions);
@@ -164,7 +166,12 @@ impl World {
     }
 
     fn inspect_http(&mut self, machine: usize) {
+        // A cluster that has lost its bucket to a restore reports that. So does one with a hanging transaction.
+        let may_be_unhealthy =
+            self.cluster.bucket().has_other_writers() || self.has_lost_transactions();
         for (path, expected) in ENDPOINTS {
+            let expected =
+                if may_be_unhealthy && path.ends_with("/health") { "healthy" } else { expected };
             let question = (machine, *path);
             let scrape = self.inspection.scrapes.remove(&question);
             if let Some((_, body)) = scrape.and_then(|mut it| it.try_recv().ok()) {

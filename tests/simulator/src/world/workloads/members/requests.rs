@@ -135,9 +135,13 @@ impl World {
         }
         let coordinators = self.machines[index].broker.as_ref().map(|broker| broker.coordinators());
         for coordinator in coordinators.unwrap_or_default() {
-            self.invariants.groups.on_coordinator(id, &coordinator, &self.invariants.newest)?;
+            if self.invariants.has_history(coordinator.partition) {
+                self.invariants.groups.on_coordinator(id, &coordinator, &self.invariants.newest)?;
+            }
         }
-        if let (Some(request), Some(response)) = (self.members.requests.get(&number), &response) {
+        if let (Some(request), Some(response)) = (self.members.requests.get(&number), &response)
+            && self.invariants.has_history(self.group_tp(&request.body.group))
+        {
             let Invariants { groups, newest, .. } = &mut self.invariants;
             groups.on_response(
                 id,

@@ -12,7 +12,7 @@ use varve_test::invariants::{CheckResult, Invariants, stable_reads, violated};
 
 use crate::world::connections::{Route, result};
 use crate::world::workloads::clients::ClientEvent;
-use crate::world::{Event, World};
+use crate::world::{Event, World, recreation};
 
 const FETCH_BYTES_MAX: i32 = 8 << 10;
 
@@ -24,7 +24,8 @@ impl World {
         let delay_us = self.random.skewed(self.profile.read_every_us);
         self.after(delay_us, Event::Client(ClientEvent::Read));
         let tps = self.clients.all_partitions();
-        if tps.is_empty() || !self.readers.ends.is_empty() {
+        let waits_for_features = self.clients.is_stopped() && self.profile.has_feature_clients();
+        if tps.is_empty() || !self.readers.ends.is_empty() || waits_for_features {
             return;
         }
         let tp = tps[self.random.index(tps.len())];
@@ -57,7 +58,12 @@ impl World {
     /// Reads all partitions from their start. Returns one that is not read to its end yet.
     pub(crate) fn read_everything(&mut self) -> Option<String> {
         if self.readers.ends.is_empty() {
-            let tps = self.clients.all_partitions().into_iter();
+            // Features read their own topics.
+            let is_wanted = |tp: &TopicIdPartition| {
+                self.invariants.has_history(*tp)
+                    && !self.clients.administrator.feature_partitions.contains(tp)
+            };
+            let tps = self.clients.all_partitions().into_iter().filter(is_wanted);
             self.readers.ends = tps.map(|tp| (tp, self.invariants.committed.end(tp))).collect();
             self.readers.positions.clear();
         }
@@ -88,16 +94,22 @@ impl World {
         let topic =
             FetchTopic { topic_id: tp.topic_id, partitions: vec![partition], ..Default::default() };
         let is_read_committed = self.clients.administrator.transaction_partitions.contains(&tp);
+        let partition = self.invariants.newest.image.partition(&tp);
+        let is_uploaded = partition.is_some_and(|partition| from < partition.remote.served().end.0);
         let request = FetchRequest {
+            max_wait_ms: if is_uploaded { 200 } else { 0 },
+            min_bytes: is_uploaded.into(),
             isolation_level: i8::from(is_read_committed),
             topics: vec![topic],
             ..FetchRequest::default()
         };
         self.request(Route::to(machine), &request, move |world, response| {
-            let Some(response) = response else { return Ok(()) };
+            let Some(response) = response.filter(|_| world.invariants.has_history(tp)) else {
+                return Ok(());
+            };
             let data = &response.responses[0].partitions[0];
             let Some(next) = world.check_fetched(machine, tp, from, data)? else { return Ok(()) };
-            if is_read_committed {
+            if is_read_committed && !world.has_lost_transactions() {
                 world.check_read_committed(tp, from..next, data)?;
             }
             // The position changes if another read has completed first, or the last pass has begun.
@@ -122,7 +134,8 @@ impl World {
         if result(data.error_code) == Err(ErrorCode::OffsetOutOfRange) {
             // The invariants of the log start check that the records may be deleted.
             let broker = self.machines[machine].broker.as_ref();
-            let start = broker.and_then(|broker| broker.replica(&tp)).map(|view| view.log.0.0);
+            let start =
+                broker.and_then(|broker| broker.replica(&tp)).map(|view| view.first_offset());
             return Ok(start.filter(|start| *start > from));
         }
         let records = data.records.to_bytes().expect("they are in memory");
@@ -141,7 +154,9 @@ impl World {
         let request =
             ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..Default::default() };
         let (id, end) = (self.machines[machine].id, self.invariants.committed.end(tp));
-        let was_deposed = self.invariants.is_deposed(tp, id);
+        // The request has no topic ID, so it may reach a topic that was created later.
+        let was_deposed =
+            self.invariants.is_deposed(tp, id) && self.topic_name(tp) != recreation::TOPIC;
         let epoch = self.invariants.newest.image.partition(&tp).map(|it| it.leader_epoch.0);
         self.request(Route::to(machine), &request, move |world, response| {
             let listed =
@@ -150,7 +165,8 @@ impl World {
                 return Ok(());
             };
             world.coverage.hit(Branch::EndListed);
-            if was_deposed && (listed.offset < end || Some(listed.leader_epoch) < epoch) {
+            let is_behind = listed.offset < end && world.invariants.has_history(tp);
+            if was_deposed && (is_behind || Some(listed.leader_epoch) < epoch) {
                 let what = format!("{tp} on {id}: {listed:?}, after {end} in epoch {epoch:?}");
                 return violated("a replaced leader reports no outdated end", what);
             }

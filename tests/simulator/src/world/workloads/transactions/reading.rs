@@ -18,6 +18,9 @@ impl World {
     pub(super) fn read_offsets(&mut self) -> CheckResult {
         let delay_us = self.random.skewed(3 * self.profile.read_every_us);
         self.transaction_event(delay_us, TransactionEvent::Read);
+        if self.has_lost_transactions() {
+            return Ok(());
+        }
         let machine = self.random.index(self.machines.len());
         for offset in self.group_offsets(machine).into_values() {
             let number = u64::try_from(offset).expect("offsets are numbers of transactions");
@@ -84,7 +87,7 @@ impl World {
 
     /// Checks all transactions, once the cluster is stable.
     pub(crate) fn check_transactions(&mut self) -> CheckResult {
-        if !self.profile.transactions {
+        if !self.profile.transactions || self.has_lost_transactions() {
             return Ok(());
         }
         let tps = self.clients.administrator.transaction_partitions.clone();

@@ -239,7 +239,7 @@ impl World {
         self.trace
             .line(self.now_us, format_args!("  {id} responds to step {number}: {response:?}"));
         match (&self.transactions.request(number).body.step, response) {
-            (Step::Init { continues }, Some(Ok(identity))) => {
+            (Step::Init { continues }, Some(Ok(identity))) if !self.has_lost_transactions() => {
                 let tps = self.clients.administrator.transaction_partitions.iter();
                 let ends = tps.map(|tp| (*tp, self.invariants.committed.end(*tp))).collect();
                 self.invariants.transactions.on_initialized(identity, !continues, ends)?;
@@ -306,7 +306,9 @@ impl World {
                 } else {
                     self.coverage.hit(Branch::TransactionAborted);
                 }
-                self.invariants.transactions.on_ended(number, is_commit)?;
+                if !self.has_lost_transactions() {
+                    self.invariants.transactions.on_ended(number, is_commit)?;
+                }
             }
         }
         let pause_us = self.random.skewed(pause_us);
