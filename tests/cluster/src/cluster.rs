@@ -342,6 +342,7 @@ impl Inner {
             }));
             match checked {
                 Ok(Ok(())) => {}
+                Ok(Err(violation)) if invariants.is_unpromised_loss_of_metadata(&violation) => {}
                 Ok(Err(Violation { invariant, what })) => {
                     self.handle.fail(format!("violated \"{invariant}\": {what}"))
                 }

@@ -94,8 +94,8 @@ impl Machine {
         self.was_full = self.is_full;
         let mut config = self.config.clone();
         config.listeners.kafka.advertised = Some(format!("{}:{KAFKA_PORT}", host(self.index)));
-        config.listeners.internal.bind.set_port(INTERNAL_PORT);
-        config.listeners.internal.advertised = Some(format!("{}:{INTERNAL_PORT}", self.address));
+        let port = config.listeners.internal.bind.port();
+        config.listeners.internal.advertised = Some(format!("{}:{port}", self.address));
         let probe = Arc::<Probe>::default();
         let setup = Setup {
             bucket: Some(Arc::new(self.cluster.bucket().for_broker(self.id))),

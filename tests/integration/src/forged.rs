@@ -28,10 +28,10 @@ use varve_protocol::messages::replica_progress::PartitionProgress;
 use varve_protocol::messages::write_txn_markers::WritableTxnMarker;
 use varve_protocol::messages::{
     AddPartitionsToTxnRequest, AllocateProducerIdsRequest, AlterPartitionRequest,
-    BrokerHeartbeatRequest, BrokerRegistrationRequest, FetchRequest, ForwardRequest,
-    ListOffsetsRequest, OffsetForLeaderEpochRequest, PeerHelloRequest, PeerHelloResponse,
-    ProduceRequest, QuorumMessagesRequest, ReplicaFetchRequest, ReplicaProgressRequest,
-    WriteTxnMarkersRequest,
+    BrokerHeartbeatRequest, BrokerRegistrationRequest, FetchCopiesRequest, FetchRequest,
+    ForwardRequest, ListOffsetsRequest, OffsetForLeaderEpochRequest, PeerHelloRequest,
+    PeerHelloResponse, ProduceRequest, QuorumMessagesRequest, ReplicaFetchRequest,
+    ReplicaProgressRequest, ReportLogsRequest, StepDownRequest, WriteTxnMarkersRequest,
 };
 use varve_protocol::vocabulary::{BrokerEpoch, IncarnationId, TopicId};
 use varve_protocol::wire::{ApiKey, Request};
@@ -211,6 +211,12 @@ fn broker_requests(scene: &Scene) -> Vec<(ApiKey, Bytes)> {
     add(&mut frames, &varve_protocol::messages::PingRequest {});
     add(&mut frames, &replica_fetch(scene));
     add(&mut frames, &replica_progress(scene));
+    add(
+        &mut frames,
+        &FetchCopiesRequest { broker_epoch, topic_id: scene.topic_id, ..Default::default() },
+    );
+    add(&mut frames, &ReportLogsRequest { broker_epoch, ..Default::default() });
+    add(&mut frames, &StepDownRequest { broker_epoch, ..Default::default() });
     let frame = raw(ApiKey::DeleteTopics.code(), 6).slice(4..);
     add(&mut frames, &ForwardRequest { frame, ..ForwardRequest::default() });
     let markers = WriteTxnMarkersRequest { markers: vec![WritableTxnMarker::default()] };
@@ -425,7 +431,15 @@ fn check_impersonation(scene: &Scene, address: SocketAddr) {
         PeerHelloRequest { broker_id: 99, incarnation: IncarnationId(5), ..Default::default() };
     for (api, frame) in broker_requests(scene) {
         // These do not name a broker.
-        if matches!(api, ApiKey::ReplicaFetch | ApiKey::ReplicaProgress | ApiKey::Ping) {
+        if matches!(
+            api,
+            ApiKey::ReplicaFetch
+                | ApiKey::ReplicaProgress
+                | ApiKey::Ping
+                | ApiKey::FetchCopies
+                | ApiKey::ReportLogs
+                | ApiKey::StepDown
+        ) {
             continue;
         }
         let (mut connection, response) = hello(address, &newcomer);
@@ -434,6 +448,13 @@ fn check_impersonation(scene: &Scene, address: SocketAddr) {
         assert!(connection.receive_frame().is_err(), "{}", api.name());
     }
     // Before its registration, the broker can read and change nothing.
+    let (mut connection, _) = hello(address, &newcomer);
+    let broker_epoch = Some(BrokerEpoch(1));
+    let copies =
+        FetchCopiesRequest { broker_epoch, topic_id: scene.topic_id, ..Default::default() };
+    assert!(connection.call(0, &copies).unwrap().records.is_empty());
+    let response = connection.call(0, &StepDownRequest { broker_epoch, ..Default::default() });
+    assert_eq!(response.unwrap().error_code, ErrorCode::BrokerIdNotRegistered.code());
     let (mut connection, _) = hello(address, &PeerHelloRequest { lane: 1, ..newcomer.clone() });
     connection.send(0, &replica_progress(scene)).unwrap();
     let response = connection.call(0, &replica_fetch(scene)).unwrap();

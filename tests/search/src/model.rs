@@ -322,8 +322,10 @@ fn run_alone(event: Event, node: &mut Node, old_copy: &MemoryLog) {
         }
         Event::TornWrite => {
             let Some(last) = durable.next_back() else { return };
+            // The journal stores the durable end with each confirmed epoch, so the start knows of that loss.
+            let is_known = node.log.stored.confirmed_epoch > node.log.record(last);
             node.log.truncate(last);
-            node.log.stored.state = LogState::TornEnd;
+            node.log.stored.state = if is_known { LogState::Damaged } else { LogState::TornEnd };
         }
         Event::OldCopy => node.log = old_copy.clone(),
         Event::Crash => {}

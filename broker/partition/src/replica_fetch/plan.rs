@@ -522,6 +522,19 @@ mod tests {
         assert!(plan.on_response(2, records(0), MonotonicMs(0)).is_some());
     }
 
+    /// Regression: after a full disk, the follower of an idle partition was never confirmed.
+    #[test]
+    fn positions_that_the_shard_cannot_apply_are_fetched_again() {
+        let mut plan = FetchPlan::default();
+        plan.on_follow(tp(0), at(5));
+        plan.take_request(1);
+        let updates = ReplicaFetchedPartition { records: RecordSet::default(), ..records(0) };
+        plan.on_response(1, updates, MonotonicMs(0));
+        plan.on_appended(&tp(0), Err(LogError::DiskFull.into()), MonotonicMs(0));
+        plan.resume(MonotonicMs(10));
+        assert_eq!(request(&mut plan, 2), "0@5|0");
+    }
+
     /// A log that was dropped because it ended before the leader's log start has no last epoch.
     #[test]
     fn a_dropped_log_sends_its_new_position() {

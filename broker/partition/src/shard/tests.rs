@@ -1,19 +1,23 @@
 //! Steps the core over a simulated disk: acknowledgements, crashes, restarts.
 
+use bytes::Bytes;
 use varve_protocol::records::{
     BatchBuilder, BatchOrigin, Compression, NewRecord, ValidatedBatch, ValidationLimits,
-    validate_batch,
+    patch_base_offset_and_epoch, validate_batch,
 };
 use varve_protocol::vocabulary::{
     Acks, BrokerId, LeaderEpoch, MonotonicMs, Now, Offset, PartitionIndex, ProducerEpoch,
     ProducerId, TimestampMs, TopicId, TopicIdPartition,
 };
+use varve_replication::{AckRule, Assignment, Fetched, LeaderResponse};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
-use varve_storage::{AppendError, AppendOrigin, Disk, LogShard, SimDisk, SpaceLimits};
+use varve_storage::{
+    AppendError, AppendOrigin, Disk, LogShard, OffsetsChecksum, SimDisk, SpaceLimits,
+};
 
 use super::command::{AppendItem, Command, Effect, NewLog, Outcome, ProduceError};
 use super::core::{CoreSettings, ShardCore};
-use super::replica::PartitionRole;
+use super::replica::{PartitionRole, ReplicaAppend};
 use crate::shard::RemovedReplica;
 
 fn tp(partition: i32) -> TopicIdPartition {
@@ -110,6 +114,52 @@ impl TestShard {
         self.command(command);
     }
 
+    /// Partition 0 gets a second replica, which `acks=all` requires.
+    fn assign(&mut self, leader: i32, epoch: i32, isr: &[i32]) {
+        let assignment = Assignment {
+            leader: Some(BrokerId(leader)),
+            leader_epoch: LeaderEpoch(epoch),
+            partition_epoch: epoch,
+            replicas: vec![(BrokerId(1), None), (BrokerId(2), None)],
+            isr: isr.iter().copied().map(BrokerId).collect(),
+            rule: AckRule { replicas_min: 2, domains_min: 1 },
+            ..Assignment::default()
+        };
+        self.command(Command::SetRoles {
+            roles: vec![PartitionRole { partition: tp(0), assignment }],
+            response: 0,
+        });
+    }
+
+    /// Sends a batch of the idempotent producer, and returns the output.
+    fn send(&mut self, sequence: i32, acks: Acks) -> String {
+        self.append(7, acks, vec![(0, batch_at(sequence))]);
+        self.output()
+    }
+
+    /// Receives the producer's first two batches from the leader of epoch 4. Returns the log end.
+    fn copy(&mut self, change: impl FnOnce(&mut [u8])) -> Offset {
+        let mut bytes = Vec::new();
+        for sequence in 0..2 {
+            let mut batch = batch_at(sequence).bytes.to_vec();
+            patch_base_offset_and_epoch(&mut batch, Offset(sequence.into()), LeaderEpoch(3))
+                .unwrap();
+            bytes.extend(batch);
+        }
+        let offsets_checksum = Some(OffsetsChecksum::of(&bytes).value());
+        change(&mut bytes);
+        let fetched = Fetched {
+            epoch: LeaderEpoch(4),
+            offset: Offset(0),
+            response: LeaderResponse::Records(Default::default()),
+            batches: Bytes::from(bytes).into(),
+            producers: Bytes::new(),
+        };
+        let appends = vec![ReplicaAppend { partition: tp(0), fetched, offsets_checksum }];
+        self.command(Command::ReplicaAppend { appends, response: 0 });
+        self.core.reader(&tp(0)).unwrap().log_end()
+    }
+
     fn command(&mut self, command: Command<u32>) {
         self.core.on_command(command, self.now());
     }
@@ -153,6 +203,8 @@ impl TestShard {
             // Responses to commands that the test setup sends itself.
             Effect::Response { to: 0, .. }
             | Effect::RoleChanged { .. }
+            | Effect::Peer { .. }
+            | Effect::Appended { .. }
             | Effect::LogStartAdvanced { .. } => String::new(),
             Effect::Response { to, .. } => format!("{to}:done"),
             Effect::Opened { partition } => format!("opened{}", partition.partition),
@@ -395,4 +447,54 @@ fn batches_after_one_that_was_rejected_for_lack_of_space_get_the_same_error() {
     assert_eq!(append(&mut world, 2), rejected);
     assert_eq!(append(&mut world, 1), "7:[1]");
     assert_eq!(append(&mut world, 2), "7:[2]");
+}
+
+/// Regression: the second batch of a new producer was accepted after the first one was rejected. The
+/// repeated first one then looked like a duplicate, and was lost.
+#[test]
+fn a_new_producer_does_not_begin_after_a_rejected_batch() {
+    let mut world = world();
+    world.assign(1, 4, &[1]);
+    let too_few = world.send(0, Acks::All);
+    world.assign(1, 5, &[1, 2]);
+    let results = [1, 0, 2, 1, 2].map(|sequence| world.send(sequence, Acks::Leader));
+    assert_eq!(results, [&too_few, "7:[0]", &too_few, "7:[1]", "7:[2]"]);
+}
+
+/// Regression: the next batch got an out-of-order error. librdkafka then started a new epoch and
+/// sent batches again that were already in the log.
+#[test]
+fn a_new_leader_rejects_batches_after_one_that_came_too_early() {
+    let mut world = world();
+    world.assign(2, 4, &[1, 2]);
+    world.copy(|_| ());
+    let not_leader = world.send(2, Acks::Leader);
+    world.assign(1, 5, &[1, 2]);
+    let results = [3, 2, 3].map(|sequence| world.send(sequence, Acks::Leader));
+    assert_eq!(results, [&not_leader, "7:[2]", "7:[3]"]);
+}
+
+/// The producer wrote the rejected batch through another leader.
+#[test]
+fn a_rejection_is_obsolete_once_the_log_has_the_batch() {
+    let mut world = world();
+    world.assign(2, 4, &[1, 2]);
+    world.send(0, Acks::Leader);
+    world.copy(|_| ());
+    world.assign(1, 5, &[1, 2]);
+    assert_eq!(world.send(2, Acks::Leader), "7:[2]");
+}
+
+/// Regression: a base offset changed between the leader's check and its `sendfile`. The follower
+/// took it for a gap from compaction, and lacked a committed record.
+#[test]
+fn a_follower_rejects_batches_that_change_after_the_leaders_check() {
+    let mut world = world();
+    world.assign(2, 4, &[1, 2]);
+    let size = batch_at(0).bytes.len();
+    // All of the first batch. Of the second one, the base offset and the leader epoch.
+    for position in (0..size + 8).chain(size + 12..size + 16) {
+        assert_eq!(world.copy(|bytes| bytes[position] ^= 1), Offset(0), "byte {position}");
+    }
+    assert_eq!(world.copy(|_| ()), Offset(2));
 }

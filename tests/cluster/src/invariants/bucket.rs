@@ -28,11 +28,12 @@ pub(super) fn check_leader(SeenReplica { seen, tp, view }: SeenReplica<'_>) -> C
     Ok(())
 }
 
-/// Reads the batches that a new pointer adds.
+/// Reads the batches that a new pointer adds. They `may_lack_records` after compaction.
 pub(super) fn check_upload(
     tp: TopicIdPartition,
     before: &RemoteLog,
     now: &PartitionImage,
+    may_lack_records: bool,
     committed: &Committed,
     bucket: &SimBucket,
     coverage: &mut Coverage,
@@ -61,12 +62,11 @@ pub(super) fn check_upload(
             Batches::new(batches).flatten().map(|batch| mark(batch.header())).collect();
         let expected = &known[known.partition_point(|batch| batch.next <= from.0)
             ..known.partition_point(|batch| batch.base < next.0)];
-        // Compaction removes and rewrites batches.
-        let is_compacted = log.is_copy
-            && found.iter().all(|batch| {
+        let is_subset = may_lack_records
+            && found.iter().filter(|batch| batch.count > 0).all(|batch| {
                 expected.iter().any(|known| (known.base, known.epoch) == (batch.base, batch.epoch))
             });
-        if found != expected && !is_compacted {
+        if found != expected && !is_subset {
             return violated(NAME, format!("{tp}: {found:?} instead of {expected:?}"));
         }
         coverage.hit(Branch::UploadCompared);

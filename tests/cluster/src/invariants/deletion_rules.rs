@@ -13,7 +13,7 @@ use varve_partition::shard::ReplicaRole;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
 
-use super::replica_log::Changed;
+use super::replica_log::{Changed, Replicas};
 use super::seen::SeenReplica;
 use super::settings::values;
 use super::{BatchMark, CheckResult, Committed, Compaction, Seen, violated};
@@ -116,15 +116,18 @@ impl DeletionRules {
         tp: TopicIdPartition,
         remote: &RemoteLog,
         committed: &Committed,
+        replicas: &Replicas,
     ) -> CheckResult {
         let start = remote.log_start.0;
         let from = self.deleted(tp).max(self.requested(tp));
         let known = committed.of(tp);
-        let (gone, kept) = known.split_at(known.partition_point(|batch| batch.base < start));
+        let gone = &known[..known.partition_point(|batch| batch.base < start)];
         let replaced = self.replaced.iter().filter(|(topic, ..)| *topic == tp.topic_id);
         let rules = replaced.map(|(_, rule, _)| rule).chain(self.rules.get(&tp.topic_id));
         let rules: Vec<_> = rules.filter(|rule| rule.deletes).collect();
-        let mut behind_bytes: i64 = kept.iter().map(|batch| batch.bytes as i64).sum();
+        // As in Kafka, the size of a log includes its uncommitted records.
+        let kept = replicas.written(tp).filter(|batch| batch.base >= start);
+        let mut behind_bytes: i64 = kept.map(|batch| batch.bytes as i64).sum();
         for batch in gone.iter().rev().take_while(|batch| batch.next.min(start) > from) {
             let age_ms = self.trusted_ms_max.saturating_sub(batch.max_timestamp);
             let allows = |rule: &&Retention| {

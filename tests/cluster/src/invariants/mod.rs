@@ -43,6 +43,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use varve_metadata::MetadataImage;
+use varve_metadata::topic_config::REMOTE_SKIP_DAMAGED;
 use varve_partition::shard::ReplicaRole;
 use varve_protocol::vocabulary::{
     BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition,
@@ -358,16 +359,26 @@ impl Invariants {
                 if before.remote == now.remote || !topic.is_tiered() || !self.has_history(tp) {
                     continue;
                 }
+                if settings::values(&new, topic).boolean(REMOTE_SKIP_DAMAGED) {
+                    // The operator has given up records.
+                    self.end_history(tp);
+                }
                 self.check_partition(tp, |this| {
                     bucket::check_upload(
                         tp,
                         &before.remote,
                         now,
+                        this.compaction.is_compacted(tp),
                         &this.committed,
                         bucket,
                         coverage,
                     )?;
-                    this.deletion_rules.check_remote_start(tp, &now.remote, &this.committed)
+                    this.deletion_rules.check_remote_start(
+                        tp,
+                        &now.remote,
+                        &this.committed,
+                        &this.replicas,
+                    )
                 });
             }
         }
@@ -398,6 +409,13 @@ impl Invariants {
         // An only replica stays in sync after a restart.
         let is_only_copy = partition.replicas.len() == 1 && violation.invariant == durable::NAME;
         is_beyond && (is_about_lost_records(violation) || is_only_copy)
+    }
+
+    /// The same for the metadata.
+    ///
+    /// docs/guarantees.md: "So the old machines of a majority of the voters can form a second cluster"
+    pub(crate) fn is_unpromised_loss_of_metadata(&self, violation: &Violation) -> bool {
+        is_about_quorum(violation) && self.quorum.has_lost_majority()
     }
 
     /// The violations of partitions since the last call.
@@ -456,6 +474,10 @@ impl Invariants {
             // One step can commit records and delete them.
             self.committed.on_view(seen, tp, view, &mut self.replicas)?;
         }
+        let starts_earlier = self
+            .replicas
+            .get(tp, seen.id)
+            .is_some_and(|log| log.run == seen.run && view.log.0.0 < log.start);
         let changed = self.replicas.on_view(
             replica,
             records,
@@ -463,9 +485,10 @@ impl Invariants {
             &mut self.compaction,
             coverage,
         )?;
-        // A log on a damaged disk may lose records, and a compacted log that may have missed
-        // tombstones is emptied. Neither happens while it is in sync.
-        let is_emptied = self.compaction.is_compacted(tp) && view.log.0 == view.log.2;
+        // A log on a damaged disk may lose records, and a log that may have missed tombstones or
+        // lacks old records is emptied. Neither happens while it is in sync.
+        let is_emptied =
+            (self.compaction.is_compacted(tp) || starts_earlier) && view.log.0 == view.log.2;
         let is_excused =
             (self.replicas.is_damaged(seen.id) || is_emptied) && !self.newest.holds(tp, seen.id);
         let batches = self.replicas.batches(tp, seen.id);

@@ -46,6 +46,12 @@ impl QuorumCommit {
             && committed.all(|(index, entry)| log.entries.get(index) == Some(entry))
     }
 
+    /// Whether most voters have restarted with less than they had confirmed.
+    pub(super) fn has_lost_majority(&self) -> bool {
+        2 * self.voters.iter().filter(|id| self.lost_logs.contains_key(id)).count()
+            > self.voters.len()
+    }
+
     /// Checks the log of a member after a change.
     pub(super) fn on_log(
         &mut self,

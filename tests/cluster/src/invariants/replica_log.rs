@@ -108,6 +108,11 @@ pub(super) struct Changed {
 }
 
 impl Replicas {
+    /// All batches that any replica has had.
+    pub(super) fn written(&self, tp: TopicIdPartition) -> impl Iterator<Item = &BatchMark> {
+        self.written.get(&tp).into_iter().flat_map(|written| written.values())
+    }
+
     /// A replica that was observed.
     #[must_use]
     pub fn get(&self, tp: TopicIdPartition, id: BrokerId) -> Option<&ReplicaLog> {

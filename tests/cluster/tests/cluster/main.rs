@@ -13,6 +13,7 @@ mod lost_rack;
 mod queues;
 mod quotes;
 mod replaced_brokers;
+mod replicas;
 mod retention;
 mod shutdown;
 mod sick_brokers;

@@ -24,7 +24,9 @@ fn the_quotes_in_comments_exist() {
             continue;
         }
         for mention in words(&path).split(" docs/").skip(1) {
-            if let Some((file, rest)) = mention.split_once(": \"") && !file.contains(' ') {
+            if let Some((file, rest)) = mention.split_once(": \"")
+                && !file.contains(' ')
+            {
                 check(file, rest.split('"').next().unwrap());
                 count += 1;
             }

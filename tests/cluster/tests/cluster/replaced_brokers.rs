@@ -18,12 +18,8 @@ thread_local! {
 
 async fn start() -> TestCluster {
     PORT.set(OLD_PORT);
-    let builder = TestCluster::builder().configure(|config, _| {
-        let internal = &mut config.listeners.internal;
-        let (host, _) = internal.advertised.as_ref().unwrap().rsplit_once(':').unwrap();
-        internal.advertised = Some(format!("{host}:{}", PORT.get()));
-        internal.bind.set_port(PORT.get());
-    });
+    let builder = TestCluster::builder()
+        .configure(|config, _| config.listeners.internal.bind.set_port(PORT.get()));
     builder.start().await
 }
 

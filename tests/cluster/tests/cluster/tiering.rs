@@ -321,11 +321,12 @@ fn while_the_bucket_is_away_producers_continue_and_local_data_stays() {
             (0, 30)
         );
         assert_ne!(it.fetch(0).await.error_code, ErrorCode::OffsetOutOfRange.code());
-        let settings =
-            it.admin.describe_config(&ConfigResource::Broker(it.leader().0)).await.unwrap();
+        let (_, conditions) = it.admin.describe_broker_conditions(it.leader().0).await.unwrap();
         assert!(
-            settings.iter().flat_map(|it| &it.value).any(|it| it.contains("cannot upload records")),
-            "{settings:?}"
+            conditions
+                .iter()
+                .any(|condition| condition.to_string().contains("cannot upload records")),
+            "{conditions:?}"
         );
         it.cluster.bucket().set_faults(BucketFaults::default());
         it.until_remote().await;

@@ -79,6 +79,13 @@ impl World {
         {
             self.start_features();
         }
+        if self.is_healed
+            && !has_topics
+            && !self.profile.restores
+            && self.now_us > self.convergence.healed_us + FINISHING_US_MAX
+        {
+            return stuck("the internal topics do not exist");
+        }
         if self.is_healed {
             let runs = self.features.running.iter().map(|feature| &feature.run);
             runs.chain(&self.features.guests).for_each(Run::on_faults_ended);

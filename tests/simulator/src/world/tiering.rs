@@ -50,6 +50,8 @@ pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
             inspector.check(&run).await;
         }
     }
+    // An arbitrary request may have reset them.
+    run.configure(ConfigResource::Cluster, &intervals).await;
     if random.one_in(3) {
         let history = History { ledger, table, commits };
         return restore::run(&run, &history, random.one_in(2), random).await;
@@ -64,6 +66,7 @@ pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
         }
         // A request of the operator that has timed out can still be applied after its last one.
         if second == CONVERGENCE_S_MAX / 2 {
+            run.configure(ConfigResource::Cluster, &intervals).await;
             let bounded = ConfigResource::Topic(BOUNDED.to_owned());
             run.configure(bounded, &[("remote.log.copy.disable", "false")]).await;
         }

@@ -29,6 +29,8 @@ impl Replicas {
         let (id, is_damaged) = (seen.id, self.damaged.contains_key(&seen.id));
         let written = self.written.entry(tp).or_default();
         let is_compacted = compaction.is_compacted(tp);
+        // docs/guarantees.md: "If one of them is lost or old too, it copies the whole log from the leader."
+        let may_have_old_segment = is_damaged && view.doubt.is_some() && view.isr.is_none();
         let (had_derived, mut has_derived) = (log.has_derived, false);
         let mut from = |from: i64| {
             let mut actual: Vec<BatchMark> = Vec::new();
@@ -37,8 +39,11 @@ impl Replicas {
                 let first = next(&actual);
                 let (records, is_complete) = records(&tp, Offset(first));
                 // A tombstone may be among the batches that cannot be read.
-                let offsets =
-                    if had_derived || has_derived { first..first } else { start.0..first };
+                let offsets = match had_derived || has_derived {
+                    _ if may_have_old_segment => end.0..first,
+                    true => first..first,
+                    false => start.0..first,
+                };
                 let read = match is_compacted {
                     true => compaction.restored(tp, id, offsets, records, committed, coverage)?,
                     false => marks(records)?,

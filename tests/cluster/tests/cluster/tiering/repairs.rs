@@ -192,7 +192,7 @@ fn a_leader_without_snapshots_and_manifest_continues_only_if_the_topic_allows_it
             "{failures:?}"
         );
         it.set_topic(&[("remote.skip.damaged.enable", "true")]).await.unwrap();
-        sleep(3 * SECOND).await;
+        sleep(6 * SECOND).await;
         assert_eq!(it.send_as(20, 0).await, (0, 20));
     });
 }

@@ -9,7 +9,7 @@
 //!                       └────┘ more damage
 //! ```
 
-mod files;
+pub(crate) mod files;
 mod injection;
 mod last_copies;
 mod loss;

@@ -88,10 +88,12 @@ impl World {
         self.start_later(index);
     }
 
-    /// The process is replaced only once its successor has registered. That one often restarts just now.
+    /// The process is replaced only once its successor has served. That one often restarts just now.
     fn resume_replaced(&mut self, replaced: Replaced) {
         let registered = self.invariants.newest.image.broker(replaced.id);
-        if registered.is_some_and(|broker| broker.directory == replaced.directory) {
+        if registered.is_some_and(|broker| {
+            broker.directory == replaced.directory || broker.unfenced_epoch != Some(broker.epoch)
+        }) {
             return;
         }
         self.trace.line(self.now_us, format_args!("FAULT {replaced:?} continues"));

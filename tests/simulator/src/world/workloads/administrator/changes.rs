@@ -151,7 +151,11 @@ impl World {
             ("retention.ms", "-1"),
         ];
         // Compacted topics have their own value.
-        if self.profile.rolls_often && self.profile.has_damage() && !self.profile.compacts {
+        if self.profile.rolls_often
+            && self.profile.has_damage()
+            && !self.profile.compacts
+            && more != COMPACTED
+        {
             configs.push(("segment.ms", "500"));
         }
         configs.extend(more);
