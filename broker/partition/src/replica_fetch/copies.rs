@@ -10,7 +10,7 @@ use varve_net::peers::{Peers, PrivateLink};
 use varve_protocol::messages::{FetchCopiesRequest, FetchCopiesResponse};
 use varve_protocol::vocabulary::{BrokerId, Offset, TopicIdPartition};
 use varve_replication::{Copies, CopyRequest};
-use varve_runtime::{Executor, spawn};
+use varve_runtime::{Executor, clock, spawn};
 use varve_storage::OffsetsChecksum;
 
 use crate::reader::record_set;
@@ -25,6 +25,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a slow source must respond to a ping. Otherwise the repair asks another replica.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
+/// After a slower response, the waiting repairs ask another replica.
+const SLOW_RESPONSE_MS: i64 = 2_000;
 /// The connection closes after this time without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -79,9 +81,12 @@ impl CopyFetcher {
             link = link.or_else(|| self.peers.private_link(self.source));
             let wanted = std::mem::take(&mut *self.wanted.lock());
             for (partition, offset) in wanted {
+                let began_at = clock::monotonic();
                 let copies = self.fetch(link.as_ref(), partition, offset).await;
-                // After a failure, the other waiting requests fail at once.
-                link = link.filter(|_| copies.is_some());
+                // Without a link, the other waiting requests fail at once.
+                link = link.filter(|_| {
+                    copies.is_some() && clock::monotonic() - began_at < SLOW_RESPONSE_MS
+                });
                 partitions
                     .add_copies(partition, CopyRequest { source: self.source, offset }, copies)
                     .await;

@@ -216,13 +216,22 @@ impl FetchPlan {
             // The partition was followed again in the meantime, or the response had only positions.
             // After such a response, the position changes only if the shard has dropped the log.
             // The leader compares the position with its own log, so it must get the new one.
-            if let (Stage::Sent(_), Ok(position)) = (planned.stage, result)
-                && position.leader_epoch == planned.position.leader_epoch
-                && position != planned.position
-            {
-                planned.position = position;
-                planned.stage = Stage::Unsent;
-                self.unsent.insert(*tp);
+            match result {
+                _ if !matches!(planned.stage, Stage::Sent(_)) => {}
+                Ok(position)
+                    if position.leader_epoch == planned.position.leader_epoch
+                        && position != planned.position =>
+                {
+                    planned.position = position;
+                    planned.stage = Stage::Unsent;
+                    self.unsent.insert(*tp);
+                }
+                Ok(_) | Err(ReplicateError::RoleChanged) => {}
+                Err(_) => {
+                    // The leader repeats unchanged positions only for a partition that it has forgotten.
+                    self.forgotten.insert(*tp);
+                    self.back_off(tp, now);
+                }
             }
             return;
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use varve_net::peers::Peers;
 use varve_partition::replica_fetch::IsrController;
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{
     AlterPartitionRequest, AlterPartitionResponse, ReportLogsRequest, StepDownRequest,
     StepDownResponse,
@@ -39,7 +40,12 @@ impl IsrController for Controller {
                 decide::step_down(&self.metadata, self.metadata.broker_id(), request).await,
             );
         }
-        self.forwarder.send_until_done(request, |response| response.error_code == 0).await.ok()
+        // After a new registration, the caller builds the request again.
+        let stale = ErrorCode::StaleBrokerEpoch.code();
+        self.forwarder
+            .send_until_done(request, |response| [0, stale].contains(&response.error_code))
+            .await
+            .ok()
     }
 
     /// After a failure, the replicas repeat their reports.

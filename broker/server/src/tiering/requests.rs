@@ -30,7 +30,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from
 /// removes segments only at its next maintenance.
 const REPEAT_PAUSE: Duration = Duration::from_secs(5);
 
-/// The downloads that run at once.
+/// The downloads of logs that run at once, and those of producers.
 const DOWNLOADS_MAX: usize = 32;
 
 type JobId = (BucketActivity, TopicIdPartition);
@@ -40,7 +40,10 @@ struct Worker<'a> {
     broker: &'a Broker,
     tier: &'a Tier,
     deleter: Deleter<'a>,
-    downloads: Semaphore,
+    /// A load can take minutes, so each activity has its own turns.
+    loads: Semaphore,
+    producer_loads: Semaphore,
+    repairs: Semaphore,
     /// One permit for each KiB of records in memory.
     memory: &'a Semaphore,
     /// The last error of each job that fails now. Held for a change.
@@ -52,7 +55,9 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>, memory: Arc<Semaph
         broker: &broker,
         tier: &tier,
         deleter: Deleter::new(&broker, &tier),
-        downloads: Semaphore::new(DOWNLOADS_MAX),
+        loads: Semaphore::new(DOWNLOADS_MAX),
+        producer_loads: Semaphore::new(DOWNLOADS_MAX),
+        repairs: Semaphore::new(1),
         memory: &memory,
         errors: Mutex::default(),
     };
@@ -178,7 +183,7 @@ impl Worker<'_> {
         let response = match request {
             BucketRequest::Load(epoch) if epoch != at.leader_epoch => return Ok(()),
             BucketRequest::Load(epoch) => {
-                let _turn = self.downloads.acquire().await;
+                let _turn = self.loads.acquire().await;
                 let _memory =
                     self.memory.acquire_many(if at.log.is_copy { block_permits } else { 0 }).await;
                 let mut is_begun = *begun_load == Some(epoch);
@@ -187,14 +192,14 @@ impl Worker<'_> {
                 return result.map_err(|error| error.to_string());
             }
             BucketRequest::Producers => {
-                let _turn = self.downloads.acquire().await;
+                let _turn = self.producer_loads.acquire().await;
                 let producers =
                     load_producers(broker, tier, &at).await.map_err(|error| error.to_string())?;
                 BucketResponse::Producers(at.log, Box::new(producers))
             }
             BucketRequest::Copies(offset) if !at.log.served().contains(offset) => return Ok(()),
             BucketRequest::Copies(offset) => {
-                let _memory = self.memory.acquire_many(block_permits).await;
+                let _turn = self.repairs.acquire().await;
                 let (batches, _) =
                     tier.store.download(&at, offset).await.map_err(|error| error.to_string())?;
                 BucketResponse::Copies(offset, batches)
