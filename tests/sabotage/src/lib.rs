@@ -51,6 +51,8 @@ pub enum Sabotage {
     CountBeforeCatchingUp,
     /// An election in which an old copy of a voter may take part uses the next term.
     ReuseTerms,
+    /// Brokers identify a peer only by its ID, so a replaced process keeps running.
+    AcceptReplacedProcess,
     /// The controller accepts an ISR proposal with any partition epoch and any broker epochs
     /// (without KIP-497 and KIP-903).
     IsrWithoutEpochs,

@@ -197,6 +197,8 @@ impl Bug {
             .only_if(|run| run.reassigns && !run.caches && run.produce_every_us <= 10_000),
         code("respond after a handover", Sabotage::RespondAfterHandover, 100)
             .only_if(|run| run.reassigns),
+        code("accept a replaced process", Sabotage::AcceptReplacedProcess, 50)
+            .in_scenario(Scenario::Replacement),
         in_transactions("accept a late EndTxn", Sabotage::EndOnAnyConnection, 300),
         in_transactions("accept a late marker", Sabotage::IgnoreMarkerNumbers, 1_000),
         code("describe default settings", Sabotage::DescribeDefaults, 50),

@@ -9,6 +9,7 @@ use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{PeerHelloRequest, PeerHelloResponse};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::addresses::internal_address;
 use super::frames::supported_apis;
@@ -355,7 +356,9 @@ fn has_successor(
             Some(_) => epoch < known.unfenced_epoch,
             None => known.unfenced_epoch == Some(known.epoch),
         };
-        has_served && known.replaced_directories.contains(&directory)
+        has_served
+            && known.replaced_directories.contains(&directory)
+            && !sabotage::is_on(Sabotage::AcceptReplacedProcess)
     })
 }
 
