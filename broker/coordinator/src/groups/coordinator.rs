@@ -72,6 +72,7 @@ impl Coordinator {
 
     fn activate(&mut self, now: Now, replay: Replay) {
         self.phase = Phase::Active;
+        self.producer_connections.on_loaded(now.monotonic);
         for (id, replayed) in replay.groups {
             let id = GroupId::from(id);
             let mut step = step(&self.context, &mut self.out, now);

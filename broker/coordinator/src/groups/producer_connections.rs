@@ -14,7 +14,10 @@ const PRODUCERS_MAX: usize = 1_000;
 
 /// The newest connection of each producer.
 #[derive(Debug, Default)]
-pub(super) struct ProducerConnections(BTreeMap<ProducerId, Newest>);
+pub(super) struct ProducerConnections {
+    newest: BTreeMap<ProducerId, Newest>,
+    loaded_at: MonotonicMs,
+}
 
 #[derive(Debug)]
 struct Newest {
@@ -24,6 +27,16 @@ struct Newest {
 }
 
 impl ProducerConnections {
+    pub(super) fn on_loaded(&mut self, now: MonotonicMs) {
+        self.loaded_at = now;
+    }
+
+    /// Whether the producer may have given up a connection while another broker was the coordinator.
+    pub(super) fn is_from_before(&self, id: ProducerId, connection: ConnectionOrder) -> bool {
+        connection.opened_at < self.loaded_at
+            && self.newest.get(&id).is_none_or(|known| known.used_at < self.loaded_at)
+    }
+
     /// Returns `false` if the producer has used a newer connection in this epoch.
     pub(super) fn on_commit(
         &mut self,
@@ -31,13 +44,13 @@ impl ProducerConnections {
         connection: ConnectionOrder,
         now: MonotonicMs,
     ) -> bool {
-        match self.0.get(&id) {
+        match self.newest.get(&id) {
             // The log rejects an older epoch.
             Some(known) if (epoch, connection) < (known.epoch, known.connection) => {
                 epoch < known.epoch
             }
             _ => {
-                self.0.insert(id, Newest { epoch, connection, used_at: now });
+                self.newest.insert(id, Newest { epoch, connection, used_at: now });
                 true
             }
         }
@@ -45,12 +58,12 @@ impl ProducerConnections {
 
     /// Makes room for a producer: forgets the one that has been idle for the longest time.
     pub(super) fn make_room(&mut self, id: ProducerId, has_pending: impl Fn(ProducerId) -> bool) {
-        if self.0.len() < PRODUCERS_MAX || self.0.contains_key(&id) {
+        if self.newest.len() < PRODUCERS_MAX || self.newest.contains_key(&id) {
             return;
         }
-        let idle = self.0.iter().filter(|(id, _)| !has_pending(**id));
+        let idle = self.newest.iter().filter(|(id, _)| !has_pending(**id));
         if let Some((&oldest, _)) = idle.min_by_key(|(_, newest)| newest.used_at) {
-            self.0.remove(&oldest);
+            self.newest.remove(&oldest);
         }
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct Entry {
     pub(super) connection: Option<ConnectionOrder>,
     /// The newest connection on which it has added partitions. A client may keep another one for EndTxn.
     pub(super) adding_connection: Option<ConnectionOrder>,
-    /// Set while a transaction is ongoing that began at another coordinator. The producer may have given up any
+    /// Set while the producer has the epoch that this coordinator has loaded. The producer may have given up any
     /// connection from before this time.
     pub(super) loaded_at: Option<MonotonicMs>,
 }
@@ -86,6 +86,7 @@ impl Entry {
         };
         // Unlike the other case, this one is common without any fault, so the client must be able to continue.
         let is_from_before = end.is_repeatable
+            && end.connection != self.adding_connection
             && end.connection.map(|connection| connection.opened_at) < self.loaded_at;
         transaction.state == TransactionState::Ongoing
             && transaction.producer == end.producer

@@ -239,13 +239,12 @@ impl TransactionMachine {
             };
             self.effects.push_back(Effect::Event(TransactionEvent::WriteMarkers(work)));
         }
-        if state != TransactionState::Ongoing {
-            entry.loaded_at = None;
-        }
+
         if entry.transaction.as_ref().is_some_and(|known| known.producer != next.producer) {
             // The new epoch fences all earlier requests.
             entry.connection = None;
             entry.adding_connection = None;
+            entry.loaded_at = None;
         }
         entry.transaction = Some(next);
         self.arm(id);
@@ -351,9 +350,7 @@ impl StateMachine for TransactionMachine {
             self.enter(now, &id.into(), transaction);
         }
 
-        for entry in
-            self.entries.values_mut().filter(|entry| entry.state() == TransactionState::Ongoing)
-        {
+        for entry in self.entries.values_mut() {
             entry.loaded_at = Some(now.monotonic);
         }
         self.size.set(now.monotonic, count_bytes(&self.entries));

@@ -24,6 +24,16 @@ const NAME: &str = "billing";
 /// began a third transaction.
 #[test]
 fn late_offsets_do_not_join_the_next_transaction() {
+    check(false);
+}
+
+/// Regression: a new coordinator knew none of the producer's connections, and accepted the late offset.
+#[test]
+fn nor_do_they_after_a_move_of_the_coordinator() {
+    check(true);
+}
+
+fn check(moves: bool) {
     for_each_seed(async |cluster| {
         let client = cluster.client().await;
         send(&client.producer().build().await.unwrap(), 0..3).await;
@@ -37,7 +47,10 @@ fn late_offsets_do_not_join_the_next_transaction() {
             call(&mut dial(cluster.controller()).await, 1, &find).await.unwrap();
         }
         let mut old_transactions = dial(cluster.transaction_coordinator_of(NAME)).await;
-        let mut old_groups = dial(cluster.coordinator_of(NAME)).await;
+        let mut old_groups = Vec::new();
+        for broker in cluster.brokers() {
+            old_groups.push(dial(Some(broker)).await);
+        }
         let mut transactions = dial(cluster.transaction_coordinator_of(NAME)).await;
         let mut groups = dial(cluster.coordinator_of(NAME)).await;
 
@@ -79,12 +92,23 @@ fn late_offsets_do_not_join_the_next_transaction() {
             assert_eq!(call(&mut transactions, 3, &add).await.unwrap().error_code, 0);
             call(&mut groups, 3, &commit(offset)).await.unwrap();
             if offset == 2 {
-                assert_eq!(call(&mut old_groups, 3, &commit(1)).await, None);
+                if moves {
+                    let coordinator = cluster.coordinator_of(NAME).unwrap();
+                    cluster.stop(coordinator);
+                    sleep(5 * SECOND).await;
+                    cluster.resume(coordinator);
+                    transactions = dial(cluster.transaction_coordinator_of(NAME)).await;
+                    assert_ne!(cluster.coordinator_of(NAME), Some(coordinator));
+                }
+                let old = &mut old_groups[cluster.index(cluster.coordinator_of(NAME).unwrap())];
+                assert_eq!(call(old, 3, &commit(1)).await, None);
             }
             assert_eq!(call(&mut transactions, 3, &end).await.unwrap().error_code, 0);
             sleep(SECOND).await;
         }
-        assert_eq!(call(&mut old_transactions, 3, &add).await, None);
+        if !moves {
+            assert_eq!(call(&mut old_transactions, 3, &add).await, None);
+        }
         let mut consumer = reader(&client, NAME, CommitPolicy::Manual).await;
         assert_eq!(consumer.recv().await.unwrap().unwrap().value_str(), Some("2"));
     });

@@ -113,3 +113,14 @@ fn a_client_that_never_repeats_can_take_over_and_follow_its_coordinator() {
         ),
     ]);
 }
+
+/// Regression: the coordinator had moved and returned, and the next transaction began on an even older connection.
+#[test]
+fn a_connection_from_before_the_load_ends_only_what_it_has_begun() {
+    check(&[
+        ("init a", "[a Empty 1/0]; ok 1/0"),
+        ("crash", ""),
+        ("add a 1/0 t:0 age=9", "[a Ongoing 1/0 t:0]; ok 1/0"),
+        ("commit1 a 1/0 age=5", "NetworkException"),
+    ]);
+}
