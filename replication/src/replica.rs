@@ -793,6 +793,10 @@ impl Replica {
                     });
                     requests.extend(wanted.into_iter().map(BucketRequest::Copies));
                 }
+                // The leader sends them with its confirmation, and then they are durable at once.
+                Defect::UnknownProducers
+                    if facts.is_empty()
+                        && self.follower().is_some_and(|follower| !follower.is_confirmed()) => {}
                 Defect::UnknownProducers => requests.push(BucketRequest::Producers),
             }
         }
