@@ -19,7 +19,11 @@ pub(crate) async fn test_bucket(admin: &Admin, facts: &Facts) -> Option<Finding>
     let test = |id: i32| async move {
         let tested =
             tokio::time::timeout(TEST_TIMEOUT, admin.describe_tiering(Some(id), None, true));
-        let described = tested.await.ok()?.ok()?;
+        let Ok(Ok(described)) = tested.await else {
+            // The client can give up before the broker does.
+            let url = admin.describe_tiering(Some(id), None, false).await.ok()?.url?;
+            return Some((id, url, "the store does not respond".to_owned()));
+        };
         Some((id, described.url?, described.test_failure?))
     };
     let failed = Vec::from_iter(
