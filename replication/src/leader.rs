@@ -189,11 +189,6 @@ impl LeaderReplica {
         &self.isr
     }
 
-    #[must_use]
-    pub fn progress(&self, follower: BrokerId) -> Option<&Progress> {
-        self.followers.get(&follower)
-    }
-
     pub fn followers(&self) -> impl Iterator<Item = (BrokerId, &Progress)> {
         self.followers.iter().map(|(id, progress)| (*id, progress))
     }
@@ -203,14 +198,6 @@ impl LeaderReplica {
     pub fn is_under_min_in_sync(&self) -> bool {
         let satisfies_min_isr = self.options.assignment.satisfies_min_isr(self.isr.minimal());
         !satisfies_min_isr && !sabotage::is_on(Sabotage::IgnoreMinInsync)
-    }
-
-    /// Whether the high watermark covers everything that earlier leaders committed, which is true
-    /// once it reaches the start of this leader's epoch. Before that it must not be reported as the
-    /// end of the log (KIP-207).
-    #[must_use]
-    pub fn is_high_watermark_current(&self) -> bool {
-        self.positions.high_watermark >= self.epoch_start
     }
 
     /// The log end at the start of this leader's epoch.

@@ -406,7 +406,7 @@ fn nobody_joins_on_records_before_the_epoch() {
     // 8.
     let mut leader = leader_at(assignment, Durability::Disk, 4, 8);
     leader.on_epoch_confirmed();
-    assert!(!leader.is_high_watermark_current());
+    assert!(leader.positions().high_watermark < leader.epoch_start());
     check(
         leader,
         "f2:6/6 ->
@@ -537,7 +537,7 @@ proptest! {
             if offset > high_watermark {
                 high_watermark = offset;
                 for member in leader.isr().maximal() {
-                    let Some(progress) = leader.progress(member) else { continue };
+                    let Some(progress) = leader.followers.get(&member) else { continue };
                     prop_assert!(progress.durable_end().is_some_and(|end| end >= offset));
                 }
             }

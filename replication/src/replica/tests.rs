@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
 
+use varve_protocol::records::{BatchBuilder, Compression, NewRecord, patch_base_offset_and_epoch};
+
 use super::*;
 use crate::{AckRule, Durability, MemoryLog, Recovery, check_position};
 
@@ -33,6 +35,20 @@ fn stories_have_their_traces() {
 #[should_panic = "the replica knows its log end"]
 fn an_append_that_the_leader_has_not_admitted_is_a_bug() {
     trace("open\nassign leader=1\nlog records=1");
+}
+
+#[test]
+fn copied_batches_have_the_first_offsets_and_the_newest_epoch() {
+    let batch = |offset, epoch| {
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.push(NewRecord::default()).unwrap();
+        let mut bytes = builder.build().unwrap().to_vec();
+        patch_base_offset_and_epoch(&mut bytes, Offset(offset), LeaderEpoch(epoch)).unwrap();
+        bytes
+    };
+    let copied = CopiedBatches::from(Bytes::from([batch(5, 1), batch(6, 3), batch(7, 2)].concat()));
+    assert_eq!(copied.first, Some(Offset(5)..Offset(6)));
+    assert_eq!(copied.newest_epoch, Some(LeaderEpoch(3)));
 }
 
 fn trace(text: &str) -> String {
@@ -167,6 +183,10 @@ impl Script {
             "tick" => {
                 self.now = self.now.after(arguments.number("ms").unwrap_or(500).into());
                 self.printed(Replica::on_tick)
+            }
+            "wait" => {
+                self.now = self.now.after(arguments.number("ms").unwrap().into());
+                print(&())
             }
             "maintain" => self.printed(|replica, cx| replica.on_maintenance(cx)),
             "remove" => {
