@@ -12,6 +12,6 @@ pub(crate) struct Placement {
     pinned_on: Vec<BrokerId>,
     /// When the cluster was first found balanced, and the number of moves until then.
     balanced: Option<(u64, u64)>,
-    /// The target replicas of the topic whose replication factor the operator changes.
-    replica_count: Option<usize>,
+    /// The number of replicas of the topic, and of brokers that are not drained.
+    requested: (Option<usize>, usize),
 }

@@ -135,7 +135,8 @@ impl World {
             .image
             .topic(TOPIC)
             .map(|it| it.partitions.iter().map(|it| it.target_replicas().count()).sum());
-        let is_requested = std::mem::replace(&mut self.placement.replica_count, count) != count;
+        let requested = (count, newest.image.brokers().filter(|broker| is_serving(broker)).count());
+        let is_requested = std::mem::replace(&mut self.placement.requested, requested) != requested;
         if !is_calm || is_requested || self.full_disks.is_under_way() {
             self.placement.balanced = None;
         }
