@@ -130,9 +130,10 @@ fn warnings_about_the_bucket_hide_the_names_that_a_user_may_not_describe() {
     let topic = backup.topics.iter().find(|topic| topic.name == "salaries").unwrap();
     let objects = bucket.path().join("p");
     std::fs::rename(&objects, bucket.path().join("moved")).unwrap();
+    // With a broken link, the objects are missing, and the broker cannot upload them again.
+    std::os::unix::fs::symlink("nowhere", &objects).unwrap();
     tenant.administer(async |admin| admin.verify_backup(&backup, topic, 0, |_| ()).await).unwrap();
-    // A file in the place of the directory also fails the next upload.
-    std::fs::write(&objects, "").unwrap();
+
     tenant.admin.produce("salaries", 0, batch_of("b")).unwrap();
     let _ = tenant.administer(async |admin| admin.back_up(Duration::from_millis(300)).await);
     for user in [ADMIN, "ann"] {
