@@ -120,7 +120,7 @@ struct Sent {
     has_asked_controller: bool,
 }
 
-/// Inputs.
+/// The inputs, which can change the log and add actions.
 impl Replica {
     /// A replica whose log was recovered or created. It has no leader until it gets metadata.
     /// `high_watermark` is the last one that the log has stored.
@@ -432,7 +432,7 @@ impl Replica {
     }
 }
 
-/// Queries.
+/// What the owner can read between two inputs.
 impl Replica {
     #[must_use]
     pub fn settings(&self) -> ReplicaSettings {

@@ -21,7 +21,7 @@ pub enum Action {
     CompleteAppends { end: Offset, result: Result<(), AppendRejection> },
     /// Fetch from this leader, and pass each response to `on_fetched`.
     Follow(BrokerId, FollowerPosition),
-    /// Stop fetching.
+    /// End the fetches that the last `Follow` has begun.
     Unfollow,
     /// Send this to the leader. It replaces earlier progress.
     ReportProgress(BrokerId, ProgressReport),

@@ -82,7 +82,7 @@ impl LogFacts {
 pub enum LogChange<'a> {
     /// Appends batches with their offsets and epochs. They are durable after the next flush.
     Append(&'a Bytes),
-    /// Removes records.
+    /// Destroys records, or sets them aside.
     Remove(LogPart, Disposal),
     /// Starts a leader epoch at the log end.
     BeginEpoch(LeaderEpoch),

@@ -25,7 +25,7 @@ pub(super) enum LoadError {
     #[error(transparent)]
     Remote(#[from] RemoteError),
     #[error(
-        "{0}; check the endpoint or the mount of the bucket first; if another replica has the records, stop this broker so that it leads; otherwise put the object back, or restore an older backup into a new cluster, or set remote.skip.damaged.enable=true for this topic to continue without its records"
+        "{0}; check the endpoint or the mount of the bucket first; if another replica has the records, stop this broker so that the other one leads; otherwise put the object back, or restore an older backup into a new cluster, or set remote.skip.damaged.enable=true for this topic to continue without its records"
     )]
     Damaged(RemoteError),
     #[error(

@@ -50,7 +50,7 @@ impl Load {
         let brokers = self.client.admin().describe_all_brokers().await.unwrap().brokers;
         brokers
             .into_iter()
-            .filter_map(|it| Some((BrokerId(it.id), it.ejected_for?.to_string())))
+            .filter_map(|broker| Some((BrokerId(broker.id), broker.ejected_for?.to_string())))
             .collect()
     }
 
