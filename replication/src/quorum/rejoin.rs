@@ -208,7 +208,9 @@ impl Quorum {
         let raft = &self.node.raft;
         let own = self.own_log();
         let is_ready = |catch_up: &CatchUp| {
-            (raft.term > 0 || catch_up.are_others_intact(own)) && !catch_up.lacks_committed(own)
+            // A crash could leave the first entry without the hard state. A doubt would then never end.
+            let may_create = || self.saved_doubt.is_none() && catch_up.are_others_intact(own);
+            (raft.term > 0 || may_create()) && !catch_up.lacks_committed(own)
         };
         self.catch_up.as_ref().is_none_or(is_ready)
             && self.may_vote_for(position(raft, raft.raft_log.last_index()), raft.term + 1)

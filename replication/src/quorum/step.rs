@@ -65,7 +65,13 @@ impl Quorum {
     pub fn on_persisted(&mut self) -> QuorumDone {
         let mut ready = match self.open_step.take().expect("a step was begun") {
             OpenStep::Raft(ready) => *ready,
-            OpenStep::Own => return QuorumDone::default(),
+            OpenStep::Own => {
+                // The first election of a sole voter has waited for this hard state.
+                if self.node.raft.term == 0 && self.membership().voters == [self.id] {
+                    self.campaign();
+                }
+                return QuorumDone::default();
+            }
         };
         let mut done = QuorumDone::default();
         if !ready.snapshot().is_empty() {

@@ -516,3 +516,23 @@ fn the_deliberate_bugs_are_found() {
         assert!(outcome.is_err(), "{bug:?} was not found");
     }
 }
+
+/// Regression: a crash kept the entry and the doubt of a new disk, so the cluster never formed.
+#[test]
+fn a_sole_voter_ends_its_doubt_before_its_first_entry() {
+    let id = BrokerId(1);
+    let options = QuorumOptions {
+        id,
+        voters: vec![id],
+        configured_voters: Vec::new(),
+        election_ticks: 10,
+        heartbeat_ticks: 2,
+        seed: 1,
+    };
+    let mut quorum = Quorum::new(&options, Disk::default().recovered());
+    let first = quorum.poll().unwrap().persist.unwrap();
+    assert!(first.entries.is_empty());
+    assert_eq!(first.hard_state.unwrap().doubt, None);
+    quorum.on_persisted();
+    assert!(quorum.role().is_leader);
+}
