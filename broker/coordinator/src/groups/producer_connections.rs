@@ -9,13 +9,15 @@ use varve_protocol::vocabulary::{MonotonicMs, ProducerEpoch, ProducerId};
 
 use crate::transactions::{ConnectionOrder, ProducerIdentity};
 
-/// Above this number, a partition forgets producers without pending offsets. Kafka remembers none.
-const PRODUCERS_MAX: usize = 1_000;
+/// At this number, a partition forgets the half of its producers that has been idle for longer. Kafka remembers none.
+const PRODUCERS_MAX: usize = 10_000;
 
 /// The newest connection of each producer.
 #[derive(Debug, Default)]
 pub(super) struct ProducerConnections {
     newest: BTreeMap<ProducerId, Newest>,
+    /// Invariant: no forgotten producer has used a newer connection.
+    forgotten: Option<ConnectionOrder>,
     loaded_at: MonotonicMs,
 }
 
@@ -37,7 +39,7 @@ impl ProducerConnections {
             && self.newest.get(&id).is_none_or(|known| known.used_at < self.loaded_at)
     }
 
-    /// Returns `false` if the producer has used a newer connection in this epoch.
+    /// Returns `false` if the producer may have used a newer connection in this epoch.
     pub(super) fn on_commit(
         &mut self,
         (id, epoch): ProducerIdentity,
@@ -49,21 +51,24 @@ impl ProducerConnections {
             Some(known) if (epoch, connection) < (known.epoch, known.connection) => {
                 epoch < known.epoch
             }
+            None if Some(connection) < self.forgotten => false,
             _ => {
                 self.newest.insert(id, Newest { epoch, connection, used_at: now });
+                if self.newest.len() >= PRODUCERS_MAX {
+                    self.forget_idle();
+                }
                 true
             }
         }
     }
 
-    /// Makes room for a producer: forgets the one that has been idle for the longest time.
-    pub(super) fn make_room(&mut self, id: ProducerId, has_pending: impl Fn(ProducerId) -> bool) {
-        if self.newest.len() < PRODUCERS_MAX || self.newest.contains_key(&id) {
-            return;
-        }
-        let idle = self.newest.iter().filter(|(id, _)| !has_pending(**id));
-        if let Some((&oldest, _)) = idle.min_by_key(|(_, newest)| newest.used_at) {
-            self.newest.remove(&oldest);
+    fn forget_idle(&mut self) {
+        let mut by_age: Vec<_> =
+            self.newest.iter().map(|(id, newest)| (newest.used_at, *id)).collect();
+        by_age.sort_unstable();
+        for (_, id) in &by_age[..by_age.len() / 2] {
+            self.forgotten =
+                self.forgotten.max(self.newest.remove(id).map(|newest| newest.connection));
         }
     }
 }
@@ -73,11 +78,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_idle_producers_and_old_epochs_are_forgotten() {
+    fn a_forgotten_producer_cannot_use_an_older_connection() {
         let mut connections = ProducerConnections::default();
         let mut commit = |id, epoch, number| {
             let connection = ConnectionOrder { opened_at: MonotonicMs(0), number };
-            connections.make_room(ProducerId(id), |id| id == ProducerId(0));
+
             connections.on_commit(
                 (ProducerId(id), ProducerEpoch(epoch)),
                 connection,
@@ -85,7 +90,9 @@ mod tests {
             )
         };
         assert!((0..).take(PRODUCERS_MAX + 1).all(|id| commit(id, 0, 2)));
-        assert_eq!([0, 2, 1].map(|id| commit(id, 0, 1)), [false, false, true]);
-        assert!(commit(0, 1, 1));
+        assert_eq!([0, 9_000].map(|id| commit(id, 0, 1)), [false, false]);
+        assert!(commit(0, 0, 2));
+        assert!(commit(9_000, 1, 1), "a new epoch names its transaction");
+        assert!(connections.newest.len() < PRODUCERS_MAX);
     }
 }

@@ -56,16 +56,12 @@ impl Coordinator {
         request: &TransactionalCommit,
     ) -> Result<(), ErrorCode> {
         let Some(connection) = request.connection else { return Ok(()) };
-        let has_pending = |id| {
-            let first = self.transactions.range((id, GroupId::from(""))..).next();
-            first.is_some_and(|(producer, _)| *producer == id)
-        };
-        if has_pending(request.producer_id)
-            && self.producer_connections.is_from_before(request.producer_id, connection)
+        let first = self.transactions.range((request.producer_id, GroupId::from(""))..).next();
+        let has_pending = first.is_some_and(|(producer, _)| *producer == request.producer_id);
+        if has_pending && self.producer_connections.is_from_before(request.producer_id, connection)
         {
             return Err(ErrorCode::NetworkException);
         }
-        self.producer_connections.make_room(request.producer_id, has_pending);
         let producer = (request.producer_id, request.producer_epoch);
         let is_newest = self.producer_connections.on_commit(producer, connection, now.monotonic);
         if is_newest { Ok(()) } else { Err(ErrorCode::NetworkException) }
