@@ -31,6 +31,10 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// The limit for one partition in a response is at least this, however many others wait.
 const PARTITION_BYTES_MIN: usize = 1 << 20;
 
+/// After this time, a pass leaves further confirmations to the next response. Each can replay a
+/// segment for its producers, and the follower's request must not time out.
+const CONFIRMATIONS_MS_MAX: i64 = 1_000;
+
 /// The pause before throttled partitions are checked again.
 const THROTTLE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -284,13 +288,12 @@ impl State {
             let Some(FollowedPartition { handle, .. }) = &self.partitions[slot as usize] else {
                 continue;
             };
-            // Its first response must come from a read.
-            if handle.role().pointer.served().end.0 > 0 && !self.session.has_positions(slot) {
-                continue;
-            }
             let now = positions(handle);
-            if let Some(tp) = self.session.update_positions(slot, now, handle.log_end()) {
-                responses.push(accepted(tp, &handle.role(), now));
+            let role = handle.role();
+            if let Some(tp) =
+                self.session.update_positions(slot, role.leader_epoch, now, handle.log_end())
+            {
+                responses.push(accepted(tp, &role, now));
             }
         }
     }
@@ -321,15 +324,20 @@ fn read_all(
     let turn = PARTITION_BYTES_MIN.max(bytes_max / targets.len().max(1));
     let mut bytes = 0;
     let mut outcomes = Vec::with_capacity(targets.len());
+    let mut began = None;
+    let mut is_overdue = || {
+        let now = clock::monotonic();
+        now - *began.get_or_insert(now) >= CONFIRMATIONS_MS_MAX
+    };
     for target in &targets {
         let room = bytes_max.saturating_sub(bytes);
-        let outcome = if room == 0 && bytes > 0 {
+        let outcome = if (room == 0 && bytes > 0) || (!target.has_positions && is_overdue()) {
             ReadOutcome::ResponseFull
         } else {
             read_throttled(target, room.min(turn), bytes == 0, limits)
         };
-        if let ReadOutcome::Response(response) = &outcome {
-            bytes += response.records.len();
+        if let ReadOutcome::Response(response) | ReadOutcome::Positions(response, _) = &outcome {
+            bytes += response.records.len() + response.producers.len();
         }
         outcomes.push(outcome);
     }
@@ -371,7 +379,19 @@ fn read_target(target: &Target, bytes_max: usize, is_first: bool) -> ReadOutcome
         leader_positions: positions(handle),
     };
     let read = |log_end| read(target, log_end, bytes_max, is_first);
-    read_partition(&leader_partition, *position, *has_positions, read, |error| handle.report(error))
+    let outcome = read_partition(&leader_partition, *position, *has_positions, read, |error| {
+        handle.report(error)
+    });
+    // A replica that has lost the leadership meanwhile may have read the log of its successor.
+    let epoch = handle.leader_epoch();
+    if epoch != role.leader_epoch {
+        return ReadOutcome::Response(rejection(
+            handle.partition(),
+            ErrorCode::FencedLeaderEpoch,
+            epoch.0,
+        ));
+    }
+    outcome
 }
 
 /// The state of a leader's partition when it checks a follower's position.

@@ -16,7 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use varve_protocol::vocabulary::{MonotonicMs, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TopicIdPartition};
 use varve_replication::FollowerPosition;
 
 /// The leader's offsets that a follower gets in addition to records.
@@ -128,13 +128,6 @@ impl FetchSession {
         Some((slot, followed.position, followed.leader_positions.is_some()))
     }
 
-    /// Whether the follower has got the leader's positions for its log.
-    pub(crate) fn has_positions(&self, slot: u32) -> bool {
-        self.followed[slot as usize]
-            .as_ref()
-            .is_some_and(|followed| followed.leader_positions.is_some())
-    }
-
     /// The number of partitions to check.
     pub(crate) fn ready_count(&self) -> usize {
         self.ready.len()
@@ -170,23 +163,25 @@ impl FetchSession {
         self.outdated.iter().copied().filter(is_armed).collect()
     }
 
-    /// Returns the partition if the follower must get these positions. Read `log_end` after the
-    /// positions.
+    /// Returns the partition if the follower must get these positions. Read `epoch` and `log_end`
+    /// after the positions.
+    ///
+    /// Positions confirm the follower's log. So it gets them only after a read has compared that log,
+    /// and only in the same leader epoch.
     pub(crate) fn update_positions(
         &mut self,
         slot: u32,
+        epoch: LeaderEpoch,
         leader_positions: LeaderPositions,
         log_end: Offset,
     ) -> Option<TopicIdPartition> {
+        let followed = self.at(slot).filter(|followed| followed.position.leader_epoch == epoch)?;
+        let sent = followed.leader_positions?;
         if leader_positions.high_watermark >= log_end {
             // Everything is committed. Whatever changes the positions now also marks the partition.
             self.outdated.remove(&slot);
         }
-        let followed = self.at(slot)?;
-        if followed.leader_positions == Some(leader_positions) {
-            return None;
-        }
-        Some(self.on_positions_sent(slot, leader_positions))
+        (sent != leader_positions).then(|| self.on_positions_sent(slot, leader_positions))
     }
 
     /// A response is about to be sent. Returns whether it must include the leader's positions for
@@ -230,16 +225,26 @@ impl FetchSession {
 
 #[cfg(test)]
 mod tests {
-    use varve_protocol::vocabulary::{LeaderEpoch, PartitionIndex, TopicId};
+    use varve_protocol::vocabulary::{PartitionIndex, TopicId};
 
     use super::*;
+
+    const EPOCH: LeaderEpoch = LeaderEpoch(3);
+
+    fn at(high_watermark: i64, log_start: i64) -> LeaderPositions {
+        LeaderPositions {
+            high_watermark: Offset(high_watermark),
+            log_start: Offset(log_start),
+            cleaned_end: Offset(0),
+        }
+    }
 
     fn tp(partition: i32) -> TopicIdPartition {
         TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(partition) }
     }
 
     fn position(fetch_offset: i64) -> FollowerPosition {
-        let leader_epoch = LeaderEpoch(3);
+        let leader_epoch = EPOCH;
         let last_fetched_epoch = LeaderEpoch(2);
         FollowerPosition { leader_epoch, fetch_offset: Offset(fetch_offset), last_fetched_epoch }
     }
@@ -298,23 +303,12 @@ mod tests {
         let mut session = FetchSession::default();
         session.on_fetch_position(tp(0), position(5));
         assert_eq!(session.take_ready(), Some((0, position(5), false)));
-        session.on_positions_sent(
-            0,
-            LeaderPositions {
-                high_watermark: Offset(4),
-                log_start: Offset(0),
-                cleaned_end: Offset(0),
-            },
-        );
+        session.on_positions_sent(0, at(4, 0));
         session.on_fetch_position(tp(0), position(6));
         assert_eq!(session.take_ready(), Some((0, position(6), true)));
         session.on_fetch_position(tp(0), position(6));
         assert_eq!(session.take_ready(), Some((0, position(6), false)), "a repeated position too");
-        let positions = LeaderPositions {
-            high_watermark: Offset(4),
-            log_start: Offset(0),
-            cleaned_end: Offset(0),
-        };
+        let positions = at(4, 0);
         session.on_positions_sent(0, positions);
         let newer = FollowerPosition { leader_epoch: LeaderEpoch(4), ..position(5) };
         session.on_fetch_position(tp(0), newer);
@@ -339,11 +333,7 @@ mod tests {
         session.on_fetch_position(tp(0), position(0));
         ready(&mut session);
         assert_eq!(session.outdated(), [0]);
-        let leader_positions = LeaderPositions {
-            high_watermark: Offset(4),
-            log_start: Offset(0),
-            cleaned_end: Offset(0),
-        };
+        let leader_positions = at(4, 0);
         session.on_positions_sent(0, leader_positions);
         assert_eq!(session.outdated(), [0]);
         session.on_marked(0);
@@ -352,24 +342,31 @@ mod tests {
         assert!(session.outdated().is_empty());
     }
 
+    /// Regression: a diverged log that had no room in the first response was confirmed, and joined the ISR.
+    #[test]
+    fn only_a_compared_log_gets_positions() {
+        let mut session = FetchSession::default();
+        session.on_fetch_position(tp(0), position(5));
+        assert_eq!(session.update_positions(0, EPOCH, at(5, 0), Offset(5)), None);
+        session.on_positions_sent(0, at(4, 0));
+        assert_eq!(session.update_positions(0, LeaderEpoch(4), at(5, 0), Offset(5)), None);
+        assert_eq!(session.update_positions(0, EPOCH, at(5, 0), Offset(5)), Some(tp(0)));
+    }
+
     /// Otherwise each update would visit all partitions, also the idle ones.
     #[test]
     fn positions_are_compared_until_everything_is_committed() {
         let mut session = FetchSession::default();
         session.on_fetch_position(tp(0), position(5));
-        let at = |high_watermark, log_start| LeaderPositions {
-            high_watermark: Offset(high_watermark),
-            log_start: Offset(log_start),
-            cleaned_end: Offset(0),
-        };
-        assert_eq!(session.update_positions(0, at(4, 0), Offset(5)), Some(tp(0)));
-        assert_eq!(session.update_positions(0, at(4, 0), Offset(5)), None);
+        session.on_positions_sent(0, at(3, 0));
+        assert_eq!(session.update_positions(0, EPOCH, at(4, 0), Offset(5)), Some(tp(0)));
+        assert_eq!(session.update_positions(0, EPOCH, at(4, 0), Offset(5)), None);
         assert_eq!(session.outdated(), [0], "the high watermark will advance");
-        assert_eq!(session.update_positions(0, at(5, 0), Offset(5)), Some(tp(0)));
+        assert_eq!(session.update_positions(0, EPOCH, at(5, 0), Offset(5)), Some(tp(0)));
         assert!(session.outdated().is_empty());
         session.on_marked(0);
         assert_eq!(session.outdated(), [0]);
-        assert_eq!(session.update_positions(0, at(5, 3), Offset(5)), Some(tp(0)));
+        assert_eq!(session.update_positions(0, EPOCH, at(5, 3), Offset(5)), Some(tp(0)));
         assert!(session.outdated().is_empty());
         session.on_fetch_position(tp(0), position(5));
         assert_eq!(session.outdated(), [0], "the follower may be in a new epoch");
