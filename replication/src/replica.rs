@@ -1094,11 +1094,14 @@ impl Replica {
                 log_end: facts.end,
             }),
             FollowerStep::TruncateTo(end) => self.remove_diverged(end, &facts, cx),
-            FollowerStep::ResetTo(start) => Ok(self.skip_to(start, &facts, cx)?),
-            FollowerStep::Append(leader) => {
-                Ok(self.continue_log(leader, &fetched.batches, &facts, cx)?)
-            }
+            FollowerStep::ResetTo(start) => self.skip_to(start, &facts, cx),
+            FollowerStep::Append(leader) => self.continue_log(leader, &fetched.batches, &facts, cx),
         }
+    }
+
+    /// The controller can elect a reported log, so that log must keep its end.
+    fn require_no_report(&self, facts: &LogFacts, cx: &Context<'_>) -> Result<(), ReplicateError> {
+        self.log_report(facts, cx).map_or(Ok(()), |_| Err(ReplicateError::ElectionPending))
     }
 
     /// The leader does not have the records from `end` on.
@@ -1108,9 +1111,7 @@ impl Replica {
         facts: &LogFacts,
         cx: &mut Context<'_>,
     ) -> Result<(), ReplicateError> {
-        if self.log_report(facts, cx).is_some() {
-            return Err(ReplicateError::ElectionPending);
-        }
+        self.require_no_report(facts, cx)?;
         let is_committed = end < self.positions().high_watermark;
         let disposal = match choose_divergence(
             cx.log.epoch_at(end),
@@ -1134,7 +1135,8 @@ impl Replica {
         start: Offset,
         facts: &LogFacts,
         cx: &mut Context<'_>,
-    ) -> Result<(), LogError> {
+    ) -> Result<(), ReplicateError> {
+        self.require_no_report(facts, cx)?;
         self.doubt_if_behind(start, facts, cx)?;
         let mut remote = self.assignment.remote.served();
         if self.settings.tiering == Tiering::Tiered {
@@ -1160,7 +1162,7 @@ impl Replica {
         batches: &CopiedBatches,
         facts: &LogFacts,
         cx: &mut Context<'_>,
-    ) -> Result<(), LogError> {
+    ) -> Result<(), ReplicateError> {
         self.doubt_if_behind(leader.high_watermark, facts, cx)?;
         // The leader has no progress of an unchecked replica, so it is not about to join the ISR.
         let may_start_again =
@@ -1195,9 +1197,9 @@ impl Replica {
             // This broker has led an epoch without records. The truncation removes that epoch.
             Err(LogError::StaleEpoch) => {
                 self.truncate(self.positions().log_end, Disposal::Destroy(Proof::Empty), cx)?;
-                cx.log.apply(LogChange::Append(&batches.bytes))
+                Ok(cx.log.apply(LogChange::Append(&batches.bytes))?)
             }
-            result => result,
+            result => Ok(result?),
         }
     }
 
@@ -1233,13 +1235,14 @@ impl Replica {
         leader: LeaderOffsets,
         facts: &LogFacts,
         cx: &mut Context<'_>,
-    ) -> Result<(), LogError> {
+    ) -> Result<(), ReplicateError> {
+        self.require_no_report(facts, cx)?;
         if !facts.is_empty() {
             // The replica may be eligible, and must not lead with an empty log.
             cx.log.apply(LogChange::RaiseDoubt)?;
         }
         self.reset(start, Disposal::SetAside(SetAsideReason::Doubt), cx)?;
-        cx.log.apply(LogChange::SetCleanedEnd(leader.cleaned_end))
+        Ok(cx.log.apply(LogChange::SetCleanedEnd(leader.cleaned_end))?)
     }
 
     fn reset(
