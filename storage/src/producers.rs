@@ -254,8 +254,14 @@ impl ProducerStates {
         let expected = match entry.batches().last() {
             Some(last) => next_sequence(last.last_sequence),
             None if entry.epoch == NO_EPOCH => return Ok(SequenceOutcome::Append),
-            // The epoch began with a marker.
-            None => 0,
+            // The epoch began with a marker, unless this log lacks the records before that marker.
+            None if entry.last_marker.is_none_or(|marker| {
+                marker.first_offset >= 0 || marker.offset < self.complete_end
+            }) =>
+            {
+                0
+            }
+            None => return check_first(header, check),
         };
         if found != expected {
             return Err(SequenceError::OutOfOrder { expected, found });

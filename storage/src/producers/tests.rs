@@ -312,6 +312,16 @@ fn a_marker_in_a_new_epoch_restarts_the_sequence() {
     assert_eq!(ended(COMMIT, 3).validate(&transactional(1, 3, 1, -1), None), APPEND);
 }
 
+/// Regression: librdkafka got a fatal error from a replica that had copied only its last marker.
+#[test]
+fn a_marker_without_its_records_does_not_restart_the_sequence() {
+    for (start, expected) in [(20, APPEND), (0, out_of_order(0, 2))] {
+        let mut states = ProducerStates::starting_at(start);
+        states.apply(&control(1, 3, start), Some(COMMIT), 1);
+        assert_eq!(states.validate(&transactional(1, 3, 2, -1), None), expected);
+    }
+}
+
 /// It was acknowledged as a duplicate of the aborted batch, so a committed record was lost.
 #[test]
 fn a_sequence_of_an_ended_transaction_is_no_duplicate() {
