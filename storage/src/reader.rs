@@ -295,6 +295,8 @@ impl<D: Disk> LogReader<D> {
     fn read_once(&self, from: Offset, request: ReadRequest) -> Result<ReadSlices<D>, ReadAttempt> {
         let ReadRequest { max_bytes, upper, at_least_one, .. } = request;
         let log_end = self.log_end();
+        // Before the check: retention moves the start first, and a missing segment would look like a gap.
+        let segments = self.shared.segments();
         self.check_range(from, log_end)?;
         let upper = upper.0.min(log_end.0);
         let mut read = ReadSlices {
@@ -304,7 +306,6 @@ impl<D: Disk> LogReader<D> {
             len: 0,
             offsets_checksum: OffsetsChecksum::default(),
         };
-        let segments = self.shared.segments();
         let mut number = segments.partition_point(|segment| segment.base_offset <= from.0);
         number = number.saturating_sub(1);
         let mut received = segments[..number].iter().rev();

@@ -118,8 +118,9 @@ impl<D: Disk> LogReader<D> {
         end: Offset,
         mut visit: impl FnMut(BatchHeader) -> bool,
     ) -> Result<bool, ReadError> {
-        self.check_range(from, self.log_end())?;
+        let log_end = self.log_end();
         let segments = self.shared.segments();
+        self.check_range(from, log_end)?;
         let after = segments.partition_point(|segment| segment.base_offset <= from.0);
         for segment in &segments[after.saturating_sub(1)..] {
             let explain = |error| self.explain(segment, from, error);
