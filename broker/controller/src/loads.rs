@@ -13,6 +13,8 @@ const TRAFFIC_WINDOW_MS: i64 = 300_000;
 /// The latest reports.
 #[derive(Clone, Debug, Default)]
 pub struct Loads {
+    /// Whether the controller cannot use the bucket. A new replica could not serve uploaded records then.
+    pub is_bucket_failing: bool,
     disks: BTreeMap<BrokerId, Space>,
     partitions: BTreeMap<TopicIdPartition, PartitionLoad>,
 }

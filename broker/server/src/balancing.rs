@@ -38,6 +38,8 @@ pub(crate) async fn balance(broker: Arc<Broker>, mut stopped: watch::Receiver<bo
             .filter(|previous| previous.0 == term)
             .map(|previous| previous.1)
             .unwrap_or_default();
+        let is_bucket_failing = broker.remote.is_failing();
+        metadata.loads().lock().is_bucket_failing = is_bucket_failing;
         let _planning = broker.planning.lock().await;
         let (actions, balancer) =
             with_situation(metadata, move |situation| (balancer.on_tick(situation), balancer))

@@ -261,6 +261,17 @@ impl RemoteStorage {
         self.state.lock().failures.remove(&activity);
     }
 
+    /// On the controller: whether the bucket as a whole cannot be used.
+    pub(crate) fn is_failing(&self) -> bool {
+        !self.metadata.committed().bucket().problem.is_empty()
+            || self.state.lock().failures.keys().any(|activity| {
+                matches!(
+                    activity,
+                    BucketActivity::Open | BucketActivity::Backup | BucketActivity::Audit
+                )
+            })
+    }
+
     /// The activities that fail now, and why.
     pub(crate) fn failures(&self) -> Vec<Condition> {
         self.state.lock().failures.values().map(|(_, failure)| failure.clone()).collect()

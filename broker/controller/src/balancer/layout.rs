@@ -28,6 +28,7 @@ pub(super) struct Layout<'a> {
     /// See [`cost_factors`].
     factors: Weight,
     blocked: Vec<Blocked>,
+    is_bucket_failing: bool,
 }
 
 pub(super) struct Host {
@@ -104,7 +105,13 @@ impl<'a> Layout<'a> {
             }
         }
         let factors = cost_factors(&hosts, hosts.iter().map(|host| &host.load));
-        Self { hosts, partitions, factors, blocked: Vec::new() }
+        Self {
+            hosts,
+            partitions,
+            factors,
+            blocked: Vec::new(),
+            is_bucket_failing: situation.loads.is_bucket_failing,
+        }
     }
 
     /// Replaces the replicas of all brokers that leave, and copies that a full disk has stopped. The
@@ -224,7 +231,9 @@ impl<'a> Layout<'a> {
     pub(super) fn is_movable(&self, index: usize) -> bool {
         let is_pinned =
             self.partitions[index].image.is_pinned && !sabotage::is_on(Sabotage::MovePinned);
-        !is_pinned && self.is_healthy(index)
+        let needs_own_logs =
+            self.is_bucket_failing && self.partitions[index].image.remote.served().has_records();
+        !is_pinned && !needs_own_logs && self.is_healthy(index)
     }
 
     fn is_healthy(&self, index: usize) -> bool {

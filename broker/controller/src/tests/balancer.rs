@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use varve_metadata::record::{
     BrokerIntentRecord, ConfigRecord, ConfigTarget, EjectionRecord, MetadataRecord,
-    PartitionChangeRecord, StopPermitRecord,
+    PartitionChangeRecord, RemoteLogRecord, StopPermitRecord,
 };
 use varve_metadata::topic_config::{REPLACEMENT_DELAY, StaticConfig, VOTER_COUNT, VOTERS_AUTO};
 use varve_metadata::{
@@ -13,7 +13,8 @@ use varve_metadata::{
     StopPermit,
 };
 use varve_protocol::messages::broker_heartbeat::{HealthReport, LogSize};
-use varve_protocol::vocabulary::{BrokerId, MonotonicMs, PartitionIndex, TopicId};
+use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
+use varve_protocol::vocabulary::{BrokerId, MonotonicMs, Offset, PartitionIndex, TopicId};
 
 use super::{apply, image_with, registration};
 use crate::balancer::{
@@ -562,5 +563,26 @@ proptest! {
             prop_assert_eq!(replicas.iter().collect::<BTreeSet<_>>().len(), replicas.len());
             prop_assert_eq!(cluster.rack_count(replicas.iter().copied()), racks.min(replicas.len()));
         }
+    }
+}
+
+/// Regression: the new replicas skipped the uploaded records, so nobody could read them.
+#[test]
+fn uploaded_records_stay_on_their_brokers_while_the_bucket_fails() {
+    let mut cluster = Cluster::new("abc");
+    cluster.create("t", 3, &[0; 6]);
+    let log = RemoteLog {
+        manifest: ObjectId { version: 1, nonce: 1 },
+        end: Offset(1),
+        ..RemoteLog::default()
+    };
+    for partition in (0..6).map(PartitionIndex) {
+        cluster.apply(&[RemoteLogRecord { topic_id: TopicId(1), partition, log }.into()]);
+    }
+    cluster.add("abc");
+    for is_failing in [true, false] {
+        cluster.loads.is_bucket_failing = is_failing;
+        cluster.settle();
+        assert_eq!(cluster.replicas() == [6, 6, 6, 0, 0, 0], is_failing);
     }
 }
