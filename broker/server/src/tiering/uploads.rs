@@ -326,6 +326,10 @@ impl Uploader {
         // Records below the local start were uploaded, unless retention or a user has deleted them before.
         // Earlier ones are deleted too, then. Old metadata also looks like this, and pauses the cleanup.
         let local_start = handle.log_start();
+        // Read in this order: a newer pointer can have allowed a local deletion.
+        if handle.pointer().log.manifest != at.log.manifest {
+            return Ok(RetentionPlan { log: at.log, first: None });
+        }
         if local_start > at.log.end && at.log.has_records() && rules.retention.is_none() {
             return Err(JobError::NotOwned(format!(
                 "the log of {} starts after its uploaded records, and cleanup is paused",
