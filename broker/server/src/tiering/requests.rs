@@ -138,15 +138,26 @@ impl Worker<'_> {
         loop {
             let requests = self.requests_of(job);
             if requests.is_empty() {
-                self.note(job, Ok(()));
-                return job;
+                break;
             }
-            let mut result = Ok(());
-            if let Some(handle) = self.broker.partitions.get(&job.1) {
+            let perform = async {
+                let Some(handle) = self.broker.partitions.get(&job.1) else { return Ok(()) };
+                let mut result = Ok(());
                 for request in &requests {
                     result = result.and(self.perform(&handle, *request, &mut begun_load).await);
                 }
-            }
+                result
+            };
+            let withdrawn = async {
+                while !self.requests_of(job).is_empty() {
+                    changed.notified().await;
+                }
+            };
+            let result = tokio::select! {
+                biased;
+                result = perform => result,
+                () = withdrawn => break,
+            };
             let has_failed = result.is_err();
             self.note(job, result);
             let pause = if has_failed {
@@ -164,6 +175,8 @@ impl Worker<'_> {
             })
             .await;
         }
+        self.note(job, Ok(()));
+        job
     }
 
     /// `begun_load` is the leader epoch for which this job has already replaced the log.
