@@ -2,6 +2,7 @@
 //! first checks that their objects still exist. It also checks the owner of the bucket, because another cluster would
 //! delete the objects that it does not need.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use super::backups::check_newest_backup;
 use crate::broker::Broker;
 use crate::remote::{Failure, Tier};
 
-/// How often the removed replicas are checked.
+/// How often the removed replicas are checked. Invariant: longer than the metadata lease.
 const SET_ASIDE_INTERVAL: Duration = Duration::from_secs(2);
 /// The partitions that are checked at once.
 const CHECKS_MAX: usize = 32;
@@ -29,9 +30,12 @@ const OWNER_CHECK_AGE_MS_MAX: i64 = 5_000;
 /// items that stay, and errors of the disk.
 pub(super) async fn remove_set_aside(deleter: &Deleter<'_>) {
     let broker = deleter.broker;
+    let mut listed = BTreeSet::new();
     loop {
         tokio::time::sleep(SET_ASIDE_INTERVAL).await;
-        if !broker.may_clean_up(&broker.metadata.image()) && !broker.vitals.is_space_low() {
+        let is_urgent =
+            broker.vitals.is_space_low() && broker.metadata.lease().holds(clock::monotonic());
+        if !broker.may_clean_up(&broker.metadata.image()) && !is_urgent {
             broker.remote.end(BucketActivity::DeleteSetAside);
             continue;
         }
@@ -39,8 +43,13 @@ pub(super) async fn remove_set_aside(deleter: &Deleter<'_>) {
         let items = spawn::blocking(move || {
             find_set_aside(&disk, |reason| reason == SetAsideReason::Uploaded)
         });
-        let checks = stream::iter(items.await.unwrap_or_default())
-            .map(|item| deleter.check_and_remove(item));
+        let mut items = items.await.unwrap_or_default();
+        // A new item can have records beyond the pointer that this broker knows. One interval later,
+        // the lease shows that the metadata is newer than the item.
+        let earlier =
+            std::mem::replace(&mut listed, items.iter().map(|item| item.name.clone()).collect());
+        items.retain(|item| earlier.contains(&item.name));
+        let checks = stream::iter(items).map(|item| deleter.check_and_remove(item));
         let results: Vec<_> = checks.buffer_unordered(CHECKS_MAX).collect().await;
         broker
             .remote
