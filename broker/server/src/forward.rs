@@ -144,6 +144,13 @@ impl Forwarder {
         }
     }
 
+    /// Sends a request to the controller without a retry. `None` if there is no response.
+    pub(crate) async fn send_once<R: Request>(&self, request: &R) -> Option<R::Response> {
+        let mut controllers = self.metadata.watch_controller();
+        let controller = controllers.borrow().filter(|id| *id != self.metadata.broker_id())?;
+        self.send_to_broker(controller, request, FORWARD_TIMEOUT, &mut controllers).await?.ok()
+    }
+
     /// Sends a request to one broker; none if another becomes the controller before it responds.
     async fn send_to_broker<R: Request>(
         &self,

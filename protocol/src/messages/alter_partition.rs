@@ -11,6 +11,9 @@ message! {
         broker_id: i32 = 0, 2..;
         broker_epoch: Option<BrokerEpoch> = None, 2..;
         topics: Vec<AlterPartitionTopic> = Vec::new(), 2..;
+    } tagged {
+        // An earlier request with some of these proposals may still arrive. varve's own field.
+        10000 => is_repeated: bool = false, 2..;
     }
 
     /// Part of [`AlterPartitionRequest`].

@@ -11,6 +11,8 @@ message! {
         withdrawals: Vec<PartitionVersion> = Vec::new(), 0..;
         /// The sender leads, and is ready for the handover that is due.
         handovers: Vec<PartitionVersion> = Vec::new(), 0..;
+        /// An earlier request with some of these withdrawals may still arrive.
+        is_repeated: bool = false, 0..;
     }
 
     /// The controller changes the partition only if it still has these epochs.

@@ -193,7 +193,15 @@ fn broker_requests(scene: &Scene) -> Vec<(ApiKey, Bytes)> {
     };
     let topics =
         vec![AlterPartitionTopic { topic_id: scene.topic_id, partitions: vec![partition] }];
-    add(&mut frames, &AlterPartitionRequest { broker_id: scene.leader, broker_epoch, topics });
+    add(
+        &mut frames,
+        &AlterPartitionRequest {
+            broker_id: scene.leader,
+            broker_epoch,
+            topics,
+            is_repeated: false,
+        },
+    );
     let beat = BrokerHeartbeatRequest {
         broker_id: scene.leader,
         broker_epoch,

@@ -7,8 +7,8 @@ use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicIdPartition};
 use crate::change::{Change, ChangeError};
 use crate::plan::{
     AlteredPartition, Election, ElectionError, Handover, IsrChange, Reassignment,
-    ReassignmentError, plan_alter_partition, plan_election, plan_handover, plan_reassignment,
-    plan_withdrawal,
+    ReassignmentError, plan_alter_partition, plan_election, plan_handover, plan_next_epoch,
+    plan_reassignment, plan_withdrawal,
 };
 use crate::planning::Planning;
 use crate::reports::ReportedLog;
@@ -20,13 +20,15 @@ pub struct AlterPartitions {
     /// Of its registration.
     pub epoch: Option<BrokerEpoch>,
     pub changes: Vec<IsrChange>,
+    /// An earlier copy of these proposals may still arrive.
+    pub is_repeated: bool,
 }
 
 impl Change for AlterPartitions {
     type Outcome = Vec<Result<AlteredPartition, ErrorCode>>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        let Self { leader, epoch, changes } = self;
+        let Self { leader, epoch, changes, is_repeated } = self;
         let is_joining = |change: &IsrChange| {
             let known = planning.image.partition(&change.partition);
             known.is_some_and(|known| change.isr.len() > known.isr.len())
@@ -44,8 +46,12 @@ impl Change for AlterPartitions {
             if !is_same_run {
                 return Err(ErrorCode::StaleBrokerEpoch);
             }
-            let (planned, altered) =
-                plan_alter_partition(planning.image, planning.fixed(), leader, change)?;
+            let result = plan_alter_partition(planning.image, planning.fixed(), leader, change);
+            if is_repeated && matches!(result, Err(ErrorCode::IneligibleReplica)) {
+                // The replica can become eligible before the earlier copy arrives.
+                planning.apply(plan_next_epoch(planning.image, change.partition));
+            }
+            let (planned, altered) = result?;
             planning.apply(planned);
 
             let leads_on = altered.leader == Some(leader);
@@ -88,6 +94,8 @@ impl Change for ReportLogs {
 pub struct Withdraw {
     pub broker: BrokerId,
     pub partitions: Vec<PartitionVersion>,
+    /// An earlier copy of these requests may still arrive.
+    pub is_repeated: bool,
 }
 
 impl Change for Withdraw {
@@ -95,9 +103,12 @@ impl Change for Withdraw {
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         planning.reason = "a replica is damaged".to_owned();
-        let plan = |request| {
-            plan_withdrawal(planning.image, planning.fixed(), self.broker, request)
-                .map(|records| planning.apply(records))
+        let plan = |request: PartitionVersion| {
+            let result = plan_withdrawal(planning.image, planning.fixed(), self.broker, request);
+            if self.is_repeated && matches!(result, Err(ErrorCode::IneligibleReplica)) {
+                planning.apply(plan_next_epoch(planning.image, request.name()));
+            }
+            result.map(|records| planning.apply(records))
         };
         Ok(self.partitions.into_iter().map(plan).collect())
     }

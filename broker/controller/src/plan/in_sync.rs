@@ -88,6 +88,14 @@ pub fn plan_alter_partition(
     Ok((change(request.partition, old, &next, false).into_iter().collect(), altered))
 }
 
+/// Plans a new epoch of the same leader, so that none of its earlier proposals can be accepted.
+pub(crate) fn plan_next_epoch(
+    image: &MetadataImage,
+    name: TopicIdPartition,
+) -> Vec<MetadataRecord> {
+    Vec::from_iter(image.partition(&name).and_then(|old| change(name, old, old, true)))
+}
+
 /// A replica with unreadable records leaves the in-sync set. If it was the leader, another in-sync
 /// replica leads. A new leader epoch starts in any case, so that the leader forgets the progress of
 /// the replica. The last in-sync replica leaves only if an election from reported logs can follow:

@@ -40,6 +40,7 @@ pub use elections::{
 };
 pub use error::{DrainedBroker, TopicError};
 pub use handover::{Handover, plan_handover};
+pub(crate) use in_sync::plan_next_epoch;
 pub use in_sync::{AlteredPartition, IsrChange, plan_alter_partition, plan_withdrawal};
 pub(crate) use partition_changes::apply_topic_rules;
 pub use partitions::{NewPartitions, plan_create_partitions};

@@ -8,6 +8,10 @@
 //! A response that calls a proposal outdated does not end it. The response may come from a
 //! controller that has older metadata than the leader. Then no metadata update would follow that
 //! ends the proposal, and a leader with a pending proposal makes no other.
+//!
+//! After a rejection, a leader commits without the replicas that it has proposed. No earlier copy of
+//! the proposal may add them later. So a request says whether it is repeated, and the controller
+//! then begins a new epoch with its rejection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -83,7 +87,8 @@ impl PendingProposals {
 }
 
 /// Sends requests to the active controller, and knows the metadata of this broker. A response is
-/// `None` if no controller has accepted the request.
+/// `None` if no controller has accepted the request. A proposal is sent only once, unless its request
+/// is marked as repeated.
 pub trait IsrController: Send + Sync + 'static {
     fn alter_partition(
         &self,
@@ -123,11 +128,18 @@ pub async fn propose(
         if !logs.is_empty() {
             controller.report_logs(ReportLogsRequest { broker_epoch, logs }).await;
         }
-        waiting.append(&mut pending.proposals.lock());
-        waiting.retain(|tp, proposal| {
+        let is_open = |tp: &TopicIdPartition, proposal: &mut Proposal| {
             !controller.is_superseded(tp, proposal) && partitions.get(tp).is_some()
-        });
-        let (alter, step_down) = requests(broker, broker_epoch, &waiting);
+        };
+        // An accepted handover also waits here, and a rejected one stays invalid.
+        let is_repeated = waiting
+            .iter_mut()
+            .any(|(tp, proposal)| proposal.kind != ProposalKind::Handover && is_open(tp, proposal));
+        waiting.append(&mut pending.proposals.lock());
+        waiting.retain(is_open);
+        let (mut alter, mut step_down) = requests(broker, broker_epoch, &waiting);
+        alter.is_repeated = is_repeated;
+        step_down.is_repeated = is_repeated;
         let mut decisions = Vec::new();
         if !step_down.withdrawals.is_empty() || !step_down.handovers.is_empty() {
             let codes = controller.step_down(&step_down).await.unwrap_or_default().results;
@@ -193,7 +205,12 @@ fn requests(
         .into_iter()
         .map(|(topic_id, partitions)| AlterPartitionTopic { topic_id, partitions });
     (
-        AlterPartitionRequest { broker_id: broker.0, broker_epoch, topics: topics.collect() },
+        AlterPartitionRequest {
+            broker_id: broker.0,
+            broker_epoch,
+            topics: topics.collect(),
+            is_repeated: false,
+        },
         step_down,
     )
 }

@@ -31,6 +31,9 @@ impl IsrController for Controller {
         if self.metadata.is_controller() {
             return Some(decide::alter_partition(&self.metadata, request).await);
         }
+        if !request.is_repeated {
+            return self.forwarder.send_once(&request).await;
+        }
         self.forwarder.send_until_done(&request, |response| response.error_code == 0).await.ok()
     }
 
@@ -39,6 +42,9 @@ impl IsrController for Controller {
             return Some(
                 decide::step_down(&self.metadata, self.metadata.broker_id(), request).await,
             );
+        }
+        if !request.is_repeated && !request.withdrawals.is_empty() {
+            return self.forwarder.send_once(request).await;
         }
         // After a new registration, the caller builds the request again.
         let stale = ErrorCode::StaleBrokerEpoch.code();

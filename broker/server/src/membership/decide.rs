@@ -144,7 +144,12 @@ pub(crate) async fn alter_partition(
         }
     }
     let names: Vec<TopicIdPartition> = changes.iter().map(|change| change.partition).collect();
-    let change = AlterPartitions { leader, epoch: request.broker_epoch, changes };
+    let change = AlterPartitions {
+        leader,
+        epoch: request.broker_epoch,
+        changes,
+        is_repeated: request.is_repeated,
+    };
     let mut response = AlterPartitionResponse::default();
     match metadata.submit(change).await {
         Ok(results) => {
@@ -196,7 +201,11 @@ pub(crate) async fn step_down(
         let mut results = Vec::new();
         if !request.withdrawals.is_empty() {
             results = metadata
-                .submit(Withdraw { broker, partitions: request.withdrawals.clone() })
+                .submit(Withdraw {
+                    broker,
+                    partitions: request.withdrawals.clone(),
+                    is_repeated: request.is_repeated,
+                })
                 .await?;
         }
         if !request.handovers.is_empty() {

@@ -4,10 +4,11 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionIndex, TopicId};
 
 use super::{
-    alter, alter_as, check, fence, fixed, isr_change, partition, shut_down, unfence, world,
+    alter, alter_as, check, epoch, fence, fixed, isr_change, partition, shut_down, submit, unfence,
+    world,
 };
-use crate::IsrChange;
 use crate::plan::plan_alter_partition;
+use crate::{AlterPartitions, IsrChange};
 
 #[test]
 fn only_the_current_leader_changes_the_isr() {
@@ -78,4 +79,21 @@ fn fenced_and_stopping_brokers_do_not_join_the_isr() {
     unfence(&mut image, 2);
     shut_down(&mut image, 2);
     assert_eq!(alter(&mut image, 0, &[1, 2, 3]), Err(ErrorCode::IneligibleReplica));
+}
+
+/// Regression: the first copy added a replica without the records that were committed after the rejection.
+#[test]
+fn no_copy_of_a_rejected_proposal_is_accepted() {
+    let mut image = world(&[&[1, 2, 3]], &[]);
+    fence(&mut image, 3);
+    let first = AlterPartitions {
+        leader: BrokerId(1),
+        epoch: Some(epoch(&image, 1)),
+        changes: vec![isr_change(&image, 0, &[1, 2, 3])],
+        is_repeated: false,
+    };
+    let retry = AlterPartitions { is_repeated: true, ..first.clone() };
+    assert_eq!(submit(&mut image, retry), [Err(ErrorCode::IneligibleReplica)]);
+    unfence(&mut image, 3);
+    assert_eq!(submit(&mut image, first), [Err(ErrorCode::FencedLeaderEpoch)]);
 }

@@ -19,6 +19,7 @@ use varve_protocol::messages::step_down::PartitionVersion;
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, PartitionIndex, TopicId, TopicIdPartition,
 };
+use varve_replication::quorum::{Quorum, QuorumOptions};
 
 use super::{apply, hand_over, image_with, registration};
 use crate::plan::{
@@ -98,6 +99,33 @@ fn heartbeat(image: &MetadataImage, id: i32, applied: u64) -> Heartbeat {
     let broker = BrokerId(id);
     let epoch = Some(epoch(image, id));
     Heartbeat { broker, epoch, applied, wants_shutdown: false, health: Default::default() }
+}
+
+/// Plans a change, and applies its records.
+fn submit<C: crate::Change>(image: &mut MetadataImage, change: C) -> C::Outcome {
+    let broker = BrokerId(1);
+    let options = QuorumOptions {
+        id: broker,
+        voters: vec![broker],
+        configured_voters: Vec::new(),
+        election_ticks: 10,
+        heartbeat_ticks: 2,
+        seed: 0,
+    };
+    let mut planning = crate::Planning {
+        image,
+        records: Vec::new(),
+        reason: String::new(),
+        membership: None,
+        settings: &Default::default(),
+        quorum: &Quorum::new(&options, Default::default()),
+        broker,
+        cluster_id: None,
+        ids: &mut (Box::new(|| 7_u128) as crate::IdSource),
+        reports: &mut Default::default(),
+        restarted: &mut Default::default(),
+    };
+    change.plan(&mut planning).unwrap()
 }
 
 /// Fences a broker. Returns the number of records.
