@@ -49,6 +49,15 @@ impl NewSegment {
         limits: &TierLimits,
         now: TimestampMs,
     ) -> Result<Option<Self>, ReadError> {
+        reader.read_consistently(|| Self::read_once(reader, offsets.clone(), limits, now))
+    }
+
+    fn read_once<D: Disk>(
+        reader: &LogReader<D>,
+        offsets: std::ops::Range<Offset>,
+        limits: &TierLimits,
+        now: TimestampMs,
+    ) -> Result<Option<Self>, ReadError> {
         let mut parts = Vec::new();
         let mut size = 0;
         let mut end = offsets.start;
@@ -295,7 +304,8 @@ impl Store {
     #[must_use]
     pub fn replace_log(&self, at: &RemotePartition, now: TimestampMs) -> Upload<'_> {
         let replaced_at = now.max(TimestampMs(at.log.replaced_at.0.saturating_add(1)));
-        let empty = RemoteLog { manifest: at.log.manifest, ..RemoteLog::default() };
+        let RemoteLog { manifest, lost_start, lost_end, .. } = at.log;
+        let empty = RemoteLog { manifest, lost_start, lost_end, ..RemoteLog::default() };
         let log = RemoteLog { replaced_at, ..empty.starting_at(at.log.log_start) };
         let (next, producers) = Default::default();
         Upload { store: self, name: at.name, log, next, producers, written: Vec::new() }

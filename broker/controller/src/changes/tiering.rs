@@ -82,8 +82,10 @@ impl CommitRemoteLogs {
                     .topic_values(&topic.configs)
                     .has_policy("compact")
         {
-            let audited =
-                if new.replaced_at == old.replaced_at { old } else { RemoteLog::default() };
+            // A replacement repairs only the damage that its leader knew.
+            let is_repaired = new.replaced_at != old.replaced_at
+                && (new.lost_start, new.lost_end) == (old.lost_start, old.lost_end);
+            let audited = if is_repaired { RemoteLog::default() } else { old };
             RemoteLog { lost_start: audited.lost_start, lost_end: audited.lost_end, ..new }
         } else {
             return Err(ErrorCode::InvalidUpdateVersion);
@@ -99,6 +101,8 @@ pub struct SetLostOffsets {
     pub name: TopicIdPartition,
     /// Of the pointer that was audited. The result does not apply to segments that have replaced those.
     pub replaced_at: TimestampMs,
+    /// The lost range that the audit has verified again. If the pointer has another one, `lost` extends that.
+    pub verified: Range<Offset>,
     pub lost: Range<Offset>,
 }
 
@@ -109,7 +113,15 @@ impl Change for SetLostOffsets {
         require_version(planning.image)?;
         let old = planning.image.partition(&self.name).map(|partition| partition.remote);
         if let Some(old) = old.filter(|log| log.replaced_at == self.replaced_at) {
-            let log = RemoteLog { lost_start: self.lost.start, lost_end: self.lost.end, ..old };
+            let known = old.lost();
+            let lost = if known.is_empty() || (old.lost_start..old.lost_end) == self.verified {
+                self.lost
+            } else if self.lost.is_empty() {
+                known
+            } else {
+                known.start.min(self.lost.start)..known.end.max(self.lost.end)
+            };
+            let log = RemoteLog { lost_start: lost.start, lost_end: lost.end, ..old };
             let record = RemoteLogRecord {
                 topic_id: self.name.topic_id,
                 partition: self.name.partition,

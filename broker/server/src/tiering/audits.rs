@@ -113,13 +113,14 @@ async fn audit(
     let lost = offsets
         .reduce(|all, range| all.start.min(range.start)..all.end.max(range.end))
         .unwrap_or(Offset(0)..Offset(0));
-    if lost != (at.log.lost_start..at.log.lost_end) {
+    let verified = at.log.lost_start..at.log.lost_end;
+    if lost != verified {
         for (error, offsets) in missing.iter().take(LOGGED_MAX) {
             tracing::error!(partition = %name, start = %offsets.start, end = %offsets.end, %error, "object in the bucket is missing or corrupt");
         }
         broker
             .metadata
-            .submit(SetLostOffsets { name, replaced_at: at.log.replaced_at, lost })
+            .submit(SetLostOffsets { name, replaced_at: at.log.replaced_at, verified, lost })
             .await
             .map_err(|error| error.to_string())?;
     }
@@ -181,20 +182,18 @@ pub(crate) async fn verify(
             reason: damage.to_string(),
         }));
     }
-    let image = broker.metadata.committed();
-    let own = image
-        .partition(&at.name)
-        .map(|partition| partition.remote)
-        .filter(|_| image.bucket().usable_url() == Some(&tier.url));
-    if let (Some(own), Some((first, last))) =
-        (own, response.damage.first().zip(response.damage.last()))
-    {
-        let known =
-            Some(own.lost()).filter(|lost| !lost.is_empty()).unwrap_or(first.start..last.end);
-        let lost = known.start.min(first.start)..known.end.max(last.end);
+    let is_own = broker.metadata.committed().bucket().usable_url() == Some(&tier.url);
+    if is_own && let Some((first, last)) = response.damage.first().zip(response.damage.last()) {
+        let verified = Offset(0)..Offset(0);
+        let lost = first.start..last.end;
         broker
             .metadata
-            .submit(SetLostOffsets { name: at.name, replaced_at: at.log.replaced_at, lost })
+            .submit(SetLostOffsets {
+                name: at.name,
+                replaced_at: at.log.replaced_at,
+                verified,
+                lost,
+            })
             .await?;
     }
     Ok(response)

@@ -8,6 +8,7 @@ mod in_sync;
 mod liveness;
 mod reassignment;
 mod reports;
+mod tiering;
 
 use varve_metadata::record::{
     ConfigRecord, ConfigTarget, MetadataRecord, PartitionRecord, TopicRecord,
