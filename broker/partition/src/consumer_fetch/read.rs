@@ -157,7 +157,12 @@ fn read_one(
     let Ok(bytes_max) = usize::try_from(requested.bytes_max) else {
         return rejected(ErrorCode::UnknownServerError);
     };
-    let readable_end = upper(handle, bounds);
+    // No record is beyond the positions in the same response.
+    let readable_end = match bounds.is_read_committed {
+        _ if sabotage::is_on(Sabotage::ServeAboveHighWatermark) => handle.log_end(),
+        true => last_stable_offset,
+        false => high_watermark,
+    };
     let request = ReadRequest {
         offsets: requested.fetch_offset..readable_end,
         readable_end,

@@ -47,6 +47,8 @@ struct PartitionShared {
     role: ArcSwap<RoleView>,
     high_watermark: AtomicI64,
     last_stable: AtomicI64,
+    /// The high watermark again, stored after its last stable offset.
+    published_end: AtomicI64,
     config: ArcSwapOption<PartitionConfig>,
     reader: varve_storage::LogReader<AnyDisk>,
     watch: Watch,
@@ -84,6 +86,7 @@ impl PartitionHandle {
             role: ArcSwap::from_pointee(role),
             high_watermark: AtomicI64::new(positions.high_watermark.0),
             last_stable: AtomicI64::new(positions.last_stable.0),
+            published_end: AtomicI64::new(positions.high_watermark.0),
             config: ArcSwapOption::from_pointee(config),
             reader,
             watch: Watch::default(),
@@ -162,10 +165,12 @@ impl PartitionHandle {
     }
 
     /// Whether the high watermark includes everything that earlier leaders committed (KIP-207).
-    /// This is so once it reaches the start of this leader's epoch.
+    /// This is so once it reaches the start of this leader's epoch. The result applies to a high
+    /// watermark or a last stable offset that is read afterwards.
     #[must_use]
     pub fn is_high_watermark_current(&self) -> bool {
-        self.high_watermark() >= self.shared.role.load().epoch_start
+        Offset(self.shared.published_end.load(Ordering::Acquire))
+            >= self.shared.role.load().epoch_start
     }
 
     /// The last stable offset: the high watermark, or the start of the oldest transaction that has
@@ -319,6 +324,7 @@ impl PartitionHandle {
     pub(super) fn publish_high_watermark(&self, high_watermark: Offset, last_stable: Offset) {
         self.shared.high_watermark.store(high_watermark.0, Ordering::SeqCst);
         self.shared.last_stable.store(last_stable.0, Ordering::SeqCst);
+        self.shared.published_end.store(high_watermark.0, Ordering::Release);
     }
 
     pub(super) fn publish_config(&self, config: PartitionConfig) {
@@ -517,18 +523,23 @@ impl Partitions {
     }
 
     /// Passes a follower's progress report to the shards. It never waits: if a queue is full, the
-    /// report is dropped. The follower repeats reports that the leader has not processed.
+    /// result is `false`. Close the connection then, so that the follower repeats all reports.
+    #[must_use]
     pub fn follower_progress(
         &self,
         follower: BrokerId,
         broker_epoch: BrokerEpoch,
         progress: Vec<FollowerProgress>,
-    ) {
-        for (queue, progress) in self.by_shard(progress, |progress| progress.partition) {
-            let command = Command::FollowerProgress { follower, broker_epoch, progress };
-            // The send fails if the queue is full, or if the broker is shutting down.
-            let _ = queue.try_send(Message::Command(command));
-        }
+    ) -> bool {
+        self.by_shard(progress, |progress| progress.partition).into_iter().all(
+            |(queue, progress)| {
+                let command = Command::FollowerProgress { follower, broker_epoch, progress };
+                !matches!(
+                    queue.try_send(Message::Command(command)),
+                    Err(mpsc::error::TrySendError::Full(_))
+                )
+            },
+        )
     }
 
     /// Returns the lag of every follower of the partitions that this broker leads.

@@ -353,7 +353,9 @@ impl InternalService {
                     },
                 }
             });
-            partitions.follower_progress(peer.broker, broker_epoch, progress.collect());
+            if !partitions.follower_progress(peer.broker, broker_epoch, progress.collect()) {
+                return Err("the queue of a shard is full".to_owned());
+            }
         }
         Ok(Handled::NoResponse)
     }

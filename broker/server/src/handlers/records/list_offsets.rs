@@ -131,10 +131,6 @@ async fn find(
         leader_partition(&image, &broker.partitions, &name, wanted.current_leader_epoch)?
     };
     check_version(context.api_version, wanted.timestamp)?;
-    let upper = match isolation {
-        IsolationLevel::ReadCommitted => handle.last_stable_offset(),
-        IsolationLevel::ReadUncommitted => handle.high_watermark(),
-    };
     // A new leader may not know the latest high watermark yet. It returns an error until it does,
     // so that the end offset never moves backwards (KIP-207).
     let not_available = match context.api_version {
@@ -142,6 +138,10 @@ async fn find(
         _ => ErrorCode::LeaderNotAvailable,
     };
     let is_current = handle.is_high_watermark_current();
+    let upper = match isolation {
+        IsolationLevel::ReadCommitted => handle.last_stable_offset(),
+        IsolationLevel::ReadUncommitted => handle.high_watermark(),
+    };
     let epoch = handle.leader_epoch();
     let nothing = TimestampOffset {
         timestamp: TimestampMs(-1),
