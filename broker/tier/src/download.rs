@@ -181,7 +181,9 @@ impl Store {
             let page = from_offset(&manifest.pages, from).first().map(|page| (page.id, PAGE));
             for (id, kind) in page.into_iter().chain([(manifest.id, MANIFEST)]) {
                 let path = object_path(&at.name, id, kind);
-                retry(|| self.look_up::<Manifest>(&path, None)).await?;
+                if retry(|| self.look_up::<Manifest>(&path, None)).await?.id != id {
+                    return Err(RemoteError::corrupt(&path, "it belongs to another name"));
+                }
             }
             for segments in segments.chunks(CHECKS_MAX) {
                 let checks = segments
