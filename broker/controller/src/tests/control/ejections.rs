@@ -157,3 +157,20 @@ fn turning_ejections_off_ends_them() {
     assert_eq!(controller.run(500, 10_000), 100);
     assert_eq!((controller.run(500, 10_000), controller.is_ejected()), (10_000, false));
 }
+
+#[test]
+fn the_last_in_sync_replica_leaves_only_if_it_hangs_and_another_is_eligible() {
+    for (fault, replicas, expected) in [
+        (BrokerFault::HungDisk, &[1, 2, 3][..], "-@1 /2,3,1"),
+        (BrokerFault::SlowDisk, &[1, 2, 3][..], "1@0 1/2,3"),
+        (BrokerFault::HungDisk, &[1, 2][..], "1@0 1/"),
+    ] {
+        let mut image = world(&[replicas], &[]);
+        alter(&mut image, 0, &[1]).unwrap();
+        let record =
+            EjectionRecord { id: BrokerId(1), epoch: epoch(&image, 1), fault: Some(fault) };
+        let records = plan_ejection(&image, &fixed(), record);
+        apply(&mut image, &records);
+        check(&image, 0, expected);
+    }
+}

@@ -5,11 +5,12 @@ use varve_metadata::MetadataImage;
 use varve_protocol::vocabulary::BrokerId;
 
 use super::{
-    alter, apply, check, fence, fixed, hand_over, name, partition, restart, shut_down, unfence,
-    world,
+    alter, apply, check, epoch, fence, fixed, hand_over, name, partition, restart, shut_down,
+    unfence, world,
 };
 use crate::plan::{
-    leads_nothing_movable, plan_election, plan_handover, plan_maintenance, unbalanced,
+    leads_nothing_movable, plan_election, plan_handover, plan_maintenance, plan_shutdown,
+    unbalanced,
 };
 use crate::{Election, ElectionError, Handover, LogReports};
 
@@ -96,4 +97,31 @@ fn a_leader_stays_if_its_successor_fails_during_the_handover() {
     alter(&mut image, 0, &[1, 2]).unwrap();
     hand_over(&mut image);
     check(&image, 0, "2@1 1,2/");
+}
+
+#[test]
+fn only_a_leader_that_was_asked_hands_over() {
+    for (has_failed_disk, expected) in [(false, "1@0 1,2,3/"), (true, "2@1 2,3/")] {
+        let mut image = world(&[&[1, 2, 3]], &[]);
+        let shut_down =
+            |epoch| plan_shutdown(&image, &fixed(), BrokerId(1), epoch, has_failed_disk);
+        assert_eq!(shut_down(epoch(&image, 2)), []);
+        let records = shut_down(epoch(&image, 1));
+        apply(&mut image, &records);
+        check(&image, 0, expected);
+        let handover = Handover { partition: name(0), partition_epoch: 1 };
+        assert!(plan_handover(&image, &fixed(), BrokerId(2), handover).is_err());
+    }
+}
+
+#[test]
+fn an_unclean_election_without_reports_prefers_an_eligible_replica() {
+    let mut image = world(&[&[1, 2]], &[]);
+    fence(&mut image, 1);
+    fence(&mut image, 2);
+    [1, 2].into_iter().for_each(|id| unfence(&mut image, id));
+    let planned =
+        plan_election(&image, &fixed(), &LogReports::default(), Election::Unclean, name(0));
+    apply(&mut image, &planned.unwrap());
+    check(&image, 0, "2@3 2/");
 }

@@ -1,14 +1,15 @@
 //! Requests of leaders and replicas to change the in-sync set.
 
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::step_down::PartitionVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionIndex, TopicId};
 
 use super::{
-    alter, alter_as, check, epoch, fence, fixed, isr_change, partition, shut_down, submit, unfence,
-    world,
+    TOPIC, alter, alter_as, check, epoch, fence, fixed, isr_change, partition, shut_down, submit,
+    unfence, world,
 };
 use crate::plan::plan_alter_partition;
-use crate::{AlterPartitions, IsrChange};
+use crate::{AlterPartitions, IsrChange, Withdraw};
 
 #[test]
 fn only_the_current_leader_changes_the_isr() {
@@ -96,4 +97,43 @@ fn no_copy_of_a_rejected_proposal_is_accepted() {
     assert_eq!(submit(&mut image, retry), [Err(ErrorCode::IneligibleReplica)]);
     unfence(&mut image, 3);
     assert_eq!(submit(&mut image, first), [Err(ErrorCode::FencedLeaderEpoch)]);
+}
+
+#[test]
+fn a_proposal_needs_broker_epochs_and_is_not_confirmed_below_the_minimum() {
+    let mut image = world(&[&[1, 2, 3]], &[]);
+    for (registered, isr, error, expected) in [
+        (2, &[1][..], ErrorCode::StaleBrokerEpoch, "1@0 1,2,3/"),
+        (1, &[1][..], ErrorCode::InvalidUpdateVersion, "1@0 1/2,3"),
+        (1, &[1, 2][..], ErrorCode::IneligibleReplica, "1@0 1/2,3"),
+    ] {
+        let mut changes = vec![isr_change(&image, 0, isr)];
+        changes[0].isr.iter_mut().for_each(|member| member.1 = None);
+        let epoch = Some(epoch(&image, registered));
+        let request = AlterPartitions { leader: BrokerId(1), epoch, changes, is_repeated: false };
+        assert_eq!(submit(&mut image, request), [Err(error)]);
+        check(&image, 0, expected);
+    }
+}
+
+#[test]
+fn a_withdrawal_needs_current_epochs_and_another_complete_log() {
+    let mut image = world(&[&[1, 2]], &[]);
+    alter(&mut image, 0, &[1]).unwrap();
+    for (leader_epoch, partition_epoch, is_repeated, error) in [
+        (1, 1, false, ErrorCode::NotController),
+        (0, 2, false, ErrorCode::NotController),
+        (0, 0, true, ErrorCode::InvalidUpdateVersion),
+        (0, 1, false, ErrorCode::IneligibleReplica),
+        // The rejection of a retry fences the earlier copy.
+        (0, 1, true, ErrorCode::IneligibleReplica),
+        (0, 1, false, ErrorCode::FencedLeaderEpoch),
+    ] {
+        let leader_epoch = LeaderEpoch(leader_epoch);
+        let partition = PartitionIndex(0);
+        let version =
+            PartitionVersion { topic_id: TOPIC, partition, leader_epoch, partition_epoch };
+        let request = Withdraw { broker: BrokerId(1), partitions: vec![version], is_repeated };
+        assert_eq!(submit(&mut image, request), [Err(error)]);
+    }
 }

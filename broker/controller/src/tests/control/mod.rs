@@ -1,12 +1,14 @@
 //! The controller's decisions about brokers, leaders and in-sync sets. Each test changes an image
 //! of three brokers step by step.
 
+mod backups;
 mod ejections;
 mod elections;
 mod fencing;
 mod in_sync;
 mod liveness;
 mod reassignment;
+mod remote_log;
 mod reports;
 mod tiering;
 
@@ -104,6 +106,13 @@ fn heartbeat(image: &MetadataImage, id: i32, applied: u64) -> Heartbeat {
 
 /// Plans a change, and applies its records.
 fn submit<C: crate::Change>(image: &mut MetadataImage, change: C) -> C::Outcome {
+    try_submit(image, change).unwrap()
+}
+
+fn try_submit<C: crate::Change>(
+    image: &mut MetadataImage,
+    change: C,
+) -> Result<C::Outcome, crate::ChangeError> {
     let broker = BrokerId(1);
     let options = QuorumOptions {
         id: broker,
@@ -126,7 +135,7 @@ fn submit<C: crate::Change>(image: &mut MetadataImage, change: C) -> C::Outcome 
         reports: &mut Default::default(),
         restarted: &mut Default::default(),
     };
-    change.plan(&mut planning).unwrap()
+    change.plan(&mut planning)
 }
 
 /// Fences a broker. Returns the number of records.

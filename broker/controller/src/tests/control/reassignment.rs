@@ -173,3 +173,25 @@ fn a_move_ends_or_is_cancelled_after_its_leader_fails_during_the_handover() {
     assert_eq!(partition(&cancelled, 0).replicas, ids(&[2, 1]));
     check(&cancelled, 0, "2@2 2/");
 }
+
+#[test]
+fn fewer_racks_than_the_configured_minimum_are_rejected() {
+    let mut image = world(&[&[1, 2]], &[("min.insync.domains", "2")]);
+    join(&mut image, 4, "r1");
+    let rejected = ReassignmentError::BelowMinDomains { wanted: 1, min: 2 };
+    assert_eq!(reassign(&mut image, Some(&[1, 4])), Err(rejected));
+}
+
+#[test]
+fn a_changed_target_keeps_added_replicas_that_are_in_sync_or_eligible() {
+    for isr in [&[1, 4][..], &[1][..]] {
+        let mut image = world(&[&[1, 2, 3]], &[]);
+        join(&mut image, 4, "r4");
+        alter(&mut image, 0, &[1]).unwrap();
+        reassign(&mut image, Some(&[4, 2, 3])).unwrap();
+        alter(&mut image, 0, &[1, 4]).unwrap();
+        alter(&mut image, 0, isr).unwrap();
+        reassign(&mut image, Some(&[1, 2, 3])).unwrap();
+        assert_eq!(partition(&image, 0).replicas, ids(&[1, 2, 3, 4]));
+    }
+}

@@ -4,9 +4,11 @@ use varve_metadata::MetadataImage;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
 use varve_replication::{LogReport, LogState};
 
-use super::{alter, apply, check, epoch, fence, fixed, name, partition, restart, unfence, world};
+use super::{
+    alter, apply, check, epoch, fence, fixed, name, partition, restart, submit, unfence, world,
+};
 use crate::plan::{plan_election, plan_fence, plan_reported_election, plan_shutdown};
-use crate::{Election, LogReports, ReportedLog};
+use crate::{Election, LogReports, ReportLogs, ReportedLog};
 
 /// A controller with one partition on three brokers.
 struct Controller {
@@ -191,5 +193,25 @@ fn after_an_unfinished_shutdown_the_longest_log_that_is_reported_in_time_leads()
         controller.report(2, LogState::KeptRunning, 5, "-@1 /2,3");
         controller.report_after(waited_ms, id, LogState::KeptRunning, end);
         check(&controller.image, 0, expected);
+    }
+}
+
+#[test]
+fn a_current_report_skips_the_epochs_that_the_metadata_has_lost() {
+    for (known, newest, expected) in
+        [(0, 0, 0), (0, 1, 2), (0, 64, 65), (0, 65, 64), (-1, 5, 0), (1, 5, 0)]
+    {
+        let mut image = world(&[&[1, 2, 3]], &[]);
+        let end = varve_replication::LogEnd { epoch: None, offset: Offset(0) };
+        let newest_epoch = LeaderEpoch(newest);
+        let report = ReportedLog {
+            partition: name(0),
+            broker: BrokerId(2),
+            broker_epoch: Some(epoch(&image, 2)),
+            leader_epoch: LeaderEpoch(known),
+            log: LogReport { end, state: LogState::Intact, newest_epoch, waited_ms: 0 },
+        };
+        submit(&mut image, ReportLogs(vec![report]));
+        check(&image, 0, &format!("1@{expected} 1,2,3/"));
     }
 }
