@@ -78,4 +78,17 @@ mod tests {
         lease.on_applied(9);
         assert!(lease.holds(MonotonicMs(1_100)));
     }
+
+    #[test]
+    fn each_grant_waits_for_its_metadata_and_the_newest_applied_one_counts() {
+        let lease = MetadataLease::default();
+        lease.require_controller();
+        assert!(!lease.holds(MonotonicMs(0)));
+        lease.on_granted(7, MonotonicMs(100));
+        lease.on_granted(7, MonotonicMs(300));
+        lease.on_applied(7);
+        lease.on_granted(8, MonotonicMs(500));
+        assert!(lease.holds(MonotonicMs(1_299)));
+        assert!(!lease.holds(MonotonicMs(1_300)));
+    }
 }

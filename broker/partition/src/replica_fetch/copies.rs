@@ -155,3 +155,24 @@ pub async fn read_copies(
     })
     .await
 }
+
+#[cfg(test)]
+mod tests {
+    use varve_storage::SimDisk;
+
+    use super::*;
+    use crate::shard::test_log::{TP, batch, lead, open};
+
+    #[tokio::test]
+    async fn copies_pass_the_high_watermark_and_have_a_checksum_and_the_cleaned_end() {
+        let mut logs = open(SimDisk::new(1));
+        logs.log_mut(&TP).unwrap().set_cleaned_end(Offset(2)).unwrap();
+        let TopicIdPartition { topic_id, partition } = TP;
+        let request =
+            FetchCopiesRequest { broker_epoch: None, topic_id, partition, offset: Offset(3) };
+        let response = read_copies(&lead(&logs), &request).await;
+        assert_eq!(response.records.to_bytes().unwrap(), batch(3, 3));
+        assert_eq!(response.offsets_checksum, i64::from(OffsetsChecksum::of(&batch(3, 3)).value()));
+        assert_eq!(response.cleaned_end, Offset(2));
+    }
+}

@@ -247,11 +247,13 @@ fn rejection(code: i16) -> Option<Decision> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::{mpsc, oneshot};
     use varve_protocol::messages::alter_partition::{
         AlterPartitionResult, AlterPartitionTopicResponse,
     };
 
     use super::*;
+    use crate::shard::test_log::{TP, lead, open};
 
     fn tp(partition: i32) -> TopicIdPartition {
         TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(partition) }
@@ -299,5 +301,94 @@ mod tests {
             decisions_in(AlterPartitionResponse { topics, ..AlterPartitionResponse::default() }),
             [(tp(0), committed), (tp(1), Decision::Rejected)]
         );
+    }
+
+    /// Passes `is_repeated` of each request to the test, which returns the result.
+    struct FakeController(mpsc::Sender<(bool, oneshot::Sender<Option<ErrorCode>>)>);
+
+    impl FakeController {
+        async fn ask(&self, is_repeated: bool) -> Option<i16> {
+            let (respond, response) = oneshot::channel();
+            self.0.send((is_repeated, respond)).await.ok()?;
+            Some(response.await.ok()??.code())
+        }
+    }
+
+    impl IsrController for FakeController {
+        async fn alter_partition(
+            &self,
+            request: AlterPartitionRequest,
+        ) -> Option<AlterPartitionResponse> {
+            let error_code = self.ask(request.is_repeated).await?;
+            let partitions =
+                vec![AlterPartitionResult { partition_index: 0, error_code, ..Default::default() }];
+            let topics = vec![AlterPartitionTopicResponse { topic_id: TP.topic_id, partitions }];
+            Some(AlterPartitionResponse { topics, ..Default::default() })
+        }
+
+        async fn step_down(&self, request: &StepDownRequest) -> Option<StepDownResponse> {
+            let results = vec![self.ask(request.is_repeated).await?];
+            Some(StepDownResponse { error_code: 0, results })
+        }
+
+        async fn report_logs(&self, _: ReportLogsRequest) {}
+
+        fn registration(&self) -> (BrokerId, Option<BrokerEpoch>) {
+            (BrokerId(1), None)
+        }
+
+        fn is_superseded(&self, _: &TopicIdPartition, _: &Proposal) -> bool {
+            false
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_is_marked_as_repeated_while_an_earlier_copy_may_take_effect() {
+        let logs = open(varve_storage::SimDisk::new(1));
+        let isr = || ProposalKind::Isr([(BrokerId(1), None)].into());
+        for (kind, result, is_decided, expected) in [
+            (isr(), None, false, true),
+            (isr(), Some(ErrorCode::FencedLeaderEpoch), false, true),
+            (isr(), Some(ErrorCode::None), true, false),
+            (isr(), Some(ErrorCode::InvalidRequest), true, false),
+            (ProposalKind::Withdrawal, None, false, true),
+            (ProposalKind::Withdrawal, Some(ErrorCode::None), false, true),
+            (ProposalKind::Withdrawal, Some(ErrorCode::OperationNotAttempted), true, false),
+            (ProposalKind::Handover, Some(ErrorCode::None), false, false),
+        ] {
+            let proposal = Proposal { leader_epoch: LeaderEpoch(3), partition_epoch: 4, kind };
+            let pending = Arc::new(PendingProposals::default());
+            let (sender, mut received) = mpsc::channel(1);
+            let proposer = propose(Arc::clone(&pending), lead(&logs), FakeController(sender));
+            let script = async {
+                pending.add(TP, proposal.clone());
+                let (is_repeated, respond) = received.recv().await.unwrap();
+                respond.send(result).unwrap();
+                if is_decided {
+                    pending.add(TP, proposal.clone());
+                }
+                [is_repeated, received.recv().await.unwrap().0]
+            };
+            tokio::select! {
+                biased;
+                flags = script => assert_eq!(flags, [false, expected], "{proposal:?} {result:?}"),
+                _ = tokio::time::timeout(Duration::from_secs(60), proposer) => panic!("no request"),
+            }
+        }
+    }
+
+    #[test]
+    fn a_report_keeps_its_state_and_an_unknown_state_is_damage() {
+        use LogState::{Damaged, Intact, KeptRunning, TornEnd, UnreadableEnd};
+        let offset = varve_protocol::vocabulary::Offset(7);
+        let end = LogEnd { epoch: Some(LeaderEpoch(1)), offset };
+        for (number, state) in (0..).zip([KeptRunning, Intact, TornEnd, Damaged, UnreadableEnd]) {
+            let report = LogReport { end, state, newest_epoch: LeaderEpoch(2), waited_ms: 9 };
+            let pending = PendingProposals::default();
+            pending.add_report(TP, LeaderEpoch(3), &report);
+            let log = pending.reports.lock().remove(&TP).unwrap();
+            assert_eq!((log.state, decode_report(&log)), (number, report));
+            assert_eq!(decode_report(&DescribedLog { state: 5, ..log }).state, Damaged);
+        }
     }
 }

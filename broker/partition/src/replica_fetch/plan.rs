@@ -557,4 +557,35 @@ mod tests {
         assert_eq!(request(&mut plan, 2), "0@5|");
         assert!(plan.on_response(2, records(0), MonotonicMs(0)).is_some());
     }
+
+    #[test]
+    fn a_divergence_in_epoch_zero_reaches_the_shard_once() {
+        let mut plan = FetchPlan::default();
+        plan.on_follow(tp(0), at(5));
+        let (sent, _) = plan.take_request(1);
+        assert_eq!([sent[0].leader_epoch, sent[0].last_fetched_epoch], [1, 0]);
+        let mut response = ReplicaFetchedPartition { records: RecordSet::default(), ..records(0) };
+        response.diverging.epoch = 0;
+        response.diverging.end_offset = 2;
+        let append = plan.on_response(1, response, MonotonicMs(0)).unwrap();
+        let diverging = LeaderResponse::Diverging { epoch: LeaderEpoch(0), end_offset: Offset(2) };
+        assert_eq!(append.fetched.response, diverging);
+        assert_eq!(plan.on_response(1, records(0), MonotonicMs(0)), None);
+    }
+
+    #[test]
+    fn progress_and_positions_of_another_epoch_are_not_sent() {
+        for leader_epoch in [0, 2].map(LeaderEpoch) {
+            let mut plan = FetchPlan::default();
+            plan.on_follow(tp(0), FollowerPosition { leader_epoch, ..at(5) });
+            assert!(!plan.on_progress(progress(0, 5)));
+            assert!(plan.on_connected().is_empty());
+            plan.take_request(1);
+            plan.on_appended(&tp(0), Ok(at(9)), MonotonicMs(0));
+            assert!(!plan.has_updates());
+            plan.on_response(1, records(0), MonotonicMs(0));
+            plan.on_appended(&tp(0), Ok(at(9)), MonotonicMs(0));
+            assert_eq!(request(&mut plan, 2), "|0");
+        }
+    }
 }

@@ -553,3 +553,149 @@ pub(crate) fn rejection(
         ..ReplicaFetchedPartition::default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use varve_replication::{LeaderOffsets, LeaderResponse};
+    use varve_storage::{Corruption, CorruptionKind, OffsetsChecksum, SimDisk};
+
+    use super::*;
+    use crate::replica_fetch::plan::read_response;
+    use crate::shard::test_log::{TP, batch, lead, open};
+
+    fn at(epoch: i32, offset: i64, last_epoch: i32) -> FollowerPosition {
+        FollowerPosition {
+            leader_epoch: LeaderEpoch(epoch),
+            fetch_offset: Offset(offset),
+            last_fetched_epoch: LeaderEpoch(last_epoch),
+        }
+    }
+
+    fn describe(outcome: ReadOutcome) -> String {
+        match outcome {
+            ReadOutcome::Nothing => "nothing".into(),
+            ReadOutcome::ResponseFull | ReadOutcome::Throttled => "later".into(),
+            ReadOutcome::Positions(response, _) if response.producers.is_empty() => {
+                "positions".into()
+            }
+            ReadOutcome::Positions(..) => "producers".into(),
+            ReadOutcome::Response(response) if positions_in(&response).is_some() => {
+                "records".into()
+            }
+            ReadOutcome::Response(ReplicaFetchedPartition { error_code: 0, diverging, .. }) => {
+                format!("epoch {} ends at {}", diverging.epoch, diverging.end_offset)
+            }
+            ReadOutcome::Response(response) => {
+                format!("{:?}", ErrorCode::from_code(response.error_code))
+            }
+        }
+    }
+
+    fn leader<'a>(handle: &'a PartitionHandle, role: &'a RoleView) -> LeaderPartition<'a, AnyDisk> {
+        LeaderPartition {
+            partition: TP,
+            role,
+            reader: handle.reader(),
+            leader_positions: positions(handle),
+        }
+    }
+
+    #[test]
+    fn only_a_matching_log_is_confirmed() {
+        let logs = open(SimDisk::new(1));
+        let handle = lead(&logs).get(&TP).unwrap();
+        for (position, has_positions, expected) in [
+            (at(2, 2, 0), false, "FencedLeaderEpoch"),
+            (at(4, 2, 0), false, "UnknownLeaderEpoch"),
+            (at(3, 5, -1), false, "OffsetOutOfRange"),
+            (at(3, 3, 0), false, "epoch 0 ends at 2"),
+            (at(3, 4, 1), false, "epoch 0 ends at 2"),
+            (at(3, 5, 3), true, "epoch 3 ends at 4"),
+            (at(3, 2, 0), false, "records"),
+            (at(3, 4, 3), false, "positions"),
+            (at(3, 4, 3), true, "nothing"),
+        ] {
+            let target = Target { slot: 0, handle: handle.clone(), position, has_positions };
+            assert_eq!(describe(read_target(&target, 1, true)), expected, "{position:?}");
+        }
+    }
+
+    #[test]
+    fn a_follower_gets_records_with_the_offsets_that_apply_to_them() {
+        let mut logs = open(SimDisk::new(1));
+        let handle = lead(&logs).get(&TP).unwrap();
+        let role = handle.role();
+        let position = at(3, 2, 0);
+        let target = Target { slot: 0, handle, position, has_positions: false };
+        assert_eq!(describe(read_target(&target, 1, false)), "later", "no batch fits");
+        let compact_and_read = |end| {
+            logs.log_mut(&TP).unwrap().set_cleaned_end(Offset(3)).unwrap();
+            read(&target, end, 1, true)
+        };
+        let before = leader(&target.handle, &role);
+        let outcome = read_partition(&before, position, false, compact_and_read, |_| {});
+        assert_eq!(describe(outcome), "later", "the cleaned end is outdated");
+
+        let ReadOutcome::Response(response) = read_target(&target, 1, true) else {
+            panic!("expected records")
+        };
+        assert_eq!(positions_in(&response), Some(positions(&target.handle)));
+        let append = read_response(TP, position, response).unwrap();
+        let offsets = LeaderOffsets {
+            high_watermark: Offset(1),
+            log_start: Offset(0),
+            epoch_start: Offset(2),
+            cleaned_end: Offset(3),
+        };
+        assert_eq!(append.fetched.response, LeaderResponse::Records(offsets));
+        assert_eq!(append.fetched.epoch, LeaderEpoch(3));
+        assert_eq!(append.offsets_checksum, Some(OffsetsChecksum::of(&batch(2, 3)).value()));
+    }
+
+    #[test]
+    fn a_high_watermark_of_zero_is_a_confirmation() {
+        let response = ReplicaFetchedPartition { high_watermark: 0, ..Default::default() };
+        assert!(positions_in(&response).is_some());
+    }
+
+    #[test]
+    fn an_empty_follower_of_a_tiered_partition_gets_the_producers() {
+        let logs = open(SimDisk::new(1));
+        let handle = lead(&logs).get(&TP).unwrap();
+        let mut role = RoleView::clone(&handle.role());
+        role.pointer.end = Offset(4);
+        let leader = leader(&handle, &role);
+        for (position, expected) in [(at(3, 4, -1), "producers"), (at(3, 4, 3), "positions")] {
+            let outcome = read_partition(&leader, position, false, |_| unreachable!(), |_| {});
+            assert_eq!(describe(outcome), expected);
+        }
+    }
+
+    #[test]
+    fn a_damaged_leader_reports_corruption_and_confirms_only_a_new_follower() {
+        let logs = open(SimDisk::new(1));
+        let handle = lead(&logs).get(&TP).unwrap();
+        let role = handle.role();
+        let leader = leader(&handle, &role);
+        for (position, has_positions, expected) in [
+            (at(3, 2, 0), false, "positions"),
+            (at(3, 2, 0), true, "KafkaStorageError"),
+            (at(3, 3, 3), false, "KafkaStorageError"),
+        ] {
+            let error = ReadError::Corrupt(Box::new(Corruption {
+                partition: TP,
+                file: String::new(),
+                segment: Offset(0),
+                position: 0,
+                offset: position.fetch_offset,
+                next_offset: None,
+                kind: CorruptionKind::Header,
+            }));
+            let is_reported = std::cell::Cell::new(false);
+            let report = |_: &ReadError| is_reported.set(true);
+            let outcome = read_partition(&leader, position, has_positions, |_| Err(error), report);
+            assert_eq!(describe(outcome), expected, "{position:?}");
+            assert!(is_reported.get());
+        }
+    }
+}

@@ -373,4 +373,20 @@ mod tests {
         session.on_forgotten(&tp(0));
         assert!(session.outdated().is_empty());
     }
+
+    #[test]
+    fn a_confirmation_lasts_until_the_follower_empties_its_log() {
+        for (sent, last_epoch, is_confirmed) in
+            [(Some(at(4, 0)), 0, true), (Some(at(4, 0)), -1, false), (None, 0, false)]
+        {
+            let mut session = FetchSession::default();
+            session.on_fetch_position(tp(0), position(5));
+            ready(&mut session);
+            session.on_responded(0, sent);
+            let next =
+                FollowerPosition { last_fetched_epoch: LeaderEpoch(last_epoch), ..position(6) };
+            session.on_fetch_position(tp(0), next);
+            assert_eq!(session.take_ready(), Some((0, next, is_confirmed)));
+        }
+    }
 }

@@ -38,6 +38,8 @@ mod typed_response;
 mod watch;
 
 #[cfg(test)]
+pub(crate) mod test_log;
+#[cfg(test)]
 mod tests;
 
 pub use append::{StartedAppend, start_append};

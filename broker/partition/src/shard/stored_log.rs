@@ -177,3 +177,54 @@ fn write_error(error: TruncateError) -> LogError {
         TruncateError::OutOfRange { .. } => LogError::Mismatch(error.to_string()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use varve_storage::{SimDisk, list_set_aside};
+
+    use super::*;
+    use crate::shard::test_log::{NOW, TP, batch, open};
+
+    #[test]
+    fn facts_show_each_change() {
+        let disk = SimDisk::new(1);
+        let mut logs = open(disk.clone());
+        let mut log = StoredLog { logs: &mut logs, tp: TP, now: NOW, is_space_low: false };
+        assert_eq!([log.facts().durable_end, log.facts().end], [Offset(0), Offset(4)]);
+        assert!(!log.confirm_epoch(LeaderEpoch(3), Offset(2)), "the records are not durable");
+        log.logs.raise_doubt(&[TP], Doubt::TornEnd).unwrap();
+        assert_eq!(log.facts().state, LogState::TornEnd);
+        log.apply(LogChange::RaiseDoubt).unwrap();
+        assert_eq!(log.facts().state, LogState::Damaged);
+        log.apply(LogChange::ClearDoubt).unwrap();
+        assert_eq!(log.facts().state, LogState::Intact);
+        log.apply(LogChange::SetCleanedEnd(Offset(1))).unwrap();
+        assert_eq!(log.facts().cleaned_end, Offset(1));
+        let disposal = Disposal::SetAside(SetAsideReason::Diverged);
+        log.apply(LogChange::Remove(LogPart::From(Offset(3)), disposal)).unwrap();
+        assert_eq!(list_set_aside(&disk).unwrap().len(), 1);
+        log.apply(LogChange::BeginEpoch(LeaderEpoch(5))).unwrap();
+        assert_eq!(log.epochs().last(), Some(&(LeaderEpoch(5), Offset(3))));
+    }
+
+    #[test]
+    fn a_failed_change_returns_its_cause() {
+        let disk = SimDisk::new(1);
+        let mut logs = open(disk.clone());
+        let mut log = StoredLog { logs: &mut logs, tp: TP, now: NOW, is_space_low: false };
+        let next = batch(4, 3);
+        let mut corrupt = next.to_vec();
+        *corrupt.last_mut().unwrap() ^= 1;
+        assert!(matches!(log.apply(LogChange::Append(&corrupt.into())), Err(LogError::Corrupt(_))));
+        assert_eq!(log.apply(LogChange::Append(&batch(4, 2))), Err(LogError::StaleEpoch));
+        disk.fail_sync_at(0);
+        for change in [
+            LogChange::RaiseDoubt,
+            LogChange::Append(&next),
+            LogChange::SetCleanedEnd(Offset(1)),
+            LogChange::Remove(LogPart::From(Offset(3)), Disposal::SetAside(SetAsideReason::Doubt)),
+        ] {
+            assert_eq!(log.apply(change), Err(LogError::DirectoryFailed), "{change:?}");
+        }
+    }
+}
