@@ -1,7 +1,9 @@
 //! Tiered topics (KIP-405). The comments name the public bugs that each test rules out: K is Apache Kafka, R is
 //! Redpanda, and A is Aiven's plugin. The simulator covers their combinations with faults.
 
+mod jobs;
 mod local_copies;
+mod objects;
 mod reader;
 mod repairs;
 mod restore;
