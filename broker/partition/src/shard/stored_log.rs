@@ -192,6 +192,7 @@ mod tests {
         let mut log = StoredLog { logs: &mut logs, tp: TP, now: NOW, is_space_low: false };
         assert_eq!([log.facts().durable_end, log.facts().end], [Offset(0), Offset(4)]);
         assert!(!log.confirm_epoch(LeaderEpoch(3), Offset(2)), "the records are not durable");
+        log.apply(LogChange::ClearDoubt).unwrap();
         log.logs.raise_doubt(&[TP], Doubt::TornEnd).unwrap();
         assert_eq!(log.facts().state, LogState::TornEnd);
         log.apply(LogChange::RaiseDoubt).unwrap();
@@ -217,6 +218,7 @@ mod tests {
         *corrupt.last_mut().unwrap() ^= 1;
         assert!(matches!(log.apply(LogChange::Append(&corrupt.into())), Err(LogError::Corrupt(_))));
         assert_eq!(log.apply(LogChange::Append(&batch(4, 2))), Err(LogError::StaleEpoch));
+        log.apply(LogChange::ClearDoubt).unwrap();
         disk.fail_sync_at(0);
         for change in [
             LogChange::RaiseDoubt,
