@@ -305,8 +305,10 @@ impl Store {
     pub fn replace_log(&self, at: &RemotePartition, now: TimestampMs) -> Upload<'_> {
         let replaced_at = now.max(TimestampMs(at.log.replaced_at.0.saturating_add(1)));
         let RemoteLog { manifest, lost_start, lost_end, .. } = at.log;
-        let empty = RemoteLog { manifest, lost_start, lost_end, ..RemoteLog::default() };
-        let log = RemoteLog { replaced_at, ..empty.starting_at(at.log.log_start) };
+        let empty = RemoteLog { manifest, ..RemoteLog::default() };
+        // The controller clears the lost range only if the commit names it.
+        let log =
+            RemoteLog { replaced_at, lost_start, lost_end, ..empty.starting_at(at.log.log_start) };
         let (next, producers) = Default::default();
         Upload { store: self, name: at.name, log, next, producers, written: Vec::new() }
     }

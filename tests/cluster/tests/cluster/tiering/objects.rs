@@ -447,6 +447,7 @@ fn a_repair_restores_the_log_for_every_start_and_lost_offset() {
             assert_eq!(upload.end(), Offset(start.max(lost / 2 * 2)));
             let repaired = log.complete(upload, END).await;
             assert!(repaired.log.replaced_at > NOW);
+            assert_eq!(repaired.log.lost(), at.log.lost(), "the commit names what it repairs");
             assert_eq!(repaired.log.log_start, Offset(start));
             log.check_content(&repaired).await;
         }
