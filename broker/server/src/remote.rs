@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
@@ -57,6 +57,8 @@ pub(crate) struct RemoteStorage {
     /// Whether the controller has to list the objects of all partitions again, and whether it has done so.
     pub(crate) wants_audit: AtomicBool,
     pub(crate) is_audited: AtomicBool,
+    /// Whether the controller's last look for the newest backup has failed.
+    pub(crate) has_failed_probe: AtomicBool,
     /// The restore that runs, or whose result no request has taken. Held for a copy.
     pub(crate) restoring: Mutex<Option<Restoring>>,
     /// Held for a copy, or while a bucket is opened, which sends no request.
@@ -133,7 +135,7 @@ impl RemoteStorage {
     ) -> Self {
         let (metrics, state, [lag_bytes, overdue_ms, backup_age_ms]) = Default::default();
         let (restoring, [wanted_sequence, written_sequence]) = Default::default();
-        let [wants_audit, is_audited] = Default::default();
+        let [wants_audit, is_audited, has_failed_probe] = Default::default();
         Self {
             metadata,
             limits,
@@ -150,6 +152,7 @@ impl RemoteStorage {
             restoring,
             wants_audit,
             is_audited,
+            has_failed_probe,
             state,
         }
     }
@@ -263,13 +266,9 @@ impl RemoteStorage {
 
     /// On the controller: whether the bucket as a whole cannot be used.
     pub(crate) fn is_failing(&self) -> bool {
-        !self.metadata.committed().bucket().problem.is_empty()
-            || self.state.lock().failures.keys().any(|activity| {
-                matches!(
-                    activity,
-                    BucketActivity::Open | BucketActivity::Backup | BucketActivity::Audit
-                )
-            })
+        self.has_failed_probe.load(Ordering::Relaxed)
+            || !self.metadata.committed().bucket().problem.is_empty()
+            || self.state.lock().failures.contains_key(&BucketActivity::Open)
     }
 
     /// The activities that fail now, and why.

@@ -202,10 +202,14 @@ impl Store {
     }
 
     /// Whether the store reports that it has no backup with this number.
-    pub async fn lacks_backup(&self, number: u64) -> bool {
-        self.check_exists(&backup_path(number))
-            .await
-            .is_err_and(|error| error.is(&BucketError::NotFound))
+    ///
+    /// # Errors
+    /// If the request fails.
+    pub async fn lacks_backup(&self, number: u64) -> Result<bool, RemoteError> {
+        match self.check_exists(&backup_path(number)).await {
+            Err(error) if error.is(&BucketError::NotFound) => Ok(true),
+            result => result.map(|()| false),
+        }
     }
 
     /// The number of the first backup after the loss of the newest one. Lost backups may return, and must not be the

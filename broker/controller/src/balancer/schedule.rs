@@ -135,7 +135,10 @@ pub fn why_waiting(situation: &Situation<'_>) -> Vec<String> {
     let votes = leaving.map(|broker| {
         format!("broker {} keeps its vote until another broker is ready to take it", broker.id)
     });
-    moves.chain(votes).collect()
+    let bucket = situation.loads.is_bucket_failing.then(|| {
+        "partitions with uploaded records are not balanced while the bucket fails".to_owned()
+    });
+    moves.chain(votes).chain(bucket).collect()
 }
 
 fn absence(broker: &BrokerImage) -> Option<&'static str> {

@@ -137,10 +137,12 @@ async fn watch_bucket(broker: &Broker, tier: &Tier) {
     loop {
         tokio::time::sleep(WATCH_INTERVAL).await;
         let image = broker.metadata.committed();
-        if broker.metadata.is_controller()
-            && image.bucket().usable_url() == Some(&tier.url)
-            && tier.store.lacks_backup(image.bucket().newest_backup).await
-        {
+        if !broker.metadata.is_controller() || image.bucket().usable_url() != Some(&tier.url) {
+            continue;
+        }
+        let is_lost = tier.store.lacks_backup(image.bucket().newest_backup).await.ok();
+        broker.remote.has_failed_probe.store(is_lost != Some(false), Ordering::Relaxed);
+        if is_lost == Some(true) {
             broker.remote.wanted_sequence.fetch_max(image.bucket().sequence + 1, Ordering::Relaxed);
         }
     }
