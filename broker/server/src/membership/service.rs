@@ -4,10 +4,12 @@
 //! opened it. A later request on behalf of another broker closes the connection. Requests that need
 //! logs or topics wait until the broker has started; quorum messages do not.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use varve_config::PeerNames;
 use varve_controller::AllocateProducerIds;
@@ -66,6 +68,8 @@ pub(crate) struct InternalService {
     pub(super) throttle: Arc<ReplicationThrottle>,
     /// A rejected broker connects again several times per second.
     rejection_log_limit: LogRateLimit<HelloError>,
+    /// The number of connections that each broker has opened to forward requests. Held for one lookup.
+    forward_connections: Mutex<BTreeMap<BrokerId, u64>>,
 }
 
 /// Parts of the broker that exist only once it has started.
@@ -84,6 +88,8 @@ pub(crate) struct PeerSession {
     had_successor: bool,
     /// Its hello was rejected.
     is_rejected: bool,
+    /// Its number among the peer's connections for forwarded requests.
+    forward_connection: Option<u64>,
     certificate: PeerCertificate,
     fetches: Arc<LeaderSession>,
 }
@@ -103,6 +109,7 @@ impl InternalService {
             parts,
             throttle,
             rejection_log_limit: LogRateLimit::new(10),
+            forward_connections: Mutex::default(),
         }
     }
 
@@ -151,7 +158,10 @@ impl InternalService {
                 return Err("not a broker of this cluster".to_owned());
             }
             if api == ApiKey::PeerHello {
-                return self.on_hello(remote, session, incoming);
+                let handled = self.on_hello(remote, session, incoming);
+                session.forward_connection =
+                    session.peer.and_then(|peer| self.count_forward_connection(peer));
+                return handled;
             }
             return Err(format!("{} before the broker handshake", api.name()));
         };
@@ -177,6 +187,13 @@ impl InternalService {
             ApiKey::FetchCopies => self.on_fetch_copies(peer, incoming),
             ApiKey::ReportLogs => self.on_report_logs(peer, incoming),
             ApiKey::StepDown => self.on_step_down(peer, incoming),
+            // The peer has repeated it on the newer connection. It could undo a later change.
+            ApiKey::Forward
+                if session.forward_connection
+                    < self.forward_connections.lock().get(&peer.broker).copied() =>
+            {
+                Err(format!("broker {} forwards requests on a newer connection", peer.broker))
+            }
             ApiKey::Forward => self.on_forward(peer, incoming),
             ApiKey::CountUnread => self.on_count_unread(peer, incoming),
             ApiKey::AllocateProducerIds => self.on_allocate(peer, incoming),
@@ -358,6 +375,18 @@ impl InternalService {
             }
         }
         Ok(Handled::NoResponse)
+    }
+
+    fn count_forward_connection(&self, peer: PeerIdentity) -> Option<u64> {
+        self.host.image().broker(peer.broker).filter(|_| peer.lane == Lane::Forward)?;
+        Some(
+            *self
+                .forward_connections
+                .lock()
+                .entry(peer.broker)
+                .and_modify(|count| *count += 1)
+                .or_default(),
+        )
     }
 
     /// Starts at once, whatever else the connection waits for.

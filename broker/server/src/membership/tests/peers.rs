@@ -106,10 +106,14 @@ fn limits() -> ServerLimits {
 async fn listen(broker: i32, host: &Arc<Host>) -> (SocketAddr, oneshot::Sender<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let parts = StartedParts { partitions: watch::channel(None).1, broker: watch::channel(None).1 };
+    let (starting, started) = watch::channel(None);
+    let parts = StartedParts { partitions: watch::channel(None).1, broker: started };
     let service = InternalService::new(identity(broker), Arc::clone(host) as _, parts);
     let (stop, stopped) = oneshot::channel::<()>();
-    let shutdown = async { drop(stopped.await) };
+    let shutdown = async {
+        drop(stopped.await);
+        drop(starting);
+    };
     let metrics = Arc::new(Metrics::new());
     spawn::noncritical("test", async move {
         let memory = Memory::new(&MemoryConfig::default());
@@ -350,4 +354,43 @@ async fn clients_requests_are_rejected() {
 fn lanes_have_numbers() {
     let lanes: Vec<_> = (-1..8).map(|code| Lane::from_code(code).map(Lane::code)).collect();
     assert_eq!(lanes, [None, Some(0), Some(1), Some(2), Some(3), Some(4), Some(5), Some(6), None]);
+}
+
+/// Regression: the first copy of a repeated request could undo a later change.
+#[tokio::test]
+async fn a_request_is_not_forwarded_on_an_older_connection() {
+    let host = Host::new("one");
+    let LocalIdentity { broker: id, incarnation, directory_id: directory, .. } = identity(1);
+    let registered =
+        BrokerImage { id, incarnation, directory, epoch: BrokerEpoch(5), ..BrokerImage::default() };
+    Arc::make_mut(&mut host.image.lock())
+        .apply_all(&[MetadataRecord::RegisterBroker(registered)])
+        .unwrap();
+    let hello = identity(1).hello(&host.image(), &new_log(), Lane::Forward);
+    let (address, _listening) = listen(2, &host).await;
+    let budget = MemoryBudget::new(1 << 20);
+    let counter = Counter::default();
+    let versions = PeerVersions::default();
+    let streams =
+        [TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap()];
+    let mut readers =
+        streams.each_ref().map(|stream| FrameReader::new(stream, &budget, &limits(), &counter));
+    for (mut stream, reader) in streams.iter().zip(&mut readers) {
+        stream.send(&versions.encode(7, &hello).unwrap(), &|_| ()).await.unwrap();
+        let (_, response) =
+            versions.decode::<PeerHelloRequest>(reader.next().await.unwrap().bytes).unwrap();
+        assert_eq!(response.error_code, 0);
+    }
+    let header = RequestHeader {
+        api_key: ForwardRequest::API.code(),
+        api_version: 0,
+        correlation_id: 8,
+        client_id: None,
+    };
+    (&streams[0])
+        .send(&encode_request(&header, &ForwardRequest::default()).unwrap(), &|_| ())
+        .await
+        .unwrap();
+    // An accepted request would wait for the start of the broker.
+    assert!(tokio::time::timeout(TEST_TIMEOUT, readers[0].next()).await.unwrap().is_err());
 }
