@@ -375,9 +375,23 @@ pub fn patch_producer(
     producer_epoch: ProducerEpoch,
     base_sequence: i32,
 ) -> Result<(), PatchError> {
+    patch(batch, |header| BatchHeader { producer_id, producer_epoch, base_sequence, ..header })
+}
+
+/// Changes the timestamp of a batch whose records all have the same one, and updates the CRC.
+///
+/// # Errors
+/// [`PatchError`] when `batch` does not begin with a header.
+pub fn patch_create_time(batch: &mut [u8], time: TimestampMs) -> Result<(), PatchError> {
+    patch(batch, |header| BatchHeader { base_timestamp: time, max_timestamp: time, ..header })
+}
+
+fn patch(
+    batch: &mut [u8],
+    change: impl FnOnce(BatchHeader) -> BatchHeader,
+) -> Result<(), PatchError> {
     let header = BatchHeader::parse(batch).map_err(|_| PatchError)?;
-    let patched = BatchHeader { producer_id, producer_epoch, base_sequence, ..header };
-    let mut bytes = patched.encode();
+    let mut bytes = change(header).encode();
     let crc = crc_after_change(&header, &bytes);
     bytes[CRC..CRC + 4].copy_from_slice(&crc.to_be_bytes());
     batch[..HEADER_BYTES].copy_from_slice(&bytes);

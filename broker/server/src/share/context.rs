@@ -15,7 +15,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::resume_dead_letters::{ResumeDeadLettersRequest, WindowName};
 use varve_protocol::messages::store_windows::{StoredWindow, WindowResult, WindowUpdate};
 use varve_protocol::messages::{AppendDeadLettersRequest, StoreWindowsRequest};
-use varve_protocol::records::{ValidationLimits, validate_batch};
+use varve_protocol::records::{ValidationLimits, patch_create_time, validate_batch};
 use varve_protocol::vocabulary::{Acks, BrokerId, PartitionIndex, TopicIdPartition};
 use varve_protocol::wire::Request;
 use varve_runtime::metrics::Metrics;
@@ -119,7 +119,11 @@ impl ShareContext {
     ) -> Result<(), ErrorCode> {
         let log =
             leader_partition(&self.metadata.load(), &self.partitions, &destination(&request), -1)?;
-        let batch = validate_batch(request.batch, &ValidationLimits::default())
+        // The sender may have another time, if no majority of the clocks agrees.
+        let mut batch = Vec::from(request.batch);
+        patch_create_time(&mut batch, self.metadata.now().wall)
+            .map_err(|_| ErrorCode::CorruptMessage)?;
+        let batch = validate_batch(batch.into(), &ValidationLimits::default())
             .map_err(|_| ErrorCode::CorruptMessage)?;
         let appended = log.append(batch, log.leader_epoch(), AppendOrigin::Client, Acks::All).await;
         appended.map(drop).map_err(|error| produce_error(&error))
