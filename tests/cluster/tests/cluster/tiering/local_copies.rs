@@ -290,6 +290,29 @@ fn a_full_disk_frees_uploaded_records_when_the_bucket_responds() {
     });
 }
 
+/// Partitions share the check of the owner, but not that of their objects.
+#[test]
+fn each_deletion_checks_its_own_objects() {
+    check(&[("local.retention.ms", "-2")], async |scene| {
+        scene.set(ConfigResource::Cluster, &[NO_AUDITS]).await.unwrap();
+        scene.send(0..20).await;
+        sleep(5 * SECOND).await;
+        scene.cluster.bucket().tamper(&scene.objects(".segment").pop().unwrap(), None);
+        scene.set_topic(&[("local.retention.ms", "0")]).await.unwrap();
+        scene
+            .admin
+            .create_topic(tiered("other").partitions(1).replication_factor(4))
+            .await
+            .unwrap();
+        let producer = scene.client.producer().build().await.unwrap();
+        for _ in 0..20 {
+            producer.send(ProducerRecord::new("other", "value")).await.unwrap();
+            sleep(SECOND).await;
+        }
+        assert_eq!(scene.offset(OffsetSpec::EarliestLocal).await, 0);
+    });
+}
+
 /// Regression: a replica deleted its last copy if no audit had found the damage yet, as after each start.
 #[test]
 fn a_replica_deletes_only_records_that_it_finds_in_the_bucket() {
