@@ -391,6 +391,8 @@ async fn a_request_is_not_forwarded_on_an_older_connection() {
         .send(&encode_request(&header, &ForwardRequest::default()).unwrap(), &|_| ())
         .await
         .unwrap();
-    // An accepted request would wait for the start of the broker.
-    assert!(tokio::time::timeout(TEST_TIMEOUT, readers[0].next()).await.unwrap().is_err());
+    // An accepted request would wait five seconds for the start of the broker.
+    assert!(
+        tokio::time::timeout(Duration::from_secs(4), readers[0].next()).await.unwrap().is_err()
+    );
 }
