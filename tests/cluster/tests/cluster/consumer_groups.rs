@@ -191,6 +191,18 @@ fn a_partition_moves_after_its_revocation_whatever_is_repeated() {
     });
 }
 
+/// Regression: it confirmed a revocation that the member had not seen, and fenced the member.
+#[test]
+fn a_late_heartbeat_of_the_previous_epoch_changes_nothing() {
+    check(async |scene| {
+        scene.begin_revocation().await;
+        assert_eq!(scene.full("a", 2, &[0, 1]).await, assigned(3, &[0, 1]));
+        scene.send(join("c")).await.unwrap();
+        assert_eq!(scene.full("a", 2, &[]).await, assigned(3, &[0, 1]));
+        assert!(scene.send(short("a", 3)).await.is_ok());
+    });
+}
+
 /// 20066.
 #[test]
 fn an_old_epoch_commits_only_partitions_that_were_held_since() {

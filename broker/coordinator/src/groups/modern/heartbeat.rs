@@ -134,7 +134,9 @@ impl ModernGroup {
             );
         }
         self.update_target(step);
-        let is_reassigned = self.reconcile(step, id, known_epoch, owned.as_ref());
+        // A heartbeat of the previous epoch may be late. It does not show what the member reads now.
+        let is_repeated = is_behind && known_epoch > 0;
+        let is_reassigned = !is_repeated && self.reconcile(step, id, known_epoch, owned.as_ref());
         self.renew_session(step, id);
         let idle_ms = self.idle_interval_ms(step);
         let stale_regex = self.take_stale_regex(step, id);
