@@ -4,10 +4,10 @@
 //! If all records of a producer were deleted, brokers may forget it. A replica that is created
 //! afterwards has none of its records, and accepts any batch as the first one, like Kafka.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use varve_partition::shard::ReplicaRole;
-use varve_protocol::vocabulary::{Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 
 use super::records::Records;
 use super::replica_log::{BatchMark, ReplicaLog, Replicas};
@@ -19,6 +19,8 @@ use crate::process::ReplicaView;
 pub struct Committed {
     partitions: BTreeMap<TopicIdPartition, CommittedLog>,
     pub records: Records,
+    /// The leader epochs of replaced processes. They have no observer, so their followers show what they commit.
+    pub unobserved: BTreeSet<(TopicIdPartition, LeaderEpoch)>,
 }
 
 #[derive(Debug, Default)]
@@ -56,7 +58,9 @@ impl Committed {
         let Some(log) = replicas.get(tp, seen.id) else { return Ok(()) };
         let committed = self.partitions.entry(tp).or_default();
         let high_watermark = view.positions.high_watermark.0;
-        if view.role.name == ReplicaRole::Leader {
+        if view.role.name == ReplicaRole::Leader
+            || self.unobserved.contains(&(tp, view.role.leader_epoch))
+        {
             committed.add_all(tp, log, view, &mut self.records)?;
         }
         let Some(log) = replicas.get_mut(tp, seen.id) else { return Ok(()) };

@@ -71,6 +71,16 @@ impl World {
             .filter(|_| serves && self.damages.disks.is_empty());
         let Some(directory) = registered.map(|broker| broker.directory) else { return };
         self.trace.line(self.now_us, format_args!("FAULT {id} is frozen and replaced"));
+        for topic in self.invariants.newest.image.topics() {
+            let led = topic
+                .topic_id_partitions()
+                .zip(&topic.partitions)
+                .filter(|(_, partition)| partition.leader == Some(id));
+            self.invariants
+                .committed
+                .unobserved
+                .extend(led.map(|(tp, partition)| (tp, partition.leader_epoch)));
+        }
         // The checks of responses would take the old process for its successor.
         for clients in [Node::Direct, Node::Clients] {
             self.simulation.reset(Node::Machine(index), clients);
