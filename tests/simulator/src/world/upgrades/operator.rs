@@ -13,6 +13,11 @@ use crate::world::{World, index_of};
 const NEXT: ClusterVersion = ClusterVersion(ClusterVersion::NEWEST.0 + 1);
 
 impl World {
+    /// The highest version that this cluster can reach.
+    pub(crate) fn newest_release(&self) -> ClusterVersion {
+        if self.profile.upgrades { NEXT } else { ClusterVersion::NEWEST }
+    }
+
     /// Chooses the release of a broker that starts.
     pub(crate) fn prepare_release(&mut self, index: usize) {
         // All brokers of a new cluster have the same release.
