@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
-use varve_client::{Admin, AdminError, Client, Dial, NewTopic, ProducerRecord, Stream, TopicId};
+use varve_client::{Admin, AdminError, Client, Dial, ProducerRecord, Stream, TopicId};
 use varve_config::DurationMs;
 use varve_metadata::MetadataImage;
 use varve_protocol::ErrorCode;
@@ -23,7 +23,7 @@ use varve_test::machine::Machine;
 use varve_test::simulation::{Random, WALL_MS, call, host};
 
 use super::index_of;
-use super::link::{Run, SECOND, repeat};
+use super::link::{Run, SECOND, for_any_clock, repeat};
 
 pub(super) const TOPIC: &str = "secret";
 const PORT: u16 = 9093;
@@ -92,9 +92,7 @@ async fn wait_until_applied(run: &Run, is_applied: impl Fn(&MetadataImage) -> bo
 
 pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
     let admin = log_in(&run, "admin").await.admin();
-    let topic_id = run
-        .create_topic(&admin, TOPIC, NewTopic::new(TOPIC).partitions(1).replication_factor(3))
-        .await;
+    let topic_id = run.create_topic(&admin, TOPIC, for_any_clock(TOPIC, 1)).await;
     let formers: Vec<_> = (0..ROUNDS).map(|round| format!("former-{round}")).collect();
     for user in formers.iter().map(String::as_str).chain(["denied", "allowed"]) {
         retry(|| async { admin.set_password(user, &Secret::new(PASSWORD)).await }).await?;

@@ -4,7 +4,7 @@
 //! - A producer and a consumer of the client crate continue with the last topic.
 
 use tokio::time::timeout;
-use varve_client::{CommitPolicy, NewTopic, OffsetReset, ProducerRecord, TopicId};
+use varve_client::{CommitPolicy, OffsetReset, ProducerRecord, TopicId};
 use varve_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use varve_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use varve_protocol::records::{BatchBuilder, Batches, Compression, DecompressLimits, NewRecord};
@@ -12,7 +12,7 @@ use varve_protocol::vocabulary::TimestampMs;
 use varve_test::invariants::{CheckResult, violated};
 use varve_test::simulation::Random;
 
-use super::link::{Link, Run, SECOND, repeat};
+use super::link::{Link, Run, SECOND, for_any_clock, repeat};
 
 pub(super) const TOPIC: &str = "recreated";
 /// The first version of Produce and Fetch that names a topic by its ID.
@@ -22,7 +22,7 @@ pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
     let client = run.client().await;
     let admin = client.admin();
     let mut link = Link::new(&run, &mut random);
-    let topic = |partitions| NewTopic::new(TOPIC).partitions(partitions).replication_factor(3);
+    let topic = |partitions| for_any_clock(TOPIC, partitions);
     run.create_topic(&admin, TOPIC, topic(1)).await;
     run.spawn(write_and_read(Link::new(&run, &mut random)));
     let producer = run.producer(None).await;

@@ -69,6 +69,13 @@ impl World {
         }
         let mut unread = None;
         for (tp, end) in self.readers.ends.clone() {
+            // docs/guarantees.md: "The new cluster later deletes the objects that only the former one needs."
+            if self.cluster.bucket().has_other_writers()
+                && let Some(partition) = self.invariants.newest.image.partition(&tp)
+            {
+                let local = self.position(tp).max(partition.remote.served().end.0);
+                self.readers.positions.insert(tp, local);
+            }
             let position = self.position(tp);
             if position < end {
                 unread = Some(format!("{tp} can be read up to {position}, but ends at {end}"));

@@ -87,7 +87,9 @@ impl World {
 
     /// Checks all transactions, once the cluster is stable.
     pub(crate) fn check_transactions(&mut self) -> CheckResult {
-        if !self.profile.transactions || self.has_lost_transactions() {
+        // docs/guarantees.md: "The new cluster later deletes the objects that only the former one needs."
+        let may_lack_objects = self.profile.tiers_all && self.cluster.bucket().has_other_writers();
+        if !self.profile.transactions || self.has_lost_transactions() || may_lack_objects {
             return Ok(());
         }
         let tps = self.clients.administrator.transaction_partitions.clone();
