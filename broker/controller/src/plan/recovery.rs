@@ -161,9 +161,13 @@ fn choose_eligible(
     if copies.is_empty() {
         return partition.elr.iter().copied().filter(|id| !lost_brokers.contains(id)).collect();
     }
+    let is_best = |log: &SurvivingLog| copies.iter().all(|(_, other)| !other.end.is_after(log.end));
+    // The lost voters may have removed a replica from the ISR. So the metadata counts only if no best copy can lead alone.
+    let trusts_metadata =
+        is_current && !copies.iter().any(|(_, log)| log.is_intact && is_best(log));
     let is_complete = |(survivor, log): &&(&Survivor, SurvivingLog)| {
-        (is_current && partition.elr.contains(&survivor.broker))
-            || copies.iter().all(|(_, other)| !other.end.is_after(log.end))
+        (trusts_metadata && partition.elr.contains(&survivor.broker))
+            || is_best(log)
             || sabotage::is_on(Sabotage::TrustAnySurvivor)
     };
     copies.iter().filter(is_complete).map(|(survivor, _)| survivor.broker).collect()

@@ -125,3 +125,28 @@ fn an_unclean_election_without_reports_prefers_an_eligible_replica() {
     apply(&mut image, &planned.unwrap());
     check(&image, 0, "2@3 2/");
 }
+
+/// Regression: it led alone while the best copy was down, so the recovery lost a record that its plan had kept.
+#[test]
+fn a_shorter_survivor_is_not_eligible_after_a_recovery() {
+    use crate::plan::{SurvivingLog, Survivor, plan_recovery};
+
+    let survivors = [(1, 23), (2, 24)].map(|(broker, end)| {
+        let mut log = SurvivingLog {
+            topic_id: super::TOPIC,
+            partition: super::name(0).partition,
+            is_intact: true,
+            ..SurvivingLog::default()
+        };
+        log.end.epoch = Some(varve_protocol::vocabulary::LeaderEpoch(0));
+        log.end.offset.0 = end;
+        Survivor {
+            broker: super::BrokerId(broker),
+            is_intact: true,
+            logs: vec![log],
+            ..Survivor::default()
+        }
+    });
+    let plan = plan_recovery(world(&[&[1, 2, 3]], &[]), 10, &survivors);
+    assert_eq!(super::partition(&plan.image, 0).elr, super::ids(&[2]));
+}
