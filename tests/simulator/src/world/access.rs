@@ -215,7 +215,7 @@ impl Intruder {
                 else {
                     break;
                 };
-                if is_served && is_denied {
+                if is_served && is_denied && (self.round.is_some() || !self.has_lost_denial()) {
                     let what = format!("broker {broker} has served {api} for {user}");
                     self.run.check(false, "a denied user never succeeds", || what);
                 }
@@ -223,6 +223,16 @@ impl Intruder {
                 sleep(Duration::from_millis(self.random.below(200))).await;
             }
         }
+    }
+
+    /// Whether the metadata allows `denied`, because the deletion of an earlier round has come late.
+    fn has_lost_denial(&self) -> bool {
+        // docs/guarantees.md: "An administrative request that a client has given up or repeated can still take effect later"
+        let denial = Acl { permission: Permission::Deny, ..right("denied", TOPIC) };
+        !self.run.cluster.has_applied(|image| {
+            let acls = &image.security().acls;
+            acls.contains(&denial) || !acls.contains(&right("denied", "*"))
+        })
     }
 
     /// Connects as early as a starting broker allows.
