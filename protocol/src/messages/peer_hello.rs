@@ -19,7 +19,8 @@ message! {
         /// The sender's broker epoch; -1 before it is registered.
         epoch: Option<BrokerEpoch> = None, 0..;
         /// What the connection is for: 0 control, 1 fetching, 2 forwarded requests, 3 watching the
-        /// process, 4 requests to transaction coordinators, 5 transaction markers, 6 pings.
+        /// process, 4 requests to transaction coordinators, 5 transaction markers, 6 pings,
+        /// 7 requests of one caller.
         lane: i8 = 0, 0..;
         /// The address at which the sender listens for other brokers. Empty if it is not to be shared.
         address: String = String::new(), 0..;

@@ -23,6 +23,8 @@ pub enum Lane {
     Markers,
     /// Pings, which must wait for nothing but the network.
     Pings,
+    /// Requests of one caller. A broker has any number of these connections to another one.
+    Private,
 }
 
 impl Lane {
@@ -37,6 +39,7 @@ impl Lane {
             Lane::Transactions => 4,
             Lane::Markers => 5,
             Lane::Pings => 6,
+            Lane::Private => 7,
         }
     }
 
@@ -50,6 +53,7 @@ impl Lane {
             Lane::Transactions,
             Lane::Markers,
             Lane::Pings,
+            Lane::Private,
         ];
         lanes.into_iter().find(|lane| lane.code() == code)
     }

@@ -258,7 +258,7 @@ impl Peers {
         self.is_connected(peer).then(|| {
             let dialer = Arc::clone(&self.dialer);
             let addresses = self.addresses(peer);
-            let (link, handle) = Link::new(dialer, peer, Lane::Forward, addresses, <_>::default());
+            let (link, handle) = Link::new(dialer, peer, Lane::Private, addresses, <_>::default());
             spawn::critical_on(&*self.links.workers, "private link", link.run());
             PrivateLink(handle)
         })

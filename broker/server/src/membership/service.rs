@@ -189,8 +189,9 @@ impl InternalService {
             ApiKey::StepDown => self.on_step_down(peer, incoming),
             // The peer has repeated it on the newer connection. It could undo a later change.
             ApiKey::Forward
-                if session.forward_connection
-                    < self.forward_connections.lock().get(&peer.broker).copied() =>
+                if peer.lane == Lane::Forward
+                    && session.forward_connection
+                        < self.forward_connections.lock().get(&peer.broker).copied() =>
             {
                 Err(format!("broker {} forwards requests on a newer connection", peer.broker))
             }

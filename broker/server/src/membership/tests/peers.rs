@@ -352,13 +352,29 @@ async fn clients_requests_are_rejected() {
 
 #[test]
 fn lanes_have_numbers() {
-    let lanes: Vec<_> = (-1..8).map(|code| Lane::from_code(code).map(Lane::code)).collect();
-    assert_eq!(lanes, [None, Some(0), Some(1), Some(2), Some(3), Some(4), Some(5), Some(6), None]);
+    let lanes: Vec<_> = (-1..9).filter_map(Lane::from_code).map(Lane::code).collect();
+    assert_eq!(lanes, Vec::from_iter(0..8));
 }
 
 /// Regression: the first copy of a repeated request could undo a later change.
 #[tokio::test]
 async fn a_request_is_not_forwarded_on_an_older_connection() {
+    assert!(second_ends_first([Lane::Forward, Lane::Forward]).await);
+}
+
+/// Regression: the request of one console user closed the connection of another one.
+#[tokio::test]
+async fn a_private_connection_replaces_no_other_one() {
+    let ends = tokio::join!(
+        second_ends_first([Lane::Private, Lane::Private]),
+        second_ends_first([Lane::Private, Lane::Forward]),
+        second_ends_first([Lane::Forward, Lane::Private]),
+    );
+    assert_eq!(ends, (false, false, false));
+}
+
+/// Opens two connections. Returns whether a forwarded request closes the first one.
+async fn second_ends_first(lanes: [Lane; 2]) -> bool {
     let host = Host::new("one");
     let LocalIdentity { broker: id, incarnation, directory_id: directory, .. } = identity(1);
     let registered =
@@ -366,7 +382,6 @@ async fn a_request_is_not_forwarded_on_an_older_connection() {
     Arc::make_mut(&mut host.image.lock())
         .apply_all(&[MetadataRecord::RegisterBroker(registered)])
         .unwrap();
-    let hello = identity(1).hello(&host.image(), &new_log(), Lane::Forward);
     let (address, _listening) = listen(2, &host).await;
     let budget = MemoryBudget::new(1 << 20);
     let counter = Counter::default();
@@ -375,7 +390,8 @@ async fn a_request_is_not_forwarded_on_an_older_connection() {
         [TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap()];
     let mut readers =
         streams.each_ref().map(|stream| FrameReader::new(stream, &budget, &limits(), &counter));
-    for (mut stream, reader) in streams.iter().zip(&mut readers) {
+    for ((mut stream, reader), lane) in streams.iter().zip(&mut readers).zip(lanes) {
+        let hello = identity(1).hello(&host.image(), &new_log(), lane);
         stream.send(&versions.encode(7, &hello).unwrap(), &|_| ()).await.unwrap();
         let (_, response) =
             versions.decode::<PeerHelloRequest>(reader.next().await.unwrap().bytes).unwrap();
@@ -392,7 +408,5 @@ async fn a_request_is_not_forwarded_on_an_older_connection() {
         .await
         .unwrap();
     // An accepted request would wait five seconds for the start of the broker.
-    assert!(
-        tokio::time::timeout(Duration::from_secs(4), readers[0].next()).await.unwrap().is_err()
-    );
+    matches!(tokio::time::timeout(Duration::from_secs(2), readers[0].next()).await, Ok(Err(_)))
 }
