@@ -67,6 +67,8 @@ struct Incarnations {
     claimant: IncarnationId,
     /// The claimant when the last successful attempt began. Both processes were running then.
     duplicate: IncarnationId,
+    /// The process that has sent the last accepted hello.
+    accepted: IncarnationId,
 }
 
 /// The handle of a link's task. Cheap to clone.
@@ -98,6 +100,10 @@ impl LinkHandle {
     pub(super) fn check_incarnation(&self, incarnation: IncarnationId) -> Result<(), HelloError> {
         let mut known = self.incarnations.lock();
         if known.connected == IncarnationId::ZERO || known.connected == incarnation {
+            // A new process needs this broker's messages, so the link ends its backoff.
+            if replace(&mut known.accepted, incarnation) != incarnation {
+                self.addresses.send_modify(|_| ());
+            }
             return Ok(());
         }
         known.claimant = incarnation;
