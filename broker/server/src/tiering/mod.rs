@@ -22,6 +22,7 @@ mod restore;
 mod uploads;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
@@ -65,6 +66,7 @@ pub(crate) async fn run(broker: Arc<Broker>) {
             () = tier.run(backups::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
             () = tier.run(manifests::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
         }
+        broker.remote.has_failed_probe.store(false, Ordering::Relaxed);
         // A request may have failed to open the next bucket already.
         let ended =
             BucketActivity::ALL.iter().filter(|activity| **activity != BucketActivity::Open);
