@@ -85,6 +85,10 @@ fn a_restarted_voter_rejects_two_replaced_ones() {
         old
     });
     assert_eq!(cluster.produce(TOPIC, None, "record"), 0);
+    // A voter stores its commit index with the next entry. Only then does it know the successors after a restart.
+    for topic in ["applied", "stored"] {
+        cluster.process(3).connect().create_replicated_topic(topic, 1, 1, &[]).unwrap();
+    }
     cluster.kill_all();
     replaced.iter().for_each(|old| old.resume());
     let third = cluster.process(3).begin_restart();
