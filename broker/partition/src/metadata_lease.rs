@@ -12,7 +12,7 @@ use varve_sabotage::{self as sabotage, Sabotage};
 
 /// No broker begins to remove data by a setting that was replaced this long ago. A broker that is silent for
 /// this time is also fenced. Kafka has no such limit.
-const DURATION_MS: i64 = 1_000;
+pub const DURATION_MS: i64 = 1_000;
 
 /// Until when the metadata of this broker counts as current. The default is for a broker without a cluster, and
 /// never ends.

@@ -27,7 +27,7 @@ use varve_runtime::clock;
 
 /// An election timeout (500 ms), minus a margin for reading clocks. A heartbeat is sent every 200
 /// ms and confirmed with a heartbeat of the quorum (100 ms). That leaves 150 ms for the network.
-pub(crate) const LEASE_DURATION_MS: i64 = 450;
+const LEASE_DURATION_MS: i64 = 450;
 const _: () = assert!(LEASE_DURATION_MS < varve_controller::LEASE_WITHHELD_MS);
 /// How long a request waits for an expired lease. A new controller or a busy machine interrupts the
 /// lease for a moment, and some clients never read again after an error to an OffsetFetch

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use tokio::sync::{Mutex, Semaphore};
+use varve_partition::metadata_lease;
 use varve_protocol::condition::BucketActivity;
 use varve_protocol::vocabulary::{MonotonicMs, Offset};
 use varve_runtime::{clock, spawn};
@@ -17,12 +18,11 @@ use varve_tier::backups::OwnerError;
 
 use super::backups::check_newest_backup;
 use crate::broker::Broker;
-use crate::lease::LEASE_DURATION_MS;
 use crate::remote::{Failure, Tier};
 
 /// How often the removed replicas are checked.
 const SET_ASIDE_INTERVAL: Duration = Duration::from_secs(2);
-const _: () = assert!(SET_ASIDE_INTERVAL.as_millis() > LEASE_DURATION_MS as u128);
+const _: () = assert!(SET_ASIDE_INTERVAL.as_millis() > metadata_lease::DURATION_MS as u128);
 /// The partitions that are checked at once.
 const CHECKS_MAX: usize = 32;
 /// How long all partitions share one check of the owner, which costs a listing.
