@@ -24,6 +24,8 @@ pub struct SimBucket {
     state: Arc<Mutex<State>>,
     /// Who sends the requests.
     broker: Option<BrokerId>,
+    /// Whether a second cluster sends them.
+    is_shared: bool,
 }
 
 /// How a [`SimBucket`] behaves.
@@ -48,6 +50,8 @@ struct State {
     request_counts: BTreeMap<&'static str, u64>,
     /// Whether a test or a second cluster changes objects.
     has_other_writers: bool,
+    /// Whether they have deleted or damaged an object.
+    may_lack_objects: bool,
 }
 
 /// A path, and its next content unless it is deleted.
@@ -71,8 +75,9 @@ impl SimBucket {
             random: Random::new(seed),
             request_counts,
             has_other_writers: false,
+            may_lack_objects: false,
         };
-        Self { state: Arc::new(Mutex::new(state)), broker: None }
+        Self { state: Arc::new(Mutex::new(state)), broker: None, is_shared: false }
     }
 
     pub(crate) fn for_broker(&self, broker: BrokerId) -> Self {
@@ -84,13 +89,19 @@ impl SimBucket {
     #[must_use]
     pub fn share(&self) -> Self {
         self.state.lock().has_other_writers = true;
-        self.clone()
+        Self { is_shared: true, ..self.clone() }
     }
 
     #[doc(hidden)]
     #[must_use]
     pub fn has_other_writers(&self) -> bool {
         self.state.lock().has_other_writers
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_lack_objects(&self) -> bool {
+        self.state.lock().may_lack_objects
     }
 
     pub fn set_faults(&self, faults: BucketFaults) {
@@ -114,6 +125,7 @@ impl SimBucket {
     /// Replaces or deletes an object, as another program would.
     pub fn tamper(&self, path: &str, content: Option<Bytes>) {
         self.state.lock().has_other_writers = true;
+        self.state.lock().may_lack_objects = true;
         let _ =
             self.state.lock().apply((path.to_owned(), content.map(|it| (it, PutMode::Overwrite))));
     }
@@ -231,6 +243,7 @@ impl Bucket for SimBucket {
     }
 
     fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()> {
+        self.state.lock().may_lack_objects |= self.is_shared;
         Box::pin(self.write("delete", (path.to_owned(), None)))
     }
 }

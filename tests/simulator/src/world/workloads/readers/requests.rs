@@ -70,7 +70,7 @@ impl World {
         let mut unread = None;
         for (tp, end) in self.readers.ends.clone() {
             // docs/guarantees.md: "The new cluster later deletes the objects that only the former one needs."
-            if self.cluster.bucket().has_other_writers()
+            if self.cluster.bucket().may_lack_objects()
                 && let Some(partition) = self.invariants.newest.image.partition(&tp)
             {
                 let local = self.position(tp).max(partition.remote.served().end.0);
