@@ -121,7 +121,7 @@ fn describe_loss(partition: &RecoveredPartition) -> String {
     let local = match partition.loss {
         Loss::Nothing => "nothing".to_owned(),
         Loss::End => format!("records from offset {end} on"),
-        Loss::Damaged => format!("corrupt records; at worst also those from offset {end} on"),
+        Loss::Damaged => "corrupt records; at worst all records after the first of them".to_owned(),
         Loss::Everything => "all records".to_owned(),
     };
     let remote = partition.detached_end.map(|end| format!("uploaded records before offset {end}"));

@@ -97,7 +97,7 @@ pub fn plan_recovery(mut image: MetadataImage, index: u64, survivors: &[Survivor
             let (best, loss) = assess(image, old, &copies);
             let mut changed = old.clone();
             if old.replicas.len() > 1 {
-                changed.elr = choose_eligible(old, &copies, &lost_brokers, is_current);
+                changed.elr = choose_eligible(old, &copies, &lost_brokers);
             }
             records.extend(change(name, old, &changed, false));
             let local_start = copies.iter().map(|(_, log)| log.start).max();
@@ -156,19 +156,14 @@ fn choose_eligible(
     partition: &PartitionImage,
     copies: &Copies<'_>,
     lost_brokers: &[BrokerId],
-    is_current: bool,
 ) -> Vec<BrokerId> {
     if copies.is_empty() {
         return partition.elr.iter().copied().filter(|id| !lost_brokers.contains(id)).collect();
     }
     let is_best = |log: &SurvivingLog| copies.iter().all(|(_, other)| !other.end.is_after(log.end));
-    // The lost voters may have removed a replica from the ISR. So the metadata counts only if no best copy can lead alone.
-    let trusts_metadata =
-        is_current && !copies.iter().any(|(_, log)| log.is_intact && is_best(log));
-    let is_complete = |(survivor, log): &&(&Survivor, SurvivingLog)| {
-        (trusts_metadata && partition.elr.contains(&survivor.broker))
-            || is_best(log)
-            || sabotage::is_on(Sabotage::TrustAnySurvivor)
+    // The metadata does not count, because the lost voters may have removed a replica from the ISR.
+    let is_complete = |(_, log): &&(&Survivor, SurvivingLog)| {
+        is_best(log) || sabotage::is_on(Sabotage::TrustAnySurvivor)
     };
     copies.iter().filter(is_complete).map(|(survivor, _)| survivor.broker).collect()
 }
@@ -199,8 +194,8 @@ fn assess(
         }
     });
     let Some((survivor, log)) = best else { return (None, Loss::Everything) };
-    // A better log has all acknowledged records of an eligible one, or can copy them.
-    let is_complete = copies.iter().any(|copy| loss_of(copy) == Loss::Nothing);
+    // A better log has all acknowledged records of an eligible one, unless it is damaged.
+    let is_complete = log.is_intact && copies.iter().any(|copy| loss_of(copy) == Loss::Nothing);
     let loss = if is_complete { Loss::Nothing } else { loss_of(&(*survivor, *log)) };
     (Some((survivor.broker, log.end.offset)), loss)
 }

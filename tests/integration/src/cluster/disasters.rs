@@ -166,7 +166,8 @@ fn the_plan_has_the_end_of_a_log_that_has_lost_its_records() {
     let segment = segments(&directory).next().unwrap();
     std::fs::File::options().write(true).open(segment).unwrap().set_len(4_096).unwrap();
     let planned = plan(&[&directory]);
-    let expected = "corrupt records; at worst also those from offset 10 on";
+    assert_eq!(planned["partitions"][0]["end_offset"], 10);
+    let expected = "corrupt records; at worst all records after the first of them";
     assert_eq!(planned["partitions"][0]["may_lose"], expected);
 }
 

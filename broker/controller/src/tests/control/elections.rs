@@ -9,8 +9,8 @@ use super::{
     unfence, world,
 };
 use crate::plan::{
-    leads_nothing_movable, plan_election, plan_handover, plan_maintenance, plan_shutdown,
-    unbalanced,
+    Loss, RecoveryPlan, SurvivingLog, Survivor, leads_nothing_movable, plan_election,
+    plan_handover, plan_maintenance, plan_recovery, plan_shutdown, unbalanced,
 };
 use crate::{Election, ElectionError, Handover, LogReports};
 
@@ -129,13 +129,20 @@ fn an_unclean_election_without_reports_prefers_an_eligible_replica() {
 /// Regression: it led alone while the best copy was down, so the recovery lost a record that its plan had kept.
 #[test]
 fn a_shorter_survivor_is_not_eligible_after_a_recovery() {
-    use crate::plan::{SurvivingLog, Survivor, plan_recovery};
+    for is_best_intact in [true, false] {
+        let plan = recover_two_logs(is_best_intact);
+        assert_eq!(super::partition(&plan.image, 0).elr, super::ids(&[2]));
+        assert_eq!(plan.partitions[0].loss == Loss::Damaged, !is_best_intact);
+    }
+}
 
+/// Broker 2 has the longer log.
+fn recover_two_logs(is_best_intact: bool) -> RecoveryPlan {
     let survivors = [(1, 23), (2, 24)].map(|(broker, end)| {
         let mut log = SurvivingLog {
             topic_id: super::TOPIC,
             partition: super::name(0).partition,
-            is_intact: true,
+            is_intact: broker == 1 || is_best_intact,
             ..SurvivingLog::default()
         };
         log.end.epoch = Some(varve_protocol::vocabulary::LeaderEpoch(0));
@@ -147,6 +154,5 @@ fn a_shorter_survivor_is_not_eligible_after_a_recovery() {
             ..Survivor::default()
         }
     });
-    let plan = plan_recovery(world(&[&[1, 2, 3]], &[]), 10, &survivors);
-    assert_eq!(super::partition(&plan.image, 0).elr, super::ids(&[2]));
+    plan_recovery(world(&[&[1, 2, 3]], &[]), 10, &survivors)
 }
