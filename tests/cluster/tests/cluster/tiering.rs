@@ -587,7 +587,8 @@ fn an_upload_completes_after_its_leader_has_crashed_or_paused_at_any_step() {
         assert_eq!(it.read().await, numbers(0..12));
         let puts = it.objects(".manifest");
         sleep(30 * SECOND).await;
-        assert_eq!(it.objects(".manifest").last(), puts.last(), "an idle partition writes nothing");
+        let is_idle = it.objects(".manifest").iter().all(|path| puts.contains(path));
+        assert!(is_idle, "an idle partition writes nothing");
     });
 }
 
