@@ -104,6 +104,8 @@ pub struct Invariants {
     /// The partitions whose committed records are unknown: they were written in another cluster, or their history may
     /// have two branches after a violation. Only the invariants of a single replica still apply.
     without_history: BTreeSet<TopicIdPartition>,
+    /// All partitions that have had a replica. A recovery can bring back those of a deleted topic.
+    replicated: BTreeSet<TopicIdPartition>,
     /// The partitions that have had an unclean election.
     unclean: BTreeSet<TopicIdPartition>,
     /// The violations of partitions, until [`Self::take_violations`].
@@ -148,7 +150,7 @@ impl Invariants {
         let topics = before.newest.image.topics();
         let known = topics
             .flat_map(|topic| topic.topic_id_partitions())
-            .chain(before.committed.partitions());
+            .chain(before.replicated.iter().copied());
         let mut invariants = Self { without_history: known.collect(), ..Self::default() };
         invariants.acknowledged.count = before.acknowledged.count;
         invariants
@@ -297,6 +299,7 @@ impl Invariants {
             });
         }
         if let Some(tps) = &seen.partitions {
+            self.replicated.extend(tps);
             for tp in self.replicas.retain(seen.id, tps) {
                 coverage.hit(Branch::ReplicaDeleted);
                 self.changed.insert(tp);
