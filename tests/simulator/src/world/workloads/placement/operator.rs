@@ -188,7 +188,13 @@ fn imbalance(image: &MetadataImage) -> Option<String> {
     }
     let leaders = |id| partitions(image).filter(|it| it.replicas[0] == id).count();
     let is_uneven = |high: usize, low: usize| high > low + 1 && 20 * (high - low) > high + low;
-    for partition in partitions(image).filter(|it| !it.is_pinned) {
+    // docs/guarantees.md: "The balancer leaves partitions with uploaded records in place."
+    let is_movable = |partition: &&PartitionImage| {
+        let needs_own_logs =
+            !image.bucket().problem.is_empty() && partition.remote.served().has_records();
+        !partition.is_pinned && !needs_own_logs
+    };
+    for partition in partitions(image).filter(is_movable) {
         let racks = rack_count(image, partition.replicas.iter().copied());
         for (from, to) in
             partition.replicas.iter().flat_map(|from| serving.iter().map(|to| (*from, to.id)))
