@@ -6,7 +6,7 @@
 
 mod update;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use varve_protocol::records::BatchHeader;
@@ -59,6 +59,8 @@ pub struct ReplicaLog {
     pub has_unknown_end: bool,
     /// Whether the replica reports that it may lack records.
     has_doubt: bool,
+    /// Whether it has reported that ever since its broker's start.
+    has_stored_doubt: bool,
     /// The size at the last read. A change of the size alone means compaction.
     size_bytes: u64,
     /// Whether all batches must be read again.
@@ -92,6 +94,8 @@ pub struct Replicas {
     /// The brokers whose disk is damaged and not repaired yet, and whether the damage may have
     /// left no trace.
     damaged: BTreeMap<BrokerId, bool>,
+    /// The brokers whose disk was damaged earlier.
+    repaired: BTreeSet<BrokerId>,
 }
 
 /// The changes to the log of one replica.
@@ -146,7 +150,11 @@ impl Replicas {
     /// Whether a replica on a damaged disk is in doubt, or cannot know that it should be.
     pub(super) fn is_in_doubt(&self, tp: TopicIdPartition, id: BrokerId) -> bool {
         let has_doubt = self.get(tp, id).is_none_or(|log| log.has_doubt);
-        self.damaged.get(&id).is_some_and(|may_be_hidden| *may_be_hidden || has_doubt)
+        // docs/guarantees.md: "After a crash before the next checkpoint, they are in doubt again."
+        let has_returned =
+            self.repaired.contains(&id) && self.get(tp, id).is_some_and(|log| log.has_stored_doubt);
+        has_returned
+            || self.damaged.get(&id).is_some_and(|may_be_hidden| *may_be_hidden || has_doubt)
     }
 
     pub(super) fn on_damaged(&mut self, id: BrokerId, may_be_hidden: bool) {
@@ -161,6 +169,7 @@ impl Replicas {
     /// have written other batches.
     pub(super) fn on_repaired(&mut self, id: BrokerId) {
         self.damaged.remove(&id);
+        self.repaired.insert(id);
         for ((_, owner), log) in &mut self.logs {
             log.is_stale |= *owner == id;
         }

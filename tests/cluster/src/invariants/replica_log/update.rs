@@ -91,6 +91,8 @@ impl Replicas {
             log.batches.extend(from(log.end())?);
         }
         log.has_doubt = view.doubt.is_some();
+        log.has_stored_doubt =
+            log.has_doubt && (log.has_stored_doubt || changed.reopened.is_some());
         log.has_derived |= has_derived;
         log.has_unknown_end = has_derived && log.end() < end.0;
         log.is_stale = log.has_unknown_end;
