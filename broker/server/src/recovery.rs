@@ -247,11 +247,13 @@ impl Recovery {
             return Err(RecoveryError::AlreadyLost(lost.broker));
         }
         let voters = &snapshot.membership.voters;
-        let intact = survivors
+        let intact: Vec<_> = survivors
             .iter()
-            .filter(|survivor| survivor.is_intact && voters.contains(&survivor.broker));
-        if intact.count() > voters.len() / 2 && !is_unfinished(&survivors, &snapshot, &image) {
-            return Err(RecoveryError::NotNeeded(voters.clone()));
+            .filter(|survivor| survivor.is_intact && voters.contains(&survivor.broker))
+            .map(|survivor| survivor.broker)
+            .collect();
+        if intact.len() > voters.len() / 2 && !is_unfinished(&survivors, &snapshot, &image) {
+            return Err(RecoveryError::NotNeeded(intact));
         }
         let plan = plan_recovery(image.clone(), snapshot.index, &survivors);
         let learners =
