@@ -12,6 +12,6 @@ pub(crate) struct Placement {
     pinned_on: Vec<BrokerId>,
     /// When the cluster was first found balanced, and the number of moves until then.
     balanced: Option<(u64, u64)>,
-    /// The number of replicas of the topic, and of brokers that are not drained.
-    requested: (Option<usize>, usize),
+    /// The numbers of replicas of the topic, of brokers that are not drained, and of pinned partitions.
+    requested: (Option<usize>, usize, usize),
 }

@@ -135,7 +135,10 @@ impl World {
             .image
             .topic(TOPIC)
             .map(|it| it.partitions.iter().map(|it| it.target_replicas().count()).sum());
-        let requested = (count, newest.image.brokers().filter(|broker| is_serving(broker)).count());
+        let serving_count = newest.image.brokers().filter(|broker| is_serving(broker)).count();
+        let pinned_count =
+            partitions(&newest.image).filter(|partition| partition.is_pinned).count();
+        let requested = (count, serving_count, pinned_count);
         let is_requested = std::mem::replace(&mut self.placement.requested, requested) != requested;
         if !is_calm || is_requested || self.full_disks.is_under_way() {
             self.placement.balanced = None;
