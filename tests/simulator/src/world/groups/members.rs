@@ -195,7 +195,10 @@ impl Member {
             ErrorCode::UnknownMemberId => self.forget_partitions(),
             // A classic group has no memory of the members that it had before.
             ErrorCode::GroupIdNotFound if self.epoch > 0 => self.forget_partitions(),
-            ErrorCode::FencedMemberEpoch if is_short && self.abandoned_in == Some(self.epoch) => {
+            // A late request to join fits every epoch.
+            ErrorCode::FencedMemberEpoch
+                if is_short && [Some(0), Some(self.epoch)].contains(&self.abandoned_in) =>
+            {
                 self.restart().await;
             }
             _ => {
