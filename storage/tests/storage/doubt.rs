@@ -338,6 +338,49 @@ fn a_lost_state_file_is_replaced_by_the_epochs_of_the_batches() {
     }
 }
 
+/// Regression: the log adopted a raised epoch, won an election, and made the intact replicas set records aside.
+#[test]
+fn a_flipped_epoch_does_not_replace_a_lost_state_file() {
+    let mut fixture = Fixture::with_log(5);
+    for round in 0..40 {
+        fixture.logs.get_mut(&0).unwrap().epoch = round / 16;
+        fixture.write(0, 10, 60, None);
+    }
+    fixture.advance_start(0, 1).unwrap();
+    fixture.shard().close().unwrap();
+    for path in segments(&fixture.disk) {
+        for bit in [0, 1, 7] {
+            let disk = fixture.disk.after_kill();
+            disk.flip_bit(&format!("{}/partition.state", first_dir(&disk)), 20, 1);
+            disk.flip_bit(&path, 4096 + 15, bit);
+            let shard = open(&disk);
+            let log = shard.log(&partition(0)).unwrap();
+            for offset in 1..i32::try_from(log.log_end().0).unwrap() {
+                let epoch = log.reader().epoch_at(Offset(offset.into()));
+                assert_eq!(epoch, Some(LeaderEpoch(offset / 160)), "{path}, bit {bit}");
+            }
+        }
+    }
+}
+
+/// Regression: the calculated seal confirmed a raised offset. After the repair, the log lacked a record.
+#[test]
+fn a_flipped_offset_in_a_shortened_segment_is_no_gap() {
+    let (intact, path, positions) = synced_directly();
+    open(&intact).close().unwrap();
+    for (index, bit) in [(1, 0), (1, 2), (2, 0), (2, 1), (3, 0)] {
+        let disk = intact.after_kill();
+        disk.flip_bit(&path, positions[index] + 7, bit);
+        replace(&disk, &path, &content(&disk, &path)[..usize::try_from(positions[4]).unwrap()]);
+        disk.remove(&path.replace(".log", ".index")).unwrap();
+        let shard = open(&disk);
+        let reader = shard.log(&partition(0)).unwrap().reader();
+        let offset = Offset(2 * i64::try_from(index).unwrap());
+        assert!(reader.read(offset, 1, Offset(10), true).is_err(), "batch {index}, bit {bit}");
+        assert!(reader.read(Offset(0), 1, Offset(10), true).is_ok(), "batch {index}, bit {bit}");
+    }
+}
+
 /// The checkpoint shows an empty log, but later records may have gone directly to its segment.
 #[test]
 fn a_log_without_its_directory_is_in_doubt() {

@@ -123,7 +123,7 @@ pub(super) fn find_seal<D: Disk>(
         return Ok(seal);
     }
     let empty = Seal::empty(files.segments()[number].base_offset());
-    let scanned = scan_to(files, number, empty, limit)?;
+    let scanned = scan_to(files, number, empty, limit, |seal| seal.next_offset == limit)?;
     if scanned.next_offset == limit {
         return Ok(scanned);
     }
@@ -131,23 +131,36 @@ pub(super) fn find_seal<D: Disk>(
     Ok(indexed.filter(|seal| seal.end_position > scanned.end_position).unwrap_or(scanned))
 }
 
-/// Extends a seal by the next batches, while their end offsets increase and do not exceed `limit`.
+/// Extends a seal by the next batches, while their offsets increase and do not exceed `limit`.
+///
+/// No CRC covers a base offset, so a gap may be a flipped bit. The batch after a gap counts only if another
+/// one follows it, or if it is the last one and `is_known_end` confirms that.
 fn scan_to<D: Disk>(
     files: &mut SegmentFiles<'_, D>,
     number: usize,
     mut seal: Seal,
     limit: i64,
+    is_known_end: impl Fn(&Seal) -> bool,
 ) -> io::Result<Seal> {
     let file = files.open(number)?;
     let appended_ms = files.appended_ms(number);
     let mut scan = HeaderScan::new(&*file, seal.end_position, files.segments()[number].len());
+    let mut confirmed = seal;
     loop {
         let follows = |end: i64| seal.next_offset < end && end <= limit;
         match scan.next_batch() {
-            Ok(Some(batch)) if follows(batch.header.next_offset().0) => {
-                seal.extend(&batch, appended_ms);
+            Ok(Some(batch)) if batch.header.base_offset.0 < seal.next_offset => {
+                return Ok(confirmed);
             }
-            Ok(_) | Err(ScanError::Corrupt { .. }) => return Ok(seal),
+            Ok(Some(batch)) if follows(batch.header.next_offset().0) => {
+                let before = seal;
+                seal.extend(&batch, appended_ms);
+                confirmed =
+                    if batch.header.base_offset.0 == before.next_offset { seal } else { before };
+            }
+            Ok(_) | Err(ScanError::Corrupt { .. }) => {
+                return Ok(if is_known_end(&seal) { seal } else { confirmed });
+            }
             Err(ScanError::Io(error)) => return Err(error),
         }
     }
@@ -172,12 +185,15 @@ fn seal_from_index<D: Disk>(
         headers_crc: last.headers_crc_before,
         ..Seal::empty(base_offset.saturating_add(last.relative_offset.into()))
     };
-    let scanned = scan_to(files, number, at_last, i64::MAX)?;
+    let is_indexed_end = |seal: &Seal| (seal.end_position, seal.headers_crc) == index.end();
+    let scanned = scan_to(files, number, at_last, i64::MAX, is_indexed_end)?;
     let (end_position, headers_crc) = index.end();
     // If the last batches are corrupt, so are all reads from there up to the next segment.
-    let is_end_intact = (scanned.end_position, scanned.headers_crc) == index.end();
-    let next_offset =
-        if is_end_intact { scanned.next_offset } else { next_file_base(files, number, limit) };
+    let next_offset = if is_indexed_end(&scanned) {
+        scanned.next_offset
+    } else {
+        next_file_base(files, number, limit)
+    };
     let max_timestamp = index.max_timestamp();
     let seal = Seal { end_position, max_timestamp, headers_crc, ..Seal::empty(next_offset) };
     Ok((at_last.next_offset < next_offset && next_offset < i64::MAX).then_some(seal))

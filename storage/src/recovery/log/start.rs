@@ -2,7 +2,7 @@
 
 use std::io;
 
-use varve_protocol::vocabulary::Offset;
+use varve_protocol::vocabulary::{LeaderEpoch, Offset};
 
 use super::damaged_end::{DamagedEnd, RecoverError};
 use super::expected::Expected;
@@ -10,7 +10,7 @@ use super::files::{SegmentFile, SegmentFiles};
 use super::rebuild::find_seal;
 use crate::disk::{Disk, is_unreadable};
 use crate::format::epochs::EpochCache;
-use crate::format::scan::{HeaderScan, ScanError, ScannedBatch};
+use crate::format::scan::{HeaderScan, ScanError, ScannedBatch, headers_crc_append};
 use crate::format::segment_header::{FIRST_POSITION, Seal};
 use crate::journal::checkpoint::{LogRecord, RecordedProducers};
 use crate::producers::ProducerStates;
@@ -152,22 +152,14 @@ impl ScanStart {
         let mut cut = None;
         for (number, base_offset, seal) in self.earlier_parts(files.segments()) {
             cut = cut.or((end < base_offset).then_some(end));
-            let file = files.open(number)?;
-            let mut scan = HeaderScan::new(&*file, FIRST_POSITION, seal.end_position);
-            loop {
-                match scan.next_batch() {
-                    Ok(Some(ScannedBatch { header, .. })) => {
-                        let is_new =
-                            found.assign(header.partition_leader_epoch, header.base_offset);
-                        if let Some(offset) = cut.take().filter(|_| is_new) {
-                            return lost_from(offset);
-                        }
-                    }
-                    Err(ScanError::Io(error)) if !is_unreadable(&error) => return Err(error.into()),
-                    Err(_) => break cut = cut.or(Some(base_offset)),
-                    Ok(None) => break,
+            let segment = SegmentEpochs::read(files, number, &seal)?;
+            for (epoch, start_offset) in segment.starts {
+                let is_new = found.assign(epoch, start_offset);
+                if let Some(offset) = cut.take().filter(|_| is_new) {
+                    return lost_from(offset);
                 }
             }
+            cut = cut.or((!segment.is_complete).then_some(base_offset));
             end = seal.next_offset;
         }
         let mut starts = expected.epochs().starts().to_vec();
@@ -193,6 +185,51 @@ impl ScanStart {
             .map(|segment| segment.seal().expect("`choose` has set it"));
         let seals = closed.chain([self.seal]).enumerate();
         seals.map(|(number, seal)| (number, segments[number].base_offset(), seal)).collect()
+    }
+}
+
+/// The epochs that the batches of a segment show for certain.
+struct SegmentEpochs {
+    starts: Vec<(LeaderEpoch, Offset)>,
+    is_complete: bool,
+}
+
+impl SegmentEpochs {
+    /// Only the checksum in the seal covers epochs. If it is wrong, an epoch counts only if several batches have it,
+    /// and none has another one.
+    fn read<D: Disk>(
+        files: &mut SegmentFiles<'_, D>,
+        number: usize,
+        seal: &Seal,
+    ) -> io::Result<Self> {
+        let base_offset = Offset(files.segments()[number].base_offset());
+        let file = files.open(number)?;
+        let mut scan = HeaderScan::new(&*file, FIRST_POSITION, seal.end_position);
+        let mut starts: Vec<(LeaderEpoch, Offset)> = Vec::new();
+        let mut headers_crc = 0;
+        let mut batch_count = 0;
+        let is_complete = loop {
+            match scan.next_batch() {
+                Ok(Some(ScannedBatch { header, .. })) => {
+                    headers_crc = headers_crc_append(headers_crc, &header.encode());
+                    batch_count += 1;
+                    if starts.last().is_none_or(|(last, _)| *last != header.partition_leader_epoch)
+                    {
+                        starts.push((header.partition_leader_epoch, header.base_offset));
+                    }
+                }
+                Err(ScanError::Io(error)) if !is_unreadable(&error) => return Err(error),
+                Err(_) => break false,
+                // A seal that was calculated from these batches has their checksum.
+                Ok(None) => break headers_crc == seal.headers_crc && starts.is_sorted(),
+            }
+        };
+        let starts = match starts[..] {
+            _ if is_complete => starts,
+            [(epoch, _)] if batch_count > 1 => vec![(epoch, base_offset)],
+            _ => Vec::new(),
+        };
+        Ok(Self { starts, is_complete })
     }
 }
 
