@@ -67,10 +67,15 @@ impl World {
         let is_set_aside = |path: &str| kind_of(path) == Branch::DamagedOtherFile;
         let set_aside: BTreeSet<_> =
             self.machines.iter().flat_map(|machine| stored(machine, is_set_aside)).collect();
+        // The invariants stop following the metadata after a violation in it.
+        let running = self.cluster.newest_image();
         for (tp, batches) in &self.damages.last_copies.batches {
             let in_logs: BTreeSet<_> = self.machines.iter().flat_map(|it| in_log(it, tp)).collect();
             let Some(partition) = self.invariants.newest.image.partition(tp) else { continue };
-            let deleted = self.invariants.deletion_rules.requested(*tp).max(partition.remote.end.0);
+            let current =
+                running.as_ref().and_then(|image| image.partition(tp)).unwrap_or(partition);
+            let uploaded = partition.remote.end.max(current.remote.end);
+            let deleted = self.invariants.deletion_rules.requested(*tp).max(uploaded.0);
             for batch in batches.iter().filter(|it| it.0 >= deleted && !in_logs.contains(it)) {
                 if !set_aside.contains(batch) {
                     let what = format!("{tp}: no disk has the batch {batch:?} any more");
