@@ -26,6 +26,7 @@ const PARTITIONS: i32 = 3;
 const SECOND_US: u64 = 1_000_000;
 /// A recovered cluster serves within this time.
 const SERVES_WITHIN_US: u64 = 60 * SECOND_US;
+const SERVES: &str = "a recovered cluster serves within a minute";
 
 /// The values by partition and offset.
 type Records = BTreeMap<(i32, i64), String>;
@@ -75,9 +76,27 @@ impl World {
             }
             check_loss(&recovery, &acknowledged, &read_all(&run).await, is_informed, keeps_all)
         });
-        self.finish(&audit, began_us, "a recovered cluster serves within a minute").await?;
+        let finished = self.finish(&audit, began_us, SERVES).await;
+        if finished.as_ref().is_err_and(|violation| violation.invariant == SERVES)
+            && self.lacks_deleted_objects()
+        {
+            return Ok(());
+        }
+        finished?;
         self.coverage.hit(kind);
         Ok(())
+    }
+
+    /// Whether a partition is out of sync because a restored cluster has deleted its objects.
+    fn lacks_deleted_objects(&self) -> bool {
+        // docs/guarantees.md: "The new cluster later deletes the objects that only the former one needs."
+        let mut partitions =
+            self.invariants.newest.image.topics().flat_map(|topic| &topic.partitions);
+        self.cluster.bucket().may_lack_objects()
+            && partitions.any(|partition| {
+                partition.remote.lost_start < partition.remote.lost_end
+                    && partition.isr.len() < partition.replicas.len()
+            })
     }
 
     async fn finish(&mut self, run: &Run, began_us: u64, invariant: &'static str) -> CheckResult {
