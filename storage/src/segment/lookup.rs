@@ -78,6 +78,8 @@ impl<D: Disk> Segment<D> {
         let mut scan = HeaderScan::new(&*file, first, end);
         let mut index = SegmentIndex::beginning_at(first, 0);
         let mut expected = self.base_offset;
+        // Only the checksum at the end can tell a gap from a flipped offset.
+        let mut before_gap = u64::MAX;
         let untrusted_from = loop {
             // Without an index, only batches before the corruption can be found.
             let batch = match scan.next_batch() {
@@ -93,12 +95,15 @@ impl<D: Disk> Segment<D> {
             if batch.header.base_offset.0 < expected {
                 break batch.position.saturating_sub(MISPLACED_WRITE_BYTES_MAX);
             }
+            if batch.header.base_offset.0 > expected {
+                before_gap = before_gap.min(batch.position);
+            }
             expected = batch.header.next_offset().0;
             let headers_crc = headers_crc_append(index.end().1, &batch.header.encode());
             index.push(self.indexed(&batch, headers_crc), REBUILD_INTERVAL_BYTES);
         };
         // Readers cannot find valid headers after this position.
-        index.forget_behind(untrusted_from);
+        index.forget_behind(untrusted_from.min(before_gap));
         Ok((index, true))
     }
 

@@ -363,6 +363,20 @@ fn a_flipped_epoch_does_not_replace_a_lost_state_file() {
     }
 }
 
+#[test]
+fn a_flipped_last_batch_is_not_adopted_without_checkpoint_and_jumps() {
+    let (intact, path, positions) = synced_directly();
+    let jumps = content(&intact, &path).windows(7).position(|bytes| bytes == b"VRVJUMP").unwrap();
+    intact.flip_bit(&path, jumps as u64, 0);
+    CHECKPOINTS.iter().for_each(|path| intact.remove(path).unwrap());
+    assert_eq!(state(&open(&intact.after_kill()), 0), (5, DAMAGED));
+    for byte in [7, 15] {
+        let disk = intact.after_kill();
+        disk.flip_bit(&path, positions[4] + byte, 6);
+        assert_eq!(state(&open(&disk), 0), (4, DAMAGED), "byte {byte}");
+    }
+}
+
 /// Regression: the calculated seal confirmed a raised offset. After the repair, the log lacked a record.
 #[test]
 fn a_flipped_offset_in_a_shortened_segment_is_no_gap() {

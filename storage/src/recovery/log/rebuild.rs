@@ -10,7 +10,7 @@ use super::files::{HeaderlessFile, SegmentFile, SegmentFiles};
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, read_file};
 use crate::format::index::{INDEX_FILE_BYTES_MAX, SegmentIndex};
 use crate::format::layout::index_path;
-use crate::format::scan::{HeaderScan, ScanError};
+use crate::format::scan::{HeaderScan, ScanError, ScannedBatch};
 use crate::format::segment_header::{FIRST_POSITION, Seal, SegmentHeader};
 use crate::journal::checkpoint::LogRecord;
 use crate::recovery::evidence::LogEvidence;
@@ -123,12 +123,15 @@ pub(super) fn find_seal<D: Disk>(
         return Ok(seal);
     }
     let empty = Seal::empty(files.segments()[number].base_offset());
-    let scanned = scan_to(files, number, empty, limit, |seal| seal.next_offset == limit)?;
-    if scanned.next_offset == limit {
-        return Ok(scanned);
-    }
-    let indexed = seal_from_index(files, number, limit)?.filter(is_sound);
-    Ok(indexed.filter(|seal| seal.end_position > scanned.end_position).unwrap_or(scanned))
+    let next_base = next_file_base(files, number, limit);
+    let is_known_end = |seal: &Seal| [limit, next_base].contains(&seal.next_offset);
+    let scanned = scan_to(files, number, empty, limit, is_known_end)?;
+    // The index has the checksum that the headers had when they were written.
+    let is_better = |indexed: &Seal| {
+        indexed.end_position == scanned.end_position
+            || (indexed.end_position > scanned.end_position && scanned.next_offset != limit)
+    };
+    Ok(seal_from_index(files, number, limit)?.filter(is_sound).filter(is_better).unwrap_or(scanned))
 }
 
 /// Extends a seal by the next batches, while their offsets increase and do not exceed `limit`.
@@ -145,11 +148,18 @@ fn scan_to<D: Disk>(
     let file = files.open(number)?;
     let appended_ms = files.appended_ms(number);
     let mut scan = HeaderScan::new(&*file, seal.end_position, files.segments()[number].len());
+    let jumps = files.segments()[number].jumps();
     let mut confirmed = seal;
     loop {
         let follows = |end: i64| seal.next_offset < end && end <= limit;
+        let is_misplaced = |batch: &ScannedBatch| {
+            let base_offset = batch.header.base_offset.0;
+            let is_gap = seal.next_offset < base_offset && base_offset < limit;
+            base_offset < seal.next_offset
+                || (is_gap && jumps.confirms(batch, seal.next_offset) == Some(false))
+        };
         match scan.next_batch() {
-            Ok(Some(batch)) if batch.header.base_offset.0 < seal.next_offset => {
+            Ok(Some(batch)) if is_misplaced(&batch) => {
                 return Ok(confirmed);
             }
             Ok(Some(batch)) if follows(batch.header.next_offset().0) => {

@@ -64,7 +64,15 @@ impl ScannedLog {
                 return Err(DamagedEnd::after(&files.segments()[scanned.number], &before).into());
             }
             if next_base != Some(scanned.seal.next_offset) {
-                return Ok(scanned);
+                // Without a checkpoint, the scan accepts unconfirmed jumps, because the next batch would contradict a wrong one.
+                let last = &files.segments()[scanned.number];
+                let is_unchecked = |before: &Seal| {
+                    expected.is_checkpoint_lost() && before.next_offset >= last.base_offset()
+                };
+                return match scanned.before_jump.filter(is_unchecked) {
+                    Some(before) => Err(DamagedEnd::after(last, &before).into()),
+                    None => Ok(scanned),
+                };
             }
             scanned.close_segment(files);
         }
@@ -197,6 +205,15 @@ impl ScannedLog {
             }
             scanned_bytes += header.size() as u64;
             seal.extend(&batch, appended_ms);
+            if is_unchecked
+                && let Some(stored) = segment.seal()
+                && stored.end_position == seal.end_position
+            {
+                if stored.headers_crc != seal.headers_crc {
+                    return Ok(Some(Seal::empty(segment.base_offset())));
+                }
+                *before_jump = None;
+            }
             if let Some(is_intact) = jumps.confirms_headers(seal.end_position, seal.headers_crc)
                 && let Some(before) = before_unconfirmed.take()
                 && !is_intact

@@ -20,6 +20,8 @@ use crate::segment::{Replay, newest_snapshot};
 pub(super) struct ScanStart {
     number: usize,
     seal: Seal,
+    /// The earlier segments without a stored seal.
+    unsealed: Vec<usize>,
 }
 
 impl ScanStart {
@@ -29,7 +31,7 @@ impl ScanStart {
         expected: &Expected,
     ) -> Result<Self, RecoverError> {
         let record = usable_record(files.segments(), expected);
-        let start = match record {
+        let mut start = match record {
             Some(record) => Self::at_checkpoint(files, expected, record).ok_or_else(|| {
                 let path = files.dir().segment_path(record.active_base);
                 DamagedEnd::at(record.end_offset, format!("{path} is missing or too short"))
@@ -39,6 +41,9 @@ impl ScanStart {
         for number in 0..start.number {
             let limit = files.segments()[number + 1].base_offset();
             let seal = find_seal(files, number, limit)?;
+            if files.segments()[number].seal() != Some(seal) {
+                start.unsealed.push(number);
+            }
             files.set_seal(number, seal);
         }
         // The checkpoint covers its active segment and those before it. Of the others, not even the
@@ -69,7 +74,7 @@ impl ScanStart {
                 headers_crc: record.headers_crc,
                 newest_ms: record.newest_ms,
             };
-            return Some(Self { number, seal });
+            return Some(Self { number, seal, unsealed: Vec::new() });
         }
         let next = files.count_before(record.end_offset);
         let needed = expected.lowest_start().max(record.end_offset);
@@ -91,7 +96,7 @@ impl ScanStart {
     }
 
     fn of_segment(segments: &[SegmentFile], number: usize) -> Self {
-        Self { number, seal: Seal::empty(segments[number].base_offset()) }
+        Self { number, seal: Seal::empty(segments[number].base_offset()), unsealed: Vec::new() }
     }
 
     /// The segment in which the scan begins.
@@ -152,7 +157,8 @@ impl ScanStart {
         let mut cut = None;
         for (number, base_offset, seal) in self.earlier_parts(files.segments()) {
             cut = cut.or((end < base_offset).then_some(end));
-            let segment = SegmentEpochs::read(files, number, &seal)?;
+            let segment =
+                SegmentEpochs::read(files, number, &seal, !self.unsealed.contains(&number))?;
             for (epoch, start_offset) in segment.starts {
                 let is_new = found.assign(epoch, start_offset);
                 if let Some(offset) = cut.take().filter(|_| is_new) {
@@ -201,27 +207,35 @@ impl SegmentEpochs {
         files: &mut SegmentFiles<'_, D>,
         number: usize,
         seal: &Seal,
+        is_stored: bool,
     ) -> io::Result<Self> {
         let base_offset = Offset(files.segments()[number].base_offset());
         let file = files.open(number)?;
         let mut scan = HeaderScan::new(&*file, FIRST_POSITION, seal.end_position);
         let mut starts: Vec<(LeaderEpoch, Offset)> = Vec::new();
         let mut headers_crc = 0;
+        // The number of batches in the last epoch.
         let mut batch_count = 0;
         let is_complete = loop {
             match scan.next_batch() {
                 Ok(Some(ScannedBatch { header, .. })) => {
                     headers_crc = headers_crc_append(headers_crc, &header.encode());
-                    batch_count += 1;
                     if starts.last().is_none_or(|(last, _)| *last != header.partition_leader_epoch)
                     {
                         starts.push((header.partition_leader_epoch, header.base_offset));
+                        batch_count = 0;
                     }
+                    batch_count += 1;
                 }
                 Err(ScanError::Io(error)) if !is_unreadable(&error) => return Err(error),
                 Err(_) => break false,
-                // A seal that was calculated from these batches has their checksum.
-                Ok(None) => break headers_crc == seal.headers_crc && starts.is_sorted(),
+                // A seal that was calculated from these batches has their checksum. Only a later batch can contradict them.
+                Ok(None) if !is_stored => {
+                    break headers_crc == seal.headers_crc
+                        && starts.is_sorted()
+                        && batch_count != 1;
+                }
+                Ok(None) => break headers_crc == seal.headers_crc,
             }
         };
         let starts = match starts[..] {
