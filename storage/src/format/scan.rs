@@ -24,6 +24,10 @@ impl ScannedBatch {
     }
 }
 
+/// If an index or a seal is rebuilt from headers and one of them is corrupt, this many bytes before it are not
+/// trusted either: a misplaced write may have begun before the corrupt header. Most writes are shorter.
+pub(crate) const MISPLACED_WRITE_BYTES_MAX: u64 = 1 << 20;
+
 /// Why a scan of published batches has stopped.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ScanError {

@@ -10,13 +10,10 @@ use crate::format::index::{
 };
 use crate::format::layout::index_path;
 use crate::format::max_timestamp::MaxTimestamp;
-use crate::format::scan::{HeaderScan, ScanError, ScannedBatch, headers_crc_append};
+use crate::format::scan::{
+    HeaderScan, MISPLACED_WRITE_BYTES_MAX, ScanError, ScannedBatch, headers_crc_append,
+};
 use crate::format::segment_header::{HEADER_PAGE_BYTES, Seal};
-
-/// If an index is rebuilt from headers and one of them is corrupt, this many bytes before it are not
-/// trusted either: a misplaced write may have begun before the corrupt header. Most writes are
-/// shorter.
-const MISPLACED_WRITE_BYTES_MAX: u64 = 1 << 20;
 
 /// The result of a lookup.
 #[derive(Debug, Clone, Copy)]

@@ -377,6 +377,25 @@ fn a_flipped_last_batch_is_not_adopted_without_checkpoint_and_jumps() {
     }
 }
 
+/// Regression: the calculated seal confirmed the batch of another log, and consumers received it.
+#[test]
+fn a_misplaced_batch_in_a_shortened_segment_is_not_served() {
+    let mut other = Fixture::with_log(4);
+    other.logs.get_mut(&0).unwrap().epoch = 1;
+    other.write(0, 2, 20, None);
+    let foreign = content(&other.disk, &segments(&other.disk)[0]);
+    let size = usize::try_from(other.shard().log(&partition(0)).unwrap().size_bytes()).unwrap();
+    let (disk, path, positions) = synced_directly();
+    open(&disk).close().unwrap();
+    let mut bytes = content(&disk, &path);
+    bytes[4096..4096 + size].copy_from_slice(&foreign[4096..4096 + size]);
+    replace(&disk, &path, &bytes[..usize::try_from(positions[4]).unwrap()]);
+    disk.remove(&path.replace(".log", ".index")).unwrap();
+    let shard = open(&disk);
+    let reader = shard.log(&partition(0)).unwrap().reader();
+    assert!(reader.read(Offset(0), 1, Offset(10), true).is_err());
+}
+
 /// Regression: the calculated seal confirmed a raised offset. After the repair, the log lacked a record.
 #[test]
 fn a_flipped_offset_in_a_shortened_segment_is_no_gap() {

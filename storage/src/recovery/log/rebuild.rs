@@ -3,6 +3,8 @@
 //! Without them, the log would end at such a segment. With them, only the batches that are really
 //! corrupt cannot be read, and another replica can supply those.
 
+use varve_protocol::records::HEADER_BYTES;
+
 use std::io;
 
 use super::expected::Expected;
@@ -10,7 +12,9 @@ use super::files::{HeaderlessFile, SegmentFile, SegmentFiles};
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, read_file};
 use crate::format::index::{INDEX_FILE_BYTES_MAX, SegmentIndex};
 use crate::format::layout::index_path;
-use crate::format::scan::{HeaderScan, ScanError, ScannedBatch};
+use crate::format::scan::{
+    HeaderScan, MISPLACED_WRITE_BYTES_MAX, ScanError, ScannedBatch, is_damage,
+};
 use crate::format::segment_header::{FIRST_POSITION, Seal, SegmentHeader};
 use crate::journal::checkpoint::LogRecord;
 use crate::recovery::evidence::LogEvidence;
@@ -125,7 +129,18 @@ pub(super) fn find_seal<D: Disk>(
     let empty = Seal::empty(files.segments()[number].base_offset());
     let next_base = next_file_base(files, number, limit);
     let is_known_end = |seal: &Seal| [limit, next_base].contains(&seal.next_offset);
-    let scanned = scan_to(files, number, empty, limit, is_known_end)?;
+    let mut scanned =
+        scan_to(files, number, empty, |batch| batch.header.next_offset().0 <= limit, is_known_end)?;
+    if !is_known_end(&scanned) && has_corrupt_header_after(files, number, &scanned)? {
+        let trusted_end = scanned.end_position.saturating_sub(MISPLACED_WRITE_BYTES_MAX);
+        scanned = scan_to(
+            files,
+            number,
+            empty,
+            |batch| batch.end_position() <= trusted_end,
+            is_known_end,
+        )?;
+    }
     // The index has the checksum that the headers had when they were written.
     let is_better = |indexed: &Seal| {
         indexed.end_position == scanned.end_position
@@ -134,7 +149,27 @@ pub(super) fn find_seal<D: Disk>(
     Ok(seal_from_index(files, number, limit)?.filter(is_sound).filter(is_better).unwrap_or(scanned))
 }
 
-/// Extends a seal by the next batches, while their offsets increase and do not exceed `limit`.
+/// Whether the file continues after `seal`, but not with a later batch or a part of one.
+fn has_corrupt_header_after<D: Disk>(
+    files: &mut SegmentFiles<'_, D>,
+    number: usize,
+    seal: &Seal,
+) -> io::Result<bool> {
+    if files.segments()[number].len() < seal.end_position + HEADER_BYTES as u64 {
+        return Ok(false);
+    }
+    let file = files.open(number)?;
+    match HeaderScan::new(&*file, seal.end_position, u64::MAX).next_batch() {
+        Ok(batch) => Ok(batch.is_some_and(|batch| batch.header.base_offset.0 < seal.next_offset)),
+        Err(ScanError::Corrupt { position }) => match file.has_data_from(position) {
+            Err(error) if is_damage(&error) => Ok(true),
+            has_data => has_data,
+        },
+        Err(ScanError::Io(error)) => Err(error),
+    }
+}
+
+/// Extends a seal by the next batches, while they are wanted and their offsets increase.
 ///
 /// No CRC covers a base offset, so a gap may be a flipped bit. The batch after a gap counts only if another
 /// one follows it, or if it is the last one and `is_known_end` confirms that.
@@ -142,7 +177,7 @@ fn scan_to<D: Disk>(
     files: &mut SegmentFiles<'_, D>,
     number: usize,
     mut seal: Seal,
-    limit: i64,
+    is_wanted: impl Fn(&ScannedBatch) -> bool,
     is_known_end: impl Fn(&Seal) -> bool,
 ) -> io::Result<Seal> {
     let file = files.open(number)?;
@@ -151,10 +186,12 @@ fn scan_to<D: Disk>(
     let jumps = files.segments()[number].jumps();
     let mut confirmed = seal;
     loop {
-        let follows = |end: i64| seal.next_offset < end && end <= limit;
+        let follows = |batch: &ScannedBatch| {
+            seal.next_offset < batch.header.next_offset().0 && is_wanted(batch)
+        };
         let is_misplaced = |batch: &ScannedBatch| {
             let base_offset = batch.header.base_offset.0;
-            let is_gap = seal.next_offset < base_offset && base_offset < limit;
+            let is_gap = seal.next_offset < base_offset && is_wanted(batch);
             base_offset < seal.next_offset
                 || (is_gap && jumps.confirms(batch, seal.next_offset) == Some(false))
         };
@@ -162,7 +199,7 @@ fn scan_to<D: Disk>(
             Ok(Some(batch)) if is_misplaced(&batch) => {
                 return Ok(confirmed);
             }
-            Ok(Some(batch)) if follows(batch.header.next_offset().0) => {
+            Ok(Some(batch)) if follows(&batch) => {
                 let before = seal;
                 seal.extend(&batch, appended_ms);
                 confirmed =
@@ -196,7 +233,7 @@ fn seal_from_index<D: Disk>(
         ..Seal::empty(base_offset.saturating_add(last.relative_offset.into()))
     };
     let is_indexed_end = |seal: &Seal| (seal.end_position, seal.headers_crc) == index.end();
-    let scanned = scan_to(files, number, at_last, i64::MAX, is_indexed_end)?;
+    let scanned = scan_to(files, number, at_last, |_| true, is_indexed_end)?;
     let (end_position, headers_crc) = index.end();
     // If the last batches are corrupt, so are all reads from there up to the next segment.
     let next_offset = if is_indexed_end(&scanned) {
