@@ -380,9 +380,18 @@ fn a_flipped_last_batch_is_not_adopted_without_checkpoint_and_jumps() {
 /// Regression: the calculated seal confirmed the batch of another log, and consumers received it.
 #[test]
 fn a_misplaced_batch_in_a_shortened_segment_is_not_served() {
+    // They end before the log does, with it, and after it.
+    for record_counts in [[1, 1], [5, 5], [8, 3]] {
+        check_misplaced_batches(record_counts);
+    }
+}
+
+fn check_misplaced_batches(record_counts: [u8; 2]) {
     let mut other = Fixture::with_log(4);
     other.logs.get_mut(&0).unwrap().epoch = 1;
-    other.write(0, 2, 20, None);
+    for count in record_counts {
+        other.write(0, count.into(), 20, None);
+    }
     let foreign = content(&other.disk, &segments(&other.disk)[0]);
     let size = usize::try_from(other.shard().log(&partition(0)).unwrap().size_bytes()).unwrap();
     let (disk, path, positions) = synced_directly();
@@ -393,7 +402,8 @@ fn a_misplaced_batch_in_a_shortened_segment_is_not_served() {
     disk.remove(&path.replace(".log", ".index")).unwrap();
     let shard = open(&disk);
     let reader = shard.log(&partition(0)).unwrap().reader();
-    assert!(reader.read(Offset(0), 1, Offset(10), true).is_err());
+    let read = reader.read(Offset(0), 1, Offset(10), true);
+    assert!(!read.is_ok_and(|read| read.len > 0), "{record_counts:?}");
 }
 
 /// Regression: the calculated seal confirmed a raised offset. After the repair, the log lacked a record.

@@ -131,7 +131,7 @@ pub(super) fn find_seal<D: Disk>(
     let is_known_end = |seal: &Seal| [limit, next_base].contains(&seal.next_offset);
     let mut scanned =
         scan_to(files, number, empty, |batch| batch.header.next_offset().0 <= limit, is_known_end)?;
-    if !is_known_end(&scanned) && has_corrupt_header_after(files, number, &scanned)? {
+    if !is_known_end(&scanned) && has_corrupt_header_after(files, number, &scanned, limit)? {
         let trusted_end = scanned.end_position.saturating_sub(MISPLACED_WRITE_BYTES_MAX);
         scanned = scan_to(
             files,
@@ -149,18 +149,23 @@ pub(super) fn find_seal<D: Disk>(
     Ok(seal_from_index(files, number, limit)?.filter(is_sound).filter(is_better).unwrap_or(scanned))
 }
 
-/// Whether the file continues after `seal`, but not with a later batch or a part of one.
+/// Whether the file continues after `seal`, but not with a later batch or a part of one. No batch
+/// crosses `limit`, where the next segment starts.
 fn has_corrupt_header_after<D: Disk>(
     files: &mut SegmentFiles<'_, D>,
     number: usize,
     seal: &Seal,
+    limit: i64,
 ) -> io::Result<bool> {
     if files.segments()[number].len() < seal.end_position + HEADER_BYTES as u64 {
         return Ok(false);
     }
     let file = files.open(number)?;
     match HeaderScan::new(&*file, seal.end_position, u64::MAX).next_batch() {
-        Ok(batch) => Ok(batch.is_some_and(|batch| batch.header.base_offset.0 < seal.next_offset)),
+        Ok(batch) => Ok(batch.is_some_and(|ScannedBatch { header, .. }| {
+            let crosses_limit = header.base_offset.0 < limit && limit < header.next_offset().0;
+            header.base_offset.0 < seal.next_offset || crosses_limit
+        })),
         Err(ScanError::Corrupt { position }) => match file.has_data_from(position) {
             Err(error) if is_damage(&error) => Ok(true),
             has_data => has_data,

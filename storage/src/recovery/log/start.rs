@@ -32,10 +32,10 @@ impl ScanStart {
     ) -> Result<Self, RecoverError> {
         let record = usable_record(files.segments(), expected);
         let mut start = match record {
-            Some(record) => Self::at_checkpoint(files, expected, record).ok_or_else(|| {
-                let path = files.dir().segment_path(record.active_base);
-                DamagedEnd::at(record.end_offset, format!("{path} is missing or too short"))
-            })?,
+            Some(record) => match Self::at_checkpoint(files, expected, record) {
+                Some(start) => start,
+                None => return Err(end_of_short_segment(files, record)?.into()),
+            },
             None => Self::after_truncation(files.segments(), expected),
         };
         for number in 0..start.number {
@@ -245,6 +245,25 @@ impl SegmentEpochs {
         };
         Ok(Self { starts, is_complete })
     }
+}
+
+/// Where a log ends whose active segment is missing, or shorter than the checkpoint records.
+fn end_of_short_segment<D: Disk>(
+    files: &mut SegmentFiles<'_, D>,
+    record: &LogRecord,
+) -> io::Result<DamagedEnd> {
+    let reason =
+        format!("{} is missing or too short", files.dir().segment_path(record.active_base));
+    let seal = files
+        .find(record.active_base)
+        .map(|number| find_seal(files, number, record.end_offset))
+        .transpose()?;
+    // Batches that reach the recorded offset too early are not the recorded ones.
+    let has_other_batches = seal.is_some_and(|seal| {
+        seal.next_offset == record.end_offset && seal.end_position < record.position
+    });
+    let offset = if has_other_batches { record.active_base } else { record.end_offset };
+    Ok(DamagedEnd::at(offset, reason).with_durable_end(record.end_offset))
 }
 
 /// The log's record in the checkpoint. `None` if the log was truncated before its end, or if the
