@@ -141,9 +141,10 @@ pub(super) fn find_seal<D: Disk>(
             is_known_end,
         )?;
     }
-    // The index has the checksum that the headers had when they were written.
+    // The index has the checksum that the headers had when they were written. After a truncation, it may be a leftover.
+    let is_rolled = files.segments().get(number + 1).is_some_and(|next| next.header().is_rolled);
     let is_better = |indexed: &Seal| {
-        indexed.end_position == scanned.end_position
+        (indexed.end_position == scanned.end_position && is_rolled)
             || (indexed.end_position > scanned.end_position && scanned.next_offset != limit)
     };
     Ok(seal_from_index(files, number, limit)?.filter(is_sound).filter(is_better).unwrap_or(scanned))
@@ -176,8 +177,8 @@ fn has_corrupt_header_after<D: Disk>(
 
 /// Extends a seal by the next batches, while they are wanted and their offsets increase.
 ///
-/// No CRC covers a base offset, so a gap may be a flipped bit. The batch after a gap counts only if another
-/// one follows it, or if it is the last one and `is_known_end` confirms that.
+/// No CRC covers a base offset, so a gap may be a flipped bit. The batch after a gap counts only if a jump
+/// confirms it, if another one follows it, or if it is the last one and `is_known_end` confirms that.
 fn scan_to<D: Disk>(
     files: &mut SegmentFiles<'_, D>,
     number: usize,
@@ -207,8 +208,9 @@ fn scan_to<D: Disk>(
             Ok(Some(batch)) if follows(&batch) => {
                 let before = seal;
                 seal.extend(&batch, appended_ms);
-                confirmed =
-                    if batch.header.base_offset.0 == before.next_offset { seal } else { before };
+                let is_expected = batch.header.base_offset.0 == before.next_offset
+                    || jumps.confirms(&batch, before.next_offset) == Some(true);
+                confirmed = if is_expected { seal } else { before };
             }
             Ok(_) | Err(ScanError::Corrupt { .. }) => {
                 return Ok(if is_known_end(&seal) { seal } else { confirmed });

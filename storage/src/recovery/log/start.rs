@@ -201,8 +201,8 @@ struct SegmentEpochs {
 }
 
 impl SegmentEpochs {
-    /// Only the checksum in the seal covers epochs. If it is wrong, an epoch counts only if several batches have it,
-    /// and none has another one.
+    /// Only the checksum in the seal covers epochs. If it is wrong, an epoch counts only if a jump or several batches have it,
+    /// and no batch has another one.
     fn read<D: Disk>(
         files: &mut SegmentFiles<'_, D>,
         number: usize,
@@ -214,18 +214,21 @@ impl SegmentEpochs {
         let mut scan = HeaderScan::new(&*file, FIRST_POSITION, seal.end_position);
         let mut starts: Vec<(LeaderEpoch, Offset)> = Vec::new();
         let mut headers_crc = 0;
-        // The number of batches in the last epoch.
-        let mut batch_count = 0;
+        let jumps = files.segments()[number].jumps();
+        // Whether a jump or a second batch has the last epoch.
+        let mut is_last_confirmed = true;
         let is_complete = loop {
             match scan.next_batch() {
-                Ok(Some(ScannedBatch { header, .. })) => {
+                Ok(Some(batch @ ScannedBatch { header, .. })) => {
                     headers_crc = headers_crc_append(headers_crc, &header.encode());
                     if starts.last().is_none_or(|(last, _)| *last != header.partition_leader_epoch)
                     {
                         starts.push((header.partition_leader_epoch, header.base_offset));
-                        batch_count = 0;
+                        is_last_confirmed =
+                            jumps.confirms(&batch, header.base_offset.0) == Some(true);
+                    } else {
+                        is_last_confirmed = true;
                     }
-                    batch_count += 1;
                 }
                 Err(ScanError::Io(error)) if !is_unreadable(&error) => return Err(error),
                 Err(_) => break false,
@@ -233,14 +236,14 @@ impl SegmentEpochs {
                 Ok(None) if !is_stored => {
                     break headers_crc == seal.headers_crc
                         && starts.is_sorted()
-                        && batch_count != 1;
+                        && is_last_confirmed;
                 }
                 Ok(None) => break headers_crc == seal.headers_crc,
             }
         };
         let starts = match starts[..] {
             _ if is_complete => starts,
-            [(epoch, _)] if batch_count > 1 => vec![(epoch, base_offset)],
+            [(epoch, _)] if is_last_confirmed => vec![(epoch, base_offset)],
             _ => Vec::new(),
         };
         Ok(Self { starts, is_complete })
