@@ -79,6 +79,15 @@ impl<'a, F: DiskFile> HeaderScan<'a, F> {
         Ok(Some(ScannedBatch { position, header }))
     }
 
+    /// The next batch; `None` at the end, and at a corrupt header.
+    pub(crate) fn next_intact(&mut self) -> io::Result<Option<ScannedBatch>> {
+        match self.next_batch() {
+            Ok(batch) => Ok(batch),
+            Err(ScanError::Corrupt { .. }) => Ok(None),
+            Err(ScanError::Io(error)) => Err(error),
+        }
+    }
+
     fn header_bytes(&mut self) -> io::Result<&[u8]> {
         // Small batches are read together. After a large batch, only the next header is read.
         const DENSE_READ_BYTES: u64 = 16 << 10;

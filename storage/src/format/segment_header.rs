@@ -257,7 +257,7 @@ impl Jumps {
     }
 
     /// Whether a batch has the offset and epoch that it was written with. The previous batch ends
-    /// at `next_offset`. Returns `None` if only [`Self::confirms_headers`] can tell.
+    /// at `next_offset`. Returns `None` if only [`Self::first_checksum`] can tell.
     pub(crate) fn confirms(&self, batch: &ScannedBatch, next_offset: i64) -> Option<bool> {
         let offset = batch.header.base_offset.0;
         let epoch = batch.header.partition_leader_epoch.0;
@@ -269,11 +269,9 @@ impl Jumps {
         Some((offset, epoch) == (expected, jump.epoch))
     }
 
-    /// Whether the headers before `position` have the checksum that they were written with.
-    /// Returns `None` unless the first jump is at `position`.
-    pub(crate) fn confirms_headers(&self, position: u64, headers_crc: u32) -> Option<bool> {
-        let first = self.0.first().filter(|first| first.position == position)?;
-        Some(first.headers_crc == headers_crc)
+    /// The position of the first jump, and the checksum of the headers before it.
+    pub(crate) fn first_checksum(&self) -> Option<(u64, u32)> {
+        self.0.first().map(|first| (first.position, first.headers_crc))
     }
 
     pub(crate) fn encode(&self) -> [u8; SECTOR] {

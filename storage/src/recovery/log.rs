@@ -16,6 +16,7 @@ mod damaged_end;
 mod dir;
 mod expected;
 mod files;
+mod header_check;
 mod rebuild;
 mod replay;
 mod scan;

@@ -235,11 +235,7 @@ impl<D: Disk> Segment<D> {
         for mark in &marks {
             let proven = below;
             while seal.end_position < mark.position {
-                let batch = match scan.next_batch() {
-                    Ok(Some(batch)) => batch,
-                    Ok(None) | Err(ScanError::Corrupt { .. }) => break,
-                    Err(ScanError::Io(error)) => return Err(error),
-                };
+                let Some(batch) = scan.next_intact()? else { break };
                 seal.extend(&batch, newest_ms.unwrap_or(batch.header.max_timestamp.0));
                 if seal.next_offset <= offset {
                     below = seal;

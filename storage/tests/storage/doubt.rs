@@ -17,6 +17,7 @@ use crate::fixture::{
 const NOW: TimestampMs = TimestampMs(90_000);
 const CHECKPOINTS: [&str; 2] = ["shard-0/checkpoint", "shard-0/checkpoint-copy"];
 const DAMAGED: Option<Doubt> = Some(Doubt::Damaged);
+const JUMPS_AT: u64 = 1024;
 
 fn open(disk: &SimDisk) -> LogShard<SimDisk> {
     LogShard::open(disk.clone(), ShardId(0), tiny_options(), NOW).unwrap().0
@@ -364,17 +365,27 @@ fn a_flipped_epoch_does_not_replace_a_lost_state_file() {
 }
 
 #[test]
-fn a_flipped_last_batch_is_not_adopted_without_checkpoint_and_jumps() {
-    let (intact, path, positions) = synced_directly();
-    let jumps = content(&intact, &path).windows(7).position(|bytes| bytes == b"VRVJUMP").unwrap();
-    intact.flip_bit(&path, jumps as u64, 0);
-    CHECKPOINTS.iter().for_each(|path| intact.remove(path).unwrap());
-    assert_eq!(state(&open(&intact.after_kill()), 0), (5, DAMAGED));
-    for byte in [7, 15] {
-        let disk = intact.after_kill();
-        disk.flip_bit(&path, positions[4] + byte, 6);
-        assert_eq!(state(&open(&disk), 0), (4, DAMAGED), "byte {byte}");
-    }
+fn batches_that_nothing_confirms_are_set_aside() {
+    let (disk, path, _) = synced_directly();
+    disk.flip_bit(&path, JUMPS_AT, 0);
+    CHECKPOINTS.iter().for_each(|path| disk.remove(path).unwrap());
+    assert_eq!(state(&open(&disk), 0), (0, DAMAGED));
+    assert_eq!(list_set_aside(&disk).unwrap().len(), 1);
+}
+
+/// Regression: each start calculated the seal again, so it confirmed any later damage.
+#[test]
+fn a_calculated_seal_is_stored() {
+    let (disk, path, _) = synced_directly();
+    let mut shard = open(&disk);
+    let log = shard.log_mut(&partition(0)).unwrap();
+    log.set_config(tiny_config());
+    log.destroy_from(Offset(8), NOW).unwrap();
+    let disk = disk.after_kill();
+    let has_seal = || content(&disk, &path)[512..].starts_with(b"VRVSEAL");
+    assert!(!has_seal());
+    assert_eq!(state(&open(&disk), 0), (4, None));
+    assert!(has_seal());
 }
 
 /// Regression: the calculated seal confirmed the batch of another log, and consumers received it.

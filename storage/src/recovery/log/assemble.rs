@@ -10,7 +10,7 @@ use super::scan::ScannedLog;
 use super::start::ScanStart;
 use crate::disk::Disk;
 use crate::format::segment_header::Seal;
-use crate::log::LogParts;
+use crate::log::{LogParts, RolledSegment};
 use crate::segment::{Segment, SegmentStart};
 
 pub(super) fn assemble<D: Disk>(
@@ -25,6 +25,11 @@ pub(super) fn assemble<D: Disk>(
         .map(|number| segment_of_file(files, number, (number == last).then_some(end)))
         .collect();
     let (producers, epochs, mut rolled) = scanned.finish(&segments);
+    // The next checkpoint stores these seals. It replaces the record that may have confirmed them.
+    rolled.extend(start.new_seals().iter().map(|&(number, seal)| {
+        let segment = Arc::clone(&segments[number]);
+        RolledSegment { segment, seal, snapshot: None, is_truncated: true }
+    }));
     // The gap after a file without any readable batch replaces that file.
     let is_empty = |segment: &Arc<Segment<D>>| {
         segment.is_sealed() && segment.next_offset() == segment.base_offset
@@ -52,6 +57,7 @@ pub(super) fn assemble<D: Disk>(
             record.generation == active.generation()
                 && record.active_base == active.base_offset()
                 && start.number() == last
+                && rolled.is_empty()
         }),
         rolled,
         high_watermark: expected.high_watermark(),

@@ -3,12 +3,13 @@
 //! Without them, the log would end at such a segment. With them, only the batches that are really
 //! corrupt cannot be read, and another replica can supply those.
 
-use varve_protocol::records::HEADER_BYTES;
-
 use std::io;
+
+use varve_protocol::records::HEADER_BYTES;
 
 use super::expected::Expected;
 use super::files::{HeaderlessFile, SegmentFile, SegmentFiles};
+use super::header_check::HeaderCheck;
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, read_file};
 use crate::format::index::{INDEX_FILE_BYTES_MAX, SegmentIndex};
 use crate::format::layout::index_path;
@@ -60,7 +61,7 @@ fn fills_gap<D: Disk>(
     }
     let Some(previous) = number.checked_sub(1) else { return Ok(true) };
     // The previous segment may have any length, so the limit must not hide its real end.
-    Ok(find_seal(files, previous, i64::MAX)?.next_offset == base_offset)
+    Ok(find_seal(files, expected, previous, i64::MAX)?.next_offset == base_offset)
 }
 
 /// A header that invalidates no other segment. The segment counts as not compacted.
@@ -117,6 +118,7 @@ fn write_header<D: Disk>(
 /// is the offset at which the next segment starts.
 pub(super) fn find_seal<D: Disk>(
     files: &mut SegmentFiles<'_, D>,
+    expected: &Expected,
     number: usize,
     limit: i64,
 ) -> io::Result<Seal> {
@@ -126,21 +128,17 @@ pub(super) fn find_seal<D: Disk>(
     if let Some(seal) = files.segments()[number].seal().filter(is_sound) {
         return Ok(seal);
     }
-    let empty = Seal::empty(files.segments()[number].base_offset());
     let next_base = next_file_base(files, number, limit);
-    let is_known_end = |seal: &Seal| [limit, next_base].contains(&seal.next_offset);
-    let mut scanned =
-        scan_to(files, number, empty, |batch| batch.header.next_offset().0 <= limit, is_known_end)?;
-    if !is_known_end(&scanned) && has_corrupt_header_after(files, number, &scanned, limit)? {
-        let trusted_end = scanned.end_position.saturating_sub(MISPLACED_WRITE_BYTES_MAX);
-        scanned = scan_to(
-            files,
-            number,
-            empty,
-            |batch| batch.end_position() <= trusted_end,
-            is_known_end,
-        )?;
-    }
+    let (end, confirmed) =
+        scan_to(files, expected, number, |batch| batch.header.next_offset().0 <= limit)?;
+    let scanned = if [limit, next_base].contains(&end.next_offset) {
+        end
+    } else if has_corrupt_header_after(files, number, &end, limit)? {
+        let trusted_end = end.end_position.saturating_sub(MISPLACED_WRITE_BYTES_MAX);
+        scan_to(files, expected, number, |batch| batch.end_position() <= trusted_end)?.1
+    } else {
+        confirmed
+    };
     // The index has the checksum that the headers had when they were written. After a truncation, it may be a leftover.
     let is_rolled = files.segments().get(number + 1).is_some_and(|next| next.header().is_rolled);
     let is_better = |indexed: &Seal| {
@@ -175,49 +173,34 @@ fn has_corrupt_header_after<D: Disk>(
     }
 }
 
-/// Extends a seal by the next batches, while they are wanted and their offsets increase.
+/// Seals the first batches of a segment, while they are wanted. Returns the seal of all of them, and
+/// that of the confirmed ones, which may lack the last batch.
 ///
-/// No CRC covers a base offset, so a gap may be a flipped bit. The batch after a gap counts only if a jump
-/// confirms it, if another one follows it, or if it is the last one and `is_known_end` confirms that.
+/// If nothing else confirms the offset of a batch, its neighbours can: it must have no gap on either side.
 fn scan_to<D: Disk>(
     files: &mut SegmentFiles<'_, D>,
+    expected: &Expected,
     number: usize,
-    mut seal: Seal,
     is_wanted: impl Fn(&ScannedBatch) -> bool,
-    is_known_end: impl Fn(&Seal) -> bool,
-) -> io::Result<Seal> {
+) -> io::Result<(Seal, Seal)> {
     let file = files.open(number)?;
-    let appended_ms = files.appended_ms(number);
-    let mut scan = HeaderScan::new(&*file, seal.end_position, files.segments()[number].len());
-    let jumps = files.segments()[number].jumps();
+    let segment = &files.segments()[number];
+    let mut check = HeaderCheck::new(&*file, segment, expected);
+    let mut scan = HeaderScan::new(&*file, FIRST_POSITION, segment.len());
+    let mut seal = Seal::empty(segment.base_offset());
     let mut confirmed = seal;
-    loop {
-        let follows = |batch: &ScannedBatch| {
-            seal.next_offset < batch.header.next_offset().0 && is_wanted(batch)
-        };
-        let is_misplaced = |batch: &ScannedBatch| {
-            let base_offset = batch.header.base_offset.0;
-            let is_gap = seal.next_offset < base_offset && is_wanted(batch);
-            base_offset < seal.next_offset
-                || (is_gap && jumps.confirms(batch, seal.next_offset) == Some(false))
-        };
-        match scan.next_batch() {
-            Ok(Some(batch)) if is_misplaced(&batch) => {
-                return Ok(confirmed);
-            }
-            Ok(Some(batch)) if follows(&batch) => {
-                let before = seal;
-                seal.extend(&batch, appended_ms);
-                let is_expected = batch.header.base_offset.0 == before.next_offset
-                    || jumps.confirms(&batch, before.next_offset) == Some(true);
-                confirmed = if is_expected { seal } else { before };
-            }
-            Ok(_) | Err(ScanError::Corrupt { .. }) => {
-                return Ok(if is_known_end(&seal) { seal } else { confirmed });
-            }
-            Err(ScanError::Io(error)) => return Err(error),
+    while let Some(batch) = scan.next_intact()?.filter(&is_wanted) {
+        let base_offset = batch.header.base_offset.0;
+        let is_confirmed = check.confirms(&seal, &batch)?;
+        let is_confirmed_gap = base_offset > seal.next_offset && is_confirmed && confirmed == seal;
+        if base_offset != seal.next_offset && !is_confirmed_gap {
+            break;
         }
+        let before = seal;
+        seal.extend(&batch, files.appended_ms(number));
+        confirmed = if is_confirmed { seal } else { before };
     }
+    Ok((seal, confirmed))
 }
 
 /// The index contains everything that a seal needs, except for the end offset.
@@ -239,11 +222,20 @@ fn seal_from_index<D: Disk>(
         headers_crc: last.headers_crc_before,
         ..Seal::empty(base_offset.saturating_add(last.relative_offset.into()))
     };
-    let is_indexed_end = |seal: &Seal| (seal.end_position, seal.headers_crc) == index.end();
-    let scanned = scan_to(files, number, at_last, |_| true, is_indexed_end)?;
     let (end_position, headers_crc) = index.end();
+    let file = files.open(number)?;
+    let mut scan = HeaderScan::new(
+        &*file,
+        at_last.end_position,
+        end_position.min(files.segments()[number].len()),
+    );
+    let mut scanned = at_last;
+    while let Some(batch) = scan.next_intact()? {
+        scanned.extend(&batch, files.appended_ms(number));
+    }
+
     // If the last batches are corrupt, so are all reads from there up to the next segment.
-    let next_offset = if is_indexed_end(&scanned) {
+    let next_offset = if (scanned.end_position, scanned.headers_crc) == index.end() {
         scanned.next_offset
     } else {
         next_file_base(files, number, limit)

@@ -4,17 +4,17 @@ use std::io;
 use std::sync::Arc;
 
 use varve_protocol::vocabulary::Offset;
-use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::damaged_end::{DamagedEnd, RecoverError};
 use super::expected::Expected;
 use super::files::{SegmentFile, SegmentFiles};
+use super::header_check::HeaderCheck;
 use super::start::ScanStart;
 use crate::disk::{Disk, DiskFile};
 use crate::format::doubt::Doubt;
 use crate::format::epochs::EpochCache;
-use crate::format::scan::{CheckedScan, ScanError, ScannedBatch, is_damage};
-use crate::format::segment_header::{JUMP_POSITION, Jumps, SECTOR, Seal};
+use crate::format::scan::{CheckedScan, ScanError, is_damage};
+use crate::format::segment_header::{JUMP_POSITION, Jumps, Seal};
 use crate::log::RolledSegment;
 use crate::producers::ProducerStates;
 use crate::segment::Segment;
@@ -27,8 +27,6 @@ pub(super) struct ScannedLog {
     producers: ProducerStates,
     epochs: EpochCache,
     closed: Vec<ClosedSegment>,
-    /// The end before the last batch, if that is a jump which nothing confirms.
-    before_jump: Option<Seal>,
     bytes: u64,
 }
 
@@ -38,6 +36,8 @@ struct ClosedSegment {
     seal: Seal,
     /// The producers at its end, as a snapshot file.
     snapshot: Option<Vec<u8>>,
+    /// The discarded batches may be needed for a checksum, until the new seal is durable.
+    is_truncated: bool,
 }
 
 impl ScannedLog {
@@ -53,26 +53,14 @@ impl ScannedLog {
             producers: start.read_producers(files, expected)?,
             epochs: expected.epochs(),
             closed: Vec::new(),
-            before_jump: None,
+
             bytes: 0,
         };
         loop {
             let next_base = files.segments().get(scanned.number + 1).map(SegmentFile::base_offset);
-            if let Some(before) =
-                scanned.scan_segment(files, expected, next_base.unwrap_or(i64::MAX))?
-            {
-                return Err(DamagedEnd::after(&files.segments()[scanned.number], &before).into());
-            }
+            scanned.scan_segment(files, expected, next_base.unwrap_or(i64::MAX))?;
             if next_base != Some(scanned.seal.next_offset) {
-                // Without a checkpoint, the scan accepts unconfirmed jumps, because the next batch would contradict a wrong one.
-                let last = &files.segments()[scanned.number];
-                let is_unchecked = |before: &Seal| {
-                    expected.is_checkpoint_lost() && before.next_offset >= last.base_offset()
-                };
-                return match scanned.before_jump.filter(is_unchecked) {
-                    Some(before) => Err(DamagedEnd::after(last, &before).into()),
-                    None => Ok(scanned),
-                };
+                return Ok(scanned);
             }
             scanned.close_segment(files);
         }
@@ -125,23 +113,23 @@ impl ScannedLog {
         self,
         segments: &[Arc<Segment<D>>],
     ) -> (ProducerStates, EpochCache, Vec<RolledSegment<D>>) {
-        let rolled = self.closed.into_iter().map(|ClosedSegment { number, seal, snapshot }| {
-            let segment = Arc::clone(&segments[number]);
-            RolledSegment { segment, seal, snapshot, is_truncated: false }
-        });
+        let rolled = self.closed.into_iter().map(
+            |ClosedSegment { number, seal, snapshot, is_truncated }| {
+                let segment = Arc::clone(&segments[number]);
+                RolledSegment { segment, seal, snapshot, is_truncated }
+            },
+        );
         (self.producers, self.epochs, rolled.collect())
     }
 
-    /// Reads the batches of the last segment, up to the first one that is invalid or not below
-    /// `limit`. If an earlier batch may have a corrupt offset or epoch, returns the end before
-    /// that batch.
+    /// Reads the batches of the last segment, up to the first one that is invalid, unconfirmed or not below `limit`.
     fn scan_segment<D: Disk>(
         &mut self,
         files: &mut SegmentFiles<'_, D>,
         expected: &Expected,
         limit: i64,
-    ) -> io::Result<Option<Seal>> {
-        let Self { number, seal, producers, epochs, before_jump, .. } = self;
+    ) -> Result<(), RecoverError> {
+        let Self { number, seal, producers, epochs, .. } = self;
         let number = *number;
         let log_start = expected.log_start(files.segments());
         let file = files.open_uncached(number, seal.end_position)?;
@@ -149,81 +137,47 @@ impl ScannedLog {
         let appended_ms = files.appended_ms(number);
         let segment = &files.segments()[number];
         let jumps = segment.jumps();
-        // Compaction and repairs write whole files, without jumps.
-        let is_unchecked = (expected.is_checkpoint_lost() && jumps.is_empty())
-            || segment.header().rewrite > 0
-            || sabotage::is_on(Sabotage::TrustJumps);
+        let mut check = HeaderCheck::new(&*file, segment, expected);
         let mut scanned_bytes = 0;
         let mut unnoted = None;
-        // The end before the batches that wait for the checksum in the first jump.
-        let mut before_unconfirmed = None;
+
         let mut scan = CheckedScan::new(&*file, seal.end_position, segment.len());
         while let Some(batch) = scan.next_batch()? {
             let header = &batch.header;
             let epoch = header.partition_leader_epoch;
             // The state file may know epochs that began later than this batch.
             let least = epochs.span_of(header).map(|(epoch, _)| epoch);
-            if header.next_offset().0 > limit {
-                break;
-            }
-            if header.base_offset.0 < seal.next_offset
+            if header.next_offset().0 > limit
+                || header.base_offset.0 < seal.next_offset
                 || least.is_some_and(|least| epoch < least && epoch.0 >= 0)
             {
-                if before_jump.is_some() && !may_have_torn_offset(&batch) {
-                    return Ok(before_unconfirmed.or(*before_jump));
+                break;
+            }
+            let by_jumps = jumps.confirms(&batch, seal.next_offset);
+            let is_before_jumps = by_jumps.is_none() && !jumps.is_empty();
+            if !check.confirms(seal, &batch)? {
+                // Later jumps have replaced its own, so the batch may have been synced.
+                if is_before_jumps {
+                    return Err(DamagedEnd::after(segment, seal).into());
                 }
                 break;
             }
-            let is_next = header.base_offset.0 == seal.next_offset;
-            let is_jump =
-                !is_next || least.map_or(epochs.latest().is_none(), |least| epoch > least);
-            let confirms = jumps.confirms(&batch, seal.next_offset);
-            let is_journalled = segment.is_journalled(&batch);
-            match confirms {
-                Some(true) => {}
-                _ if is_journalled => {
-                    let is_missing = confirms.is_some() || jumps.is_empty();
-                    unnoted = is_missing.then_some((*header, *seal)).or(unnoted);
-                }
-                _ if is_unchecked => {}
-                None if !jumps.is_empty() => {
-                    before_unconfirmed.get_or_insert(*seal);
-                }
-                None if !is_jump || (is_next && least.is_none()) => {}
-                _ => break,
+            if segment.is_journalled(&batch) && by_jumps != Some(true) && !is_before_jumps {
+                unnoted = Some((*header, *seal));
             }
-            *before_jump = (is_jump && !is_journalled && confirms != Some(true)).then_some(*seal);
             // The scan has just checked the CRC, so the batch is not corrupt.
             if let Err(ScanError::Io(error)) =
                 producers.apply_stored(&*file, segment.base_offset(), &batch, now_ms)
             {
-                return Err(error);
+                return Err(error.into());
             }
+            let is_jump = header.base_offset.0 != seal.next_offset || epochs.latest().is_none();
             // Below the log start, a batch may have no known epoch to compare its own with.
             if least.is_some() || is_jump || header.next_offset().0 > log_start {
                 epochs.assign(epoch, header.base_offset);
             }
             scanned_bytes += header.size() as u64;
             seal.extend(&batch, appended_ms);
-            if is_unchecked
-                && let Some(stored) = segment.seal()
-                && stored.end_position == seal.end_position
-            {
-                if stored.headers_crc != seal.headers_crc {
-                    return Ok(Some(Seal::empty(segment.base_offset())));
-                }
-                *before_jump = None;
-            }
-            if let Some(is_intact) = jumps.confirms_headers(seal.end_position, seal.headers_crc)
-                && let Some(before) = before_unconfirmed.take()
-                && !is_intact
-            {
-                return Ok(Some(before));
-            }
-        }
-        // A truncation can end the segment before its first jump.
-        if before_unconfirmed.is_some() && seal.next_offset != limit {
-            return Ok(before_unconfirmed);
         }
         // A power failure can remove the jump of a journalled batch. A start without a checkpoint
         // needs it.
@@ -236,7 +190,7 @@ impl ScannedLog {
             files.require_sync(number);
         }
         self.bytes += scanned_bytes;
-        Ok(None)
+        Ok(())
     }
 
     /// Continues with the next segment, which begins where this one ends.
@@ -250,7 +204,8 @@ impl ScannedLog {
         files.set_seal(number, seal);
         let header = files.segments()[number].header();
         let snapshot = self.producers.snapshot(&header.tp, end_offset, header.generation);
-        self.closed.push(ClosedSegment { number, seal, snapshot });
+        let is_truncated = !files.segments()[number + 1].header().is_rolled;
+        self.closed.push(ClosedSegment { number, seal, snapshot, is_truncated });
         self.number += 1;
     }
 
@@ -268,12 +223,4 @@ impl ScannedLog {
         files.require_sync(self.number);
         Ok(())
     }
-}
-
-/// Whether a power failure may have lost the sector with the start of the base offset. The CRC of
-/// such a batch is correct.
-fn may_have_torn_offset(batch: &ScannedBatch) -> bool {
-    let in_first_sector = SECTOR - (batch.position % SECTOR as u64) as usize;
-    let header = batch.header.encode();
-    header.get(..in_first_sector).is_some_and(|bytes| bytes.iter().all(|byte| *byte == 0))
 }

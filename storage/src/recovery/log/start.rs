@@ -7,6 +7,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset};
 use super::damaged_end::{DamagedEnd, RecoverError};
 use super::expected::Expected;
 use super::files::{SegmentFile, SegmentFiles};
+use super::header_check::HeaderCheck;
 use super::rebuild::find_seal;
 use crate::disk::{Disk, is_unreadable};
 use crate::format::epochs::EpochCache;
@@ -20,7 +21,9 @@ use crate::segment::{Replay, newest_snapshot};
 pub(super) struct ScanStart {
     number: usize,
     seal: Seal,
-    /// The earlier segments without a stored seal.
+    /// The calculated seals that are complete and confirmed, with the numbers of their segments.
+    new_seals: Vec<(usize, Seal)>,
+    /// The other segments without a stored seal. Each start calculates their seals again.
     unsealed: Vec<usize>,
 }
 
@@ -34,15 +37,21 @@ impl ScanStart {
         let mut start = match record {
             Some(record) => match Self::at_checkpoint(files, expected, record) {
                 Some(start) => start,
-                None => return Err(end_of_short_segment(files, record)?.into()),
+                None => return Err(end_of_short_segment(files, expected, record)?.into()),
             },
             None => Self::after_truncation(files.segments(), expected),
         };
         for number in 0..start.number {
             let limit = files.segments()[number + 1].base_offset();
-            let seal = find_seal(files, number, limit)?;
+            let seal = find_seal(files, expected, number, limit)?;
             if files.segments()[number].seal() != Some(seal) {
-                start.unsealed.push(number);
+                let file = files.open(number)?;
+                let check = HeaderCheck::new(&*file, &files.segments()[number], expected);
+                if seal.next_offset == limit && check.confirms_all(seal.end_position)? {
+                    start.new_seals.push((number, seal));
+                } else {
+                    start.unsealed.push(number);
+                }
             }
             files.set_seal(number, seal);
         }
@@ -74,7 +83,7 @@ impl ScanStart {
                 headers_crc: record.headers_crc,
                 newest_ms: record.newest_ms,
             };
-            return Some(Self { number, seal, unsealed: Vec::new() });
+            return Some(Self { seal, ..Self::of_segment(segments, number) });
         }
         let next = files.count_before(record.end_offset);
         let needed = expected.lowest_start().max(record.end_offset);
@@ -96,7 +105,12 @@ impl ScanStart {
     }
 
     fn of_segment(segments: &[SegmentFile], number: usize) -> Self {
-        Self { number, seal: Seal::empty(segments[number].base_offset()), unsealed: Vec::new() }
+        Self {
+            number,
+            seal: Seal::empty(segments[number].base_offset()),
+            new_seals: Vec::new(),
+            unsealed: Vec::new(),
+        }
     }
 
     /// The segment in which the scan begins.
@@ -107,6 +121,11 @@ impl ScanStart {
     /// Describes the batches of that segment that come before the scan.
     pub(super) fn seal(&self) -> Seal {
         self.seal
+    }
+
+    /// The seals to store, with the numbers of their segments.
+    pub(super) fn new_seals(&self) -> &[(usize, Seal)] {
+        &self.new_seals
     }
 
     /// The producer states at the start.
@@ -253,13 +272,14 @@ impl SegmentEpochs {
 /// Where a log ends whose active segment is missing, or shorter than the checkpoint records.
 fn end_of_short_segment<D: Disk>(
     files: &mut SegmentFiles<'_, D>,
+    expected: &Expected,
     record: &LogRecord,
 ) -> io::Result<DamagedEnd> {
     let reason =
         format!("{} is missing or too short", files.dir().segment_path(record.active_base));
     let seal = files
         .find(record.active_base)
-        .map(|number| find_seal(files, number, record.end_offset))
+        .map(|number| find_seal(files, expected, number, record.end_offset))
         .transpose()?;
     // Batches that reach the recorded offset too early are not the recorded ones.
     let has_other_batches = seal.is_some_and(|seal| {

@@ -373,7 +373,10 @@ impl CheckReport {
             next_offset = header.next_offset().0;
             headers_crc = headers_crc_append(headers_crc, &header.encode());
             if seal.is_none()
-                && segment.jumps.confirms_headers(position, headers_crc) == Some(false)
+                && segment
+                    .jumps
+                    .first_checksum()
+                    .is_some_and(|(at, stored)| at == position && stored != headers_crc)
                 && !segment.file.is_journalled(batch.position)
             {
                 let what = "batch headers differ from those that the jump sector covers";
