@@ -197,7 +197,9 @@ impl ClusterHandle {
         index.unwrap_or_else(|| panic!("the cluster has no broker {broker}"))
     }
 
-    pub(crate) fn is_ready(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
         let count = self.machines().len();
         let is_ready = |broker: &Arc<Broker>| {
             let active_count = broker.metadata.load().brokers().filter(|it| it.is_active()).count();

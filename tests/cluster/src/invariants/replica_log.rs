@@ -6,7 +6,7 @@
 
 mod update;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use varve_protocol::records::BatchHeader;
@@ -61,6 +61,8 @@ pub struct ReplicaLog {
     has_doubt: bool,
     /// Whether it has reported that ever since its broker's start.
     has_stored_doubt: bool,
+    /// Whether its disk was repaired, and it has not started without doubt since.
+    may_regain_doubt: bool,
     /// The size at the last read. A change of the size alone means compaction.
     size_bytes: u64,
     /// Whether all batches must be read again.
@@ -94,8 +96,6 @@ pub struct Replicas {
     /// The brokers whose disk is damaged and not repaired yet, and whether the damage may have
     /// left no trace.
     damaged: BTreeMap<BrokerId, bool>,
-    /// The brokers whose disk was damaged earlier.
-    repaired: BTreeSet<BrokerId>,
 }
 
 /// The changes to the log of one replica.
@@ -152,7 +152,7 @@ impl Replicas {
         let has_doubt = self.get(tp, id).is_none_or(|log| log.has_doubt);
         // docs/guarantees.md: "After a crash before the next checkpoint, they are in doubt again."
         let has_returned =
-            self.repaired.contains(&id) && self.get(tp, id).is_some_and(|log| log.has_stored_doubt);
+            self.get(tp, id).is_some_and(|log| log.may_regain_doubt && log.has_stored_doubt);
         has_returned
             || self.damaged.get(&id).is_some_and(|may_be_hidden| *may_be_hidden || has_doubt)
     }
@@ -169,8 +169,8 @@ impl Replicas {
     /// have written other batches.
     pub(super) fn on_repaired(&mut self, id: BrokerId) {
         self.damaged.remove(&id);
-        self.repaired.insert(id);
         for ((_, owner), log) in &mut self.logs {
+            log.may_regain_doubt |= *owner == id;
             log.is_stale |= *owner == id;
         }
     }

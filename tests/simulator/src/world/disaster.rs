@@ -68,7 +68,7 @@ impl World {
         let keeps_all = kind == Branch::AllMetadataLost && unnamed.is_empty();
         let has_logins = self.profile.has_logins;
         let audit = Run::start(&self.cluster, |run| async move {
-            while !run.cluster.is_settled() {
+            while !has_recovered(&run) {
                 sleep(SECOND / 10).await;
             }
             if has_logins {
@@ -76,27 +76,9 @@ impl World {
             }
             check_loss(&recovery, &acknowledged, &read_all(&run).await, is_informed, keeps_all)
         });
-        let finished = self.finish(&audit, began_us, SERVES).await;
-        if finished.as_ref().is_err_and(|violation| violation.invariant == SERVES)
-            && self.lacks_deleted_objects()
-        {
-            return Ok(());
-        }
-        finished?;
+        self.finish(&audit, began_us, SERVES).await?;
         self.coverage.hit(kind);
         Ok(())
-    }
-
-    /// Whether a partition is out of sync because a restored cluster has deleted its objects.
-    fn lacks_deleted_objects(&self) -> bool {
-        // docs/guarantees.md: "The new cluster later deletes the objects that only the former one needs."
-        let mut partitions =
-            self.invariants.newest.image.topics().flat_map(|topic| &topic.partitions);
-        self.cluster.bucket().may_lack_objects()
-            && partitions.any(|partition| {
-                partition.remote.lost_start < partition.remote.lost_end
-                    && partition.isr.len() < partition.replicas.len()
-            })
     }
 
     async fn finish(&mut self, run: &Run, began_us: u64, invariant: &'static str) -> CheckResult {
@@ -299,6 +281,20 @@ async fn produce(run: Run, partition: i32, acknowledged: Arc<Mutex<Option<Record
         };
         sleep(SECOND / 50).await;
     }
+}
+
+/// Whether each partition has a leader and is in sync, unless a restored cluster has deleted its objects.
+fn has_recovered(run: &Run) -> bool {
+    let image = run.cluster.newest_image().unwrap_or_default();
+    let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
+    run.cluster.is_ready()
+        && partitions.all(|partition| {
+            // docs/guarantees.md: "The new cluster later deletes the objects that only the former one needs."
+            let lacks_objects = run.cluster.bucket().may_lack_objects()
+                && partition.remote.lost_start < partition.remote.lost_end;
+            lacks_objects
+                || (partition.leader.is_some() && partition.isr.len() == partition.replicas.len())
+        })
 }
 
 /// Adds a record to each partition, and reads up to it.

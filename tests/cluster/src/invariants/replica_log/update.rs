@@ -93,6 +93,9 @@ impl Replicas {
         log.has_doubt = view.doubt.is_some();
         log.has_stored_doubt =
             log.has_doubt && (log.has_stored_doubt || changed.reopened.is_some());
+        if let Some(before) = &changed.reopened {
+            log.may_regain_doubt = before.may_regain_doubt && log.has_doubt;
+        }
         log.has_derived |= has_derived;
         log.has_unknown_end = has_derived && log.end() < end.0;
         log.is_stale = log.has_unknown_end;

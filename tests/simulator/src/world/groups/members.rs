@@ -157,6 +157,7 @@ impl Member {
             self.link.call(self.link.run.cluster.coordinator_of(GROUP), 1, &leave).await;
         }
         (self.link.open, self.process) = (None, self.process + 1);
+        self.abandoned_in = None;
         self.link.pause(3_000).await;
     }
 
