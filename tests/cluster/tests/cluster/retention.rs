@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use varve_client::{Client, CommitPolicy, ConfigChange, ConfigResource, NewTopic};
+use varve_client::{Client, CommitPolicy, ConfigChange, ConfigResource, NewTopic, TopicPartition};
 use varve_test::{BrokerId, TestCluster};
 
 use crate::{for_each_seed, reader, send};
@@ -46,6 +46,22 @@ fn a_leader_that_is_cut_off_deletes_nothing() {
             .await
             .unwrap();
         sleep(70 * SECOND).await;
+        cluster.heal();
+        check_first_record(&cluster, &client).await;
+    });
+}
+
+/// Only the former leader has applied the deletion. It must copy the records again before it leads.
+#[test]
+fn a_deletion_that_reached_no_follower_does_not_take_effect_later() {
+    for_each_seed(async |cluster| {
+        let client = create(&cluster, "-1").await;
+        send(&client.producer().build().await.unwrap(), 0..3).await;
+        cluster.partition(&[LEADER], &[BrokerId(1), BrokerId(2)]);
+        let partitions = [(TopicPartition::new("orders", 0), 2)];
+        let deleted = timeout(SECOND / 5, client.admin().delete_records(&partitions)).await;
+        assert!(deleted.is_err(), "{deleted:?}");
+        sleep(20 * SECOND).await;
         cluster.heal();
         check_first_record(&cluster, &client).await;
     });
