@@ -50,7 +50,7 @@ use crate::assignment::Assignment;
 use crate::evidence::{Divergence, LogEnd, LogReport, LogState, choose_divergence};
 use crate::fetch_position::FollowerPosition;
 use crate::follower::{Comparison, FollowerReplica, FollowerStep, LeaderOffsets, LeaderResponse};
-use crate::leader::{FollowerFetch, FollowerFetchError, LeaderOptions, LeaderReplica};
+use crate::leader::{Durability, FollowerFetch, FollowerFetchError, LeaderOptions, LeaderReplica};
 use crate::positions::Positions;
 
 /// One replica of a partition.
@@ -708,7 +708,7 @@ impl Replica {
         if self.sent.has_asked_controller {
             return;
         }
-        if let Some(report) = self.log_report(facts, cx) {
+        if let Some(report) = self.log_report(facts, cx).filter(|_| self.is_flushed_enough(facts)) {
             self.sent.has_asked_controller = true;
             cx.actions.push(Action::ReportLog(self.assignment.leader_epoch, report));
             if let Some(repair) = &mut self.repair {
@@ -1022,6 +1022,14 @@ impl Replica {
             },
         };
         rival.is_none_or(|elected| report.end.is_after(elected)).then_some(report)
+    }
+
+    /// The winner of an election is in sync at once, so it must have flushed all committed records. Only a
+    /// candidate that has kept running knows that its unflushed records are not committed.
+    fn is_flushed_enough(&self, facts: &LogFacts) -> bool {
+        facts.durable_end == facts.end
+            || self.settings.durability == Durability::PageCache
+            || (self.is_eligible() && self.log_state(facts) == LogState::KeptRunning)
     }
 
     fn log_state(&self, facts: &LogFacts) -> LogState {
