@@ -165,6 +165,11 @@ impl InternalService {
             }
             return Err(format!("{} before the broker handshake", api.name()));
         };
+        // The connection of a frozen process can outlive its replacement. Its next hello decides.
+        let has_successor = peer.has_successor(&self.host.image());
+        if !std::mem::replace(&mut session.had_successor, has_successor) && has_successor {
+            return Err(format!("broker {} has another data directory now", peer.broker));
+        }
         match api {
             ApiKey::PeerHello => Err("a second broker handshake".to_owned()),
             _ if peer.lane == Lane::Watch => {
@@ -174,14 +179,7 @@ impl InternalService {
                 let response = respond::<PingRequest>(header, &PingResponse::default());
                 Ok(Handled::Ready(response.expect("it has a fixed size")))
             }
-            ApiKey::QuorumMessages => {
-                // The connection of a frozen process can outlive its replacement. Its next hello decides.
-                let has_successor = peer.has_successor(&self.host.image());
-                if !std::mem::replace(&mut session.had_successor, has_successor) && has_successor {
-                    return Err(format!("broker {} has another data directory now", peer.broker));
-                }
-                self.on_quorum(peer, incoming)
-            }
+            ApiKey::QuorumMessages => self.on_quorum(peer, incoming),
             ApiKey::ReplicaFetch => self.on_fetch(peer, session, incoming),
             ApiKey::ReplicaProgress => self.on_progress(peer, incoming),
             ApiKey::FetchCopies => self.on_fetch_copies(peer, incoming),

@@ -15,7 +15,7 @@ use varve_metadata::record::{ClusterIdRecord, MetadataRecord};
 use varve_net::listener::{self, FrameReader, Outgoing as _, ServerLimits};
 use varve_net::peers::*;
 use varve_protocol::messages::{
-    ForwardRequest, PeerHelloRequest, QuorumMessagesRequest, ReplicaFetchRequest,
+    ForwardRequest, PeerHelloRequest, PingRequest, QuorumMessagesRequest, ReplicaFetchRequest,
 };
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
 use varve_protocol::wire::{Request, RequestHeader, encode_request};
@@ -371,6 +371,43 @@ async fn a_private_connection_replaces_no_other_one() {
         second_ends_first([Lane::Forward, Lane::Private]),
     );
     assert_eq!(ends, (false, false, false));
+}
+
+/// Regression: a replaced broker that was no voter sent no quorum messages, and never exited.
+#[tokio::test]
+async fn a_successor_ends_every_connection_of_the_replaced_process() {
+    let host = Host::new("one");
+    let (address, _listening) = listen(2, &host).await;
+    let budget = MemoryBudget::new(1 << 20);
+    let counter = Counter::default();
+    let mut stream = &TcpStream::connect(address).await.unwrap();
+    let mut reader = FrameReader::new(stream, &budget, &limits(), &counter);
+    let hello = identity(1).hello(&host.image(), &new_log(), Lane::Pings);
+    let versions = PeerVersions::default();
+    stream.send(&versions.encode(7, &hello).unwrap(), &|_| ()).await.unwrap();
+    reader.next().await.unwrap();
+    let header = RequestHeader {
+        api_key: PingRequest::API.code(),
+        api_version: 0,
+        correlation_id: 8,
+        client_id: None,
+    };
+    let ping = encode_request(&header, &PingRequest {}).unwrap();
+    stream.send(&ping, &|_| ()).await.unwrap();
+    reader.next().await.unwrap();
+
+    let successor = BrokerImage {
+        id: BrokerId(1),
+        epoch: BrokerEpoch(5),
+        unfenced_epoch: Some(BrokerEpoch(5)),
+        replaced_directories: vec![identity(1).directory_id],
+        ..BrokerImage::default()
+    };
+    Arc::make_mut(&mut host.image.lock())
+        .apply_all(&[MetadataRecord::RegisterBroker(successor)])
+        .unwrap();
+    stream.send(&ping, &|_| ()).await.unwrap();
+    assert!(reader.next().await.is_err());
 }
 
 /// Opens two connections. Returns whether a forwarded request closes the first one.
