@@ -50,6 +50,11 @@ impl MemberSession {
         self.arm(self.deadline)
     }
 
+    /// Whether the member has opened its present connection after this one.
+    pub(crate) fn has_newer_connection(&self, connection: ConnectionId) -> bool {
+        self.connection > Some(connection)
+    }
+
     pub(crate) fn silence_ms(&self, now: MonotonicMs) -> i64 {
         now - self.renewed_at
     }

@@ -203,6 +203,19 @@ fn a_late_heartbeat_of_the_previous_epoch_changes_nothing() {
     });
 }
 
+/// Regression: it released partitions that the member was reading, and fenced the member.
+#[test]
+fn a_late_join_on_an_older_connection_changes_nothing() {
+    check(async |scene| {
+        let newer = connect(&scene.cluster).await;
+        let mut older = std::mem::replace(&mut scene.stream, newer);
+        scene.begin_revocation().await;
+        call(&mut older, 1, &join("a")).await.unwrap();
+        assert_eq!(scene.full("b", 3, &[]).await, assigned(3, &[]));
+        assert_eq!(scene.full("a", 2, &ALL).await, assigned(2, &[0, 1]));
+    });
+}
+
 /// 20066.
 #[test]
 fn an_old_epoch_commits_only_partitions_that_were_held_since() {

@@ -134,14 +134,20 @@ impl ModernGroup {
             );
         }
         self.update_target(step);
-        // A heartbeat of the previous epoch may be late. It does not show what the member reads now.
-        let is_repeated = is_behind && known_epoch > 0;
+        // A heartbeat of the previous epoch may be late, and so may a join on an older connection.
+        // Neither shows what the member reads now.
+        let member = &self.members[id];
+        let is_late_join =
+            known_epoch == 0 && member.epoch > 0 && member.session.has_newer_connection(connection);
+        let is_repeated = is_late_join || (is_behind && known_epoch > 0);
         let is_reassigned = !is_repeated && self.reconcile(step, id, known_epoch, owned.as_ref());
         self.renew_session(step, id);
         let idle_ms = self.idle_interval_ms(step);
         let stale_regex = self.take_stale_regex(step, id);
         let member = self.members.get_mut(id).expect("it was checked");
-        member.session.on_heartbeat(step.now.monotonic, connection, Some(idle_ms));
+        if !is_late_join {
+            member.session.on_heartbeat(step.now.monotonic, connection, Some(idle_ms));
+        }
         let is_idle = member.is_settled(self.epoch) && stale_regex.is_none();
         let interval_ms = if is_idle {
             idle_ms
