@@ -21,7 +21,7 @@ use crate::format::{
     BACKUPS, Backup, Extent, MANIFEST, PAGE, PARTITIONS, SEGMENT, Sealed, backup_path,
     directory_of, from_offset, object_path, parse_directory, parse_object,
 };
-use crate::store::{RemoteError, RemotePartition, Store, retry};
+use crate::store::{RemoteError, RemotePartition, Store, download_verified, retry};
 
 /// The objects that are deleted at once.
 const DELETIONS_MAX: usize = 32;
@@ -118,8 +118,7 @@ impl Store {
     /// If the backup is missing or corrupt, or the request fails.
     pub async fn backup(&self, number: u64) -> Result<Backup, RemoteError> {
         let path = backup_path(number);
-        let backup = Backup::open(&self.get(&path, None).await?)
-            .map_err(|error| RemoteError::corrupt(&path, error))?;
+        let backup = download_verified(&path, || self.get(&path, None), Backup::open).await?;
         if backup.number == number {
             Ok(backup)
         } else {

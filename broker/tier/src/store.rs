@@ -328,7 +328,7 @@ impl Store {
         range: Option<Range<u64>>,
     ) -> Result<T, RemoteError> {
         let _turn = self.lookups.acquire().await;
-        T::open(&self.get(path, range).await?).map_err(|reason| RemoteError::corrupt(path, reason))
+        download_verified(path, || self.get(path, range.clone()), T::open).await
     }
 
     /// Downloads adjacent blocks with one request, and verifies each.
@@ -340,26 +340,12 @@ impl Store {
     ) -> Result<Bytes, RemoteError> {
         let path = object_path(name, segment, SEGMENT);
         let start = blocks[0].position;
-        let size = blocks.iter().map(|block| block.size_bytes).sum();
-        self.download_rate.take(size).await;
-        let bytes = self.get(&path, Some(start..start + size)).await?;
-        let mut rest = &bytes[..];
-        for block in blocks {
-            let part =
-                usize::try_from(block.size_bytes).ok().and_then(|size| rest.split_off(..size));
-            if part.map(crc32c::crc32c) != Some(block.crc.cast_unsigned())
-                && !sabotage::is_on(Sabotage::TrustBlocks)
-            {
-                let start = block.start;
-                let end = block.end;
-                let reason = format!("wrong checksum for the offsets from {start} to before {end}");
-                return Err(RemoteError::corrupt(&path, reason));
-            }
-        }
-        match rest.len() {
-            0 => Ok(bytes),
-            _ => Err(RemoteError::corrupt(&path, "the store returned another range")),
-        }
+        let size: u64 = blocks.iter().map(|block| block.size_bytes).sum();
+        let download = || async {
+            self.download_rate.take(size).await;
+            self.get(&path, Some(start..start + size)).await
+        };
+        download_verified(&path, download, |bytes| verify_blocks(bytes, blocks)).await
     }
 
     /// The segments from the one with `offset` on, up to the end of its page or of the manifest.
@@ -448,7 +434,49 @@ impl Store {
     }
 }
 
-/// Repeats a request that fails. Damage can also happen on the way.
+/// Downloads bytes and verifies them. An object never changes, so it is corrupt only if two downloads
+/// return the same wrong bytes. If they differ, the request has failed.
+pub(crate) async fn download_verified<T, F: Future<Output = Result<Bytes, RemoteError>>>(
+    path: &str,
+    download: impl Fn() -> F,
+    verify: impl Fn(&Bytes) -> Result<T, String>,
+) -> Result<T, RemoteError> {
+    let mut previous = None;
+    for _ in 0..2 {
+        let bytes = download().await?;
+        let reason = match verify(&bytes) {
+            Ok(verified) => return Ok(verified),
+            Err(reason) => reason,
+        };
+        // The caller has reserved memory for only one copy.
+        let fingerprint = (bytes.len(), crc32c::crc32c(&bytes));
+        if previous.replace(fingerprint) == Some(fingerprint) {
+            return Err(RemoteError::corrupt(path, reason));
+        }
+    }
+    let source = BucketError::Failed("two downloads returned different bytes".to_owned());
+    Err(RemoteError::Request { operation: "get", path: path.to_owned(), source })
+}
+
+fn verify_blocks(bytes: &Bytes, blocks: &[BlockEntry]) -> Result<Bytes, String> {
+    let mut rest = &bytes[..];
+    for block in blocks {
+        let part = usize::try_from(block.size_bytes).ok().and_then(|size| rest.split_off(..size));
+        if part.map(crc32c::crc32c) != Some(block.crc.cast_unsigned())
+            && !sabotage::is_on(Sabotage::TrustBlocks)
+        {
+            let start = block.start;
+            let end = block.end;
+            return Err(format!("wrong checksum for the offsets from {start} to before {end}"));
+        }
+    }
+    match rest.len() {
+        0 => Ok(bytes.clone()),
+        _ => Err("the store returned another range".to_owned()),
+    }
+}
+
+/// Repeats a request that fails.
 pub(crate) async fn retry<T, F: Future<Output = Result<T, RemoteError>>>(
     request: impl Fn() -> F,
 ) -> Result<T, RemoteError> {
@@ -465,6 +493,25 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T, RemoteError>>>(
 mod tests {
     use super::*;
     use crate::format::backup_path;
+
+    /// Regression: two faulty transfers of an intact object stopped a consumer with `CORRUPT_MESSAGE`.
+    #[tokio::test]
+    async fn an_object_is_corrupt_only_if_the_same_wrong_bytes_arrive_twice() {
+        let intact = Manifest::default().seal();
+        let short = intact.slice(..5);
+        let zeroed = Bytes::from(vec![0; 5]);
+        for (responses, is_damage) in [
+            (vec![&intact], None),
+            (vec![&short, &intact], None),
+            (vec![&short, &zeroed], Some(false)),
+            (vec![&short, &short], Some(true)),
+        ] {
+            let responses = Mutex::new(responses.into_iter().cloned());
+            let download = || std::future::ready(Ok(responses.lock().next().unwrap()));
+            let result = download_verified("object", download, Manifest::open).await;
+            assert_eq!(result.err().as_ref().map(RemoteError::is_damage), is_damage);
+        }
+    }
 
     /// Regression: a backup that was too large to read stopped all later backups, and the restore of earlier ones.
     #[tokio::test]
