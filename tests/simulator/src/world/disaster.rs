@@ -128,7 +128,6 @@ impl World {
         self.end_faults();
         for index in 0..self.machines.len() {
             self.machines[index].down_until_us = u64::MAX;
-            // Labels are not synced, so they survive only the end of a process for certain.
             self.kill(index);
         }
         Ok(informed)
@@ -136,6 +135,9 @@ impl World {
 
     /// Returns the brokers whose disks are lost.
     fn destroy(&mut self, mut voters: Vec<BrokerId>) -> (Vec<BrokerId>, Branch) {
+        for machine in &mut self.machines {
+            machine.cut_power(self.random.draw(), &mut self.invariants);
+        }
         if self.random.one_in(3) {
             // One broker may keep its metadata, however old that is.
             let spared = self.random.index(2 * self.machines.len());
@@ -147,9 +149,6 @@ impl World {
                     .expect("it exists");
             }
             return (Vec::new(), Branch::AllMetadataLost);
-        }
-        for machine in &mut self.machines {
-            machine.cut_power(self.random.draw(), &mut self.invariants);
         }
         if self.machines.len() > voters.len() && self.random.one_in(2) {
             return (voters, Branch::AllVotersLost);
