@@ -9,7 +9,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use varve_client::{CommitPolicy, NewTopic, OffsetReset, ProducerRecord, TopicPartition};
-use varve_protocol::vocabulary::{BrokerId, TimestampMs};
+use varve_metadata::PartitionImage;
+use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TimestampMs};
+use varve_server::coordinator::groups::partition_of;
+use varve_server::metadata_log::InternalTopic;
 use varve_server::recovery::{self, Loss, Recovery, RecoveryError};
 use varve_storage::{Disk, SimDisk};
 use varve_test::coverage::Branch;
@@ -22,6 +25,7 @@ use super::{World, access, index_of};
 use crate::profile::Fault;
 
 const TOPIC: &str = "ledger";
+const GROUP: &str = "audit";
 const PARTITIONS: i32 = 3;
 const SECOND_US: u64 = 1_000_000;
 /// A recovered cluster serves within this time.
@@ -288,12 +292,24 @@ fn has_recovered(run: &Run) -> bool {
     let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
     run.cluster.is_ready()
         && partitions.all(|partition| {
-            // docs/guarantees.md: "The new cluster later deletes the objects that only the former one needs."
-            let lacks_objects = run.cluster.bucket().may_lack_objects()
-                && partition.remote.lost_start < partition.remote.lost_end;
-            lacks_objects
+            lacks_objects(run, partition)
                 || (partition.leader.is_some() && partition.isr.len() == partition.replicas.len())
         })
+}
+
+fn lacks_objects(run: &Run, partition: &PartitionImage) -> bool {
+    // docs/guarantees.md: "The new cluster later deletes the objects that only the former one needs."
+    run.cluster.bucket().may_lack_objects()
+        && partition.remote.lost_start < partition.remote.lost_end
+}
+
+/// Returns no group if its coordinator cannot load the offsets.
+fn choose_group(run: &Run) -> &'static str {
+    let image = run.cluster.newest_image().unwrap_or_default();
+    let offsets = image.topic(InternalTopic::ConsumerOffsets.name()).and_then(|topic| {
+        topic.partition(PartitionIndex(partition_of(GROUP, topic.partition_count())))
+    });
+    if offsets.is_some_and(|partition| lacks_objects(run, partition)) { "" } else { GROUP }
 }
 
 /// Adds a record to each partition, and reads up to it.
@@ -304,7 +320,7 @@ async fn read_all(run: &Run) -> Records {
     for partition in 0..PARTITIONS {
         let last = ProducerRecord::new(TOPIC, "last").partition(partition);
         let last = producer.send(last).await.expect("the cluster has settled").offset;
-        let consumer = client.consumer("audit").assign([(TOPIC, partition)]);
+        let consumer = client.consumer(choose_group(run)).assign([(TOPIC, partition)]);
         let consumer = consumer.auto_offset_reset(OffsetReset::Earliest);
         let built = consumer.commit(CommitPolicy::Manual).build().await;
         let mut consumer = built.expect("the cluster has settled");
