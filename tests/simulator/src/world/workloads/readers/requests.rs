@@ -100,7 +100,13 @@ impl World {
         };
         let topic =
             FetchTopic { topic_id: tp.topic_id, partitions: vec![partition], ..Default::default() };
-        let is_read_committed = self.clients.administrator.transaction_partitions.contains(&tp);
+        let administrator = &self.clients.administrator;
+        // A coordinator never ends a transaction that its log has lost.
+        // docs/guarantees.md: "You give up the promise with `acks=1`, `min.insync.replicas=1`"
+        let can_end_transactions =
+            administrator.coordinator_partitions.iter().all(|tp| self.invariants.has_history(*tp));
+        let is_read_committed =
+            can_end_transactions && administrator.transaction_partitions.contains(&tp);
         let partition = self.invariants.newest.image.partition(&tp);
         let is_uploaded = partition.is_some_and(|partition| from < partition.remote.served().end.0);
         let request = FetchRequest {
