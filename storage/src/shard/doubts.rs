@@ -3,7 +3,7 @@
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use super::{LogSetError, LogShard};
-use crate::disk::{Disk, is_full};
+use crate::disk::{DirectoryFailed, Disk, is_full};
 use crate::format::doubt::{Doubt, DoubtMarker};
 
 impl<D: Disk> LogShard<D> {
@@ -57,6 +57,26 @@ impl<D: Disk> LogShard<D> {
         if self.doubt.take().is_some() {
             self.checkpoints.request();
         }
+    }
+
+    /// Like [`Self::clear_shard_doubt`], but durable on return for a new shard. Otherwise a crash
+    /// would make all later logs [`Doubt::Damaged`], although the disk is intact.
+    ///
+    /// It leaves the checkpoint to maintenance if a log is still in doubt, if another checkpoint is
+    /// running, or if the disk is full.
+    ///
+    /// # Errors
+    /// [`DirectoryFailed`].
+    pub fn on_complete(&mut self) -> Result<(), DirectoryFailed> {
+        let is_new =
+            self.doubt == Some(Doubt::Damaged) && self.logs().all(|log| log.doubt().is_none());
+        self.clear_shard_doubt();
+        let elapsed_ms = self.clock.elapsed_ms();
+        if !is_new || !self.checkpoints.may_start(elapsed_ms) {
+            return Ok(());
+        }
+        let number = self.checkpoints.begin(elapsed_ms);
+        self.write_checkpoint(number)
     }
 
     fn store_markers(&mut self, markers: &[DoubtMarker]) -> Result<(), LogSetError> {

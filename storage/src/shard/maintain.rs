@@ -321,6 +321,11 @@ impl<D: Disk> LogShard<D> {
             let _ = self.finish_flush(done)?;
         }
         let number = self.checkpoints.begin_last();
+        self.write_checkpoint(number)
+    }
+
+    /// Takes a checkpoint, and writes it on this thread.
+    pub(super) fn write_checkpoint(&mut self, number: u64) -> Result<(), DirectoryFailed> {
         let work = Work::Checkpoint(self.checkpoint_job(number));
         let done = MaintenanceJob::new(self.context.disk(), work).run();
         self.finish_maintenance(done)

@@ -249,6 +249,21 @@ fn a_lost_shard_puts_later_logs_in_doubt_until_the_broker_clears_it() {
     assert_eq!([0, 1, 2].map(|number| state(&shard, number).1), [DAMAGED, DAMAGED, None]);
 }
 
+/// A crash before the first maintenance made the logs of a new disk count as damaged. An eligible
+/// replica then gave up its intact log. The doubt of a new shard ends before it creates logs.
+#[test]
+fn a_crash_does_not_bring_back_the_doubt_of_a_new_shard() {
+    let disk = SimDisk::new(1);
+    let mut shard = open(&disk);
+    assert_eq!(shard.shard_doubt(), DAMAGED);
+    shard.on_complete().unwrap();
+    for seed in 0..20 {
+        assert!(open(&disk.after_power_cut(seed)).shard_doubt() < DAMAGED, "seed {seed}");
+    }
+    let _ = shard.create_log(partition(0), tiny_config()).unwrap();
+    assert_eq!(state(&open(&disk.after_kill()), 0), (0, None));
+}
+
 #[test]
 fn raised_doubt_is_durable_on_return() {
     let (disk, ..) = journalled();

@@ -165,7 +165,11 @@ impl<D: Disk, A> ShardCore<D, A> {
                 let raised = self.logs.raise_doubt(&partitions, varve_storage::Doubt::TornEnd);
                 self.respond(response, Outcome::LogsChanged(vec![raised; partitions.len()]));
             }
-            Command::ReportComplete => self.logs.clear_shard_doubt(),
+            Command::ReportComplete => {
+                if let Err(failed) = self.logs.on_complete() {
+                    self.fail_all(&failed);
+                }
+            }
             Command::SetConfig { configs, response } => {
                 let change = |(tp, config)| self.set_config(tp, config);
                 let results = configs.into_iter().map(change).collect();
