@@ -138,7 +138,7 @@ impl SegmentStart {
         }
     }
 
-    /// See [`Segment::missing`]. Retention takes `newest_ms` for the time of the lost records.
+    /// See [`Segment::missing`]. The lost records were appended no later than `newest_ms`.
     pub(crate) fn missing(
         tp: TopicIdPartition,
         offsets: Range<i64>,

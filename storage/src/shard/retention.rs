@@ -17,12 +17,15 @@ pub(crate) struct SegmentSummary {
 }
 
 impl SegmentSummary {
-    pub(crate) fn of<D: Disk>(segment: &Arc<Segment<D>>) -> Self {
+    /// The timestamps of a missing segment are unknown. They count as `ahead_ms_max` later than
+    /// its last append.
+    pub(crate) fn of<D: Disk>(segment: &Arc<Segment<D>>, ahead_ms_max: i64) -> Self {
+        let ahead_ms = if segment.is_missing { ahead_ms_max } else { 0 };
         Self {
             base_offset: segment.base_offset,
             next_offset: segment.next_offset(),
             size_bytes: segment.size_bytes(),
-            newest_ms: segment.newest_ms(),
+            newest_ms: segment.newest_ms().map(|newest_ms| newest_ms.saturating_add(ahead_ms)),
         }
     }
 }

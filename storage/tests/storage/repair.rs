@@ -306,3 +306,21 @@ fn retention_ends_a_range_that_nobody_has() {
     assert!(!log(&mut shard).has_unreadable_range());
     assert!(!log(&mut open(&disk.after_power_cut(1))).has_unreadable_range());
 }
+
+/// Lost records can have timestamps in the future, and other replicas can still have them.
+#[test]
+fn a_missing_segment_expires_by_the_latest_timestamp_that_the_topic_accepts() {
+    for (ahead_ms_max, is_kept) in [(0, false), (60_000, true), (i64::MAX, true)] {
+        let disk = Fixture::filled().disk.after_kill();
+        disk.remove(&batches_of(&disk)[1].0).unwrap();
+        let mut shard = open(&disk);
+        maintain(&mut shard).unwrap();
+        log(&mut shard).set_config(varve_storage::LogConfig {
+            retention_ms: 0,
+            message_timestamp_after_max_ms: ahead_ms_max,
+            ..tiny_config()
+        });
+        (0..3).for_each(|_| maintain(&mut shard).unwrap());
+        assert_eq!(log(&mut shard).has_unreadable_range(), is_kept, "{ahead_ms_max}");
+    }
+}
