@@ -1052,8 +1052,11 @@ impl Replica {
             .partition_point(|(epoch, _)| undecided.is_none_or(|recovery| *epoch < recovery.epoch));
         let (earlier, later) = epochs.split_at(count);
         let offset = later.first().map_or(readable_end, |(_, start)| readable_end.min(*start));
+        // Only the records before `offset` count, because followers cannot reach a later epoch.
         // If all records are deleted, the epoch of the last one is still known.
-        let last = earlier.iter().rfind(|(_, start)| *start < offset || *start <= facts.start);
+        let last = earlier
+            .iter()
+            .rfind(|(_, start)| *start < offset || (facts.is_empty() && *start <= facts.start));
         // A damaged log may have lost the records that it had when it confirmed the epoch.
         let confirmed = facts.confirmed_epoch.filter(|_| facts.state != LogState::Damaged);
         LogEnd { epoch: last.and_then(|(epoch, _)| confirmed.max(Some(*epoch))), offset }
