@@ -252,8 +252,7 @@ impl Replica {
         if waits_for_commit && leader.is_under_min_in_sync() {
             return Err(AppendRejection::NotEnoughReplicas);
         }
-        let remote = &self.assignment.remote;
-        if request.has_producer && remote.has_records() && lacks_producers(&cx.log.facts(), remote)
+        if request.has_producer && self.waits_for_producers(request.is_from_client, &cx.log.facts())
         {
             // Another replica may know them, and the bucket may be unavailable.
             self.withdraw(cx);
@@ -665,6 +664,16 @@ impl Replica {
             cx.now,
         );
         cx.actions.extend(request.map(Action::FetchCopies));
+    }
+
+    /// Whether the log could take a retry for a new batch, until a repair or the bucket completes
+    /// its producers. The only replica cannot wait for a repair. Coordinators use no sequences.
+    fn waits_for_producers(&self, is_from_client: bool, facts: &LogFacts) -> bool {
+        let remote = &self.assignment.remote;
+        let waits_for_repair =
+            facts.transactions_unknown_from.is_some() && self.assignment.replicas.len() != 1;
+        (is_from_client && waits_for_repair)
+            || (remote.has_records() && lacks_producers(facts, remote))
     }
 
     fn defects(&self, facts: &LogFacts) -> impl Iterator<Item = Defect> + use<> {

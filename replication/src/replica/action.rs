@@ -46,7 +46,8 @@ pub enum AppendRejection {
     NotEnoughReplicas,
     /// The ISR has become too small while the batch waited.
     NotEnoughReplicasAfterAppend,
-    /// The log could take the retry of an uploaded batch for a new one. The batch is not written.
+    /// The log could take the retry of an uploaded or unreadable batch for a new one. The batch is
+    /// not written.
     LoadingProducers,
 }
 

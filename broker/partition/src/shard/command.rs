@@ -176,10 +176,10 @@ pub enum ProduceError {
     /// This broker does not lead the partition, or no longer does.
     #[error("this broker is not the partition's leader")]
     NotLeader,
-    /// The log cannot recognise retries of uploaded batches yet. The batch is not written.
+    /// The log cannot recognise all retries yet. The batch is not written.
     #[error(
-        "the leader has lost the state of its producers, and must load it from the bucket; send the \
-         batch again, and see varve cluster health if this lasts"
+        "the leader has lost the state of its producers, and must restore it from another replica \
+         or the bucket; send the batch again, and see varve cluster health if this lasts"
     )]
     LoadingProducers,
     /// The queue of the log's shard has no room for more records. The batch is not written.
