@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use varve_controller::FailedLogs;
 use varve_metadata::topic_config::PartitionConfig;
-use varve_metadata::{Delta, MetadataImage, TopicImage};
+use varve_metadata::{Delta, MetadataImage};
 use varve_partition::shard::PartitionHost;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 use varve_runtime::clock;
@@ -250,23 +250,18 @@ async fn set_roles(
     }
 }
 
-/// The logs of deleted topics, and of replicas that were moved away.
+/// The logs that `broker` has in `previous` and not in `image`. The states between them do not count.
 fn removed_logs(
     previous: &MetadataImage,
     image: &MetadataImage,
     delta: &Delta,
     broker: BrokerId,
 ) -> Vec<TopicIdPartition> {
-    let of_topic = |topic: &Arc<TopicImage>| {
-        hosted_partitions(topic, broker).map(|(name, _)| name).collect::<Vec<_>>()
-    };
-    let mut gone: Vec<_> = delta.topics_removed.iter().flat_map(of_topic).collect();
-    let moved_away = delta
-        .partitions_changed
-        .iter()
-        .filter(|name| is_hosted(previous, name, broker) && !is_hosted(image, name, broker));
-    gone.extend(moved_away.copied());
-    gone
+    let deleted = delta.topics_removed.iter().flat_map(|topic| topic.topic_id_partitions());
+    deleted
+        .chain(delta.partitions_changed.iter().copied())
+        .filter(|name| is_hosted(previous, name, broker) && !is_hosted(image, name, broker))
+        .collect()
 }
 
 /// Returns the logs that still exist. They no longer lead.
@@ -343,4 +338,35 @@ fn changed_configs(
         }
     }
     changed
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_metadata::record::{
+        PartitionChangeRecord, PartitionRecord, RemoveTopicRecord, TopicRecord,
+    };
+    use varve_protocol::vocabulary::TopicId;
+
+    use super::*;
+
+    /// Regression: the old replica kept its log and its role, because the deleted topic no longer
+    /// named it.
+    #[test]
+    fn a_move_and_a_deletion_in_one_batch_remove_the_old_log() {
+        let topic_id = TopicId(7);
+        let topic = TopicRecord { id: topic_id, name: "a".to_owned(), is_internal: false };
+        let replicas = vec![BrokerId(1)];
+        let partition = PartitionRecord { topic_id, replicas, ..PartitionRecord::default() };
+        let mut previous = MetadataImage::default();
+        previous.apply_all(&[topic.into(), partition.into()]).unwrap();
+
+        let replicas = Some(vec![BrokerId(2)]);
+        let moved =
+            PartitionChangeRecord { topic_id, replicas, ..PartitionChangeRecord::default() };
+        let mut image = previous.clone();
+        let delta =
+            image.apply_all(&[moved.into(), RemoveTopicRecord { id: topic_id }.into()]).unwrap();
+        let count = |id| removed_logs(&previous, &image, &delta, BrokerId(id)).len();
+        assert_eq!([1, 2].map(count), [1, 0]);
+    }
 }
