@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use varve_net::listener::Handled;
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::store_windows::WindowResult;
 use varve_protocol::messages::{
     AppendDeadLettersRequest, AppendDeadLettersResponse, ResumeDeadLettersRequest,
@@ -24,8 +25,14 @@ pub(super) fn on_store_windows(
     Ok(later(async move {
         let broker = started(broker).await?;
         let results = request.updates.into_iter().map(async |update| {
+            let group_id = update.group_id.clone();
             match broker.groups.update_window(update).await {
                 Ok(window) => WindowResult { error_code: 0, window },
+                // A replaced coordinator would fence the present owner, which then drops its locks.
+                Err(_) if !broker.has_latest_of_group(&group_id) => WindowResult {
+                    error_code: ErrorCode::NotCoordinator.code(),
+                    ..WindowResult::default()
+                },
                 Err(error) => WindowResult { error_code: error.code(), ..WindowResult::default() },
             }
         });
