@@ -348,7 +348,7 @@ settings! {
         /// Memory for responses that clients have not read yet, without records, which are sent
         /// from the page cache. While it is used up, the broker handles no further requests.
         response_bytes_max: ByteSize = ByteSize::mib(64);
-        /// Memory for data from other brokers: replicated records, forwarded requests, metadata.
+        /// Memory for data from other brokers: replicated records and forwarded requests.
         replication_bytes_max: ByteSize = ByteSize::mib(64);
         /// Memory for the partitions in fetch sessions, 384 bytes each. When it is used up, further
         /// clients fetch without a session.

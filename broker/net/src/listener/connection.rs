@@ -409,7 +409,9 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         self.limits = self.shared.limits;
         self.share = self.shared.service.share(self.session);
         self.calls = self.shared.service.call_queue(self.session);
-        self.reader.set_limits(&self.shared.memory, self.share.clone(), &self.limits);
+        let ListenerContext { service, memory, .. } = self.shared;
+        let budget = service.request_budget(self.session).unwrap_or(&memory.requests);
+        self.reader.set_limits(budget, &memory.decoded, self.share.clone(), &self.limits);
     }
 
     fn check_session(&mut self, has_responded: bool) -> Result<(), Ended> {

@@ -26,10 +26,10 @@ use varve_runtime::memory::{
 };
 use varve_runtime::metrics::Counter;
 
+use super::ServerLimits;
 use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress, Transferred};
 use super::transport::Incoming;
 use super::wake_threshold::{self, EVERY_BYTE};
-use super::{ServerLimits, ServerMemory};
 
 /// The size of the buffer that every connection has for the next frame.
 const FIRST_BYTES: usize = 2 << 10;
@@ -143,13 +143,14 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
     /// Changes the limits between two frames.
     pub(super) fn set_limits(
         &mut self,
-        memory: &'a ServerMemory,
+        budget: &'a MemoryBudget,
+        decoded: &'a MemoryBudget,
         share: Share,
         limits: &ServerLimits,
     ) {
         assert!(self.arrival.is_none(), "no frame holds memory of the previous budget");
-        self.budget = &memory.requests;
-        self.decoded = Some(&memory.decoded);
+        self.budget = budget;
+        self.decoded = Some(decoded);
         self.share = share;
         self.limits = *limits;
     }

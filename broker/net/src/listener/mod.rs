@@ -138,6 +138,11 @@ pub trait Service: Send + Sync + 'static {
         Some(Owner::of_address(peer.remote.ip()))
     }
 
+    /// The budget that replaces [`ServerMemory::requests`] for a connection that has logged in.
+    fn request_budget(&self, _: &Self::State) -> Option<&MemoryBudget> {
+        None
+    }
+
     /// The memory of the user that has logged in.
     fn share(&self, _: &Self::State) -> Share {
         Share::default()

@@ -34,7 +34,7 @@ pub(super) async fn exchange_hello(
     let own_versions = PeerVersions::default();
     let frame = own_versions.encode(0, &hello)?;
     outgoing.send(&frame, &|bytes| shared.sent.add(bytes)).await.map_err(DialError::Write)?;
-    let budget = &shared.budget;
+    let budget = shared.budget(lane);
     let limits = &shared.limits;
     let response = FrameReader::new(&mut incoming, budget, limits, &shared.received).next().await;
     let response = response.map_err(|error| match &error {

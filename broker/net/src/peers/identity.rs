@@ -28,6 +28,17 @@ pub enum Lane {
 }
 
 impl Lane {
+    /// The size of a budget for the lanes with [`Self::uses_control_budget`]. It fits 2,000 small
+    /// requests. A larger snapshot is received alone.
+    pub const CONTROL_BYTES_MAX: u64 = 8 << 20;
+
+    /// Whether its frames have a separate memory budget. Requests on the other lanes hold memory
+    /// while they wait for new metadata, so metadata must not wait for that memory.
+    #[must_use]
+    pub fn uses_control_budget(self) -> bool {
+        matches!(self, Lane::Control | Lane::Pings)
+    }
+
     /// Its number on the wire.
     #[must_use]
     pub fn code(self) -> i8 {

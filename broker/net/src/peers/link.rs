@@ -349,7 +349,8 @@ impl Link {
         while self.queue.try_recv().is_ok() {}
         let pending = Mutex::new(BTreeMap::new());
         self.state.send_replace(LinkState::Connected);
-        let LinkContext { sent, received, budget, limits, .. } = &self.dialer.shared;
+        let LinkContext { sent, received, limits, .. } = &self.dialer.shared;
+        let budget = self.dialer.shared.budget(self.lane);
         let why = tokio::select! {
             biased;
             _ = self.stop.wait_for(|stop| *stop) => "shutting down".to_owned(),

@@ -21,6 +21,7 @@ pub struct LinkContext {
     pub(super) identity: LocalIdentity,
     pub(super) host: Arc<dyn PeerHost>,
     pub(super) budget: MemoryBudget,
+    pub(super) control_budget: MemoryBudget,
     pub(super) limits: ServerLimits,
     pub(super) sent: Counter,
     pub(super) received: Counter,
@@ -63,8 +64,9 @@ impl LinkContext {
         }
     }
 
-    pub fn budget(&self) -> &MemoryBudget {
-        &self.budget
+    /// The budget for the responses on a lane.
+    pub fn budget(&self, lane: Lane) -> &MemoryBudget {
+        if lane.uses_control_budget() { &self.control_budget } else { &self.budget }
     }
 
     pub fn limits(&self) -> &ServerLimits {

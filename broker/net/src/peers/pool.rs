@@ -92,6 +92,7 @@ impl Peers {
             identity,
             host,
             budget: memory,
+            control_budget: MemoryBudget::new(Lane::CONTROL_BYTES_MAX),
             limits,
             sent: Counter::default(),
             received: Counter::default(),

@@ -176,7 +176,7 @@ impl Fetcher {
         let Dialed { incoming, mut outgoing, versions, .. } = dialed;
         let dialer = Arc::clone(&self.dialer);
         let shared = &dialer.shared;
-        let budget = shared.budget();
+        let budget = shared.budget(Lane::Fetch);
         let limits = shared.limits();
         let mut reader = FrameReader::new(incoming, budget, limits, shared.received());
         let mut in_flight: VecDeque<u64> = VecDeque::new();

@@ -41,6 +41,7 @@ use varve_protocol::vocabulary::{
 use varve_protocol::wire::{ApiKey, Reader, RequestHeader};
 use varve_replication::ProgressReport;
 use varve_runtime::log_rate_limit::LogRateLimit;
+use varve_runtime::memory::MemoryBudget;
 use varve_runtime::metrics::RejectReason;
 use varve_runtime::{Executor, clock};
 
@@ -70,6 +71,7 @@ pub(crate) struct InternalService {
     rejection_log_limit: LogRateLimit<HelloError>,
     /// The number of connections that each broker has opened to forward requests. Held for one lookup.
     forward_connections: Mutex<BTreeMap<BrokerId, u64>>,
+    control_budget: MemoryBudget,
 }
 
 /// Parts of the broker that exist only once it has started.
@@ -110,6 +112,7 @@ impl InternalService {
             throttle,
             rejection_log_limit: LogRateLimit::new(10),
             forward_connections: Mutex::default(),
+            control_budget: MemoryBudget::new(Lane::CONTROL_BYTES_MAX),
         }
     }
 
@@ -592,6 +595,10 @@ impl Service for InternalService {
 
     fn owner(&self, peer: &Peer, session: &PeerSession) -> Option<Owner> {
         session.peer.map(|_| Owner::of_address(peer.remote.ip()))
+    }
+
+    fn request_budget(&self, session: &PeerSession) -> Option<&MemoryBudget> {
+        session.peer?.lane.uses_control_budget().then_some(&self.control_budget)
     }
 
     /// A revocation ends the connection. An expiry alone does not, because it would stop a cluster

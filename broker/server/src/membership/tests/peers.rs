@@ -104,6 +104,14 @@ fn limits() -> ServerLimits {
 
 /// The internal listener of a broker; it ends when the sender is dropped.
 async fn listen(broker: i32, host: &Arc<Host>) -> (SocketAddr, oneshot::Sender<()>) {
+    listen_with(broker, host, Memory::new(&MemoryConfig::default())).await
+}
+
+async fn listen_with(
+    broker: i32,
+    host: &Arc<Host>,
+    memory: Memory,
+) -> (SocketAddr, oneshot::Sender<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (starting, started) = watch::channel(None);
@@ -116,7 +124,6 @@ async fn listen(broker: i32, host: &Arc<Host>) -> (SocketAddr, oneshot::Sender<(
     };
     let metrics = Arc::new(Metrics::new());
     spawn::noncritical("test", async move {
-        let memory = Memory::new(&MemoryConfig::default());
         listener::serve(
             listener::Listener::new(Box::new(listener)),
             service,
@@ -170,6 +177,27 @@ async fn quorum_messages_arrive_in_order() {
     // There is no such broker, so the messages are dropped.
     peers.send_quorum(BrokerId(7), messages.clone());
     theirs.until(|seen| seen.messages == messages).await;
+    peers.stop();
+}
+
+/// Regression: requests to a deposed leader filled the budget, so it never received the metadata
+/// that would have ended them.
+#[tokio::test]
+async fn quorum_messages_and_pings_do_not_wait_for_the_replication_budget() {
+    let fill = |budget: &MemoryBudget| budget.try_take(budget.bytes_max()).unwrap();
+    let memory = Memory::new(&MemoryConfig::default());
+    let _requests = fill(&memory.replication);
+    let theirs = Host::new("cluster");
+    let (address, _listening) = listen_with(2, &theirs, memory).await;
+    let peers = links(&Host::new(""), address);
+    let _responses = fill(peers.dialer().shared.budget(Lane::Fetch));
+    until(|| peers.is_connected(BrokerId(2))).await;
+    // A snapshot can be larger than the budget of its lane.
+    let size = usize::try_from(Lane::CONTROL_BYTES_MAX).unwrap() + 1;
+    let messages = vec![Bytes::from(vec![0; size])];
+    peers.send_quorum(BrokerId(2), messages.clone());
+    theirs.until(|seen| seen.messages == messages).await;
+    assert!(peers.ping(BrokerId(2), TEST_TIMEOUT).await);
     peers.stop();
 }
 
