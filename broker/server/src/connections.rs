@@ -1,20 +1,19 @@
 //! Reports closed connections of clients to the groups and the share sessions that have used them.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use varve_coordinator::groups::ConnectionId;
 use varve_coordinator::transactions::ConnectionOrder;
+use varve_net::listener::AcceptOrder;
 use varve_protocol::vocabulary::MonotonicMs;
-use varve_runtime::clock;
 
 /// The IDs that one connection remembers. Beyond this, its oldest members wait for their session timeouts.
 const MEMBER_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Connections {
-    next_id: AtomicU64,
     /// Has at most one entry for each connection.
     closed: mpsc::UnboundedSender<ClosedConnection>,
 }
@@ -43,15 +42,14 @@ pub(crate) struct ClosedConnection {
 impl Connections {
     pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<ClosedConnection>) {
         let (closed, receiver) = mpsc::unbounded_channel();
-        (Self { next_id: AtomicU64::new(1), closed }, receiver)
+        (Self { closed }, receiver)
     }
 
-    pub(crate) fn open(&self) -> ClientConnection {
-        let id = ConnectionId(self.next_id.fetch_add(1, Ordering::Relaxed));
+    pub(crate) fn open(&self, order: AcceptOrder) -> ClientConnection {
         let (members, has_share_session) = Default::default();
         ClientConnection {
-            id,
-            opened_at: clock::monotonic(),
+            id: ConnectionId(order.number),
+            opened_at: order.at,
             has_software: AtomicBool::new(false),
             members,
             has_share_session,

@@ -179,7 +179,9 @@ pub async fn serve<S: Service>(
                 Ok(_) if *suspended.borrow() => {}
                 Ok((socket, remote)) => {
                     let Ok(local) = prepare(&socket, uses_keepalive) else { continue };
-                    let peer = Peer { remote, local: local.unwrap_or(bound), transport: TransportKind::Tcp };
+                    let local = local.unwrap_or(bound);
+                    let order = shared.admission.next_order();
+                    let peer = Peer { remote, local, transport: TransportKind::Tcp, order };
                     let context = Arc::clone(&shared);
                     let tls = tls.clone();
                     let stop = stopped.clone();
@@ -198,7 +200,9 @@ pub async fn serve<S: Service>(
                     continue;
                 }
                 let local = quic.local_addr().map_err(ListenerStopped)?;
-                let peer = Peer { remote: incoming.remote(), local, transport: TransportKind::Quic };
+                let remote = incoming.remote();
+                let order = shared.admission.next_order();
+                let peer = Peer { remote, local, transport: TransportKind::Quic, order };
                 let context = Arc::clone(&shared);
                 let stop = stopped.clone();
                 let serve = move |ticket| incoming.serve(context, peer, ticket, stop);

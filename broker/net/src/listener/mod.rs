@@ -57,7 +57,7 @@ pub use frame_reader::{Frame, FrameError, FrameReader};
 pub use quic::QuicError;
 pub(crate) use quic::{DATAGRAM_BYTES_MAX, widen};
 pub use response_writer::OnSent;
-pub use slots::{Admission, LOGIN_TIMEOUT, Owner, Ticket};
+pub use slots::{AcceptOrder, Admission, LOGIN_TIMEOUT, Owner, Ticket};
 pub use tls::{ListenerKind, PeerCertificate, Tls};
 pub use transport::{Incoming, Outgoing};
 
@@ -66,7 +66,7 @@ use varve_runtime::memory::{Memory, MemoryBudget, Share};
 use varve_runtime::metrics::{RejectReason, TransportKind};
 use varve_runtime::turns::CallQueue;
 
-/// The two addresses of a connection, and its transport.
+/// The two addresses of a connection, its transport, and when it was accepted.
 #[derive(Clone, Copy, Debug)]
 pub struct Peer {
     /// The client's address.
@@ -75,6 +75,8 @@ pub struct Peer {
     pub local: SocketAddr,
     /// The transport of the connection.
     pub transport: TransportKind,
+    /// Each stream of a QUIC connection has its own.
+    pub order: AcceptOrder,
 }
 
 /// A response, and how long the connection is muted after it.
@@ -124,7 +126,8 @@ pub trait Service: Send + Sync + 'static {
     /// The state of one connection while it is open.
     type State: Send + 'static;
 
-    /// Called when a connection opens. `certificate` is the client's certificate.
+    /// Called after the handshake of a connection, so not in the order of [`Peer::order`].
+    /// `certificate` is the client's certificate.
     fn open(&self, peer: &Peer, certificate: PeerCertificate) -> Self::State;
 
     /// How long a new connection of this address waits before it is served. `None` closes it.

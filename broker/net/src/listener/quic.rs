@@ -216,8 +216,9 @@ impl IncomingConnection {
                     break code::ENDED;
                 }
             };
+            let order = shared.admission.next_order();
             // The client's address may have changed since the handshake.
-            let peer = Peer { remote: connection.remote_address(), ..peer };
+            let peer = Peer { remote: connection.remote_address(), order, ..peer };
             let session = shared.service.open(&peer, certificate.clone());
             let context = Arc::clone(&shared);
             let stop = stop.clone();

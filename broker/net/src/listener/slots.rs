@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use varve_protocol::vocabulary::MonotonicMs;
+use varve_runtime::clock;
 use varve_runtime::turns::Turns;
 
 /// A connection must have logged in this long after it was accepted.
@@ -36,11 +38,21 @@ impl Owner {
     }
 }
 
+/// When a connection was accepted. Coordinators detect late requests by this order.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AcceptOrder {
+    /// Invariant: a connection with a higher number has no earlier time.
+    pub at: MonotonicMs,
+    /// Counts from 1, over all listeners that share an [`Admission`].
+    pub number: u64,
+}
+
 /// The slots of one or more listeners. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Admission {
     logins: Arc<Mutex<Pool>>,
     connections: Arc<Mutex<Pool>>,
+    last_accepted: Arc<Mutex<AcceptOrder>>,
     /// For TLS handshakes.
     pub handshakes: Turns,
 }
@@ -49,7 +61,20 @@ impl Admission {
     #[must_use]
     pub fn new(logins_max: usize, connections_max: usize, handshakes: Turns) -> Self {
         let pool = |count_max| Arc::new(Mutex::new(Pool { count_max, ..Pool::default() }));
-        Self { logins: pool(logins_max.max(1)), connections: pool(connections_max), handshakes }
+        Self {
+            logins: pool(logins_max.max(1)),
+            connections: pool(connections_max),
+            last_accepted: Arc::default(),
+            handshakes,
+        }
+    }
+
+    /// Numbers a new connection. Call it in the loop that accepts, because the tasks of connections
+    /// run in any order.
+    pub(super) fn next_order(&self) -> AcceptOrder {
+        let mut last = self.last_accepted.lock();
+        *last = AcceptOrder { at: clock::monotonic(), number: last.number + 1 };
+        *last
     }
 
     /// Admits a new connection. If necessary, the address with the most unfinished logins loses its

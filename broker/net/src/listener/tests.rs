@@ -421,6 +421,38 @@ fn a_connection_continues_on_the_runtime_that_the_service_chooses() {
     });
 }
 
+/// Regression: each connection took its number in its own task, so an abandoned connection could
+/// seem newer than its replacement.
+#[test]
+fn connections_are_numbered_in_the_order_of_accept() {
+    /// Delays the first connection. Responds with the number of the connection.
+    struct Numbers(parking_lot::Mutex<Duration>);
+
+    impl Service for Numbers {
+        type State = ();
+
+        fn connection_delay(&self, _: IpAddr) -> Option<Duration> {
+            Some(std::mem::take(&mut *self.0.lock()))
+        }
+
+        fn open(&self, _: &Peer, _: PeerCertificate) {}
+
+        fn call(&self, peer: &Peer, (): &mut (), _: Bytes) -> Handled {
+            Handled::Ready(echo(&Bytes::from(vec![u8::try_from(peer.order.number).unwrap()])))
+        }
+    }
+
+    let service = Numbers(parking_lot::Mutex::new(Duration::from_millis(200)));
+    with_service(service, limits(), memory(2 << 20, 1 << 20), |address| {
+        let older = connect(address);
+        let newer = connect(address);
+        for (mut stream, number) in [(newer, 2), (older, 1)] {
+            stream.write_all(&frame(0, 8)).unwrap();
+            expect(&mut stream, &frame(number, 1));
+        }
+    });
+}
+
 /// Regression: clients of a broker with a hung disk waited for the whole time limit of its shutdown.
 #[tokio::test]
 async fn a_suspension_closes_connections_during_a_shutdown() {

@@ -99,7 +99,7 @@ impl Service for ClientService {
             Arc::clone(&self.name),
             peer.remote.ip(),
         );
-        let connection = Some(Arc::new(self.dispatcher.broker.connections.open()));
+        let connection = Some(Arc::new(self.dispatcher.broker.connections.open(peer.order)));
         Session { connection, ..Session::new(Login::new(&self.listener, anonymous, certificate)) }
     }
 
