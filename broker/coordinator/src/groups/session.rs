@@ -23,6 +23,8 @@ pub(crate) struct MemberSession {
     armed: Option<MonotonicMs>,
     /// `None` until the member has reached this coordinator.
     connection: Option<ConnectionId>,
+    /// The newest connection that the member has used, even if it has closed.
+    newest_connection: ConnectionId,
     heartbeat_at: Option<MonotonicMs>,
     /// The last two times between heartbeats.
     gaps_ms: Option<[i64; 2]>,
@@ -50,9 +52,14 @@ impl MemberSession {
         self.arm(self.deadline)
     }
 
-    /// Whether the member has opened its present connection after this one.
+    /// Whether the member has used a connection that it opened after this one.
     pub(crate) fn has_newer_connection(&self, connection: ConnectionId) -> bool {
-        self.connection > Some(connection)
+        self.newest_connection > connection
+    }
+
+    /// Whether the member's last heartbeat arrived on this connection.
+    pub(crate) fn has_connection(&self, connection: ConnectionId) -> bool {
+        self.connection == Some(connection)
     }
 
     pub(crate) fn silence_ms(&self, now: MonotonicMs) -> i64 {
@@ -68,14 +75,19 @@ impl MemberSession {
         if let Some(gap_ms) = self.heartbeat_at.replace(now).map(|at| now - at) {
             self.gaps_ms = Some([self.gaps_ms.map_or(gap_ms, |[_, last]| last), gap_ms]);
         }
-        self.connection = Some(connection);
+        self.note_connection(connection);
         self.interval_ms = interval_ms;
     }
 
     /// A classic member sends no heartbeats while it joins, so that time is no gap.
     pub(crate) fn on_synced(&mut self, connection: ConnectionId) {
-        self.connection = Some(connection);
+        self.note_connection(connection);
         self.heartbeat_at = None;
+    }
+
+    fn note_connection(&mut self, connection: ConnectionId) {
+        self.connection = Some(connection);
+        self.newest_connection = self.newest_connection.max(connection);
     }
 
     /// Shortens the session if this was the member's connection. Returns a timer to arm.
@@ -148,6 +160,18 @@ mod tests {
             assert_eq!(at, expected.map(MonotonicMs), "{heartbeats_ms:?}");
         }
         assert_eq!(session(&[0], None).on_disconnected(MonotonicMs(0), ConnectionId(2)), None);
+    }
+
+    #[test]
+    fn a_connection_stays_older_after_a_close_or_a_late_heartbeat() {
+        let newer = ConnectionId(2);
+        let mut session = MemberSession::default();
+        session.on_heartbeat(MonotonicMs(0), newer, None);
+        session.on_disconnected(MonotonicMs(0), newer);
+        assert!(session.has_newer_connection(OWN));
+        session.on_heartbeat(MonotonicMs(0), OWN, None);
+        assert!(session.has_newer_connection(OWN));
+        assert!(!session.has_newer_connection(newer));
     }
 
     #[test]

@@ -216,6 +216,20 @@ fn a_late_join_on_an_older_connection_changes_nothing() {
     });
 }
 
+/// Regression: only the response to the late heartbeat had the partitions, so nobody read them.
+#[test]
+fn an_assignment_is_repeated_after_a_heartbeat_on_another_connection() {
+    check(async |scene| {
+        let newer = connect(&scene.cluster).await;
+        let mut older = std::mem::replace(&mut scene.stream, newer);
+        scene.begin_revocation().await;
+        scene.full("a", 2, &[0, 1]).await.unwrap();
+        call(&mut older, 1, &short("b", 3)).await.unwrap();
+        assert_eq!(scene.send(short("b", 3)).await, assigned(3, &[2, 3]));
+        assert_eq!(scene.send(short("b", 3)).await, Ok((3, None)));
+    });
+}
+
 /// 20066.
 #[test]
 fn an_old_epoch_commits_only_partitions_that_were_held_since() {

@@ -145,6 +145,8 @@ impl ModernGroup {
         let idle_ms = self.idle_interval_ms(step);
         let stale_regex = self.take_stale_regex(step, id);
         let member = self.members.get_mut(id).expect("it was checked");
+        // The member may not have read the last response, if that used another connection.
+        let has_other_connection = !member.session.has_connection(connection);
         if !is_late_join {
             member.session.on_heartbeat(step.now.monotonic, connection, Some(idle_ms));
         }
@@ -154,7 +156,7 @@ impl ModernGroup {
         } else {
             (idle_ms / REBALANCE_FACTOR).max(INTERVAL_MS_MIN / REBALANCE_FACTOR)
         };
-        let must_send = is_full || is_reassigned || is_behind;
+        let must_send = is_full || is_reassigned || is_behind || has_other_connection;
         HeartbeatResponse {
             member_epoch: member.epoch,
             interval_ms: interval_ms.try_into().expect("the setting has 32 bits"),
