@@ -15,6 +15,8 @@ use super::trial::{PATIENCE, Trial, append, describe, outcome, sized, topic, wit
 
 /// The resource type for brokers.
 const BROKER_RESOURCE: i8 = 4;
+/// A lane between brokers that uses `memory.replication_bytes_max`.
+const FORWARD_LANE: i8 = 2;
 
 /// Returns what happens to a client that sends half of a large request while others need memory.
 pub(super) fn half_large_request(trial: &Trial<'_>) -> String {
@@ -80,8 +82,12 @@ fn has_disconnected_slow_clients(trial: &Trial<'_>) -> bool {
 pub(super) fn beside_large_peer_request(trial: &Trial<'_>) -> String {
     let send = |broker_id, size: u32, sent: usize| {
         let mut connection = Connection::open(internal_address(trial)).unwrap();
-        let hello =
-            PeerHelloRequest { broker_id, incarnation: IncarnationId(5), ..Default::default() };
+        let hello = PeerHelloRequest {
+            broker_id,
+            incarnation: IncarnationId(5),
+            lane: FORWARD_LANE,
+            ..Default::default()
+        };
         assert_eq!(connection.call(0, &hello).unwrap().error_code, 0);
         let mut bytes = vec![0; sent];
         bytes[..4].copy_from_slice(&size.to_be_bytes());
