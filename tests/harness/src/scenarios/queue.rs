@@ -15,7 +15,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use varve_client::{
-    Client, ConfigChange, ConfigResource, ProducerRecord, ShareRecord, TopicPartition,
+    Client, ConfigChange, ConfigResource, IsolationLevel, OffsetSpec, ProducerRecord, ShareRecord,
+    TopicPartition,
 };
 
 use super::{STUCK_LIMIT, TOPIC_CONFIGS};
@@ -214,18 +215,21 @@ fn number_of(value: Option<&[u8]>) -> u64 {
 
 async fn read_dead_letters(bootstrap: &str) -> BTreeSet<u64> {
     let (client, mut numbers, mut offset) = (connect(bootstrap).await, BTreeSet::new(), 0);
-    loop {
-        let mut page = client
-            .read_records(&TopicPartition::new(DEAD_LETTERS, 0), offset, 1 << 20)
-            .await
-            .expect("all brokers run");
+    let at = TopicPartition::new(DEAD_LETTERS, 0);
+    // An empty page is not the end: a new leader can have an old high watermark.
+    let wanted = [(at.clone(), OffsetSpec::Latest)];
+    let listed = client.admin().list_offsets(&wanted, IsolationLevel::ReadUncommitted).await;
+    let end = listed.and_then(|mut all| all.remove(0).1).expect("all brokers run").offset;
+    while offset < end {
+        let mut page = client.read_records(&at, offset, 1 << 20).await.expect("all brokers run");
         while let Some(record) = page.next_record().expect("it is valid") {
             numbers.insert(number_of(record.value.as_deref()));
         }
         if std::mem::replace(&mut offset, page.next_offset()) == offset {
-            return numbers;
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
+    numbers
 }
 
 fn check(sent: u64, history: &str, dead: &BTreeSet<u64>) -> bool {

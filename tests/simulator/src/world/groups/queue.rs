@@ -13,7 +13,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use varve_client::{
-    Admin, ConfigResource, ProducerRecord, RecordMetadata, TopicId, TopicPartition,
+    Admin, ConfigResource, IsolationLevel, OffsetSpec, ProducerRecord, RecordMetadata, ShareOffset,
+    TopicId, TopicPartition,
 };
 use varve_protocol::messages::ShareFetchRequest;
 use varve_protocol::messages::share_fetch::{
@@ -106,17 +107,29 @@ impl Ledger {
             return Some("the producers have not ended".to_owned());
         }
         let offsets = admin.list_share_offsets(GROUP).await;
-        let is_done = |all: &varve_client::PerSubject<_, varve_client::ShareOffset>| {
+        let state = self.0.lock();
+        // The lag alone can be 0 too early, because a new leader can have an old high watermark.
+        let is_finished = |partition: i32, offset: &ShareOffset| {
+            let unfinished = (partition, offset.start.unwrap_or(0))..(partition + 1, 0);
+            offset.lag == Some(0) && state.written.range(unfinished).next().is_none()
+        };
+        let is_done = |all: &varve_client::PerSubject<TopicPartition, ShareOffset>| {
             all.len() == PARTITIONS as usize
-                && all.iter().all(|(_, it)| it.as_ref().is_ok_and(|it| it.lag == Some(0)))
+                && all.iter().all(|(at, offset)| {
+                    offset.as_ref().is_ok_and(|offset| is_finished(at.partition, offset))
+                })
         };
         (!offsets.as_ref().is_ok_and(is_done)).then(|| format!("the queue is at {offsets:?}"))
     }
 
     pub(super) async fn check_outcomes(&self, run: &Run) -> CheckResult {
         let (client, at) = (run.client().await, TopicPartition::new(DEAD_LETTERS, 0));
+        // An empty page is not the end: a new leader can have an old high watermark.
+        let wanted = [(at.clone(), OffsetSpec::Latest)];
+        let listed = client.admin().list_offsets(&wanted, IsolationLevel::ReadUncommitted).await;
+        let end = listed.and_then(|mut all| all.remove(0).1).expect("the faults have ended").offset;
         let (mut letters, mut offset) = (BTreeSet::new(), 0);
-        loop {
+        while offset < end {
             let mut page =
                 client.read_records(&at, offset, 1 << 20).await.expect("the faults have ended");
             while let Some(record) = page.next_record().expect("it is valid") {
@@ -128,7 +141,7 @@ impl Ledger {
                 letters.extend(number("partition").map(|it| it as i32).zip(number("offset")));
             }
             if std::mem::replace(&mut offset, page.next_offset()) == offset {
-                break;
+                tokio::time::sleep(SECOND / 10).await;
             }
         }
         let state = self.0.lock();
