@@ -343,7 +343,8 @@ fn records_without_a_key_avoid_a_dead_broker() {
 #[should_panic(expected = "violated")]
 fn a_violated_invariant_fails_the_test() {
     varve_test::run(async {
-        let cluster = TestCluster::start(1).await;
+        // The bug needs syncs that take longer than a round trip.
+        let cluster = TestCluster::builder().sync_time(Duration::from_millis(10)).start().await;
         let producer = cluster.client().await.producer().build().await.unwrap();
         varve_sabotage::set(Some(varve_sabotage::Sabotage::HighWatermarkAheadOfDurable));
         crate::send(&producer, 0..10).await;
