@@ -65,6 +65,17 @@ struct Seen {
     value: Option<Bytes>,
 }
 
+/// Which records a fetch asks for, and who may respond.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FetchMode {
+    /// `read_committed`, from the leader.
+    Committed,
+    /// `read_committed`, from any replica.
+    AnyReplica,
+    /// `read_uncommitted`, from the leader.
+    Uncommitted,
+}
+
 impl Ledger {
     pub(super) async fn start(run: &Run, random: &mut Random) -> Self {
         let ledger = Self::default();
@@ -168,8 +179,9 @@ impl Ledger {
             while let from = all.last().map_or(start, |it| it.offset + 1)
                 && from < end
             {
-                let data =
-                    fetch(&mut link, (topic, partition), from, true).await.unwrap_or_default();
+                let data = fetch(&mut link, (topic, partition), from, FetchMode::Committed)
+                    .await
+                    .unwrap_or_default();
                 let seen = decode(&run, &data, from);
                 (bytes, failures) =
                     (bytes + data.records.len() as u64, failures + u32::from(seen.is_empty()));
@@ -238,7 +250,13 @@ pub(super) async fn give_up_corrupt_records(link: &mut Link, admin: &Admin) {
             false => offset(admin, topic, 0, OffsetSpec::Earliest).await.unwrap_or(0),
         };
         link.open = None;
-        while let Some(data) = fetch(link, (topic, 0), from, true).await {
+        // The last stable offset can wait before corrupt records, which may hide a transaction.
+        while let Some(data) = fetch(link, (topic, 0), from, FetchMode::Uncommitted).await {
+            // The pointer can end before the log starts, for example if tiering was turned off.
+            if from < data.log_start_offset {
+                from = data.log_start_offset;
+                continue;
+            }
             if data.error_code == ErrorCode::CorruptMessage.code() {
                 drop(admin.delete_records(&[(TopicPartition::new(topic, 0), -1)]).await);
             }
@@ -317,12 +335,11 @@ async fn look_up_leader(link: &mut Link) {
     tokio::time::sleep(SECOND).await;
 }
 
-/// A `read_committed` fetch. Unless it `needs_leader`, any replica may respond.
 async fn fetch(
     link: &mut Link,
     (topic, partition): (&str, i32),
     from: i64,
-    needs_leader: bool,
+    mode: FetchMode,
 ) -> Option<PartitionData> {
     let partition_max_bytes = [1, 700, 10_000][link.random.index(3)];
     let partitions = vec![FetchPartition {
@@ -334,8 +351,8 @@ async fn fetch(
     let request = FetchRequest {
         max_wait_ms: 1_000,
         min_bytes: 1,
-        isolation_level: 1,
-        rack_id: if needs_leader { String::new() } else { "elsewhere".to_owned() },
+        isolation_level: i8::from(mode != FetchMode::Uncommitted),
+        rack_id: if mode == FetchMode::AnyReplica { "elsewhere".to_owned() } else { String::new() },
         topics: vec![FetchTopic { topic: topic.to_owned(), partitions, ..Default::default() }],
         ..Default::default()
     };
@@ -393,7 +410,10 @@ async fn read_anywhere(mut link: Link, ledger: Ledger) {
                 as i64;
         link.open = None;
         for _ in 0..link.random.between(1, 6) {
-            let Some(data) = fetch(&mut link, (KEPT, partition), from, false).await else { break };
+            let Some(data) = fetch(&mut link, (KEPT, partition), from, FetchMode::AnyReplica).await
+            else {
+                break;
+            };
             let (state, seen) = (ledger.0.lock(), decode(&link.run, &data, from));
             let is_out_of_range = data.error_code == ErrorCode::OffsetOutOfRange.code();
             let may_be_deleted = partition == 1 && from < state.deleted_max;
