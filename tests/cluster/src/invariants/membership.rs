@@ -2,6 +2,7 @@
 //! each change has its own partition epoch (KIP-497), and a broker that restarts leaves every
 //! ISR unless it has the only replica (KIP-903).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use varve_metadata::{MetadataImage, PartitionImage};
@@ -9,7 +10,7 @@ use varve_partition::shard::ReplicaRole;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use super::ejection::Ejections;
-use super::moves::check_moves;
+use super::moves::{check_moves, replaceable_replicas};
 use super::settings::values;
 use super::{CheckResult, Seen, Violation, violated};
 use crate::coverage::{Branch, Coverage};
@@ -23,6 +24,8 @@ pub struct Newest {
     pub image: Arc<MetadataImage>,
     /// How often the replicas of a partition, or their order, have changed.
     pub move_count: u64,
+    /// The pinned replicas that the controller has had a reason to move, in any image so far.
+    pub replaceable: BTreeSet<(TopicIdPartition, BrokerId)>,
     ejections: Ejections,
 }
 
@@ -92,6 +95,7 @@ impl Newest {
         self.index = seen.metadata.status.applied;
         self.ejections.on_image(&old, &new, steps, coverage)?;
         check_moves(&old, &new, steps, coverage, &mut self.move_count)?;
+        self.replaceable.extend(replaceable_replicas(&new));
         for broker in new.brokers() {
             let before = old.broker(broker.id);
             if before.is_none() && !seen.metadata.status.membership.voters.contains(&broker.id) {

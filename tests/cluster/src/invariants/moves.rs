@@ -1,6 +1,9 @@
 //! A move never takes an in-sync set below `min.insync.replicas` (KIP-455).
 
-use varve_metadata::MetadataImage;
+use varve_metadata::topic_config::REPLACEMENT_DELAY;
+use varve_metadata::{BrokerImage, BrokerIntent, MetadataImage};
+use varve_protocol::condition::BrokerFault;
+use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use super::settings::values;
 use super::{CheckResult, violated};
@@ -34,4 +37,27 @@ pub(super) fn check_moves(
         }
     }
     Ok(())
+}
+
+/// The pinned replicas whose broker is drained, or is down while the controller replaces brokers.
+pub(super) fn replaceable_replicas(image: &MetadataImage) -> Vec<(TopicIdPartition, BrokerId)> {
+    let replaces = image.cluster_configs().get(REPLACEMENT_DELAY).is_none_or(|delay| delay != "-1");
+    let leaving = image
+        .brokers()
+        .filter(|broker| broker.intent != BrokerIntent::Serve || (replaces && is_down(broker)));
+    let mut replicas = Vec::new();
+    for broker in leaving {
+        for topic in image.topics() {
+            for (tp, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
+                if partition.is_pinned && partition.replicas.contains(&broker.id) {
+                    replicas.push((tp, broker.id));
+                }
+            }
+        }
+    }
+    replicas
+}
+
+fn is_down(broker: &BrokerImage) -> bool {
+    broker.is_fenced || broker.ejected_for == Some(BrokerFault::HungDisk)
 }

@@ -146,13 +146,21 @@ impl World {
         if self.placement.balanced.is_some_and(|(_, count)| count != newest.move_count) {
             return violated("a balanced cluster stays still", format!("{:?}", newest.image));
         }
-        for partition in newest.image.topic(PINNED_TOPIC).iter().flat_map(|it| &it.partitions) {
+        let Some(topic) = newest.image.topic(PINNED_TOPIC) else { return Ok(()) };
+        for (tp, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
+            let target: Vec<_> = partition.target_replicas().collect();
             let pinned_on = &mut self.placement.pinned_on;
             if pinned_on.is_empty() {
-                pinned_on.clone_from(&partition.replicas);
+                // The partition can move before the first check.
+                let chosen = &partition.chosen_replicas;
+                pinned_on.clone_from(if chosen.is_empty() { &target } else { chosen });
             }
-            let stays = |id: &BrokerId| newest.image.broker(*id).is_some_and(|it| is_serving(it));
-            if partition.replicas != *pinned_on && pinned_on.iter().all(stays) {
+            // docs/operations.md: "The controller moves it only off a broker that is drained or
+            // gone." A late request can allow that after the faults. `imbalance` checks the return.
+            let has_moved = pinned_on.iter().zip(&target).any(|(chosen, actual)| {
+                chosen != actual && !newest.replaceable.contains(&(tp, *chosen))
+            });
+            if has_moved || target.len() != pinned_on.len() {
                 return violated("pinned partitions stay where they are", format!("{partition:?}"));
             }
         }
