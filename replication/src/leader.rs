@@ -123,6 +123,8 @@ pub struct LeaderReplica {
     epoch_start: Offset,
     /// See `on_epoch_confirmed`.
     is_epoch_confirmed: bool,
+    /// See `keep_last_stable`.
+    last_stable_min: Offset,
     isr: InSyncReplicas,
     /// All replicas but this one.
     followers: BTreeMap<BrokerId, Progress>,
@@ -158,6 +160,7 @@ impl LeaderReplica {
             synced_end: positions.durable_end,
             epoch_start: positions.log_end,
             is_epoch_confirmed: positions.log_end == positions.log_start,
+            last_stable_min: Offset(0),
             options,
             positions,
             isr,
@@ -298,7 +301,16 @@ impl LeaderReplica {
     }
 
     pub(crate) fn on_first_unstable(&mut self, first_unstable: Option<Offset>) {
+        let first_unstable = first_unstable.map(|first| first.max(self.last_stable_min));
         self.positions.set_first_unstable(first_unstable);
+    }
+
+    /// Makes the current last stable offset a lower limit for this epoch.
+    ///
+    /// A repair rebuilds the producer states, and the new ones can be less exact. They can merge
+    /// the consecutive transactions of a producer, or lack another unreadable range.
+    pub(crate) fn keep_last_stable(&mut self) {
+        self.last_stable_min = self.positions.last_stable;
     }
 
     /// The durability setting has changed. A stricter setting never lowers the high watermark:

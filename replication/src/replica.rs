@@ -628,10 +628,11 @@ impl Replica {
     fn update_last_stable(&mut self, facts: &LogFacts, log: &dyn ReplicaLog) {
         let high_watermark = self.positions().high_watermark;
         let mut first = log.first_unstable(high_watermark);
+        let is_alone = self.assignment.replicas.len() == 1;
         if let Some(unknown) = facts.transactions_unknown_from {
             // An unreadable range may hide an open transaction, so consumers wait for the repair.
             // The only replica cannot wait. Its reads fail within that range.
-            if self.assignment.replicas.len() != 1 {
+            if !is_alone {
                 first = Some(first.map_or(unknown, |open| open.min(unknown)));
             }
             // Uploaded records are stable, and reads that depend on the range go to the bucket.
@@ -642,7 +643,13 @@ impl Replica {
             }
         }
         match &mut self.role {
-            Role::Leader(leader) => leader.on_first_unstable(first),
+            Role::Leader(leader) => {
+                leader.on_first_unstable(first);
+                let is_proven = !is_alone || facts.transactions_unknown_from.is_none();
+                if facts.has_unreadable_range && is_proven {
+                    leader.keep_last_stable();
+                }
+            }
             Role::Follower(follower) => follower.on_first_unstable(first),
             Role::Leaderless { positions, .. } | Role::Loading { positions, .. } => {
                 positions.set_first_unstable(first)
