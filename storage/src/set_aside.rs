@@ -139,6 +139,14 @@ impl<D: Disk> SetAside<D> {
         Ok(self.dir.clone())
     }
 
+    /// Removes what a failed copy of `path` has left.
+    pub(crate) fn discard(&mut self, path: &str) -> io::Result<()> {
+        match self.disk.remove(&self.target(path)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
     fn target(&self, path: &str) -> String {
         format!("{}/{}", self.dir, file_name(path))
     }

@@ -388,6 +388,19 @@ fn batches_that_nothing_confirms_are_set_aside() {
     assert_eq!(list_set_aside(&disk).unwrap().len(), 1);
 }
 
+/// Regression: the start set a hard link aside, and then erased the file.
+#[test]
+fn batches_after_a_corrupt_first_batch_are_set_aside() {
+    let (disk, path, positions) = synced_directly();
+    disk.flip_bit(&path, positions[0] + 100, 0);
+    disk.lose_file("shard-0");
+    let range = 4096..usize::try_from(positions[4]).unwrap();
+    let before = content(&disk, &path);
+    assert_eq!(state(&open(&disk), 0), (0, DAMAGED));
+    let kept = content(&disk, &list_set_aside(&disk).unwrap()[0].files[0]);
+    assert_eq!(kept[range.clone()], before[range]);
+}
+
 /// Regression: each start calculated the seal again, so it confirmed any later damage.
 #[test]
 fn a_calculated_seal_is_stored() {

@@ -77,7 +77,7 @@ impl DamagedEnd {
         let dir = files.dir();
         dir.raise_doubt(Doubt::Damaged)?;
         files.sync(expected.record().is_none())?;
-        self.set_aside_rest(files)?;
+        self.set_aside_rest(files, None)?;
         let log_start = expected.log_start(files.segments());
         self.offset = self.offset.max(log_start);
         self.durable_end = expected.durable_end_at_least(self.durable_end);
@@ -100,22 +100,31 @@ impl DamagedEnd {
         Ok(self)
     }
 
-    /// Sets everything after the end aside, if that is possible.
-    pub(super) fn set_aside_rest<D: Disk>(&self, files: &SegmentFiles<'_, D>) -> io::Result<()> {
-        match self.try_set_aside_rest(files) {
+    /// Sets everything after the end aside, if that is possible. `reused` is the base offset of a
+    /// segment whose file the log goes on writing. A hard link would not preserve its content.
+    pub(super) fn set_aside_rest<D: Disk>(
+        &self,
+        files: &SegmentFiles<'_, D>,
+        reused: Option<i64>,
+    ) -> io::Result<()> {
+        match self.try_set_aside_rest(files, reused) {
             // The disk needs the space, or the directory for such data is damaged too.
             Err(error) if is_full(&error) || is_damage(&error) => Ok(()),
             set_aside => set_aside,
         }
     }
 
-    fn try_set_aside_rest<D: Disk>(&self, files: &SegmentFiles<'_, D>) -> io::Result<()> {
+    fn try_set_aside_rest<D: Disk>(
+        &self,
+        files: &SegmentFiles<'_, D>,
+        reused: Option<i64>,
+    ) -> io::Result<()> {
         let dir = files.dir();
         let segments = files.segments();
         let holder = segments.iter().rfind(|segment| segment.base_offset() < self.offset);
         let rest = holder.zip(self.position.filter(|position| *position > FIRST_POSITION));
         let bases = files.found_bases().chain(segments.iter().map(SegmentFile::base_offset));
-        let later: BTreeSet<_> = bases.filter(|base| *base >= self.offset).collect();
+        let mut later: BTreeSet<_> = bases.filter(|base| *base >= self.offset).collect();
         if rest.is_none() && later.is_empty() {
             return Ok(());
         }
@@ -125,11 +134,18 @@ impl DamagedEnd {
             Err(error) if is_damage(&error) => Ok(()),
             added => added,
         };
-        if let Some((holder, position)) = rest {
-            if_readable(item.copy_batches(holder.path(), position..u64::MAX))?;
+        let first = reused.and_then(|base_offset| later.take(&base_offset));
+        for base_offset in &later {
+            if_readable(item.link(&dir.segment_path(*base_offset)))?;
         }
-        for base_offset in later {
-            if_readable(item.link(&dir.segment_path(base_offset)))?;
+        let rest = rest.map(|(holder, position)| (holder.base_offset(), position));
+        if let Some((base_offset, position)) = rest.or(first.zip(Some(FIRST_POSITION))) {
+            let path = dir.segment_path(base_offset);
+            match item.copy_batches(&path, position..u64::MAX) {
+                // The links need no space, so they stay.
+                Err(error) if is_full(&error) && !later.is_empty() => item.discard(&path)?,
+                copied => if_readable(copied)?,
+            }
         }
         item.finish().map(drop)
     }

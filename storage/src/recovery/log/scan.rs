@@ -216,7 +216,9 @@ impl ScannedLog {
         files.dir().raise_doubt(Doubt::TornEnd)?;
         if files.dir().doubt() == Some(Doubt::Damaged) {
             // The rest may have been confirmed.
-            DamagedEnd::after(&files.segments()[self.number], &self.seal).set_aside_rest(files)?;
+            let segment = &files.segments()[self.number];
+            DamagedEnd::after(segment, &self.seal)
+                .set_aside_rest(files, Some(segment.base_offset()))?;
         }
         files.remove_from(self.number + 1)?;
         file.erase(self.seal.end_position, files.segments()[self.number].len(), false)?;
