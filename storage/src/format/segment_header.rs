@@ -221,8 +221,9 @@ struct Jump {
     base_offset: i64,
     epoch: i32,
     position: u64,
-    /// The checksum of the headers before `position`.
-    headers_crc: u32,
+    /// The checksum of the headers before `position`. The first batch of a segment has its own CRC
+    /// here, or 0 if that is unknown.
+    checksum: u32,
 }
 
 /// The latest jumps of a segment, in the order of their positions.
@@ -246,7 +247,8 @@ impl Jumps {
         if self.0.len() == JUMPS_MAX {
             self.0.remove(0);
         }
-        self.0.push(Jump { base_offset, epoch, position, headers_crc });
+        let checksum = if position == FIRST_POSITION { header.crc } else { headers_crc };
+        self.0.push(Jump { base_offset, epoch, position, checksum });
     }
 
     /// Removes the jumps of a failed write at `position`. Returns whether there were any.
@@ -266,19 +268,31 @@ impl Jumps {
             return (offset >= first.base_offset || epoch > first.epoch).then_some(false);
         };
         let expected = if jump.position == batch.position { jump.base_offset } else { next_offset };
-        Some((offset, epoch) == (expected, jump.epoch))
+        Some((offset, epoch) == (expected, jump.epoch) && !self.is_foreign(batch))
     }
 
-    /// The position of the first jump, and the checksum of the headers before it.
+    /// Whether `batch` has replaced the first batch of the segment.
+    ///
+    /// All segments have their first batch in the same sector, often with the same offset and epoch.
+    /// A misdirected write can therefore leave a valid batch of another log there.
+    pub(crate) fn is_foreign(&self, batch: &ScannedBatch) -> bool {
+        batch.position == FIRST_POSITION
+            && self.0.first().is_some_and(|first| {
+                first.position == FIRST_POSITION && ![0, batch.header.crc].contains(&first.checksum)
+            })
+    }
+
+    /// The position of the first jump, and the checksum of the headers before it, if there are any.
     pub(crate) fn first_checksum(&self) -> Option<(u64, u32)> {
-        self.0.first().map(|first| (first.position, first.headers_crc))
+        let first = self.0.first().filter(|first| first.position > FIRST_POSITION)?;
+        Some((first.position, first.checksum))
     }
 
     pub(crate) fn encode(&self) -> [u8; SECTOR] {
         let mut writer = FieldWriter::with_capacity(SECTOR);
         writer.raw(&JUMP_MAGIC).u32(JUMP_VERSION);
         for jump in &self.0 {
-            writer.i64(jump.base_offset).i32(jump.epoch).u64(jump.position).u32(jump.headers_crc);
+            writer.i64(jump.base_offset).i32(jump.epoch).u64(jump.position).u32(jump.checksum);
         }
         writer.bytes.resize(JUMP_CRC_AT, 0);
         finish(writer, JUMP_CRC_AT)
@@ -293,7 +307,7 @@ impl Jumps {
                 base_offset: reader.i64().ok()?,
                 epoch: reader.i32().ok()?,
                 position: reader.u64().ok().filter(|position| *position > 0)?,
-                headers_crc: reader.u32().ok()?,
+                checksum: reader.u32().ok()?,
             })
         };
         Self(std::iter::from_fn(next).collect())

@@ -445,6 +445,25 @@ fn check_misplaced_batches(record_counts: [u8; 2]) {
     assert!(!read.is_ok_and(|read| read.len > 0), "{record_counts:?}");
 }
 
+/// Regression: the jump confirmed the batch of another log, which had the same offset and epoch.
+#[test]
+fn a_misplaced_first_batch_after_the_checkpoint_is_not_adopted() {
+    let mut other = Fixture::with_log(4);
+    other.logs.get_mut(&0).unwrap().epoch = 1;
+    other.write(0, 2, 20, None);
+    let foreign = content(&other.disk, &segments(&other.disk)[0]);
+    let size = usize::try_from(other.shard().log(&partition(0)).unwrap().size_bytes()).unwrap();
+    let (disk, path, _) = synced_directly();
+    let mut bytes = content(&disk, &path);
+    bytes[4096..4096 + size].copy_from_slice(&foreign[4096..4096 + size]);
+    replace(&disk, &path, &bytes);
+    let (batches, doubt) = state(&open(&disk.after_kill()), 0);
+    assert_eq!(batches, 0);
+    assert!(doubt.is_some());
+    disk.lose_file("shard-0");
+    assert_eq!(state(&open(&disk), 0), (0, DAMAGED));
+}
+
 /// Regression: the calculated seal confirmed a raised offset. After the repair, the log lacked a record.
 #[test]
 fn a_flipped_offset_in_a_shortened_segment_is_no_gap() {
