@@ -13,7 +13,7 @@ use varve_client::{Admin, AdminError, Client, Dial, ProducerRecord, Stream, Topi
 use varve_config::DurationMs;
 use varve_metadata::MetadataImage;
 use varve_protocol::ErrorCode;
-use varve_protocol::acl::{ANONYMOUS, Acl, Operation, Permission, Resource};
+use varve_protocol::acl::{ANONYMOUS, Acl, Operation, PatternType, Permission, Resource};
 use varve_protocol::codec::Secret;
 use varve_protocol::messages::*;
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
@@ -98,7 +98,7 @@ pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
         retry(|| async { admin.set_password(user, &Secret::new(PASSWORD)).await }).await?;
     }
     let rights: Vec<_> =
-        formers.iter().map(|user| right(user, TOPIC)).chain([right("allowed", TOPIC)]).collect();
+        formers.iter().map(|user| right(user, TOPIC)).chain([allowed_right(0)]).collect();
     grant(&run, &admin, &rights).await?;
 
     let findings = Arc::new(Mutex::new(Findings::default()));
@@ -124,14 +124,27 @@ fn right(user: &str, topic: &str) -> Acl {
     Acl::allow(&format!("User:{user}"), Operation::All, Resource::topic(topic))
 }
 
+/// The ACL of `allowed` at the start of a round. No two are equal, so a late deletion from an
+/// earlier round does not match the current one.
+fn allowed_right(round: u64) -> Acl {
+    // docs/guarantees.md: "An administrative request that a client has given up or repeated can still take effect later"
+    let rights: [Acl; ROUNDS as usize + 1] = [
+        right("allowed", TOPIC),
+        right("allowed", "*"),
+        Acl { operation: Operation::Write, ..right("allowed", TOPIC) },
+        Acl { operation: Operation::Write, ..right("allowed", "*") },
+        Acl { pattern_type: PatternType::Prefixed, ..right("allowed", TOPIC) },
+    ];
+    rights[round as usize].clone()
+}
+
 /// Each step keeps `denied` out and `allowed` in. One request adds a denial and then allows everything (KAFKA-14214).
 async fn change_acls(admin: &Admin, round: u64, random: &mut Random) -> CheckResult {
     let on_cluster = Acl::allow("User:denied", Operation::All, Resource::CLUSTER);
     let denials = [right("denied", TOPIC), on_cluster.clone()]
         .map(|acl| Acl { permission: Permission::Deny, ..acl });
     let everything = [right("denied", "*"), on_cluster];
-    let [old, new] =
-        [round, round + 1].map(|round| [right("allowed", [TOPIC, "*"][round as usize % 2])]);
+    let [old, new] = [round, round + 1].map(|round| [allowed_right(round)]);
     let added = [&denials[..], &everything, &new].concat();
     retry(|| admin.create_acls(&added)).await?;
     for deleted in [&old[..], &everything, &denials] {
