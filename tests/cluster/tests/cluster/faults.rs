@@ -343,10 +343,22 @@ fn records_without_a_key_avoid_a_dead_broker() {
 #[should_panic(expected = "violated")]
 fn a_violated_invariant_fails_the_test() {
     varve_test::run(async {
-        // The bug needs syncs that take longer than a round trip.
-        let cluster = TestCluster::builder().sync_time(Duration::from_millis(10)).start().await;
+        let cluster = TestCluster::start(1).await;
         let producer = cluster.client().await.producer().build().await.unwrap();
+        crate::send(&producer, 0..1).await;
         varve_sabotage::set(Some(varve_sabotage::Sabotage::HighWatermarkAheadOfDurable));
-        crate::send(&producer, 0..10).await;
+        // The bug needs a follower that appends during its flush.
+        for broker in cluster.brokers() {
+            cluster.delay_syncs(broker, Duration::from_millis(100), Duration::from_secs(1));
+            for number in 0..20 {
+                drop(
+                    producer
+                        .enqueue(ProducerRecord::new("orders", number.to_string()))
+                        .await
+                        .unwrap(),
+                );
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
     });
 }
