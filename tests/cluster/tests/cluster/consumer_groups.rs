@@ -210,7 +210,8 @@ fn a_late_join_on_an_older_connection_changes_nothing() {
         let newer = connect(&scene.cluster).await;
         let mut older = std::mem::replace(&mut scene.stream, newer);
         scene.begin_revocation().await;
-        call(&mut older, 1, &join("a")).await.unwrap();
+        let late = Beat { subscribed_topic_names: Some(vec!["former".to_owned()]), ..join("a") };
+        call(&mut older, 1, &late).await.unwrap();
         assert_eq!(scene.full("b", 3, &[]).await, assigned(3, &[]));
         assert_eq!(scene.full("a", 2, &ALL).await, assigned(2, &[0, 1]));
     });

@@ -118,12 +118,18 @@ impl ModernGroup {
         let known_epoch = beat.epoch;
         let connection = beat.connection;
         let is_new = known_epoch == 0 && self.admit_member(id, beat.instance_id.as_deref());
-        let is_behind = known_epoch != self.members[id].epoch;
+        let member = &self.members[id];
+        let is_behind = known_epoch != member.epoch;
+        let is_late_join =
+            known_epoch == 0 && member.epoch > 0 && member.session.has_newer_connection(connection);
         let owned: Option<Partitions> = beat.owned.take();
         let regex = beat.regex.clone().filter(|regex| !regex.text.is_empty());
-        let has_changed = updated(&self.members[id].metadata, beat)
-            .is_some_and(|new| self.update_member(id, new));
-        let has_new_matches = regex.is_some_and(|regex| self.store_matches(step, regex));
+        // A member sends a new subscription only once, so a late join must not undo it.
+        let has_changed = !is_late_join
+            && updated(&self.members[id].metadata, beat)
+                .is_some_and(|new| self.update_member(id, new));
+        let has_new_matches =
+            !is_late_join && regex.is_some_and(|regex| self.store_matches(step, regex));
         if is_new {
             self.raise_epoch(step, RebalanceCause::Joined, format!("member {id} joined"));
         } else if has_changed || has_new_matches {
@@ -136,9 +142,7 @@ impl ModernGroup {
         self.update_target(step);
         // A heartbeat of the previous epoch may be late, and so may a join on an older connection.
         // Neither shows what the member reads now.
-        let member = &self.members[id];
-        let is_late_join =
-            known_epoch == 0 && member.epoch > 0 && member.session.has_newer_connection(connection);
+
         let is_repeated = is_late_join || (is_behind && known_epoch > 0);
         let is_reassigned = !is_repeated && self.reconcile(step, id, known_epoch, owned.as_ref());
         self.renew_session(step, id);
