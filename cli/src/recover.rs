@@ -201,7 +201,8 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
     if plan.unknown_logs > 0 {
         let count = plan.unknown_logs;
         text += &format!(
-            "\nWARNING: {count} logs belong to older topics or to removed replicas, and will be set aside."
+            "\nWARNING: {count} logs will be set aside. They belong to deleted topics, to removed replicas, \
+             or to topics that were created seconds before the loss."
         );
     }
     print_text(&format!("{text}\nPlan ID: {}", recovery.id()))

@@ -7,13 +7,16 @@ use std::time::Duration;
 use varve_controller::plan::Label;
 use varve_protocol::codec::{Message, Reader, Writer};
 use varve_protocol::vocabulary::{LeaderEpoch, TopicId, TopicIdPartition};
-use varve_runtime::spawn;
+use varve_runtime::{clock, spawn};
 use varve_storage::{Disk, read_label, write_label};
 
 use crate::broker::Broker;
 
 /// The pause after a pass, in which further changes collect.
 const PAUSE: Duration = Duration::from_secs(1);
+/// After this time, a pass writes only one label for each topic. That is enough for a recovery,
+/// and a new topic does not wait for the syncs of a large one.
+const PASS_TIME: Duration = Duration::from_secs(1);
 
 /// The label of each topic, and the partitions that have it. A replica that was removed and added
 /// again has another leader epoch.
@@ -36,6 +39,7 @@ pub(super) async fn keep_labels(broker: Arc<Broker>) {
 
 /// Also returns whether all logs have their labels.
 fn update(broker: &Broker, mut before: Written) -> (Written, bool) {
+    let deadline = clock::now() + PASS_TIME;
     let metadata_index = broker.metadata.applied_index();
     let image = broker.metadata.image();
     let mut written = Written::new();
@@ -54,7 +58,8 @@ fn update(broker: &Broker, mut before: Written) -> (Written, bool) {
         let mut epochs = BTreeMap::new();
         for (name, partition) in hosted {
             let is_known = known.get(&name.partition.0) == Some(&partition.leader_epoch);
-            if is_known || store(&broker.disk, &name, &label, metadata_index) {
+            let is_due = || epochs.is_empty() || clock::now() < deadline;
+            if is_known || (is_due() && store(&broker.disk, &name, &label, metadata_index)) {
                 epochs.insert(name.partition.0, partition.leader_epoch);
             } else {
                 is_complete = false;
