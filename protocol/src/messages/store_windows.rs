@@ -28,6 +28,9 @@ message! {
         owner: i64 = 0, 0..;
         /// 0 opens the window, and ends all earlier owners. Each write has a higher number.
         sequence: i64 = 0, 0..;
+    } tagged {
+        // Numbers the owner's requests to open the window. Writes name the one that has succeeded.
+        0 => attempt: i64 = 0, 0..;
     }
 
     /// The delivery state of a partition.
@@ -75,7 +78,9 @@ impl StoredWindow {
         self.end_offset = self.end_offset.min(end);
         self.unfinished.retain(|range| range.first_offset < end);
         for range in &mut self.unfinished {
-            range.count = range.count.min(i32::try_from(end.saturating_sub(range.first_offset)).unwrap_or(i32::MAX));
+            range.count = range
+                .count
+                .min(i32::try_from(end.saturating_sub(range.first_offset)).unwrap_or(i32::MAX));
         }
     }
 

@@ -350,7 +350,9 @@ impl SharePartition {
     /// Opens the window, and then writes each new state.
     async fn store(&self) -> Result<std::convert::Infallible, ErrorCode> {
         let owner = random::number().cast_signed() | 1;
-        let mut stored = self.send(owner, 0, StoredWindow::default()).await?;
+        let mut writer =
+            WindowVersion { leader_epoch: self.leader_epoch.0, owner, sequence: 0, attempt: 0 };
+        let mut stored = self.send(&mut writer, StoredWindow::default()).await?;
         let is_new = !(0..=self.log.log_end().0).contains(&stored.end_offset);
         if stored.end_offset < 0 {
             stored.end_offset = self.choose_start().await?.0;
@@ -373,25 +375,26 @@ impl SharePartition {
                     .map(|window| (state.version, window.stored()))
             };
             let (version, window) = self.until(next).await;
-            self.send(owner, version, window).await?;
+            writer.sequence = version;
+            self.send(&mut writer, window).await?;
             self.state.lock().stored = version;
         }
     }
 
     /// Repeats an update until the coordinator has stored or refused it.
+    ///
+    /// Each request to open the window is a new attempt, so the successful one has no late copy.
     async fn send(
         &self,
-        owner: i64,
-        sequence: i64,
+        version: &mut WindowVersion,
         window: StoredWindow,
     ) -> Result<StoredWindow, ErrorCode> {
         let name = self.log.partition();
-        let version = WindowVersion { leader_epoch: self.leader_epoch.0, owner, sequence };
-        let update = WindowUpdate {
+        let mut update = WindowUpdate {
             group_id: self.group.to_string(),
             topic_id: name.topic_id,
             partition: name.partition.0,
-            version,
+            version: *version,
             window,
         };
         let mut backoff = STORE_BACKOFF;
@@ -408,6 +411,10 @@ impl SharePartition {
                 Err(_) => tokio::time::sleep(backoff.next(Jitter::NONE)).await,
             }
             self.check()?;
+            if version.sequence == 0 {
+                version.attempt += 1;
+                update.version = *version;
+            }
         }
     }
 

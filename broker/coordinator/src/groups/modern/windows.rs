@@ -116,17 +116,21 @@ impl ModernGroup {
 }
 
 /// Returns the window if it is opened. A repeated or late write of the owner changes nothing.
+///
+/// Owners have no order within a leader epoch, so a late request can open the window again. It
+/// permits no write: its leader has abandoned that attempt, and writes name the successful one.
 fn apply(
     stored: &mut WindowValue,
     WindowUpdate { version, window, .. }: WindowUpdate,
 ) -> Result<StoredWindow, ErrorCode> {
-    let is_owner =
-        version.owner == stored.version.owner || sabotage::is_on(Sabotage::WriteOldWindows);
+    let is_owner = (version.owner == stored.version.owner
+        && version.attempt == stored.version.attempt)
+        || sabotage::is_on(Sabotage::WriteOldWindows);
     if version.leader_epoch < stored.version.leader_epoch && !is_owner {
         return Err(ErrorCode::FencedLeaderEpoch);
     }
     if version.sequence == 0 {
-        if version.owner != stored.version.owner {
+        if version.owner != stored.version.owner || version.attempt > stored.version.attempt {
             stored.version = version;
         }
         return Ok(stored.window.clone());
@@ -138,4 +142,40 @@ fn apply(
         *stored = WindowValue { version, window };
     }
     Ok(StoredWindow::default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A write stores its sequence as the end offset.
+    fn update(owner: i64, attempt: i64, sequence: i64) -> WindowUpdate {
+        WindowUpdate {
+            version: WindowVersion { leader_epoch: 1, owner, sequence, attempt },
+            window: StoredWindow { end_offset: sequence, unfinished: Vec::new() },
+            ..WindowUpdate::default()
+        }
+    }
+
+    /// Regression: a late open made a former owner the owner again. Its late write then brought
+    /// back accepted records.
+    #[test]
+    fn late_requests_of_a_former_owner_do_not_change_the_window() {
+        let mut stored = WindowValue::default();
+        for request in [update(7, 1, 0), update(7, 1, 1), update(9, 0, 0), update(9, 0, 5)] {
+            apply(&mut stored, request).unwrap();
+        }
+        apply(&mut stored, update(7, 0, 0)).unwrap();
+        assert_eq!(apply(&mut stored, update(7, 1, 1)).err(), Some(ErrorCode::FencedStateEpoch));
+        assert_eq!(stored.window.end_offset, 5);
+    }
+
+    #[test]
+    fn an_abandoned_attempt_does_not_fence_its_owner() {
+        let mut stored = WindowValue::default();
+        for request in [update(7, 0, 0), update(7, 2, 0), update(7, 1, 0), update(7, 2, 1)] {
+            apply(&mut stored, request).unwrap();
+        }
+        assert_eq!(stored.window.end_offset, 1);
+    }
 }
