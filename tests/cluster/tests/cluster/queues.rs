@@ -5,18 +5,23 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use varve_client::{
-    Client, NewPartitions, NewTopic, ProducerRecord, ShareConsumer, ShareRecord, Stream, TopicId,
-    TopicPartition,
+    Client, Dial, NewPartitions, NewTopic, ProducerRecord, ShareConsumer, ShareRecord, Stream,
+    TopicId, TopicPartition,
 };
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::share_fetch::{AcknowledgementBatch, SharePartition, ShareTopic};
-use varve_protocol::messages::{ShareFetchRequest, ShareGroupHeartbeatRequest};
-use varve_test::TestCluster;
-use varve_test::simulation::call;
+use varve_protocol::messages::store_windows::{WindowUpdate, WindowVersion};
+use varve_protocol::messages::{
+    PeerHelloRequest, ShareFetchRequest, ShareGroupHeartbeatRequest, StoreWindowsRequest,
+};
+use varve_test::machine::INTERNAL_PORT;
+use varve_test::simulation::{call, host};
+use varve_test::{BrokerId, TestCluster};
 
 use crate::{configure_group, send};
 
 const GROUP: &str = "mailers";
+const PRIVATE_LANE: i8 = 7;
 const SECOND: Duration = Duration::from_secs(1);
 const EARLIEST: (&str, &str) = ("share.auto.offset.reset", "earliest");
 
@@ -74,6 +79,39 @@ impl Scene {
 
     async fn dial_leader(&self) -> Box<dyn Stream> {
         self.cluster.dial(self.cluster.leader_of("orders", 0).unwrap()).await.unwrap()
+    }
+
+    /// Connects in the name of another broker. A partition between brokers does not affect it.
+    async fn dial_as_peer(&self, broker: BrokerId) -> Box<dyn Stream> {
+        let image = self.cluster.newest_image().unwrap();
+        let other = self.cluster.brokers().into_iter().find(|id| *id != broker).unwrap();
+        let peer = image.broker(other).unwrap();
+        let hello = PeerHelloRequest {
+            cluster_id: image.cluster_id().to_owned(),
+            broker_id: other.0,
+            incarnation: peer.incarnation,
+            directory_id: peer.directory,
+            epoch: Some(peer.epoch),
+            lane: PRIVATE_LANE,
+            ..Default::default()
+        };
+        let dialer = self.cluster.simulation().dialer();
+        let mut stream =
+            dialer.dial(&host(self.cluster.index(broker)), INTERNAL_PORT).await.unwrap();
+        assert_eq!(call(&mut stream, 0, &hello).await.unwrap().error_code, 0);
+        stream
+    }
+
+    /// Writes the window as an owner that has not opened it at this broker.
+    async fn write_window(&self, stream: &mut Box<dyn Stream>) -> ErrorCode {
+        let update = WindowUpdate {
+            group_id: GROUP.to_owned(),
+            topic_id: self.topic_id,
+            version: WindowVersion { owner: 1, sequence: 1, ..Default::default() },
+            ..Default::default()
+        };
+        let response = call(stream, 0, &StoreWindowsRequest { updates: vec![update] }).await;
+        ErrorCode::from_code(response.unwrap().results[0].error_code)
     }
 
     /// Accepts an offset, and fetches. Returns the result of the acceptance, and the acquired offsets.
@@ -254,6 +292,22 @@ fn a_reset_ends_the_writes_of_the_old_window() {
         let queue = it.member().await;
         assert_eq!(drain(&queue).await, ["0", "1", "2"]);
         assert_eq!(it.reset(0).await, Err(Some(ErrorCode::NonEmptyGroup)));
+    });
+}
+
+/// Regression: a replaced coordinator fenced an owner that had opened the window at its successor.
+/// The leader then delivered locked records again.
+#[test]
+fn a_coordinator_without_a_lease_fences_no_window() {
+    check(&[], async |it| {
+        it.reset(0).await.unwrap();
+        sleep(SECOND).await;
+        let coordinator = it.cluster.coordinator_of(GROUP).unwrap();
+        let mut stream = it.dial_as_peer(coordinator).await;
+        assert_eq!(it.write_window(&mut stream).await, ErrorCode::FencedStateEpoch);
+        it.cluster.partition(&[coordinator], &it.cluster.brokers());
+        sleep(SECOND).await;
+        assert_eq!(it.write_window(&mut stream).await, ErrorCode::NotCoordinator);
     });
 }
 
