@@ -111,10 +111,12 @@ pub fn run(options: &Options, seed: u64, folder: &Path) -> bool {
         offsets.into_iter().all(|(_, it)| it.is_ok_and(|it| it.lag == Some(0))).then_some(())
     });
     drop(workers);
+    let dead =
+        block_on(async { tokio::time::timeout(STUCK_LIMIT, read_dead_letters(&bootstrap)).await });
     check(
         sent,
         &std::fs::read_to_string(&history).expect("it was written"),
-        &block_on(read_dead_letters(&bootstrap)),
+        &dead.expect("the dead letters can be read in time"),
     )
 }
 
