@@ -10,7 +10,7 @@ use varve_partition::shard::ReplicaRole;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use super::ejection::Ejections;
-use super::moves::{check_moves, replaceable_replicas};
+use super::moves::{check_moves, is_displaced, replaceable_replicas};
 use super::settings::values;
 use super::{CheckResult, Seen, Violation, violated};
 use crate::coverage::{Branch, Coverage};
@@ -24,7 +24,8 @@ pub struct Newest {
     pub image: Arc<MetadataImage>,
     /// How often the replicas of a partition, or their order, have changed.
     pub move_count: u64,
-    /// The pinned replicas that the controller has had a reason to move, in any image so far.
+    /// The pinned replicas that the controller has had a reason to move, since their last return
+    /// and since [`Self::on_balanced`].
     pub replaceable: BTreeSet<(TopicIdPartition, BrokerId)>,
     ejections: Ejections,
 }
@@ -80,6 +81,12 @@ impl Newest {
         !self.holds(tp, id) && epoch > Some(view.role.leader_epoch)
     }
 
+    /// The controller has nothing left to move. A later move needs a reason that still exists.
+    pub fn on_balanced(&mut self) {
+        self.replaceable.retain(|(tp, id)| is_displaced(&self.image, *tp, *id));
+        self.replaceable.extend(replaceable_replicas(&self.image));
+    }
+
     /// Updates the newest metadata. Returns whether it was newer.
     pub(super) fn on_image(
         &mut self,
@@ -95,6 +102,9 @@ impl Newest {
         self.index = seen.metadata.status.applied;
         self.ejections.on_image(&old, &new, steps, coverage)?;
         check_moves(&old, &new, steps, coverage, &mut self.move_count)?;
+        // A return ends the excuse. The end of its reason does not: a move may be planned already.
+        self.replaceable
+            .retain(|(tp, id)| !is_displaced(&old, *tp, *id) || is_displaced(&new, *tp, *id));
         self.replaceable.extend(replaceable_replicas(&new));
         for broker in new.brokers() {
             let before = old.broker(broker.id);

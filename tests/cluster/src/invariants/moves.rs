@@ -58,6 +58,13 @@ pub(super) fn replaceable_replicas(image: &MetadataImage) -> Vec<(TopicIdPartiti
     replicas
 }
 
+/// Whether another broker has the position that a user has chosen for this one.
+pub(super) fn is_displaced(image: &MetadataImage, tp: TopicIdPartition, id: BrokerId) -> bool {
+    let Some(partition) = image.partition(&tp) else { return false };
+    let mut positions = partition.chosen_replicas.iter().zip(partition.target_replicas());
+    positions.any(|(chosen, actual)| *chosen == id && actual != id)
+}
+
 fn is_down(broker: &BrokerImage) -> bool {
     broker.is_fenced || broker.ejected_for == Some(BrokerFault::HungDisk)
 }

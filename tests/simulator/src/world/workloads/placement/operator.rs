@@ -117,6 +117,7 @@ impl World {
             if let Some(what) = imbalance(&image).or_else(|| self.crowded_voters(&image)) {
                 return Some(what);
             }
+            self.invariants.newest.on_balanced();
             self.placement.balanced = Some((self.now_us, self.invariants.newest.move_count));
         }
         let (since_us, _) = self.placement.balanced?;
