@@ -15,6 +15,7 @@ use varve_protocol::vocabulary::BrokerId;
 use varve_server::lifecycle::Setup;
 use varve_storage::{ShardOptions, SimDisk};
 
+use crate::acknowledgements::Acknowledgements;
 use crate::bucket::SimBucket;
 use crate::coverage::Coverage;
 use crate::handle::{ClusterHandle, LostMessage, id_of};
@@ -50,6 +51,8 @@ struct Inner {
     /// The failure domain of each broker.
     racks: Vec<String>,
     configure: Configure,
+    /// Taps lock this under the lock of the simulation, so its holder must not take that one.
+    acknowledgements: Arc<Mutex<Acknowledgements>>,
     /// Guards the state; held briefly.
     state: Mutex<State>,
 }
@@ -336,6 +339,8 @@ impl Inner {
             }
             let checked = catch_unwind(AssertUnwindSafe(|| {
                 machine.check(step.task, invariants, coverage, &mut Trace::new(false))?;
+                let now_us = self.handle.simulation().now_us();
+                self.acknowledgements.lock().check(machine, &self.handle, invariants, now_us);
                 let mut violations = invariants.take_violations();
                 violations.retain(|(tp, violation)| !invariants.is_unpromised_loss(*tp, violation));
                 violations.pop().map_or(Ok(()), |(_, violation)| Err(violation))
@@ -472,7 +477,8 @@ impl TestClusterBuilder {
             voters,
             expected_exits: Vec::new(),
         });
-        let inner = Arc::new(Inner { handle, racks, configure, state });
+        let acknowledgements = handle.watch_acknowledgements();
+        let inner = Arc::new(Inner { handle, racks, configure, acknowledgements, state });
         spawn(tokio::task::unconstrained(Inner::drive(Arc::downgrade(&inner))));
         let cluster = TestCluster { inner };
         cluster.machines().for_each(|index| cluster.inner.start(index));

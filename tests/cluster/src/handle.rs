@@ -1,6 +1,6 @@
 //! How clients reach a simulated cluster, and what they can look up about it. It injects no faults into machines.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use varve_server::broker::Broker;
 use varve_server::coordinator::groups::partition_of;
 use varve_server::metadata_log::InternalTopic;
 
+use crate::acknowledgements::{Acknowledgements, ProduceTap};
 use crate::bucket::SimBucket;
 use crate::random::Random;
 use crate::simulation::{KAFKA_PORT, Simulation, WALL_MS, host};
@@ -36,6 +37,8 @@ struct Inner {
     lost_end_txn: Arc<Mutex<Option<LostMessage>>>,
     /// The DeleteRecords requests that the invariants have not received yet.
     deletions: Arc<Mutex<Vec<DeleteRecordsTopic>>>,
+    /// Set only in a scripted test.
+    acknowledgements: OnceLock<Arc<Mutex<Acknowledgements>>>,
     /// The first violation, or why a broker has ended by itself.
     failure: Mutex<Option<String>>,
 }
@@ -60,6 +63,7 @@ impl ClusterHandle {
             random: Mutex::new(random),
             lost_end_txn: Arc::default(),
             deletions: Arc::default(),
+            acknowledgements: OnceLock::new(),
             failure: Mutex::default(),
         };
         Self { inner: Arc::new(inner) }
@@ -72,7 +76,9 @@ impl ClusterHandle {
             self.machines().map(|index| format!("{}:{port}", host(index))).collect();
         let lost = Arc::clone(&self.inner.lost_end_txn);
         let deletions = Arc::clone(&self.inner.deletions);
-        let tap = move |_| ClientTap {
+        let acknowledgements = self.inner.acknowledgements.get().cloned();
+        let tap = move |machine| ClientTap {
+            produce: acknowledgements.as_ref().map(|shared| ProduceTap::new(machine, shared)),
             lost: Arc::clone(&lost),
             deletions: Arc::clone(&deletions),
             correlation_id: None,
@@ -107,7 +113,11 @@ impl ClusterHandle {
     /// The broker does not listen.
     #[doc(hidden)]
     pub async fn dial(&self, broker: BrokerId) -> std::io::Result<Box<dyn Stream>> {
-        self.inner.simulation.dialer().dial(&host(self.index(broker)), KAFKA_PORT).await
+        let mut dialer = self.inner.simulation.dialer();
+        if let Some(shared) = self.inner.acknowledgements.get().cloned() {
+            dialer = dialer.with_tap(move |machine| ProduceTap::new(machine, &shared));
+        }
+        dialer.dial(&host(self.index(broker)), KAFKA_PORT).await
     }
 
     /// Whether all running brokers have started, and their metadata meets the condition.
@@ -234,6 +244,11 @@ impl ClusterHandle {
         *self.inner.lost_end_txn.lock() = message;
     }
 
+    /// All later clients and connections report their acknowledgements to the result.
+    pub(crate) fn watch_acknowledgements(&self) -> Arc<Mutex<Acknowledgements>> {
+        Arc::clone(self.inner.acknowledgements.get_or_init(Arc::default))
+    }
+
     pub(crate) fn take_deletions(&self) -> Vec<DeleteRecordsTopic> {
         std::mem::take(&mut self.inner.deletions.lock())
     }
@@ -254,6 +269,7 @@ impl ClusterHandle {
 /// Loses EndTxn requests, or their responses. Notes which records a client wants to delete.
 #[derive(Debug)]
 struct ClientTap {
+    produce: Option<ProduceTap>,
     lost: Arc<Mutex<Option<LostMessage>>>,
     deletions: Arc<Mutex<Vec<DeleteRecordsTopic>>>,
     /// Of the response to lose.
@@ -275,12 +291,15 @@ impl Tap for ClientTap {
             Some(LostMessage::Response) => self.correlation_id = Some(frame.slice(4..8)),
             None => {}
         }
-        Verdict::Pass
+        self.produce.as_mut().map_or(Verdict::Pass, |tap| tap.on_request(frame))
     }
 
     fn on_response(&mut self, frame: Bytes) -> Verdict {
         let is_lost = self.correlation_id.as_ref().is_some_and(|id| frame.starts_with(id));
-        if is_lost { Verdict::Lose } else { Verdict::Pass }
+        if is_lost {
+            return Verdict::Lose;
+        }
+        self.produce.as_mut().map_or(Verdict::Pass, |tap| tap.on_response(frame))
     }
 }
 

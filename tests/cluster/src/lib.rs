@@ -52,6 +52,7 @@
 //! [`simulation`] gives finer control. varve's own simulator uses it.
 #![forbid(unsafe_code)]
 
+mod acknowledgements;
 mod bucket;
 mod clock;
 mod cluster;

@@ -10,7 +10,7 @@ use varve_storage::{Disk, SimDisk};
 
 use crate::coverage::Coverage;
 use crate::handle::{ClusterHandle, id_of};
-use crate::invariants::{Invariants, Violation, violated};
+use crate::invariants::{Invariants, Newest, Sent, Violation, violated};
 use crate::process::{Probe, Process, ReplicaView};
 use crate::simulation::{KAFKA_PORT, host};
 use crate::trace::Trace;
@@ -181,6 +181,15 @@ impl Machine {
         }
         invariants.after_step(id, self.run, &self.cluster, process, role_views, coverage)?;
         Ok(true)
+    }
+
+    /// Whether the broker may have handled a batch with older metadata than the newest.
+    #[must_use]
+    pub fn is_behind(&self, sent: Sent, newest: &Newest) -> bool {
+        let view = self.broker.as_ref().and_then(|broker| broker.replica(&sent.tp));
+        let leads = view.is_some_and(|view| newest.is_led_by(sent.tp, &view));
+        let changed_us = self.roles_changed_us.get(&sent.tp);
+        !leads || changed_us.is_some_and(|changed_us| *changed_us >= sent.at_us)
     }
 
     /// The broker, if its process is running and not paused.

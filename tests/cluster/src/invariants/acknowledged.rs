@@ -22,6 +22,9 @@ pub struct Demand<'a> {
     /// The leader has not processed the newest metadata of the partition, or processed it after
     /// the batch was sent. In both cases, it may have decided with older metadata.
     pub is_behind: bool,
+    /// The log must have the batch as it was sent. Otherwise the broker may set its time or its
+    /// compression, and a duplicate may have other records.
+    pub has_same_crc: bool,
 }
 
 /// A batch that was sent.
@@ -73,7 +76,9 @@ impl Acknowledged {
             return violated("acknowledged records are committed", what);
         };
         let batch = known[at];
-        if (batch.crc, batch.producer, batch.sequence) != (sent.crc, sent.producer, sent.sequence) {
+        if (batch.producer, batch.sequence) != (sent.producer, sent.sequence)
+            || (demand.has_same_crc && batch.crc != sent.crc)
+        {
             let what = format!("{sent:?} at {offset}, but the log has {batch:?} there");
             return violated("an acknowledgement contains the offset of its batch", what);
         }

@@ -570,6 +570,17 @@ impl Invariants {
         })
     }
 
+    /// A broker has acknowledged a batch of a scripted test. A partition that has lost records on
+    /// purpose has no history to compare it with.
+    pub(crate) fn on_acknowledged(&mut self, sent: Sent, offset: Offset, demand: &Demand<'_>) {
+        let is_observed = !self.has_ended && !self.scratch_topics.contains(&sent.tp.topic_id);
+        if is_observed && self.has_history(sent.tp) {
+            self.check_partition(sent.tp, |this| {
+                this.acknowledged.on_response(sent, offset, &this.committed, &this.replicas, demand)
+            });
+        }
+    }
+
     /// A leader of this epoch has confirmed that everything before this offset is deleted.
     pub fn on_deleted(&mut self, tp: TopicIdPartition, before: i64, epoch: LeaderEpoch) {
         self.log_starts.on_deleted(tp, before, epoch);

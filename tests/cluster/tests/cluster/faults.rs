@@ -338,6 +338,22 @@ fn records_without_a_key_avoid_a_dead_broker() {
     }
 }
 
+/// No broker fails, so no record is lost. Only the time of the response shows this bug.
+#[test]
+#[should_panic(expected = "acknowledged records are committed")]
+fn an_acknowledgement_before_replication_fails_the_test() {
+    varve_test::run(async {
+        let cluster = TestCluster::start(1).await;
+        let producer = cluster.client().await.producer().build().await.unwrap();
+        send(&producer, 0..1).await;
+        varve_sabotage::set(Some(varve_sabotage::Sabotage::AcknowledgeBeforeReplicating));
+        for broker in cluster.brokers() {
+            cluster.delay_links(broker, Duration::from_millis(50), Duration::from_secs(1));
+        }
+        send(&producer, 1..5).await;
+    });
+}
+
 /// No call of the client shows this bug.
 #[test]
 #[should_panic(expected = "violated")]

@@ -226,14 +226,11 @@ impl World {
         };
         self.coverage.hit(Branch::Acknowledged);
         let ids: Vec<_> = self.machines.iter().map(|machine| machine.id).collect();
-
-        let view = machine.broker.as_ref().and_then(|it| it.replica(&sent.tp));
-        let leads = view.is_some_and(|it| self.invariants.newest.is_led_by(sent.tp, &it));
-        let changed_us = machine.roles_changed_us.get(&sent.tp);
         let demand = Demand {
             brokers: &ids,
             min_insync: self.profile.min_insync,
-            is_behind: !leads || changed_us.is_some_and(|changed_us| *changed_us >= sent.at_us),
+            is_behind: machine.is_behind(sent, &self.invariants.newest),
+            has_same_crc: true,
         };
         let Invariants { acknowledged, committed, replicas, .. } = &mut self.invariants;
         acknowledged.on_response(sent, offset, committed, replicas, &demand)
