@@ -761,6 +761,9 @@ impl Replica {
                             reported_end != Some(offset) || follower.log_end() >= offset
                         })
                     });
+                if let Some(repair) = self.repair.as_mut().filter(|_| is_blocking) {
+                    repair.yielded_end = reported_end;
+                }
                 if leader.isr().members().len() > 1 || is_blocking {
                     leader.withdraw(cx.now);
                 }
@@ -1069,10 +1072,13 @@ impl Replica {
         let (earlier, later) = epochs.split_at(count);
         let offset = later.first().map_or(readable_end, |(_, start)| readable_end.min(*start));
         // Only the records before `offset` count, because followers cannot reach a later epoch.
-        // If all records are deleted, the epoch of the last one is still known.
+        // If they are all deleted, the epoch at the log start replaces theirs. It can be higher, so
+        // it stops counting once this replica has withdrawn for a follower that reached `offset`.
+        let yielded_end = self.repair.as_ref().and_then(|repair| repair.yielded_end);
+        let uses_first_epoch = facts.is_empty() || (offset.0 > 0 && yielded_end != Some(offset));
         let last = earlier
             .iter()
-            .rfind(|(_, start)| *start < offset || (facts.is_empty() && *start <= facts.start));
+            .rfind(|(_, start)| *start < offset || (uses_first_epoch && *start <= facts.start));
         // A damaged log may have lost the records that it had when it confirmed the epoch.
         let confirmed = facts.confirmed_epoch.filter(|_| facts.state != LogState::Damaged);
         LogEnd { epoch: last.and_then(|(epoch, _)| confirmed.max(Some(*epoch))), offset }

@@ -39,6 +39,8 @@ pub(super) struct Repair {
     source: Option<BrokerId>,
     /// The end of the readable records in the replica's last report for an election.
     pub(super) reported_end: Option<Offset>,
+    /// The value of `reported_end` when the replica last withdrew because it blocked a follower.
+    pub(super) yielded_end: Option<Offset>,
 }
 
 impl Repair {
