@@ -114,6 +114,8 @@ pub struct LogShard<D: Disk> {
     lineage: Lineage,
     /// See [`Self::shard_doubt`].
     doubt: Option<Doubt>,
+    /// No log is created until this checkpoint is durable. See [`Self::on_complete`].
+    complete_checkpoint: u64,
     /// The markers on the disk, and the first checkpoint that contains their doubt.
     markers: BTreeMap<DoubtMarker, u64>,
     compactions: Compactions<D>,
@@ -173,6 +175,7 @@ impl<D: Disk> LogShard<D> {
             checkpoints: Checkpoints::default(),
             lineage,
             doubt,
+            complete_checkpoint: 0,
             markers: BTreeMap::new(),
             compactions: Compactions::new(),
             repairs: Repairs::new(now),
@@ -239,6 +242,9 @@ impl<D: Disk> LogShard<D> {
     /// Creates the log of a partition. It is durable with its first flush. A power cut before that
     /// may remove the empty log, which can then be created again.
     ///
+    /// Until maintenance has written the checkpoint that [`Self::on_complete`] requires, the error
+    /// is [`LogSetError::DiskFull`], so wait while [`Self::is_creation_delayed`].
+    ///
     /// # Errors
     /// [`LogSetError`]. Nothing has changed then.
     pub fn create_log(
@@ -253,6 +259,9 @@ impl<D: Disk> LogShard<D> {
         }
         if self.logs.contains_key(&tp) {
             return Err(LogSetError::Exists);
+        }
+        if self.is_completion_pending() {
+            return Err(LogSetError::DiskFull);
         }
         let disk = self.context.disk();
         let dir = partition_dir(&tp);

@@ -30,6 +30,10 @@ impl Checkpoints {
         self.done
     }
 
+    pub(super) fn is_postponed(&self, elapsed_ms: i64) -> bool {
+        elapsed_ms < self.not_before_ms
+    }
+
     pub(super) fn note_appended(&mut self, bytes: usize) {
         self.appended_bytes += bytes as u64;
     }
@@ -43,7 +47,7 @@ impl Checkpoints {
     }
 
     pub(super) fn may_start(&self, elapsed_ms: i64) -> bool {
-        !self.is_in_flight && elapsed_ms >= self.not_before_ms
+        !self.is_in_flight && !self.is_postponed(elapsed_ms)
     }
 
     /// Whether so much was appended that the next checkpoint should not wait.
@@ -86,7 +90,7 @@ impl Checkpoints {
         self.done = number;
     }
 
-    /// The disk was full. The next checkpoint replaces this one, whether or not more changes.
+    /// The disk was full, or a marker remains. Another checkpoint follows, even without a change.
     pub(super) fn postpone(&mut self, elapsed_ms: i64) {
         self.not_before_ms = elapsed_ms.saturating_add(POSTPONED_MS);
         self.is_wanted = true;

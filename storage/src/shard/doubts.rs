@@ -5,6 +5,7 @@ use varve_protocol::vocabulary::TopicIdPartition;
 use super::{LogSetError, LogShard};
 use crate::disk::{DirectoryFailed, Disk, is_full};
 use crate::format::doubt::{Doubt, DoubtMarker};
+use crate::format::layout::shard_dir;
 
 impl<D: Disk> LogShard<D> {
     /// The doubt that a new log gets. A shard that has lost data cannot tell a new log from a lost
@@ -59,24 +60,39 @@ impl<D: Disk> LogShard<D> {
         }
     }
 
-    /// Like [`Self::clear_shard_doubt`], but durable on return for a new shard. Otherwise a crash
-    /// would make all later logs [`Doubt::Damaged`], although the disk is intact.
-    ///
-    /// It leaves the checkpoint to maintenance if a log is still in doubt, if another checkpoint is
-    /// running, or if the disk is full.
+    /// Like [`Self::clear_shard_doubt`], but a [`Doubt::Damaged`] shard creates no further log
+    /// until that is durable. Otherwise a crash would make such a log count as damaged, although it
+    /// is intact. [`Doubt::TornEnd`] needs no such rule, because any power failure can raise it.
     ///
     /// # Errors
     /// [`DirectoryFailed`].
     pub fn on_complete(&mut self) -> Result<(), DirectoryFailed> {
-        let is_new =
-            self.doubt == Some(Doubt::Damaged) && self.logs().all(|log| log.doubt().is_none());
+        if self.doubt == Some(Doubt::Damaged) {
+            self.complete_checkpoint = self.checkpoints.taken() + 1;
+        }
         self.clear_shard_doubt();
+        // A new shard is about to create logs, and its checkpoint is small.
+        let is_new = self.is_completion_pending() && self.logs().all(|log| log.doubt().is_none());
         let elapsed_ms = self.clock.elapsed_ms();
         if !is_new || !self.checkpoints.may_start(elapsed_ms) {
             return Ok(());
         }
         let number = self.checkpoints.begin(elapsed_ms);
         self.write_checkpoint(number)
+    }
+
+    /// Whether [`Self::create_log`] must wait for a checkpoint that is running or due. After a
+    /// failed attempt it returns an error instead, because the deletions that free space must not
+    /// wait behind it.
+    #[must_use]
+    pub fn is_creation_delayed(&self) -> bool {
+        self.is_completion_pending()
+            && !self.checkpoints.is_postponed(self.clock.elapsed_ms())
+            && self.failure().is_none()
+    }
+
+    pub(super) fn is_completion_pending(&self) -> bool {
+        self.checkpoints.done() < self.complete_checkpoint
     }
 
     fn store_markers(&mut self, markers: &[DoubtMarker]) -> Result<(), LogSetError> {
@@ -109,13 +125,22 @@ impl<D: Disk> LogShard<D> {
         }
     }
 
-    /// Removes the markers that the durable checkpoint `number` contains.
+    /// Removes the markers that the durable checkpoint `number` contains. If that fails, the next
+    /// checkpoint tries again. Call this before `number` counts as done.
     pub(super) fn remove_markers(&mut self, number: u64) {
         let disk = self.context.disk();
-        let id = self.id;
-        // If a removal fails, the next checkpoint tries again.
-        let remove =
-            |marker: &DoubtMarker| marker.paths(id).iter().try_for_each(|path| disk.remove(path));
-        self.markers.retain(|marker, first| *first > number || remove(marker).is_err());
+        let contained = self.markers.iter().filter(|(_, first)| **first <= number);
+        let paths: Vec<_> = contained.flat_map(|(marker, _)| marker.paths(self.id)).collect();
+        let mut removed = paths.iter().try_for_each(|path| disk.remove(path));
+        // Any marker that a power failure brings back can raise the doubt of the shard again.
+        if self.complete_checkpoint > 0 && !paths.is_empty() {
+            removed = removed.and_then(|()| disk.sync_dir(&shard_dir(self.id)));
+        }
+        if removed.is_ok() {
+            self.markers.retain(|_, first| *first > number);
+        } else if self.is_completion_pending() {
+            self.complete_checkpoint = self.checkpoints.taken() + 1;
+            self.checkpoints.postpone(self.clock.elapsed_ms());
+        }
     }
 }

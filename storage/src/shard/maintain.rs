@@ -23,11 +23,12 @@ use crate::journal::checkpoint::Checkpoint;
 
 impl<D: Disk> LogShard<D> {
     /// Whether [`Self::maintain`] should be called now rather than at its next regular turn: the
-    /// journal waits for a checkpoint.
+    /// journal or the creation of logs waits for a checkpoint.
     #[must_use]
     pub fn is_maintenance_due(&self) -> bool {
         self.checkpoints.may_start(self.clock.elapsed_ms())
             && (self.journal.wants_checkpoint()
+                || self.is_creation_delayed()
                 || self.checkpoints.is_full(self.options.checkpoint_bytes_max))
     }
 
@@ -278,8 +279,8 @@ impl<D: Disk> LogShard<D> {
 
     fn on_checkpoint(&mut self, sequence: u64, number: u64, logs: Vec<RecordedLog>) {
         self.journal.on_checkpoint(sequence);
-        self.checkpoints.on_durable(number);
         self.remove_markers(number);
+        self.checkpoints.on_durable(number);
         for RecordedLog { id, generation, active_base } in logs {
             let Some(log) = self.log_of(id) else { continue };
             log.unsynced_mut().drop_synced();

@@ -264,6 +264,57 @@ fn a_crash_does_not_bring_back_the_doubt_of_a_new_shard() {
     assert_eq!(state(&open(&disk.after_kill()), 0), (0, None));
 }
 
+/// A log in doubt, a running checkpoint or a full disk delayed the end of the shard's doubt. After
+/// a crash, later logs counted as damaged. They are created only when that end is durable.
+#[test]
+fn a_log_that_is_created_without_doubt_is_not_damaged_after_a_crash() {
+    let obstacles: [fn(&mut LogShard<SimDisk>, &SimDisk); 4] = [
+        |shard, _| {
+            let _ = shard.create_log(partition(0), tiny_config()).unwrap();
+            shard.on_complete().unwrap();
+            assert!(shard.create_log(partition(1), tiny_config()).is_err());
+            assert!(shard.is_creation_delayed() && shard.is_maintenance_due());
+            maintain(shard, NOW.0);
+        },
+        |shard, _| {
+            shard.on_complete().unwrap();
+            // The marker of a missing log raises the doubt of the shard.
+            shard.raise_doubt(&[partition(2)], Doubt::Damaged).unwrap();
+            shard.on_complete().unwrap();
+        },
+        |shard, _| {
+            shard.raise_shard_doubt(Doubt::Damaged).unwrap();
+            let jobs = shard.maintain(NOW);
+            shard.on_complete().unwrap();
+            assert!(shard.is_creation_delayed());
+            assert!(shard.create_log(partition(1), tiny_config()).is_err());
+            for job in jobs {
+                shard.finish_maintenance(job.run()).unwrap();
+            }
+        },
+        |shard, disk| {
+            shard.raise_shard_doubt(Doubt::Damaged).unwrap();
+            disk.set_capacity(Some(disk.bytes_used()));
+            shard.on_complete().unwrap();
+            disk.set_capacity(None);
+            assert!(shard.create_log(partition(1), tiny_config()).is_err());
+            maintain(shard, NOW.0 + 1_000);
+        },
+    ];
+    for (index, complete) in obstacles.into_iter().enumerate() {
+        let disk = SimDisk::new(1);
+        let mut shard = open(&disk);
+        complete(&mut shard, &disk);
+        assert!(!shard.is_creation_delayed(), "{index}");
+        let _ = shard.create_log(partition(1), tiny_config()).unwrap();
+        for seed in 0..20 {
+            let found = open(&disk.after_power_cut(seed));
+            assert!(found.shard_doubt() < DAMAGED, "{index}, seed {seed}");
+        }
+        assert_eq!(state(&open(&disk.after_kill()), 1), (0, None), "{index}");
+    }
+}
+
 #[test]
 fn raised_doubt_is_durable_on_return() {
     let (disk, ..) = journalled();

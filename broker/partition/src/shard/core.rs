@@ -57,6 +57,8 @@ pub struct ShardCore<D: Disk, A> {
     requests: Requests<A>,
     /// Bounded by the requests that are in progress.
     deletions: Vec<PendingDeletion<A>>,
+    /// See [`LogShard::is_creation_delayed`]. Bounded, because the sender awaits each response.
+    delayed_creations: Vec<(Vec<NewLog>, A)>,
     effects: Vec<Effect<A>>,
     /// Empty between two inputs.
     actions: Vec<Action>,
@@ -85,7 +87,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             unmaintained: BTreeSet::new(),
             requests: Requests::default(),
             deletions: Vec::new(),
-
+            delayed_creations: Vec::new(),
             effects: Vec::new(),
             actions: Vec::new(),
             now: Now { monotonic: MonotonicMs(0), wall: TimestampMs(0) },
@@ -151,10 +153,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             Command::NoteRejection { partition, header, error } => {
                 self.on_rejected(&partition, &header, &error, now);
             }
-            Command::Create { logs, response } => {
-                let results = logs.into_iter().map(|log| self.create(log)).collect();
-                self.respond(response, Outcome::LogsChanged(results));
-            }
+            Command::Create { logs, response } => self.on_create(logs, response),
             Command::Delete { replicas, response } => {
                 let results = self.remove_replicas(&replicas);
                 self.respond(response, Outcome::LogsChanged(results));
@@ -284,6 +283,8 @@ impl<D: Disk, A> ShardCore<D, A> {
     /// Returns maintenance jobs, which run outside the append path. Call this about once a second.
     pub fn poll_maintenance(&mut self, now: Now) -> Vec<MaintenanceJob<D>> {
         self.now = now;
+        // A failed directory starts no checkpoint whose result would end the wait.
+        self.retry_creations();
         let rewritten = Vec::from_iter(self.logs.take_rewritten_logs());
         self.note_changed_logs(rewritten);
         self.note_changes();
@@ -325,7 +326,9 @@ impl<D: Disk, A> ShardCore<D, A> {
         now: Now,
     ) -> Result<(), DirectoryFailed> {
         self.now = now;
-        self.logs.finish_maintenance(done)?;
+        let finished = self.logs.finish_maintenance(done);
+        self.retry_creations();
+        finished?;
         // A repair that waited for the next tick would copy only two responses in a second.
         self.note_changed_logs(self.logs.damaged_logs().copied().collect());
         Ok(())
@@ -708,6 +711,21 @@ impl<D: Disk, A> ShardCore<D, A> {
         let tps: Vec<_> = self.partitions.keys().copied().collect();
         for tp in tps {
             self.complete_appends(&tp, ALL_OFFSETS, &Err(failed.clone().into()));
+        }
+    }
+
+    fn on_create(&mut self, logs: Vec<NewLog>, response: A) {
+        if self.logs.is_creation_delayed() {
+            self.delayed_creations.push((logs, response));
+            return;
+        }
+        let results = logs.into_iter().map(|log| self.create(log)).collect();
+        self.respond(response, Outcome::LogsChanged(results));
+    }
+
+    fn retry_creations(&mut self) {
+        for (logs, response) in std::mem::take(&mut self.delayed_creations) {
+            self.on_create(logs, response);
         }
     }
 

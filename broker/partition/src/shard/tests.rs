@@ -498,3 +498,21 @@ fn a_follower_rejects_batches_that_change_after_the_leaders_check() {
     }
     assert_eq!(world.copy(|_| ()), Offset(2));
 }
+
+/// A new log waits until the end of the shard's doubt is durable. Its creation does not fail.
+#[test]
+fn a_creation_waits_for_the_checkpoint_that_ends_the_doubt_of_the_shard() {
+    let mut shard = TestShard::open(SimDisk::new(1));
+    shard.create(0, LogConfig::default());
+    shard.now_ms = 50_000;
+    let now = shard.now();
+    let jobs = shard.core.poll_maintenance(now);
+    shard.command(Command::ReportComplete);
+    let log = NewLog { partition: tp(1), config: LogConfig::default().into() };
+    shard.command(Command::Create { logs: vec![log], response: 0 });
+    assert_eq!(shard.core.partitions().count(), 1);
+    for job in jobs {
+        shard.core.on_maintained(job.run(), now).unwrap();
+    }
+    assert_eq!(shard.core.partitions().count(), 2);
+}

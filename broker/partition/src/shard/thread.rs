@@ -149,7 +149,7 @@ impl ShardThread {
     fn on_command(&mut self, command: Command<Responder>, now: Now) {
         if matches!(command, Command::ReportComplete) {
             self.core.on_command(command, now);
-            // Until the next checkpoint, a power failure would put every new log in doubt.
+            // The next checkpoint ends the doubt of the shard. New logs may have to wait for it.
             return self.maintain();
         }
         if let (Some(observer), Command::SetRoles { roles, .. }) = (&self.observer, &command) {
