@@ -39,7 +39,7 @@ use varve_protocol::vocabulary::TopicIdPartition;
 use varve_sabotage::{self as sabotage, Sabotage};
 
 pub(crate) use durable_mark::{
-    DurableMark, MARK_BYTES, decode_durable_marks, encode_durable_marks,
+    DurableMark, MARK_BYTES, MarkedBatch, decode_durable_marks, encode_durable_marks,
 };
 pub(crate) use read::{JournalContent, JournalFault, read_entries};
 

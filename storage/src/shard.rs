@@ -52,8 +52,7 @@ use crate::format::doubt::{Doubt, DoubtMarker};
 use crate::format::layout::{PARTITIONS_DIR, partition_dir, shard_dir, shard_of};
 use crate::journal::checkpoint::Lineage;
 use crate::journal::{
-    DurableMark, ENTRY_HEADER_BYTES, EntryKind, Journal, MARK_BYTES, OutgoingEntry,
-    encode_durable_marks,
+    DurableMark, ENTRY_HEADER_BYTES, EntryKind, Journal, OutgoingEntry, encode_durable_marks,
 };
 use crate::log::{
     AppendBatchesError, AppendError, Appended, AppendedBatches, Log, LogId, LogParts, NewBatch,
@@ -478,12 +477,19 @@ impl<D: Disk> LogShard<D> {
     }
 
     fn take_marks(&mut self) -> Option<OutgoingEntry> {
-        let marks = std::mem::take(&mut self.marks);
+        let mut marks = std::mem::take(&mut self.marks);
         self.are_marks_due = false;
-        let len = marks.len() * MARK_BYTES;
         // Marks only make recovery cheaper and more precise, so appends take precedence.
-        let fits = (len + 2 * ENTRY_HEADER_BYTES) as u64 <= self.journal.room() / 4;
-        (fits && !marks.is_empty()).then(|| encode_durable_marks(EntryKind::Marks, &marks))
+        let fits = |marks: &[DurableMark]| {
+            let len: usize = marks.iter().map(DurableMark::size_bytes).sum();
+            (len + 2 * ENTRY_HEADER_BYTES) as u64 <= self.journal.room() / 4
+        };
+        if !fits(&marks) {
+            for mark in &mut marks {
+                mark.batches.clear();
+            }
+        }
+        (fits(&marks) && !marks.is_empty()).then(|| encode_durable_marks(EntryKind::Marks, &marks))
     }
 
     /// Processes a finished flush. Returns the logs whose durable end or confirmed epoch has

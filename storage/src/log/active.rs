@@ -13,6 +13,7 @@ use crate::disk::{DirectoryFailed, Disk, DiskFile, is_full};
 use crate::format::epochs::EpochStart;
 use crate::format::scan::{ScannedBatch, headers_crc_append};
 use crate::format::segment_header::{FIRST_POSITION, JUMP_POSITION, Jumps, Seal, written_ms};
+use crate::journal::MarkedBatch;
 use crate::segment::Segment;
 
 /// Space is allocated in multiples of this.
@@ -29,6 +30,8 @@ pub(crate) struct ActiveSegment<D: Disk> {
     headers_crc: u32,
     /// The jumps that this process has written.
     jumps: Jumps,
+    /// The batches for the next flush. Invariant: their segments have the generation of `segment`.
+    unflushed: Vec<MarkedBatch>,
     /// The data from here on is not in `unreported` yet.
     unreported_from: u64,
     /// See [`Self::take_appended_ranges`]. It includes ranges of earlier segments.
@@ -49,6 +52,7 @@ impl<D: Disk> ActiveSegment<D> {
             torn_end: 0,
             headers_crc: segment.headers_crc(),
             jumps: Jumps::default(),
+            unflushed: Vec::new(),
             unreported_from: segment.end_position(),
             unreported: Vec::new(),
             appended_bytes: 0,
@@ -62,7 +66,12 @@ impl<D: Disk> ActiveSegment<D> {
         self.report_rest();
         let unreported = std::mem::take(&mut self.unreported);
         let appended_bytes = self.appended_bytes;
-        *self = Self { unreported, appended_bytes, ..Self::new(segment, allocated, now_ms) };
+        if segment.generation != self.segment.generation {
+            self.unflushed.clear();
+        }
+        let unflushed = self.take_unflushed();
+        *self =
+            Self { unflushed, unreported, appended_bytes, ..Self::new(segment, allocated, now_ms) };
     }
 
     pub(crate) fn segment(&self) -> &Arc<Segment<D>> {
@@ -161,7 +170,16 @@ impl<D: Disk> ActiveSegment<D> {
         self.segment.note_written(written_ms(header, now_ms));
         self.first_append_ms.get_or_insert(now_ms);
         self.appended_bytes += header.size() as u64;
+        // No flush takes cached batches.
+        if !config.write_caching {
+            self.unflushed.push(MarkedBatch { base_offset: header.base_offset.0, crc: header.crc });
+        }
         batch
+    }
+
+    /// Takes the batches for the mark of a flush.
+    pub(crate) fn take_unflushed(&mut self) -> Vec<MarkedBatch> {
+        std::mem::take(&mut self.unflushed)
     }
 
     /// Takes the number of bytes that the log has appended since the last call.

@@ -75,6 +75,7 @@ impl<D: Disk> LogShard<D> {
                 tp: confirmation.log.tp,
                 generation: confirmation.generation,
                 value: value(confirmation),
+                batches: Vec::new(),
             };
             let marks: Vec<_> = unsaved.clone().map(mark).collect();
             (!marks.is_empty()).then(|| encode_durable_marks(kind, &marks))

@@ -21,7 +21,7 @@ use crate::spawn::in_parallel;
 pub(super) type WrittenSegments<D> = Vec<(Arc<Segment<D>>, u64)>;
 
 /// A log in a flush. It is durable up to `end` once the job has finished.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(super) struct FlushedLog {
     pub(super) end: DurableMark,
     /// Its segments were synced, and the journal was not used.
@@ -87,7 +87,8 @@ impl<D: Disk> FlushJob<D> {
         };
         let tp = log.partition();
         let generation = log.generation();
-        let end = DurableMark { tp, generation, value: log.log_end().0 };
+        let batches = log.active_mut().take_unflushed();
+        let end = DurableMark { tp, generation, value: log.log_end().0, batches };
         self.logs.push(FlushedLog { end, is_direct: !segments.is_empty() });
         self.segments.extend(segments);
         entries

@@ -113,6 +113,52 @@ fn corruption_of_the_last_flush_is_not_taken_for_a_torn_write() {
     assert_eq!((report.corrupt.len(), report.torn_tails), (1, 0), "{report:?}");
 }
 
+/// Two segments after the checkpoint. One flush has synced their 14 batches, and has a mark. Also
+/// returns the range of the third batch.
+fn marked_flush(producer: i64, value_bytes: usize) -> (SimDisk, std::ops::Range<usize>) {
+    let mut fixture = Fixture::with_log(5);
+    fixture.shard().close().unwrap();
+    let mut ends = Vec::new();
+    for index in 0..14 {
+        fixture.append(0, 10, if index == 2 { value_bytes } else { 100 }, Some(producer)).unwrap();
+        let size = fixture.shard().log(&partition(0)).unwrap().size_bytes();
+        ends.push(4096 + usize::try_from(size).unwrap());
+    }
+    fixture.flush().unwrap();
+    // The next flush writes the mark.
+    fixture.write(0, 1, 10, None);
+    (fixture.disk.after_kill(), ends[1]..ends[2])
+}
+
+/// A misdirected write leaves a valid batch with the expected position, offset and epoch.
+#[test]
+fn a_batch_of_another_log_after_the_checkpoint_is_corruption() {
+    let (intact, _) = marked_flush(7, 100);
+    assert!(open(&intact.after_kill()).1.corrupt.is_empty());
+    let path = &segments(&intact)[0];
+    for value_bytes in [80, 100, 120] {
+        let (other, third) = marked_flush(8, value_bytes);
+        let disk = intact.after_kill();
+        let file = disk.open(path, OpenMode::Write).unwrap();
+        file.write_at(third.start as u64, &[&content(&other, path)[third]]).unwrap();
+        let (shard, _) = open(&disk);
+        let log = shard.log(&partition(0)).unwrap();
+        assert_eq!(log.log_end(), Offset(20), "{value_bytes}");
+        assert_eq!(log.doubt(), Some(varve_storage::Doubt::Damaged), "{value_bytes}");
+    }
+}
+
+#[test]
+fn a_flipped_bit_costs_no_earlier_batch_of_its_flush() {
+    let (intact, third) = marked_flush(7, 100);
+    // The length, the CRC and a record.
+    for byte in [11, 18, 500] {
+        let disk = intact.after_kill();
+        disk.flip_bit(&segments(&disk)[0], third.start as u64 + byte, 0);
+        assert_eq!(open(&disk).0.log(&partition(0)).unwrap().log_end(), Offset(20), "{byte}");
+    }
+}
+
 #[test]
 fn missing_and_swapped_segments_are_corruption() {
     let fixture = Fixture::filled();

@@ -1,5 +1,6 @@
 //! What a log must contain, according to the checkpoint, the journal and its state file.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
@@ -9,6 +10,7 @@ use crate::disk::{Disk, is_unreadable};
 use crate::format::epochs::EpochCache;
 use crate::format::layout::STATE_FILE;
 use crate::format::partition_state::{PartitionState, PartitionStateError};
+use crate::format::scan::ScannedBatch;
 use crate::journal::checkpoint::LogRecord;
 use crate::recovery::evidence::LogEvidence;
 use crate::recovery::generations::{SegmentIdentity, VoidRange, void_range};
@@ -28,6 +30,8 @@ pub(super) struct Expected {
     /// Everything below that the journal does not write again is in synced segments. `None` if
     /// the log has no durable mark.
     synced_end: Option<i64>,
+    /// The CRCs in the marks, by generation and base offset.
+    marked_crcs: BTreeMap<(u32, i64), u32>,
 }
 
 impl Expected {
@@ -45,6 +49,9 @@ impl Expected {
                 (None, true)
             }
         };
+        let marked_crcs = evidence.marks().iter().flat_map(|mark| {
+            mark.batches.iter().map(move |batch| ((mark.generation, batch.base_offset), batch.crc))
+        });
         let mut expected = Self {
             identities: evidence.identities().collect(),
             state,
@@ -54,6 +61,7 @@ impl Expected {
             is_checkpoint_lost: evidence.is_checkpoint_lost(),
             durable_end: None,
             synced_end: None,
+            marked_crcs: marked_crcs.collect(),
         };
         expected.add_identities(segments, evidence);
         Ok(expected)
@@ -164,6 +172,13 @@ impl Expected {
     /// Whether a mark shows that the segments were synced up to this offset.
     pub(super) fn is_synced_to(&self, end_offset: i64) -> bool {
         self.synced_end.is_some_and(|end| end_offset <= end)
+    }
+
+    /// Whether a mark has another batch at this offset. Within a generation, only a rewrite of the
+    /// segment changes a durable batch.
+    pub(super) fn is_foreign(&self, segment: &SegmentFile, batch: &ScannedBatch) -> bool {
+        let marked = self.marked_crcs.get(&(segment.generation(), batch.header.base_offset.0));
+        segment.header().rewrite == 0 && marked.is_some_and(|crc| *crc != batch.header.crc)
     }
 
     /// The log start that the state file or the checkpoint has recorded, whichever is higher.

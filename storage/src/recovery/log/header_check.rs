@@ -28,6 +28,9 @@ impl<'a, F: DiskFile> HeaderCheck<'a, F> {
     /// Whether `batch` is known to have the offset and epoch that it was written with. `before`
     /// describes the earlier batches. Call it in the order of the batches.
     pub(super) fn confirms(&mut self, before: &Seal, batch: &ScannedBatch) -> io::Result<bool> {
+        if self.expected.is_foreign(self.segment, batch) {
+            return Ok(false);
+        }
         if self.segment.is_journalled(batch)
             || self.segment.jumps().confirms(batch, before.next_offset) == Some(true)
             || sabotage::is_on(Sabotage::TrustJumps)

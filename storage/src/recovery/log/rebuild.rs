@@ -192,7 +192,8 @@ fn scan_to<D: Disk>(
     while let Some(batch) = scan.next_intact()?.filter(&is_wanted) {
         let base_offset = batch.header.base_offset.0;
         let is_confirmed = check.confirms(&seal, &batch)?;
-        if !is_confirmed && segment.jumps().is_foreign(&batch) {
+        let is_foreign = segment.jumps().is_foreign(&batch) || expected.is_foreign(segment, &batch);
+        if !is_confirmed && is_foreign {
             break;
         }
         let is_confirmed_gap = base_offset > seal.next_offset && is_confirmed && confirmed == seal;
