@@ -17,7 +17,7 @@ use crate::disk::{
 use crate::format::layout::{
     PARTITIONS_DIR, SET_ASIDE_DIR, parse_offset_name, parse_partition_dir, partition_of_dir,
 };
-use crate::format::segment_header::HEADER_PAGE_BYTES;
+use crate::format::segment_header::{HEADER_PAGE_BYTES, JUMP_POSITION};
 
 /// The size of the buffer of a copy.
 const COPY_BYTES: u64 = 256 << 10;
@@ -94,8 +94,8 @@ impl<D: Disk> SetAside<D> {
         to.sync()
     }
 
-    /// Adds a segment file that has the header of the segment at `path`, and its bytes in `range`.
-    /// Unreadable sectors become zeros.
+    /// Adds a segment file that has the header and the jumps of the segment at `path`, and its bytes
+    /// in `range`. Unreadable sectors become zeros.
     ///
     /// # Errors
     /// An error of the disk. `NotFound` if there is no such file.
@@ -105,14 +105,17 @@ impl<D: Disk> SetAside<D> {
         let first = u64::from(HEADER_PAGE_BYTES);
         let len = from.len()?;
         to.allocate(first)?;
-        copy_range(&from, 0..SECTOR_BYTES.min(len), &to, 0)?;
+        for start in [0, JUMP_POSITION] {
+            copy_range(&from, start.min(len)..(start + SECTOR_BYTES).min(len), &to, start)?;
+        }
         let end = range.end.min(len);
+        let mut is_in_zeros = false;
         for start in (range.start..end).step_by(usize::try_from(COPY_BYTES).expect("small")) {
-            // The rest may be a gigabyte of allocated space.
-            if from.has_data_from(start).is_ok_and(|has_data| !has_data) {
+            // The rest may be a gigabyte of allocated space. One check covers a run of zeros.
+            if !is_in_zeros && from.has_data_from(start).is_ok_and(|has_data| !has_data) {
                 break;
             }
-            copy_range(
+            is_in_zeros = copy_range(
                 &from,
                 start..end.min(start + COPY_BYTES),
                 &to,
@@ -358,15 +361,18 @@ fn file_name(path: &str) -> &str {
     path.rsplit_once('/').map_or(path, |(_, name)| name)
 }
 
-fn copy_range<F: DiskFile>(from: &F, range: Range<u64>, to: &F, position: u64) -> io::Result<()> {
+/// Returns whether all bytes were readable zeros.
+fn copy_range<F: DiskFile>(from: &F, range: Range<u64>, to: &F, position: u64) -> io::Result<bool> {
     to.allocate(position + range.end - range.start)?;
     let mut done = 0;
+    let mut is_zero = true;
     while range.start + done < range.end {
         let count = (range.end - range.start - done).min(COPY_BYTES);
         let mut buffer = vec![0; usize::try_from(count).expect("at most `COPY_BYTES`")];
-        read_lossy(from, range.start + done, &mut buffer)?;
+        let is_readable = read_lossy(from, range.start + done, &mut buffer)?;
+        is_zero &= is_readable && buffer.iter().all(|byte| *byte == 0);
         to.write_at(position + done, &[&buffer])?;
         done += count;
     }
-    Ok(())
+    Ok(is_zero)
 }

@@ -76,16 +76,19 @@ pub enum SetAsideReason {
     Diverged,
     /// The bucket should have the records, but the broker has not found them there yet.
     Uploaded,
+    /// The data follows an incomplete write. A power failure can leave it on a healthy disk.
+    Torn,
 }
 
 impl SetAsideReason {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::UncleanElection,
         Self::Doubt,
         Self::UnknownLog,
         Self::Corrupt,
         Self::Diverged,
         Self::Uploaded,
+        Self::Torn,
     ];
 
     /// The reason that is displayed with this name.
@@ -102,6 +105,7 @@ impl SetAsideReason {
             Self::Corrupt => "corrupt",
             Self::Diverged => "diverged",
             Self::Uploaded => "uploaded",
+            Self::Torn => "torn",
         }
     }
 }

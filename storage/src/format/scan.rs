@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use varve_protocol::records::{BatchError, BatchHeader, HEADER_BYTES};
 
-use crate::disk::{DiskFile, is_unreadable};
+use crate::disk::{DiskFile, is_unreadable, read_lossy};
 
 /// The position in a batch at which the data covered by its CRC starts.
 pub(crate) const CRC_START: usize = 21;
@@ -286,6 +286,42 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
         let start = usize::try_from(at - self.buffered.start).expect("within the buffer");
         Ok(Some(&self.buffer[start..start + count]))
     }
+}
+
+/// Whether a batch with a valid CRC may start at any byte from `from` on.
+pub(crate) fn may_have_batch(file: &impl DiskFile, from: u64) -> io::Result<bool> {
+    /// Records can imitate many headers. After checking this much, the search assumes a batch.
+    const CHECKED_BYTES_MAX: u64 = 256 << 20;
+    let len = file.len()?;
+    let mut checked_bytes = 0;
+    let mut is_data_ahead = false;
+    for start in (from..len).step_by(usize::try_from(CHUNK).expect("small")) {
+        let count = (len - start).min(CHUNK + HEADER_BYTES as u64 - 1);
+        let mut buffer = vec![0; usize::try_from(count).expect("about a chunk")];
+        if read_lossy(file, start, &mut buffer)? && buffer.iter().all(|byte| *byte == 0) {
+            // The rest may be a gigabyte of allocated space. `has_data_from` may read up to the
+            // next data, so it runs once for each run of zeros.
+            if !is_data_ahead && !file.has_data_from(start).unwrap_or(true) {
+                break;
+            }
+            is_data_ahead = true;
+            continue;
+        }
+        is_data_ahead = false;
+        for (position, bytes) in (start..).zip(buffer.windows(HEADER_BYTES)) {
+            if let Ok(header) = BatchHeader::parse(bytes)
+                && header.size() as u64 <= len - position
+            {
+                checked_bytes += CHUNK.max(header.size() as u64);
+                if checked_bytes > CHECKED_BYTES_MAX
+                    || CheckedScan::new(file, position, len).next_batch()?.is_some()
+                {
+                    return Ok(true);
+                }
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the header of the batch at the start of `bytes`. The batch must be complete and have a

@@ -28,7 +28,7 @@ use std::ops::Range;
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 
 use self::assemble::assemble;
-use self::damaged_end::{DamagedEnd, RecoverError};
+use self::damaged_end::{DamagedEnd, RecoverError, set_aside_torn_files};
 use self::dir::LogDir;
 use self::expected::Expected;
 use self::files::SegmentFiles;
@@ -164,6 +164,7 @@ fn restore_files<D: Disk>(
         // was synced. The log does not start at the later one: its start only moves with the state
         // file, or with a segment that resets the log.
         files.dir().raise_doubt(Doubt::TornEnd)?;
+        set_aside_torn_files(files, 0)?;
         files.remove_from(0)?;
     }
     Ok(replayed_bytes)
@@ -186,6 +187,13 @@ fn read_log<D: Disk>(
     }
     let mut scanned = ScannedLog::scan(files, expected, &start)?;
     let is_torn = scanned.check_end(files, expected)?;
+    if !is_torn
+        && cut.is_none()
+        && let Some(last) = files.segments().last()
+    {
+        // Files without a header may follow. A torn tail or a cut includes them.
+        set_aside_torn_files(files, last.base_offset().saturating_add(1))?;
+    }
     let gap = first_gap(files, expected);
     // The files in a gap stay until it is repaired.
     files.remove_headerless(if gap.is_some() { scanned.end().next_offset } else { 0 })?;
@@ -216,6 +224,7 @@ fn recreate<D: Disk>(
         let reason = format!("{}: all segments are missing", dir.path());
         return Err(DamagedEnd::at(offset, reason).into());
     }
+    set_aside_torn_files(files, 0)?;
     files.remove_headerless(0)?;
     let header = dir.header(expected.lowest_start(), dir.context().take_generation());
     let mut parts = with_reserve(dir.disk(), || LogParts::create(dir.context(), &header))?;

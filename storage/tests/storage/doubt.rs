@@ -4,8 +4,8 @@
 use varve_protocol::vocabulary::{BrokerEpoch, LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{
-    AppendOrigin, Disk, DiskFault, DiskFile, Doubt, LogShard, OpenMode, SimDisk, check,
-    dump_records, list_set_aside, mark_restored,
+    AppendOrigin, Disk, DiskFault, DiskFile, Doubt, LogShard, OpenMode, SetAsideReason, SimDisk,
+    check, dump_records, list_set_aside, mark_restored,
 };
 
 use crate::fixture::files::{content, first_dir, segments};
@@ -437,6 +437,7 @@ fn batches_that_nothing_confirms_are_set_aside() {
     CHECKPOINTS.iter().for_each(|path| disk.remove(path).unwrap());
     assert_eq!(state(&open(&disk), 0), (0, DAMAGED));
     assert_eq!(list_set_aside(&disk).unwrap().len(), 1);
+    assert_eq!(list_set_aside(&disk).unwrap()[0].reason, SetAsideReason::Corrupt);
 }
 
 /// Regression: the start set a hard link aside, and then erased the file.
@@ -450,6 +451,95 @@ fn batches_after_a_corrupt_first_batch_are_set_aside() {
     assert_eq!(state(&open(&disk), 0), (0, DAMAGED));
     let kept = content(&disk, &list_set_aside(&disk).unwrap()[0].files[0]);
     assert_eq!(kept[range.clone()], before[range]);
+}
+
+/// The offsets of the records that are set aside.
+fn offsets_set_aside(disk: &SimDisk) -> Vec<i64> {
+    let mut offsets = Vec::new();
+    for path in list_set_aside(disk).unwrap().into_iter().flat_map(|item| item.files) {
+        let dumped = dump_records(disk, &path, |batch, record| {
+            offsets.push(batch.offset_of(record).0);
+            true
+        });
+        dumped.unwrap();
+    }
+    offsets
+}
+
+/// Regression: with an intact checkpoint, the start erased synced batches without a copy.
+#[test]
+fn a_torn_end_is_set_aside_if_it_has_an_intact_batch() {
+    // The length, the magic byte and a record.
+    for byte in [9, 16, 100] {
+        for (index, kept) in [(0, 2..10), (2, 6..10), (4, 10..10)] {
+            let (disk, path, positions) = synced_directly();
+            disk.flip_bit(&path, positions[index] + byte, 0);
+            assert_eq!(state(&open(&disk), 0), (index, Some(Doubt::TornEnd)));
+            let items = list_set_aside(&disk).unwrap();
+            assert_eq!(items.len(), usize::from(index < 4));
+            assert!(items.iter().all(|item| item.reason == SetAsideReason::Torn));
+            assert_eq!(offsets_set_aside(&disk.after_power_cut(0)), kept.collect::<Vec<i64>>());
+        }
+    }
+}
+
+#[test]
+fn batches_after_a_long_run_of_zeros_are_set_aside() {
+    let (disk, path, _) = synced_directly();
+    let bytes = content(&disk, &path);
+    let zeros = vec![0; (1 << 20) - 10];
+    let moved = [&bytes[..4096], &zeros[..], &bytes[4096..]].concat();
+    replace(&disk, &path, &moved);
+    assert_eq!(state(&open(&disk), 0), (0, Some(Doubt::TornEnd)));
+    let mut kept = content(&disk, &list_set_aside(&disk).unwrap()[0].files[0]);
+    kept.resize(moved.len(), 0);
+    assert_eq!(kept, moved);
+}
+
+#[test]
+fn a_foreign_first_batch_is_set_aside_with_the_rest_and_the_jumps() {
+    let mut other = Fixture::with_log(4);
+    other.logs.get_mut(&0).unwrap().epoch = 1;
+    other.write(0, 2, 20, None);
+    let foreign = content(&other.disk, &segments(&other.disk)[0]);
+    let (disk, path, _) = synced_directly();
+    let mut bytes = content(&disk, &path);
+    bytes[4096..4608].copy_from_slice(&foreign[4096..4608]);
+    replace(&disk, &path, &bytes);
+    assert_eq!(state(&open(&disk), 0), (0, Some(Doubt::TornEnd)));
+    assert_eq!(content(&disk, &list_set_aside(&disk).unwrap()[0].files[0]), bytes);
+}
+
+/// Adds a later segment without a header, which has the batches of the segment at `path`.
+fn add_headerless_segment(disk: &SimDisk, path: &str) {
+    let mut bytes = content(disk, path);
+    bytes[..512].fill(0);
+    replace(disk, &format!("{}/{:020}.log", first_dir(disk), 10), &bytes);
+}
+
+#[test]
+fn a_last_segment_without_a_header_is_set_aside() {
+    let (disk, path, _) = synced_directly();
+    add_headerless_segment(&disk, &path);
+    assert_eq!(state(&open(&disk), 0), (5, Some(Doubt::TornEnd)));
+    assert_eq!(offsets_set_aside(&disk).len(), 10);
+}
+
+#[test]
+fn a_start_on_a_full_disk_sets_only_whole_segments_aside() {
+    for has_later_segment in [false, true] {
+        let (disk, path, positions) = synced_directly();
+        if has_later_segment {
+            add_headerless_segment(&disk, &path);
+        }
+        disk.flip_bit(&path, positions[0] + 100, 0);
+        // The header page of the copy fits, and its batches do not.
+        disk.set_capacity(Some(disk.bytes_used() + 6_000));
+        assert_eq!(state(&open(&disk), 0), (0, Some(Doubt::TornEnd)));
+        let files = list_set_aside(&disk).unwrap().into_iter().flat_map(|item| item.files);
+        assert_eq!(files.count(), usize::from(has_later_segment));
+        assert_eq!(offsets_set_aside(&disk).len(), 10 * usize::from(has_later_segment));
+    }
 }
 
 /// Regression: each start calculated the seal again, so it confirmed any later damage.

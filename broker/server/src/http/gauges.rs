@@ -183,10 +183,14 @@ pub fn write_disk(data_dir: &Path, disk: DiskState, out: &mut Exposition) {
         ),
         (
             "varve_set_aside_items",
-            "Items that the broker has set aside instead of deleting them.",
+            "Items that the broker has set aside instead of deleting them, except torn ends.",
             disk.set_aside.items,
         ),
-        ("varve_set_aside_bytes", "Size of the items that are set aside.", disk.set_aside.bytes),
+        (
+            "varve_set_aside_bytes",
+            "Size of the items that are set aside, except torn ends.",
+            disk.set_aside.bytes,
+        ),
     ] {
         out.family(name, Kind::Gauge, help);
         out.count(name, &labels, value);

@@ -70,14 +70,20 @@ impl SetAsideMonitor {
             item.reason != SetAsideReason::Uploaded || now.0 - item.time.0 >= UPLOADED_DELAY_MS
         });
         for item in items.iter().filter(|item| !self.known.contains(&item.name)) {
+            if item.reason == SetAsideReason::Torn {
+                tracing::info!(item = item.name, bytes = item.bytes, "set aside a torn end");
+                continue;
+            }
             tracing::warn!(
                 item = item.name, reason = %item.reason, bytes = item.bytes,
                 "data set aside; inspect it with `varve storage set-aside`"
             );
         }
+        self.known = items.iter().map(|item| item.name.clone()).collect();
+        // An ordinary power failure needs no operator.
+        items.retain(|item| item.reason != SetAsideReason::Torn);
         let bytes = items.iter().map(|item| item.bytes).sum();
         vitals.on_set_aside_measured(SetAsideSize { items: items.len() as u64, bytes });
-        self.known = items.into_iter().map(|item| item.name).collect();
         self.measured = now;
         Ok(())
     }
@@ -87,4 +93,24 @@ impl SetAsideMonitor {
 fn waits_for_bucket(item: &SetAsideItem, image: &MetadataImage) -> bool {
     let topic = item.partition().and_then(|partition| image.topic_by_id(partition.topic_id));
     item.reason == SetAsideReason::Uploaded && topic.is_some_and(|topic| topic.is_tiered())
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_storage::{SetAside, SimDisk};
+
+    use super::*;
+
+    #[test]
+    fn a_torn_end_causes_no_warning() {
+        for (reason, reported) in [(SetAsideReason::Torn, 0), (SetAsideReason::Corrupt, 1)] {
+            let disk = SimDisk::new(1);
+            let now = TimestampMs(1);
+            SetAside::create(&disk, reason, "log", now).unwrap().finish().unwrap();
+            let vitals = Vitals::default();
+            let mut monitor = SetAsideMonitor::new(1_000);
+            monitor.check(&disk, &MetadataImage::default(), &vitals, now);
+            assert_eq!((monitor.known.len(), vitals.disk().set_aside.items), (1, reported));
+        }
+    }
 }

@@ -11,10 +11,10 @@ use varve_protocol::vocabulary::{SetAsideReason, TimestampMs};
 
 use super::expected::Expected;
 use super::files::{SegmentFile, SegmentFiles};
-use crate::disk::{Disk, is_full, replace_file};
+use crate::disk::{Disk, OpenMode, is_full, replace_file};
 use crate::format::doubt::Doubt;
 use crate::format::layout::index_path;
-use crate::format::scan::is_damage;
+use crate::format::scan::{is_damage, may_have_batch};
 use crate::format::segment_header::{FIRST_POSITION, HEADER_PAGE_BYTES, Seal, SegmentHeader};
 use crate::set_aside::SetAside;
 
@@ -114,6 +114,34 @@ impl DamagedEnd {
         }
     }
 
+    /// Like [`Self::set_aside_rest`], but only if the rest has an intact batch. Damage can look like
+    /// a torn write, so that batch may have been confirmed.
+    pub(super) fn set_aside_torn<D: Disk>(
+        &self,
+        files: &SegmentFiles<'_, D>,
+        reused: Option<i64>,
+    ) -> io::Result<()> {
+        let dir = files.dir();
+        let mut starts: BTreeSet<_> =
+            self.later_bases(files).into_iter().map(|base| (base, FIRST_POSITION)).collect();
+        starts.extend(reused.zip(self.position));
+        for (base_offset, position) in starts {
+            let file = dir.disk().open(&dir.segment_path(base_offset), OpenMode::Read);
+            match file.and_then(|file| may_have_batch(&file, position)) {
+                Ok(true) => return self.set_aside_rest(files, reused),
+                Err(error) if !is_damage(&error) => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The base offsets of the files that begin at or after the end.
+    fn later_bases<D: Disk>(&self, files: &SegmentFiles<'_, D>) -> BTreeSet<i64> {
+        let valid = files.segments().iter().map(SegmentFile::base_offset);
+        files.found_bases().chain(valid).filter(|base| *base >= self.offset).collect()
+    }
+
     fn try_set_aside_rest<D: Disk>(
         &self,
         files: &SegmentFiles<'_, D>,
@@ -123,13 +151,14 @@ impl DamagedEnd {
         let segments = files.segments();
         let holder = segments.iter().rfind(|segment| segment.base_offset() < self.offset);
         let rest = holder.zip(self.position.filter(|position| *position > FIRST_POSITION));
-        let bases = files.found_bases().chain(segments.iter().map(SegmentFile::base_offset));
-        let mut later: BTreeSet<_> = bases.filter(|base| *base >= self.offset).collect();
+        let mut later = self.later_bases(files);
         if rest.is_none() && later.is_empty() {
             return Ok(());
         }
         let now = TimestampMs(dir.now_ms());
-        let mut item = SetAside::create(dir.disk(), SetAsideReason::Corrupt, dir.path(), now)?;
+        let is_damaged = dir.doubt() >= Some(Doubt::Damaged);
+        let reason = if is_damaged { SetAsideReason::Corrupt } else { SetAsideReason::Torn };
+        let mut item = SetAside::create(dir.disk(), reason, dir.path(), now)?;
         let if_readable = |added: io::Result<()>| match added {
             Err(error) if is_damage(&error) => Ok(()),
             added => added,
@@ -149,4 +178,12 @@ impl DamagedEnd {
         }
         item.finish().map(drop)
     }
+}
+
+/// Calls [`DamagedEnd::set_aside_torn`] for the files that begin at or after an offset.
+pub(super) fn set_aside_torn_files<D: Disk>(
+    files: &SegmentFiles<'_, D>,
+    from: i64,
+) -> io::Result<()> {
+    DamagedEnd::at(from, String::new()).set_aside_torn(files, None)
 }

@@ -214,11 +214,13 @@ impl ScannedLog {
     fn remove_tail<D: Disk>(&self, files: &mut SegmentFiles<'_, D>) -> io::Result<()> {
         let file = files.open(self.number)?;
         files.dir().raise_doubt(Doubt::TornEnd)?;
+        let segment = &files.segments()[self.number];
+        let end = DamagedEnd::after(segment, &self.seal);
         if files.dir().doubt() == Some(Doubt::Damaged) {
             // The rest may have been confirmed.
-            let segment = &files.segments()[self.number];
-            DamagedEnd::after(segment, &self.seal)
-                .set_aside_rest(files, Some(segment.base_offset()))?;
+            end.set_aside_rest(files, Some(segment.base_offset()))?;
+        } else {
+            end.set_aside_torn(files, Some(segment.base_offset()))?;
         }
         files.remove_from(self.number + 1)?;
         file.erase(self.seal.end_position, files.segments()[self.number].len(), false)?;
