@@ -252,8 +252,7 @@ impl Replica {
         if waits_for_commit && leader.is_under_min_in_sync() {
             return Err(AppendRejection::NotEnoughReplicas);
         }
-        if request.has_producer && self.waits_for_producers(request.is_from_client, &cx.log.facts())
-        {
+        if request.has_producer && self.waits_for_producers(request.is_from_client, cx.log) {
             // Another replica may know them, and the bucket may be unavailable.
             self.withdraw(cx);
             self.settle(cx);
@@ -675,12 +674,15 @@ impl Replica {
 
     /// Whether the log could take a retry for a new batch, until a repair or the bucket completes
     /// its producers. The only replica cannot wait for a repair. Coordinators use no sequences.
-    fn waits_for_producers(&self, is_from_client: bool, facts: &LogFacts) -> bool {
+    ///
+    /// Each idempotent append calls this, so it reads all facts only if producers are missing.
+    fn waits_for_producers(&self, is_from_client: bool, log: &dyn ReplicaLog) -> bool {
         let remote = &self.assignment.remote;
         let waits_for_repair =
-            facts.transactions_unknown_from.is_some() && self.assignment.replicas.len() != 1;
+            self.assignment.replicas.len() != 1 && log.transactions_unknown_from().is_some();
+        let may_need_bucket = remote.has_records() && remote.log_start < log.producers_start();
         (is_from_client && waits_for_repair)
-            || (remote.has_records() && lacks_producers(facts, remote))
+            || (may_need_bucket && lacks_producers(&log.facts(), remote))
     }
 
     fn defects(&self, facts: &LogFacts) -> impl Iterator<Item = Defect> + use<> {

@@ -16,6 +16,16 @@ use crate::evidence::LogState;
 pub trait ReplicaLog {
     fn facts(&self) -> LogFacts;
 
+    /// [`LogFacts::transactions_unknown_from`]. Appends call it, so a stored log overrides it.
+    fn transactions_unknown_from(&self) -> Option<Offset> {
+        self.facts().transactions_unknown_from
+    }
+
+    /// [`LogFacts::producers_start`]. Appends call it, so a stored log overrides it.
+    fn producers_start(&self) -> Offset {
+        self.facts().producers_start
+    }
+
     /// The leader epochs and their first offsets, oldest first. The last one may have no records.
     fn epochs(&self) -> Vec<(LeaderEpoch, Offset)>;
 

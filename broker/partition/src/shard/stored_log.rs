@@ -71,6 +71,14 @@ impl<D: Disk> ReplicaLog for StoredLog<'_, D> {
         }
     }
 
+    fn transactions_unknown_from(&self) -> Option<Offset> {
+        self.log().transactions_unknown_from()
+    }
+
+    fn producers_start(&self) -> Offset {
+        self.log().producers_start()
+    }
+
     fn epochs(&self) -> Vec<(LeaderEpoch, Offset)> {
         self.log().reader().epochs().iter().map(|start| (start.epoch, start.start_offset)).collect()
     }
