@@ -19,6 +19,8 @@ pub struct Assignment {
     pub partition_epoch: i32,
     /// All replicas and the failure domain of each.
     pub replicas: Vec<(BrokerId, Domain)>,
+    /// Those of `replicas` that a reassignment is adding.
+    pub adding: Vec<BrokerId>,
     /// The in-sync replicas that the controller committed.
     pub isr: Vec<BrokerId>,
     /// The eligible leader replicas: those that have left the ISR since it last could commit (KIP-966).
@@ -61,6 +63,7 @@ impl Default for Assignment {
             leader_epoch: LeaderEpoch(-1),
             partition_epoch: -1,
             replicas: Vec::new(),
+            adding: Vec::new(),
             isr: Vec::new(),
             elr: Vec::new(),
             recovery: None,

@@ -202,11 +202,18 @@ impl Replica {
         };
         // Only the leader deletes the last copy of a record. Followers take its log start.
         let may_delete = self.leader().is_some() || sabotage::is_on(Sabotage::RetainOnFollowers);
+        // Retention waits for the repair of a missing segment only if another copy can exist.
+        let is_beyond_repair =
+            facts.has_unreadable_range && self.is_only_copy() && !remote.has_records();
+        let delete =
+            if is_beyond_repair { Retention::DeleteWithMissing } else { Retention::Delete };
         let (limit, retention) = match self.settings.tiering {
             Tiering::Tiered => (deletable_end, Retention::Report),
-            Tiering::ReadOnly if remote.has_records() => (deletable_end, Retention::Delete),
+            Tiering::ReadOnly if remote.has_records() => {
+                (deletable_end, Retention::DeleteWithMissing)
+            }
             Tiering::Off | Tiering::Copied | Tiering::ReadOnly => {
-                (high_watermark, if may_delete { Retention::Delete } else { Retention::Keep })
+                (high_watermark, if may_delete { delete } else { Retention::Keep })
             }
         };
         apply_or_retry(LogChange::SetCleanup { high_watermark, limit, retention }, cx);
@@ -525,6 +532,15 @@ impl Replica {
         self.assignment.elr.contains(&self.settings.broker)
     }
 
+    /// Whether no other replica has had all records. One that a move adds cannot pass a gap in this
+    /// log, so nothing may wait for a repair from it.
+    fn is_only_copy(&self) -> bool {
+        let Assignment { adding, isr, .. } = &self.assignment;
+        let complete =
+            self.assignment.brokers().filter(|id| !adding.contains(id) || isr.contains(id));
+        complete.eq([self.settings.broker])
+    }
+
     fn compacted_end(&self, log: &dyn ReplicaLog) -> Offset {
         if self.settings.is_compacted { log.compacted_end() } else { Offset(0) }
     }
@@ -627,7 +643,7 @@ impl Replica {
     fn update_last_stable(&mut self, facts: &LogFacts, log: &dyn ReplicaLog) {
         let high_watermark = self.positions().high_watermark;
         let mut first = log.first_unstable(high_watermark);
-        let is_alone = self.assignment.replicas.len() == 1;
+        let is_alone = self.is_only_copy();
         if let Some(unknown) = facts.transactions_unknown_from {
             // An unreadable range may hide an open transaction, so consumers wait for the repair.
             // The only replica cannot wait. Its reads fail within that range.
@@ -678,8 +694,7 @@ impl Replica {
     /// Each idempotent append calls this, so it reads all facts only if producers are missing.
     fn waits_for_producers(&self, is_from_client: bool, log: &dyn ReplicaLog) -> bool {
         let remote = &self.assignment.remote;
-        let waits_for_repair =
-            self.assignment.replicas.len() != 1 && log.transactions_unknown_from().is_some();
+        let waits_for_repair = log.transactions_unknown_from().is_some() && !self.is_only_copy();
         let may_need_bucket = remote.has_records() && remote.log_start < log.producers_start();
         (is_from_client && waits_for_repair)
             || (may_need_bucket && lacks_producers(&log.facts(), remote))

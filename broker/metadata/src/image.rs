@@ -390,6 +390,7 @@ impl MetadataImage {
             leader_epoch: partition.leader_epoch,
             partition_epoch: partition.partition_epoch,
             replicas: partition.replicas.iter().map(replica).collect(),
+            adding: partition.adding.clone(),
             isr: partition.isr.clone(),
             elr: partition.elr.clone(),
             ejected: partition.replicas.iter().copied().filter(is_ejected).collect(),

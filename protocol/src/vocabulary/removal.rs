@@ -33,8 +33,10 @@ pub enum Retention {
     Keep,
     /// It publishes their end, and keeps them until they are removed as [`LogPart::Expired`].
     Report,
-    /// It deletes them.
+    /// It deletes them. A missing segment never expires by time, so that it can be repaired.
     Delete,
+    /// Like [`Self::Delete`], but a missing segment expires by the time of its last append.
+    DeleteWithMissing,
 }
 
 /// What happens to the records that leave a log.

@@ -435,6 +435,7 @@ impl Arguments<'_> {
             self.number("version").unwrap_or(assignment.partition_epoch + 1);
         assignment.is_handover_due = self.flag("handover");
         set(&mut assignment.leader, self.brokers("leader").map(|ids| ids.first().copied()));
+        set(&mut assignment.adding, self.brokers("adding"));
         set(&mut assignment.isr, self.brokers("isr"));
         set(&mut assignment.elr, self.brokers("elr"));
         set(&mut assignment.ejected, self.brokers("ejected"));

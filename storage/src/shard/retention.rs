@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use varve_protocol::vocabulary::Retention;
+
 use crate::config::LogConfig;
 use crate::disk::Disk;
 use crate::segment::Segment;
@@ -12,20 +14,21 @@ pub(crate) struct SegmentSummary {
     pub(crate) base_offset: i64,
     pub(crate) next_offset: i64,
     pub(crate) size_bytes: u64,
-    /// The time of the newest record. `None` if there are no records.
+    /// The time of the newest record. `None` if it is unknown, or there are no records.
     pub(crate) newest_ms: Option<i64>,
 }
 
 impl SegmentSummary {
-    /// The timestamps of a missing segment are unknown. They count as `ahead_ms_max` later than
-    /// its last append.
-    pub(crate) fn of<D: Disk>(segment: &Arc<Segment<D>>, ahead_ms_max: i64) -> Self {
-        let ahead_ms = if segment.is_missing { ahead_ms_max } else { 0 };
+    /// The timestamps of a missing segment are unknown. If it may expire, the time of its last
+    /// append replaces them. A report deletes nothing, so it may be early.
+    pub(crate) fn of<D: Disk>(segment: &Arc<Segment<D>>, retention: Retention) -> Self {
+        let may_expire = !segment.is_missing
+            || matches!(retention, Retention::Report | Retention::DeleteWithMissing);
         Self {
             base_offset: segment.base_offset,
             next_offset: segment.next_offset(),
             size_bytes: segment.size_bytes(),
-            newest_ms: segment.newest_ms().map(|newest_ms| newest_ms.saturating_add(ahead_ms)),
+            newest_ms: segment.newest_ms().filter(|_| may_expire),
         }
     }
 }

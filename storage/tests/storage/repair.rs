@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use varve_protocol::records::{BatchHeader, ValidationLimits, validate_batch};
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, Retention, TimestampMs};
 use varve_storage::config::ShardId;
 use varve_storage::{AppendOrigin, DirectoryFailed, Disk, Log, LogShard, ReadError, SimDisk};
 
@@ -307,10 +307,12 @@ fn retention_ends_a_range_that_nobody_has() {
     assert!(!log(&mut open(&disk.after_power_cut(1))).has_unreadable_range());
 }
 
-/// Lost records can have timestamps in the future, and other replicas can still have them.
+/// Lost records can have timestamps that the topic no longer accepts, and other replicas can still
+/// have them. The log counts as damaged while retention waits.
 #[test]
-fn a_missing_segment_expires_by_the_latest_timestamp_that_the_topic_accepts() {
-    for (ahead_ms_max, is_kept) in [(0, false), (60_000, true), (i64::MAX, true)] {
+fn a_missing_segment_expires_only_after_its_repair() {
+    let source = read_all(&log(&mut open(&Fixture::filled().disk.after_kill())).reader());
+    for ahead_ms_max in [0, i64::MAX] {
         let disk = Fixture::filled().disk.after_kill();
         disk.remove(&batches_of(&disk)[1].0).unwrap();
         let mut shard = open(&disk);
@@ -321,6 +323,24 @@ fn a_missing_segment_expires_by_the_latest_timestamp_that_the_topic_accepts() {
             ..tiny_config()
         });
         (0..3).for_each(|_| maintain(&mut shard).unwrap());
-        assert_eq!(log(&mut shard).has_unreadable_range(), is_kept, "{ahead_ms_max}");
+        assert_eq!(shard.damaged_logs().count(), 1, "{ahead_ms_max}");
+        let start = log(&mut shard).log_start();
+        repair(&mut shard, &source).unwrap();
+        crate::fixture::shard::maintain(&mut shard, 1_000_000);
+        assert!(log(&mut shard).log_start() > start, "{ahead_ms_max}");
+    }
+}
+
+#[test]
+fn a_missing_segment_expires_if_the_replica_allows_it() {
+    let disk = Fixture::filled().disk.after_kill();
+    disk.remove(&batches_of(&disk)[1].0).unwrap();
+    let mut shard = open(&disk);
+    maintain(&mut shard).unwrap();
+    log(&mut shard).set_config(varve_storage::LogConfig { retention_ms: 0, ..tiny_config() });
+    for (retention, is_kept) in [(Retention::Delete, true), (Retention::DeleteWithMissing, false)] {
+        log(&mut shard).set_cleanup(Offset(i64::MAX), retention);
+        (0..3).for_each(|_| maintain(&mut shard).unwrap());
+        assert_eq!(log(&mut shard).has_unreadable_range(), is_kept, "{retention:?}");
     }
 }

@@ -89,11 +89,9 @@ pub(super) fn retain<D: Disk>(
 ) -> bool {
     let Some(active_base) = log.checkpointed_base() else { return true };
     let segments = log.segments();
-    // A report deletes nothing, so it may be early.
-    let is_report = log.cleanup().retention() == Retention::Report;
-    let ahead_ms_max = if is_report { 0 } else { config.message_timestamp_after_max_ms };
+    let retention = log.cleanup().retention();
     let summaries: Vec<_> =
-        segments.iter().map(|segment| SegmentSummary::of(segment, ahead_ms_max)).collect();
+        segments.iter().map(|segment| SegmentSummary::of(segment, retention)).collect();
     let choice = choose_retention(&RetentionInput {
         segments: &summaries,
         log_start: log.log_start().0,
@@ -109,7 +107,7 @@ pub(super) fn retain<D: Disk>(
     let waits_for_checkpoint = choice.rolls_active || choice.segments > behind;
     let mut count = choice.segments.min(behind);
     log.set_expired_end(Offset(segments[count].base_offset));
-    if is_report {
+    if retention == Retention::Report {
         let allowed = log.cleanup_mut().take_allowed_end().unwrap_or_default().max(log.log_start());
         count = segments[..count].partition_point(|segment| segment.next_offset() <= allowed.0);
     }
