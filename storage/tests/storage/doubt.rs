@@ -291,6 +291,9 @@ fn a_log_that_is_created_without_doubt_is_not_damaged_after_a_crash() {
             for job in jobs {
                 shard.finish_maintenance(job.run()).unwrap();
             }
+            // That checkpoint still has the doubt.
+            assert!(shard.is_creation_delayed() && shard.is_maintenance_due());
+            maintain(shard, NOW.0);
         },
         |shard, disk| {
             shard.raise_shard_doubt(Doubt::Damaged).unwrap();

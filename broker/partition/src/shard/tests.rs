@@ -514,5 +514,9 @@ fn a_creation_waits_for_the_checkpoint_that_ends_the_doubt_of_the_shard() {
     for job in jobs {
         shard.core.on_maintained(job.run(), now).unwrap();
     }
+    assert_eq!(shard.core.partitions().count(), 1, "that checkpoint still has the doubt");
+    for job in shard.core.poll_maintenance(now) {
+        shard.core.on_maintained(job.run(), now).unwrap();
+    }
     assert_eq!(shard.core.partitions().count(), 2);
 }
