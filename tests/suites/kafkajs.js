@@ -127,6 +127,21 @@ const checks = {
     const found = (await consume(topic, 10)).map((message) => message.value.toString());
     assert.deepStrictEqual(found, [...Array(10).keys()].map(String));
   },
+  // Producer IDs begin above 2^48. A client that rounds one could not end its transaction.
+  'transactions are committed and aborted': async () => {
+    const topic = await made();
+    const producer = kafka.producer({ transactionalId: fresh('writer'), idempotent: true, maxInFlightRequests: 1 });
+    await producer.connect();
+    for (const [value, end] of [['first', 'commit'], ['hidden', 'abort'], ['last', 'commit']]) {
+      const transaction = await producer.transaction();
+      await transaction.send({ topic, messages: [{ value }] });
+      await transaction[end]();
+    }
+    await producer.disconnect();
+    const found = await consume(topic, 2);
+    assert.deepStrictEqual(found.map((message) => message.value.toString()), ['first', 'last']);
+    assert.ok(BigInt(found[0].batchContext.producerId) >= 1n << 48n);
+  },
   'unknown topic is made by producing to it': async () => {
     const topic = fresh('auto');
     await produce(topic, [{ value: 'x' }], { producer: { allowAutoTopicCreation: true } });
