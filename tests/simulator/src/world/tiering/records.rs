@@ -286,10 +286,7 @@ async fn check_searches(
     let some = [0; 3].map(|_| all[link.random.index(all.len())].timestamp);
     let searches =
         some.into_iter().chain([0, latest + 1]).map(|it| (OffsetSpec::Timestamp(it), it));
-    // The latest timestamp of a batch may be that of a deleted record.
-    for (wanted, timestamp) in searches
-        .chain(((topic, partition) != (KEPT, 1)).then_some((OffsetSpec::MaxTimestamp, latest)))
-    {
+    for (wanted, timestamp) in searches.chain([(OffsetSpec::MaxTimestamp, latest)]) {
         let expected = all.iter().find(|it| it.timestamp >= timestamp).map_or(-1, |it| it.offset);
         let found = offset(admin, topic, partition, wanted).await;
         // Once tiering is turned off, a new leader can start later, because it has deleted more uploaded records.
