@@ -4,6 +4,9 @@
 //! from the new state what to delete, fetch, report and propose, and asserts the invariants. The
 //! owner performs the resulting [`Action`]s. Only the appends of a leader skip `settle`.
 //!
+//! Two decisions are outside. The owner starts cleanup only while the broker has a metadata lease,
+//! and the leader's upload job applies retention to the bucket.
+//!
 //! [`LeaderReplica`] computes the high watermark and the ISR. [`FollowerReplica`] compares epochs.
 //! `evidence.rs` explains elections from reported logs. The bucket is known by its pointer
 //! ([`RemoteLog`]):
