@@ -34,6 +34,8 @@ variants! {
         13 => BucketDamage { topic: String, partition: PartitionIndex, start: Offset, last: Offset, damaged_count: u64 },
         /// Replaces `BucketDamage` for a user who may not describe the topic.
         14 => HiddenBucketDamage,
+        /// The user may not describe some topic or its settings, so a client cannot check all partitions.
+        15 => HiddenTopics,
     }
 }
 
@@ -110,6 +112,7 @@ impl Condition {
             | Self::BucketUnusable { .. }
             | Self::BucketFailure { .. }
             | Self::HiddenBucketDamage
+            | Self::HiddenTopics
             | Self::Other => Resource::CLUSTER,
         }
     }
@@ -197,6 +200,7 @@ impl fmt::Display for Condition {
             Self::HiddenBucketDamage => f.write_str(
                 "has found that the bucket lacks offsets of a topic that you may not describe",
             ),
+            Self::HiddenTopics => f.write_str("has topics that you may not describe"),
             Self::Other => f.write_str("has a condition that only a newer release can print"),
         }
     }

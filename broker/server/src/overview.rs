@@ -126,11 +126,13 @@ impl BrokerOverview {
             .chain(ejection)
     }
 
-    /// A disk fault has no details beyond those of its problem.
+    /// A disk fault has no details beyond those of its problem. Hidden topics concern the cluster.
     fn warnings(&self) -> impl Iterator<Item = Warning> {
         self.conditions
             .iter()
-            .filter(|condition| !matches!(condition, Condition::DiskFault { .. }))
+            .filter(|condition| {
+                !matches!(condition, Condition::DiskFault { .. } | Condition::HiddenTopics)
+            })
             .map(|condition| Warning::Broker { id: self.id, condition: condition.clone() })
     }
 
@@ -416,6 +418,12 @@ impl ClusterOverview {
             .then(|| Warning::VotersInOneRack { rack: (*rack).to_owned(), count, total })
     }
 
+    /// Whether partitions can be missing, or have wrong settings, because the user lacks rights.
+    #[must_use]
+    pub fn has_hidden_topics(&self) -> bool {
+        self.brokers.iter().any(|broker| broker.conditions.contains(&Condition::HiddenTopics))
+    }
+
     pub fn in_state(&self, state: PartitionState) -> impl Iterator<Item = &PartitionOverview> {
         self.partitions.iter().filter(move |partition| partition.is(state))
     }
@@ -447,6 +455,7 @@ impl ClusterOverview {
             health.problems.insert(Problem::NoHealthyMajority);
         }
         health.warnings.extend(self.voter_rack_warning());
+        health.warnings.extend(self.has_hidden_topics().then_some(Warning::HiddenTopics));
         let mut add = |problem: fn(usize) -> Problem, count| {
             health.problems.extend((count > 0).then(|| problem(count)));
         };

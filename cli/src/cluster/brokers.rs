@@ -9,7 +9,7 @@ use varve_inspect::gather::{Gathered, gather};
 use varve_metadata::topic_config::MAINTENANCE;
 use varve_server::overview::PartitionOverview;
 
-use super::health::unknown_broker;
+use super::health::{complete_overview, unknown_broker};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
 use crate::moves::{MoveOptions, follow};
@@ -180,7 +180,7 @@ async fn drain(connection: &ConnectionArgs, arguments: &DrainArgs) -> Result<(),
         if running + planned > 0 {
             return Ok(false);
         }
-        let overview = gather(&admin).await?.overview;
+        let overview = complete_overview(&admin).await?;
         let is_empty = overview.partitions.iter().all(|one| !one.replicas.contains(&broker));
         Ok(!is_still_drained(&admin, broker).await? || is_empty)
     };
@@ -226,7 +226,7 @@ async fn remove(connection: &ConnectionArgs, arguments: &RemoveArgs) -> Result<(
     let id = arguments.broker;
     let question = format!("Remove broker {id} from the cluster? Its id can be used again.");
     confirm(&question, arguments.yes, false)?;
-    let overview = gather(&admin).await?.overview;
+    let overview = complete_overview(&admin).await?;
     let is_dead = overview.brokers.iter().any(|broker| broker.id == id && broker.is_fenced);
     let is_empty = overview.partitions.iter().all(|partition| !partition.replicas.contains(&id));
     // If the broker is alive or has replicas, the request to unregister it fails. In this case, the
@@ -276,7 +276,7 @@ async fn enter(admin: &Admin, arguments: &EnterArgs) -> Result<(), CliError> {
     let id = arguments.broker;
     set_maintenance(admin, id, ConfigChange::set(MAINTENANCE, "true")).await?;
     loop {
-        let overview = gather(admin).await?.overview;
+        let overview = complete_overview(admin).await?;
         let led: Vec<_> = overview.partitions.iter().filter(|one| one.leader == Some(id)).collect();
         // A partition can move only if it has another in-sync replica. The command does not wait
         // for other partitions.
@@ -300,7 +300,7 @@ async fn enter(admin: &Admin, arguments: &EnterArgs) -> Result<(), CliError> {
 }
 
 async fn status(admin: &Admin, arguments: &StatusArgs) -> Result<(), CliError> {
-    let overview = gather(admin).await?.overview;
+    let overview = complete_overview(admin).await?;
     let wanted = |id: i32| arguments.broker.is_none_or(|wanted| wanted == id);
     if let Some(id) = arguments.broker.filter(|id| overview.brokers.iter().all(|one| one.id != *id))
     {

@@ -6,7 +6,7 @@ use serde_json::json;
 use varve_client::{Admin, QuorumMember};
 use varve_inspect::gather::{RESPONSE_TIMEOUT, describe_brokers, gather};
 use varve_inspect::units::span;
-use varve_server::overview::{ClusterHealth, STOP_PERMIT_MS};
+use varve_server::overview::{ClusterHealth, ClusterOverview, STOP_PERMIT_MS};
 
 use super::voters::{self, VoterCommand};
 use crate::connection::ConnectionArgs;
@@ -133,7 +133,12 @@ pub(super) async fn safe_to_stop(
         admin.alter_stop_permit(id, false).await?;
         return print_text(&format!("broker {id} has no permit to stop"));
     }
-    let Some(mut verdict) = gather(&admin).await?.overview.safe_to_stop(id) else {
+    // For a permit, the controller checks all partitions.
+    let overview = match arguments.permit {
+        true => gather(&admin).await?.overview,
+        false => complete_overview(&admin).await?,
+    };
+    let Some(mut verdict) = overview.safe_to_stop(id) else {
         return Err(unknown_broker(id));
     };
     if arguments.permit && verdict.is_safe() {
@@ -157,6 +162,21 @@ pub(super) async fn safe_to_stop(
         print_text(&text)?;
     }
     if verdict.is_safe() { Ok(()) } else { Err(CliError::reported(EXIT_UNHEALTHY)) }
+}
+
+/// For a statement about all partitions of a broker, such as that it can be stopped.
+pub(super) async fn complete_overview(admin: &Admin) -> Result<ClusterOverview, CliError> {
+    let overview = gather(admin).await?.overview;
+    if overview.has_hidden_topics() {
+        let error = CliError::failed(
+            "failed to check all partitions, because you may not describe some topics or their settings",
+        );
+        return Err(error.help(
+            "ask an administrator for Describe and DescribeConfigs on all topics; a drain or a \
+             maintenance that you have requested continues",
+        ));
+    }
+    Ok(overview)
 }
 
 pub(super) fn unknown_broker(id: i32) -> CliError {

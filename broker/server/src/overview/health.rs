@@ -35,6 +35,7 @@ pub enum Warning {
         id: i32,
         condition: Condition,
     },
+    HiddenTopics,
     /// The loss of one rack stops the quorum, although the brokers allow better voters.
     VotersInOneRack {
         rack: String,
@@ -68,6 +69,7 @@ impl Problem {
             | Condition::CertificateUnreadable { .. }
             | Condition::TokenKeysUnavailable { .. }
             | Condition::AuditLogUnwritable { .. }
+            | Condition::HiddenTopics
             | Condition::Other => None,
         }
     }
@@ -105,6 +107,10 @@ impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Broker { id, condition } => write!(f, "broker {id} {condition}"),
+            Self::HiddenTopics => f.write_str(
+                "some topics were not checked, because you may not describe them or their settings; \
+                 /v1/cluster/health on the HTTP port checks all",
+            ),
             Self::VotersInOneRack { rack, count, total } => write!(
                 f,
                 "{count} of {total} voters are in rack {rack}, so its loss stops the cluster; see \

@@ -133,6 +133,15 @@ impl Gate {
         Condition::visible(conditions, |resource| self.shows(Operation::Describe, resource))
     }
 
+    /// Whether the client may not describe some topic, or its settings.
+    pub(crate) fn hides_topics(&self) -> bool {
+        self.image().topics().any(|topic| {
+            let resource = Resource::topic(&topic.name);
+            !self.shows(Operation::Describe, resource)
+                || !self.shows(Operation::DescribeConfigs, resource)
+        })
+    }
+
     /// Whether [`Self::check`] would neither fail nor report a denial.
     pub(crate) fn would_allow(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.caller.mode() == AclMode::Off

@@ -6,6 +6,8 @@ use varve_harness::cluster::PATIENCE;
 use varve_harness::connection::{FETCH_VERSION, commit_request, fetch_request};
 use varve_harness::generated::{NAMES, Values};
 use varve_harness::http::{get, get_with};
+use varve_harness::peers::run;
+use varve_harness::process::binary;
 use varve_harness::runtime::block_on;
 use varve_harness::secured::{self, ADMIN, PASSWORD};
 use varve_protocol::acl::{Acl, Operation, Permission, Resource};
@@ -16,6 +18,7 @@ use varve_protocol::messages::{
 };
 use varve_protocol::wire::ApiKey;
 
+use std::process::Command;
 use std::time::Duration;
 
 use super::tenant::Tenant;
@@ -155,6 +158,32 @@ fn warnings_about_the_bucket_hide_the_names_that_a_user_may_not_describe() {
             assert_eq!(text.contains("salaries"), user == ADMIN, "{user}: {text}");
         }
     }
+}
+
+/// Regression: the command line left out the hidden topics, and reported that a broker can be stopped.
+#[test]
+fn commands_give_no_all_clear_while_topics_are_hidden() {
+    let mut tenant = Tenant::start(&[]);
+    let address = tenant.broker.address().to_string();
+    let varve = |arguments: &str| {
+        let mut command = Command::new(binary());
+        command.args(["--brokers", &address, "--user", "ann", "cluster"]);
+        command.args(arguments.split(' ')).env("VARVE_PASSWORD", PASSWORD);
+        let output = run(&mut command, b"", PATIENCE);
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    tenant.allow(Operation::All, Resource::CLUSTER);
+    for missing in [Operation::Describe, Operation::DescribeConfigs] {
+        assert!(varve("health").contains("some topics were not checked"));
+        for command in ["safe-to-stop 1", "maintenance status"] {
+            let text = varve(command);
+            assert!(text.contains("failed to check all partitions"), "{command}: {text}");
+        }
+        tenant.allow(missing, Resource::topic("*"));
+    }
+    assert!(!varve("health").contains("not checked"));
+    let text = varve("safe-to-stop 1");
+    assert!(text.contains("closed/0"), "{text}");
 }
 
 #[test]

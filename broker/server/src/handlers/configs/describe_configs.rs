@@ -7,6 +7,7 @@ use std::sync::Arc;
 use varve_controller::{ConfigError, ConfigResource};
 use varve_metadata::check_topic_name;
 use varve_metadata::topic_config::{ConfigEntry, ConfigSynonym};
+use varve_protocol::condition::Condition;
 use varve_protocol::messages::describe_configs::{
     BROKER_RESOURCE, DescribeConfigsRequest, DescribeConfigsResource,
     DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
@@ -32,6 +33,9 @@ impl Handler for DescribeConfigsRequest {
         };
         if include_conditions && response.results.iter().any(is_broker) {
             response.conditions = context.gate.visible(broker.conditions());
+            response
+                .conditions
+                .extend(context.gate.hides_topics().then_some(Condition::HiddenTopics));
         }
         context.note_codes(response.results.iter().map(|resource| resource.error_code));
         response
