@@ -37,13 +37,24 @@ pub struct Sent {
     pub sequence: i32,
     /// When the batch was sent.
     pub at_us: u64,
+    /// Whether a log had the batch before its last attempt.
+    pub was_written: bool,
 }
 
 impl Sent {
     #[must_use]
     pub fn of(tp: TopicIdPartition, header: &BatchHeader, at_us: u64) -> Self {
         let (producer, sequence) = (header.producer_id.0, header.base_sequence);
-        Self { tp, crc: header.crc, producer, sequence, at_us }
+        Self { tp, crc: header.crc, producer, sequence, at_us, was_written: false }
+    }
+
+    /// Call this for each attempt.
+    #[must_use]
+    pub fn attempted(self, replicas: &Replicas) -> Self {
+        let mut written = replicas.written(self.tp);
+        let was_written =
+            written.any(|batch| (batch.producer, batch.crc) == (self.producer, self.crc));
+        Self { was_written, ..self }
     }
 }
 

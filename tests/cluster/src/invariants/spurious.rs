@@ -9,13 +9,15 @@ use super::{BatchMark, CheckResult, Replicas, violated};
 /// The number of batches that a broker remembers for each producer.
 const WINDOW: usize = 5;
 
-/// Checks a batch that broker `id` has just rejected as out of order.
+/// Checks a batch that broker `id` has rejected as out of order.
+///
+/// The response can wait for other batches. An earlier attempt that arrives meanwhile is no duplicate.
 pub fn check(
     id: BrokerId,
-    Sent { tp, producer, crc, .. }: Sent,
+    Sent { tp, producer, crc, was_written, .. }: Sent,
     replicas: &Replicas,
 ) -> CheckResult {
-    let Some(log) = replicas.get(tp, id) else { return Ok(()) };
+    let Some(log) = replicas.get(tp, id).filter(|_| was_written) else { return Ok(()) };
     let is_own = |batch: &&BatchMark| batch.producer == producer && batch.next > log.start;
     let own = log.batches.iter().rev().filter(is_own);
     if let Some(batch) = own.take(WINDOW).find(|batch| batch.crc == crc) {

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use varve_client::{Consumer, ProduceError, Producer, RecordMetadata};
 use varve_client::{ConsumerRecord, Events};
 use varve_protocol::wire::{Message, Reader, RequestHeader};
+use varve_test::invariants::Sent;
 
 use crate::profile::Profile;
 
@@ -63,8 +64,8 @@ pub(crate) struct Applications {
     open: BTreeMap<u64, u64>,
     /// By partition: the creation time of the latest acknowledged record.
     acknowledged_made_us: Vec<Option<u64>>,
-    /// By producer epoch, sequence and CRC: when a batch was first sent.
-    sent_us: BTreeMap<(i16, i32, u32), u64>,
+    /// By producer epoch, sequence and CRC: the batches, with the time of their first attempt.
+    sent: BTreeMap<(i16, i32, u32), Sent>,
     members: Vec<Member>,
 }
 
@@ -98,7 +99,7 @@ impl Applications {
             next_record: 0,
             open: BTreeMap::new(),
             acknowledged_made_us: vec![None; profile.partitions.unsigned_abs() as usize],
-            sent_us: BTreeMap::new(),
+            sent: BTreeMap::new(),
             members: (0..member_count).map(|_| Member::default()).collect(),
         }
     }

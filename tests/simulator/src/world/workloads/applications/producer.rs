@@ -125,8 +125,10 @@ impl World {
             self.trace.line(self.now_us, line);
 
             self.invariants.committed.records.on_sent(tp, header, numbers);
-            let sent_us = &mut self.applications.sent_us;
-            if *sent_us.entry((epoch, sequence, header.crc)).or_insert(self.now_us) < self.now_us {
+            let first = Sent::of(tp, header, self.now_us);
+            let sent = self.applications.sent.entry((epoch, sequence, header.crc)).or_insert(first);
+            *sent = sent.attempted(&self.invariants.replicas);
+            if sent.at_us < self.now_us {
                 self.coverage.hit(Branch::CrateRetried);
             } else if epoch > 0 && sequence == 0 {
                 self.coverage.hit(Branch::CrateEpochRaised);
@@ -143,10 +145,10 @@ impl World {
         let (request, version) = decode_request(request);
         let response = decode_response::<ProduceRequest>(response, version);
         let results = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-        for ((tp, batch), response) in self.batches(&request).into_iter().zip(results) {
+        for ((_, batch), response) in self.batches(&request).into_iter().zip(results) {
             let header = batch.header();
             let key = (header.producer_epoch.0, header.base_sequence, header.crc);
-            let sent = Sent::of(tp, header, self.applications.sent_us[&key]);
+            let sent = self.applications.sent[&key];
             let result = result(response.error_code).map(|()| Offset(response.base_offset));
             self.check_produced(machine, sent, result)?;
         }

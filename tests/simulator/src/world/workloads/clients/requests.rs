@@ -189,7 +189,8 @@ impl World {
         let window = &self.clients.windows[producer][partition];
         let Some(open) = window.open.iter().find(|open| open.sequence == sequence) else { return };
         let request = self.produce_request(tp, open.batch.bytes.clone(), Acks::All);
-        let sent = Sent::of(tp, &open.batch.header, self.now_us);
+        let sent =
+            Sent::of(tp, &open.batch.header, self.now_us).attempted(&self.invariants.replicas);
         self.request(Route::to(machine).pipeline(producer), &request, move |world, response| {
             let result = response.as_ref().map(produced);
             if let Some(result) = result {

@@ -83,7 +83,8 @@ impl World {
             }
             Step::Write { .. } => {
                 let (tp, batch) = batch.expect("a write has a batch");
-                let sent = Sent::of(tp, &batch.header, self.now_us);
+                let sent =
+                    Sent::of(tp, &batch.header, self.now_us).attempted(&self.invariants.replicas);
                 let mut request = self.produce_request(tp, batch.bytes, Acks::All);
                 request.transactional_id = Some(transactional_id);
                 self.request(by_version(12), &request, move |world, response| {
