@@ -297,7 +297,8 @@ impl ClusterHealth {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SafeToStopResult {
     pub broker: i32,
-    /// One sentence for each consequence of stopping the broker. Empty if there is none.
+    /// One sentence for each consequence of stopping the broker. Empty if there is none. They
+    /// name no topic, so all users can see them.
     pub reasons: Vec<String>,
     /// Partitions that would reject records with `acks=all`, or would have no leader.
     pub partitions: Vec<String>,
@@ -495,10 +496,7 @@ impl ClusterOverview {
         }
         match verdict.partitions.len() {
             0 => {}
-            1 => verdict.reasons.push(format!(
-                "partition {} would have too few in-sync replicas",
-                verdict.partitions[0]
-            )),
+            1 => verdict.reasons.push("1 partition would have too few in-sync replicas".to_owned()),
             count => verdict
                 .reasons
                 .push(format!("{count} partitions would have too few in-sync replicas")),
@@ -691,6 +689,8 @@ mod tests {
         assert_eq!(overview.safe_to_stop(9), None);
         overview.partitions[0].isr = vec![1, 2];
         assert_eq!(overview.safe_to_stop(1).unwrap().partitions, ["t/0"]);
+        let reasons = overview.safe_to_stop(1).unwrap().reasons;
+        assert_eq!(reasons, ["1 partition would have too few in-sync replicas"]);
         assert_eq!(overview.safe_to_stop(2).unwrap().partitions, ["t/0"]);
         // The two remaining replicas are in the same rack.
         overview.partitions[0].isr = vec![1, 2, 3];
