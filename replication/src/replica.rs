@@ -535,8 +535,8 @@ impl Replica {
         self.assignment.elr.contains(&self.settings.broker)
     }
 
-    /// Whether no other replica has had all records. One that a move adds cannot pass a gap in this
-    /// log, so nothing may wait for a repair from it.
+    /// Whether all other replicas are being added, and are not in sync. They cannot pass a gap in
+    /// this log, so nothing may wait for a repair from them.
     fn is_only_copy(&self) -> bool {
         let Assignment { adding, isr, .. } = &self.assignment;
         let complete =
