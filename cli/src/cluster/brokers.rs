@@ -13,7 +13,7 @@ use super::health::{complete_overview, unknown_broker};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
 use crate::moves::{MoveOptions, follow};
-use crate::output::{OutputArgs, confirm, print_json, print_text};
+use crate::output::{OutputArgs, confirm, print_json, print_note, print_text};
 use crate::style::Style;
 use crate::table::Table;
 
@@ -151,7 +151,8 @@ async fn list(connection: &ConnectionArgs, output: &OutputArgs) -> Result<(), Cl
     let yes = |is: bool| if is { "yes" } else { "no" };
     for (broker, at) in overview.brokers.iter().zip(&cluster.brokers) {
         let count = |is: fn(&PartitionOverview, i32) -> bool| {
-            overview.partitions.iter().filter(|one| is(one, broker.id)).count()
+            let count = overview.partitions.iter().filter(|one| is(one, broker.id)).count();
+            (!overview.has_hidden_topics()).then_some(count)
         };
         table.row([
             broker.id.into(),
@@ -166,6 +167,9 @@ async fn list(connection: &ConnectionArgs, output: &OutputArgs) -> Result<(), Cl
             count(|one, id| one.isr.contains(&id)).into(),
             at.release.clone().into(),
         ]);
+    }
+    if overview.has_hidden_topics() {
+        print_note("replicas are not counted, because you may not describe some topics");
     }
     table.print(output)
 }
@@ -275,6 +279,9 @@ async fn set_maintenance(admin: &Admin, id: i32, change: ConfigChange) -> Result
 async fn enter(admin: &Admin, arguments: &EnterArgs) -> Result<(), CliError> {
     let id = arguments.broker;
     set_maintenance(admin, id, ConfigChange::set(MAINTENANCE, "true")).await?;
+    if arguments.no_wait && gather(admin).await?.overview.has_hidden_topics() {
+        return print_text(&format!("broker {id} is in maintenance"));
+    }
     loop {
         let overview = complete_overview(admin).await?;
         let led: Vec<_> = overview.partitions.iter().filter(|one| one.leader == Some(id)).collect();

@@ -172,8 +172,8 @@ pub(super) async fn complete_overview(admin: &Admin) -> Result<ClusterOverview, 
             "failed to check all partitions, because you may not describe some topics or their settings",
         );
         return Err(error.help(
-            "ask an administrator for Describe and DescribeConfigs on all topics; a drain or a \
-             maintenance that you have requested continues",
+            "ask an administrator for Describe and DescribeConfigs on all topics, or use \
+             `varve cluster safe-to-stop --permit`; a drain or maintenance continues",
         ));
     }
     Ok(overview)

@@ -179,9 +179,11 @@ fn commands_give_no_all_clear_while_topics_are_hidden() {
             let text = varve(command);
             assert!(text.contains("failed to check all partitions"), "{command}: {text}");
         }
+        assert!(varve("brokers").contains("replicas are not counted"));
         tenant.allow(missing, Resource::topic("*"));
     }
     assert!(!varve("health").contains("not checked"));
+    assert!(!varve("brokers").contains("not counted"));
     let text = varve("safe-to-stop 1");
     assert!(text.contains("closed/0"), "{text}");
 }
