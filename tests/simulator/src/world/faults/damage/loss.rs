@@ -5,7 +5,7 @@
 //!
 //! - More disks are damaged than that, and no intact disk is sure to have everything.
 //! - A disk has returned to an earlier state without a trace, and no broker that has the newer
-//!   records or entries can be reached.
+//!   records or entries can be reached. A replaced process that continues has such a disk.
 //!
 //! The history of that partition then has two branches, so the checks that rest on it end. The faults end too. All
 //! clients and all other checks continue, the cluster must recover, and it must keep the last copy of each record.
@@ -121,9 +121,12 @@ impl World {
             return Some(Branch::LossBeyondPromise);
         }
         let mut outdated = disks.iter().filter(|(_, damage)| damage.outdated_quorum_copies >= 2);
-        let (index, _) = outdated.next()?;
+        let started_us = outdated.next().map(|(index, _)| self.machines[*index].started_us);
+        let continued_us = self.damages.replaced.and_then(|replaced| replaced.continued_us);
+        let returned_us = started_us.or(continued_us)?;
         let has_all = |id| self.invariants.has_all_metadata(id);
-        let is_excused = disks.len() > 1 || !self.is_reachable_from(*index, has_all);
+        let has_accomplice = started_us.is_some() && disks.len() > 1;
+        let is_excused = has_accomplice || !self.is_reachable_since(returned_us, has_all);
         is_excused.then_some(Branch::UnrecognisedCopy)
     }
 
@@ -140,15 +143,16 @@ impl World {
             return Some(Branch::LossBeyondPromise);
         }
         let has_all = |id| self.invariants.has_all_records(tp, id);
-        let is_excused = hidden.is_some_and(|index| !self.is_reachable_from(index, has_all));
+        let is_excused = hidden.is_some_and(|index| {
+            !self.is_reachable_since(self.machines[index].started_us, has_all)
+        });
         is_excused.then_some(Branch::UnrecognisedCopy)
     }
 
-    /// Whether a broker with an intact disk that `has_all` has been reachable since the broker of
-    /// the damaged disk started, or for [`REACHABLE_US`].
-    fn is_reachable_from(&self, damaged: usize, has_all: impl Fn(BrokerId) -> bool) -> bool {
-        let since_us = self.now_us.saturating_sub(REACHABLE_US);
-        let since_us = since_us.max(self.machines[damaged].started_us);
+    /// Whether a broker with an intact disk that `has_all` has been reachable since an old disk has
+    /// returned, or for [`REACHABLE_US`].
+    fn is_reachable_since(&self, returned_us: u64, has_all: impl Fn(BrokerId) -> bool) -> bool {
+        let since_us = self.now_us.saturating_sub(REACHABLE_US).max(returned_us);
         let is_connected =
             self.simulation.stalled_links().is_empty() && self.damages.disconnected_us < since_us;
         let intact = self.machines.iter().filter(|one| !self.damages.has(index_of(one.id)));

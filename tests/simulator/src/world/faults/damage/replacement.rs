@@ -17,7 +17,8 @@ pub(super) struct Replaced {
     directory: DirectoryId,
     /// The index of its machine, which comes after those of the cluster.
     machine: usize,
-    is_frozen: bool,
+    /// `None` while it is frozen.
+    pub(super) continued_us: Option<u64>,
 }
 
 impl World {
@@ -25,7 +26,7 @@ impl World {
         match self.damages.replaced {
             None if self.is_healed => return,
             None => self.replace_process(),
-            Some(replaced) if replaced.is_frozen => self.resume_replaced(replaced),
+            Some(replaced) if replaced.continued_us.is_none() => self.resume_replaced(replaced),
             // It may have no address at which a broker still listens.
             Some(replaced) if self.profile.changes_addresses && self.random.one_in(8) => {
                 self.end_replaced(replaced.machine)
@@ -88,7 +89,7 @@ impl World {
         self.damages.backups.remove(&index);
         self.damage_disk(index, |world, index, damage| {
             let machine = world.machines[index].replace(&mut world.invariants);
-            world.damages.replaced = Some(Replaced { id, directory, machine, is_frozen: true });
+            world.damages.replaced = Some(Replaced { id, directory, machine, continued_us: None });
             *damage = Damage { is_recognisable: true, ..Damage::default() };
         });
         // Otherwise the successor gets another address.
@@ -107,7 +108,7 @@ impl World {
             return;
         }
         self.trace.line(self.now_us, format_args!("FAULT {replaced:?} continues"));
-        self.damages.replaced = Some(Replaced { is_frozen: false, ..replaced });
+        self.damages.replaced = Some(Replaced { continued_us: Some(self.now_us), ..replaced });
         self.simulation.resume(replaced.machine);
         if !self.is_healed && self.random.one_in(2) {
             self.crash(index_of(replaced.id));
