@@ -3,9 +3,10 @@
 //! | task | started by | ends when |
 //! |---|---|---|
 //! | connection reader, connection writer | `net::connection` | the connection closes or its last handle is dropped |
-//! | opening a connection | `net::cluster` | it is open, or has failed within `connect_timeout` |
+//! | opening a connection | `net::cluster` | it is open, or has failed; the lookup and the rest have `connect_timeout` each |
 //! | renewing the login | `net::sasl` | the connection closes |
-//! | fetching a token, on a blocking thread | `net::oidc` | the response, or after 5 seconds |
+//! | fetching a token, on a blocking thread | `net::oidc` | the response, or a step takes 5 seconds |
+//! | looking up a host name, on its own thread | `varve_dns` | the operating system has an answer, or gives up |
 //! | watcher for the closed port of a QUIC broker | `net::quic` | the connection ends |
 //! | producer sender | `Producer` | closed, or dropped and drained |
 //! | connecting to a leader, and reporting the end of the connection | producer sender | the attempt has failed, or the connection closes |

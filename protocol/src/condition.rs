@@ -36,6 +36,8 @@ variants! {
         14 => HiddenBucketDamage,
         /// The user may not describe some topic or its settings, so a client cannot check all partitions.
         15 => HiddenTopics,
+        /// `broker` is not connected, and the last lookup of its name has failed.
+        16 => LookupFailure { broker: i32, error: Text },
     }
 }
 
@@ -113,6 +115,7 @@ impl Condition {
             | Self::BucketFailure { .. }
             | Self::HiddenBucketDamage
             | Self::HiddenTopics
+            | Self::LookupFailure { .. }
             | Self::Other => Resource::CLUSTER,
         }
     }
@@ -201,6 +204,9 @@ impl fmt::Display for Condition {
                 "has found that the bucket lacks offsets of a topic that you may not describe",
             ),
             Self::HiddenTopics => f.write_str("has topics that you may not describe"),
+            Self::LookupFailure { broker, error } => {
+                write!(f, "cannot reach broker {broker}, and has {error}")
+            }
             Self::Other => f.write_str("has a condition that only a newer release can print"),
         }
     }

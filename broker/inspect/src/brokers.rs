@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use varve_client::Transition::{Ejected, Fenced, ShuttingDown, Unfenced};
 use varve_client::acl::{Operation, Resource, USER_PREFIX};
 use varve_client::activity::{Incident, IncidentKind};
-use varve_client::condition::BrokerFault;
+use varve_client::condition::{BrokerFault, Condition};
 use varve_client::quota::QuotaKey;
 use varve_client::{AuditOutcome, DescribedDenial, Subject};
 use varve_server::overview::BrokerOverview;
@@ -43,8 +43,9 @@ impl Facts {
         let brokers = self.overview.brokers.iter().filter(|broker| is_wanted(broker.id));
         let causes =
             brokers.filter_map(|broker| self.absence(broker).or_else(|| self.sickness(broker)));
-        self.lost_quorum()
+        self.failed_lookup(&is_wanted)
             .into_iter()
+            .chain(self.lost_quorum())
             .chain(causes)
             .map(with_effect)
             .chain(self.expired_certificates(&is_wanted))
@@ -58,6 +59,24 @@ impl Facts {
     ) -> impl Iterator<Item = Finding> {
         let ids = self.overview.brokers.iter().map(|broker| broker.id);
         ids.filter(move |id| is_wanted(*id)).filter_map(|id| self.instability(id))
+    }
+
+    /// Without a quorum, the lookups of all brokers matter.
+    fn failed_lookup(&self, is_wanted: impl Fn(i32) -> bool) -> Option<Finding> {
+        let matters = |id| is_wanted(id) || self.overview.controller.is_none();
+        let (id, condition) = self.overview.brokers.iter().find_map(|reporter| {
+            let is_lookup = |condition: &&Condition| match condition {
+                Condition::LookupFailure { broker, .. } => matters(*broker) || matters(reporter.id),
+                _ => false,
+            };
+            Some((reporter.id, reporter.conditions.iter().find(is_lookup)?))
+        })?;
+        let finding = Finding::new("dns", "DNS does not resolve the name of a broker".to_owned())
+            .evidence(format!("broker {id} {condition}"));
+        Some(finding.next(
+            "check the name servers; in a container, a name may exist only while its broker runs",
+            "varve cluster health --watch",
+        ))
     }
 
     fn lost_quorum(&self) -> Option<Finding> {

@@ -69,8 +69,11 @@ pub trait Environment: Send + Sync {
     /// If the address is in use, or does not belong to this machine.
     fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Acceptor>>;
 
-    /// Connects to `host:port`. The connection breaks if the other machine stops responding.
-    fn connect(&self, address: &str) -> BoxFuture<io::Result<Socket>>;
+    /// Starts to look up a host name. Use it through a [`varve_dns::Resolver`].
+    fn look_up(&self, host: &str, reply: varve_dns::Reply);
+
+    /// Opens a connection, which breaks if the other machine stops responding.
+    fn connect(&self, address: SocketAddr) -> BoxFuture<io::Result<Socket>>;
 
     /// What the process may use.
     fn resources(&self) -> Resources;

@@ -112,8 +112,11 @@ impl Environment for OperatingSystem {
         Ok(Box::new(TcpListener::from_std(listener)?))
     }
 
-    fn connect(&self, address: &str) -> BoxFuture<io::Result<Socket>> {
-        let address = address.to_owned();
+    fn look_up(&self, host: &str, reply: varve_dns::Reply) {
+        varve_dns::look_up(host, reply);
+    }
+
+    fn connect(&self, address: SocketAddr) -> BoxFuture<io::Result<Socket>> {
         Box::pin(async move {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;

@@ -2,25 +2,32 @@
 
 use std::error::Error;
 use std::ops::Range;
+use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::client::{DnsFuture, DnsResolver, HttpClient, HttpConnector, ReqwestConnector};
+use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
+use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
 use object_store::{GetOptions, GetResult, GetResultPayload};
-use varve_runtime::spawn;
+use varve_dns::Resolver;
+use varve_runtime::{random, spawn};
 
 use crate::bucket::{Bucket, BucketError, BucketFuture, OBJECT_BYTES_MAX, PutMode};
 
 /// Longer than all deadlines of the callers.
-const CLIENT_TIMEOUT: &str = "10m";
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a request waits for the first answer for a name. The HTTP client allows 5 s for
+/// connecting, but its error would not name DNS. A later answer serves the next request.
+const LOOKUP_WAIT: Duration = Duration::from_secs(3);
 
 /// Opens the bucket of a valid URL, without a request. Credentials and endpoints come from the environment
 /// variables of each cloud, or from its metadata service.
@@ -44,32 +51,56 @@ pub fn open_bucket(url: &str) -> Result<Arc<dyn Bucket>, BucketError> {
     let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     // The callers retry, and the simulator tests them.
     let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
-    let timeout = ClientConfigKey::Timeout;
+    let http = Http(Arc::default());
     let store: Box<dyn ObjectStore> = match scheme {
         "s3" => {
             let builder = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry);
-            let builder = builder.with_config(AmazonS3ConfigKey::Client(timeout), CLIENT_TIMEOUT);
-            Box::new(builder.with_disable_bulk_delete(true).build().map_err(explain)?)
+            let builder = builder.with_http_connector(http).with_disable_bulk_delete(true);
+            Box::new(builder.build().map_err(explain)?)
         }
         "az" => {
             let builder =
                 MicrosoftAzureBuilder::from_env().with_container_name(name).with_retry(retry);
-            Box::new(
-                builder
-                    .with_config(AzureConfigKey::Client(timeout), CLIENT_TIMEOUT)
-                    .build()
-                    .map_err(explain)?,
-            )
+            Box::new(builder.with_http_connector(http).build().map_err(explain)?)
         }
         "gs" => {
             let builder =
                 GoogleCloudStorageBuilder::from_env().with_bucket_name(name).with_retry(retry);
-            let builder = builder.with_config(GoogleConfigKey::Client(timeout), CLIENT_TIMEOUT);
-            Box::new(builder.with_disable_bulk_delete(true).build().map_err(explain)?)
+            let builder = builder.with_http_connector(http).with_disable_bulk_delete(true);
+            Box::new(builder.build().map_err(explain)?)
         }
         _ => return Err(invalid()),
     };
     Ok(Arc::new(Cloud { store: Box::new(PrefixStore::new(store, prefix)), root: None }))
+}
+
+/// Makes the HTTP clients of a store and of its credentials, with the options from the environment.
+#[derive(Debug)]
+struct Http(Arc<Resolver>);
+
+impl HttpConnector for Http {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let names = Arc::new(Names(AssertUnwindSafe(Arc::clone(&self.0))));
+        let options = options.clone().with_timeout(CLIENT_TIMEOUT).with_dns_resolver(names);
+        ReqwestConnector::default().connect(&options)
+    }
+}
+
+#[derive(Debug)]
+struct Names(AssertUnwindSafe<Arc<Resolver>>);
+
+impl DnsResolver for Names {
+    fn resolve(&self, host: &str) -> DnsFuture {
+        let resolver = Arc::clone(&self.0.0);
+        let host = host.to_owned();
+        Box::pin(async move {
+            let mut addresses = resolver.resolve(&host, 0, LOOKUP_WAIT).await?;
+            // This spreads the connections over the servers of the store.
+            let first = random::number() as usize % addresses.len();
+            addresses.rotate_left(first);
+            Ok(addresses.iter().map(|address| address.ip()).collect())
+        })
+    }
 }
 
 struct Cloud {

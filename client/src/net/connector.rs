@@ -4,7 +4,6 @@ use super::address::Address;
 use super::dial::{Dial, Stream};
 use super::environment::Environment;
 use super::sasl::Authenticator;
-use super::socket_addresses::resolve;
 use super::transport::{Halves, Writing};
 use crate::config::{ClientConfig, ConfigError, Transport};
 use crate::error::ConnectError;
@@ -15,15 +14,19 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpStream;
+use varve_dns::Resolver;
 
 /// What an attempt connects to.
-#[derive(Debug, Clone, Copy)]
 pub(super) enum Endpoint {
     /// One of the socket addresses of a host name.
     Socket(SocketAddr),
-    /// The host name. The transport resolves it.
-    Name,
+    /// All socket addresses of a host name. QUIC chooses one, since its streams share a connection.
+    #[cfg(feature = "quic")]
+    Sockets(Vec<SocketAddr>),
+    /// The host name, for a custom dialer.
+    Name(Arc<dyn Dial>),
 }
 
 /// How this client connects.
@@ -32,6 +35,7 @@ pub(crate) struct Connector {
     transport_connector: TransportConnector,
     /// Makes the streams, in the place of TCP.
     dial: Option<Arc<dyn Dial>>,
+    resolver: Resolver,
     pub(super) authenticator: Option<Arc<Authenticator>>,
 }
 
@@ -75,7 +79,8 @@ impl Connector {
                 )));
             }
         };
-        Ok(Connector { transport, transport_connector, dial, authenticator })
+        let resolver = Resolver::default();
+Ok(Connector { transport, transport_connector, dial, resolver, authenticator })
     }
 
     /// What carries the connections.
@@ -84,11 +89,22 @@ impl Connector {
     }
 
     /// Returns what to connect to for a broker, in the order of preference.
-    pub(super) async fn endpoints(&self, address: &Address) -> Result<Vec<Endpoint>, ConnectError> {
-        if self.dial.is_some() || self.transport == Transport::Quic {
-            return Ok(vec![Endpoint::Name]);
+    pub(super) async fn endpoints(
+        &self,
+        address: &Address,
+        patience: Duration,
+    ) -> Result<Vec<Endpoint>, ConnectError> {
+        if let Some(dial) = &self.dial {
+            return Ok(vec![Endpoint::Name(Arc::clone(dial))]);
         }
-        Ok(resolve(address).await?.into_iter().map(Endpoint::Socket).collect())
+        let sockets = self.resolver.resolve(&address.host, address.port, patience).await;
+        let sockets =
+            sockets.map_err(|error| ConnectError::unreachable(address, error.to_string()))?;
+        #[cfg(feature = "quic")]
+        if self.transport == Transport::Quic {
+            return Ok(vec![Endpoint::Sockets(sockets)]);
+        }
+        Ok(sockets.into_iter().map(Endpoint::Socket).collect())
     }
 
     /// Connects to an endpoint of a broker; the caller bounds the time.
@@ -97,34 +113,28 @@ impl Connector {
         address: &Address,
         endpoint: Endpoint,
     ) -> Result<Halves, ConnectError> {
-        match &self.transport_connector {
-            TransportConnector::Tcp => {
-                if let Some(dial) = &self.dial {
-                    return Ok(split(dialed(&**dial, address).await?));
-                }
-                let (reading, writing) = connect(address, endpoint).await?.into_split();
+        match (&self.transport_connector, endpoint) {
+            (TransportConnector::Tcp, Endpoint::Name(dial)) => {
+                Ok(split(dialed(&*dial, address).await?))
+            }
+            (TransportConnector::Tcp, Endpoint::Socket(socket)) => {
+                let (reading, writing) = connect(address, socket).await?.into_split();
                 Ok(Halves { reading: Box::new(reading), writing: Writing::Tcp(writing) })
             }
             #[cfg(feature = "tls")]
-            TransportConnector::Tls(connector) => {
-                use rustls::pki_types::ServerName;
-                let name = ServerName::try_from(address.host.clone()).map_err(|error| {
-                    ConnectError::Tls {
-                        address: address.to_string(),
-                        reason: error.to_string(),
-                        hint: None,
-                    }
-                })?;
-                let failed = |error: io::Error| handshake_error(address, &error);
-                if let Some(dial) = &self.dial {
-                    let stream = dialed(&**dial, address).await?;
-                    return Ok(split(connector.connect(name, stream).await.map_err(failed)?));
-                }
-                let stream = connect(address, endpoint).await?;
-                Ok(split(connector.connect(name, stream).await.map_err(failed)?))
+            (TransportConnector::Tls(connector), Endpoint::Name(dial)) => {
+                secure(connector, address, dialed(&*dial, address).await?).await
+            }
+            #[cfg(feature = "tls")]
+            (TransportConnector::Tls(connector), Endpoint::Socket(socket)) => {
+                secure(connector, address, connect(address, socket).await?).await
             }
             #[cfg(feature = "quic")]
-            TransportConnector::Quic(links) => links.open(address).await,
+            (TransportConnector::Quic(links), Endpoint::Sockets(sockets)) => {
+                links.open(address, sockets).await
+            }
+            #[cfg(feature = "quic")]
+            _ => unreachable!("an endpoint fits the transport of its connector"),
         }
     }
 }
@@ -138,6 +148,19 @@ impl fmt::Debug for Connector {
 fn split(stream: impl Stream + 'static) -> Halves {
     let (reading, writing) = tokio::io::split(stream);
     Halves { reading: Box::new(reading), writing: Writing::Stream(Box::new(writing)) }
+}
+
+#[cfg(feature = "tls")]
+async fn secure(
+    connector: &tokio_rustls::TlsConnector,
+    address: &Address,
+    stream: impl Stream + 'static,
+) -> Result<Halves, ConnectError> {
+    let name = rustls::pki_types::ServerName::try_from(address.host.clone()).map_err(|error| {
+        ConnectError::Tls { address: address.to_string(), reason: error.to_string(), hint: None }
+    })?;
+    let secured = connector.connect(name, stream).await;
+    Ok(split(secured.map_err(|error| handshake_error(address, &error))?))
 }
 
 /// Converts an error of the TLS handshake. Errors of TLS itself have the kind `InvalidData`. Others
@@ -163,19 +186,12 @@ async fn dialed(dial: &dyn Dial, address: &Address) -> Result<Box<dyn Stream>, C
         .map_err(|error| ConnectError::unreachable(address, error.to_string()))
 }
 
-async fn connect(address: &Address, endpoint: Endpoint) -> Result<TcpStream, ConnectError> {
-    let connected = match endpoint {
-        Endpoint::Socket(socket) => TcpStream::connect(socket).await,
-        Endpoint::Name => TcpStream::connect((address.host.as_str(), address.port)).await,
-    };
+async fn connect(address: &Address, socket: SocketAddr) -> Result<TcpStream, ConnectError> {
+    let connected = TcpStream::connect(socket).await;
     let stream = connected.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
     stream.map_err(|error| {
-        let reason = match endpoint {
-            Endpoint::Socket(socket) if socket.to_string() != address.to_string() => {
-                format!("{socket}: {error}")
-            }
-            _ => error.to_string(),
-        };
+        let is_name = socket.to_string() != address.to_string();
+        let reason = if is_name { format!("{socket}: {error}") } else { error.to_string() };
         ConnectError::unreachable(address, reason)
     })
 }

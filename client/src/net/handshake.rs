@@ -3,13 +3,13 @@
 use super::address::Address;
 use super::connection::Connection;
 use super::connector::{Connector, Endpoint};
-use super::race::{ATTEMPT_DELAY, race};
 use super::socket_addresses::combine_errors;
 use super::versions::{BrokerVersions, FIRST_VERSION};
 use crate::config::ClientConfig;
 use crate::error::{ConnectError, ConnectHint, RequestError};
 use bytes::{Buf, Bytes};
 use std::sync::Arc;
+use varve_dns::{ATTEMPT_DELAY, race};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use varve_protocol::wire::{ApiKey, Message, Reader};
@@ -23,8 +23,8 @@ impl Connection {
         broker: Option<i32>,
         config: &ClientConfig,
     ) -> Result<Arc<Self>, ConnectError> {
+        let endpoints = connector.endpoints(address, config.connect_timeout).await?;
         let opening = async {
-            let endpoints = connector.endpoints(address).await?;
             let attempts: Vec<_> = endpoints
                 .into_iter()
                 .map(|endpoint| open_endpoint(connector, address, endpoint, broker, config))

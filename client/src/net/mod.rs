@@ -8,7 +8,8 @@
 //!
 //! | call | waits for | at most |
 //! |---|---|---|
-//! | opening a connection | host name, TCP, TLS, ApiVersions, the login and the cluster ID; the next socket address starts after 250 ms | `connect_timeout` |
+//! | looking up a host name | the first answer of DNS; with an earlier answer, 100 ms | `connect_timeout` |
+//! | opening a connection | TCP, TLS, ApiVersions, the login and the cluster ID; the next socket address starts after 250 ms | `connect_timeout` |
 //! | reopening a connection | the backoff after a failure, then as above | `reconnect_backoff_max` more |
 //! | request to any broker: metadata, FindCoordinator, InitProducerId | the first response; the next broker is asked after 250 ms, or up to 1 s if the cluster responds slowly | `connect_timeout` and `request_timeout` |
 //! | request to the controller, a coordinator or a leader | the response, or another broker that took over, looked up every second | `request_timeout` |
@@ -34,7 +35,6 @@ mod metadata;
 mod oidc;
 #[cfg(feature = "quic")]
 mod quic;
-mod race;
 mod sasl;
 mod socket_addresses;
 #[cfg(feature = "tls")]

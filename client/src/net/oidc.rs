@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
-const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// For each step of a fetch: the lookup, connecting, the request and the response.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) fn of_provider(config: &SaslConfig) -> Result<TokenSupplier, ConfigError> {
@@ -24,12 +25,11 @@ pub(super) fn of_provider(config: &SaslConfig) -> Result<TokenSupplier, ConfigEr
         .root_certs(RootCerts::Specific(Arc::new(roots)));
     let agent = ureq::Agent::config_builder()
         .tls_config(tls.build())
-        .timeout_global(Some(FETCH_TIMEOUT))
         .http_status_as_error(false)
         .max_redirects(0)
         .max_idle_connections(0)
         .proxy(ureq::Proxy::try_from_env().filter(|_| is_https));
-    let shared = Arc::new((agent.build().new_agent(), config.clone()));
+    let shared = Arc::new((varve_dns::http_agent(agent, STEP_TIMEOUT), config.clone()));
     Ok(Arc::new(move || {
         let shared = Arc::clone(&shared);
         let fetching = crate::spawn::blocking(move || fetch(&shared.0, &shared.1));

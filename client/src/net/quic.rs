@@ -10,8 +10,7 @@
 mod stream;
 
 use super::address::Address;
-use super::race::{ATTEMPT_DELAY, race};
-use super::socket_addresses::{combine_errors, resolve};
+use super::socket_addresses::combine_errors;
 use super::tls;
 use super::transport::{Halves, Writing};
 use crate::config::{ConfigError, TlsConfig};
@@ -28,6 +27,7 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use varve_dns::{ATTEMPT_DELAY, race};
 use stream::Link;
 pub(super) use stream::Sending;
 
@@ -66,14 +66,14 @@ impl QuicLinks {
     }
 
     /// Opens a stream to a broker, over the open connection or a new one.
-    pub(super) async fn open(&self, address: &Address) -> Result<Halves, ConnectError> {
+    pub(super) async fn open(&self, address: &Address, sockets: Vec<SocketAddr>) -> Result<Halves, ConnectError> {
         let slot = Arc::clone(self.links.lock().entry(address.clone()).or_default());
         let mut slot = slot.lock().await;
         let open = slot.upgrade().filter(|link| link.connection.close_reason().is_none());
         let link = match open {
             Some(link) => link,
             None => {
-                let link = Arc::new(self.connect(address).await?);
+                let link = Arc::new(self.connect(address, sockets).await?);
                 *slot = Arc::downgrade(&link);
                 link
             }
@@ -85,8 +85,7 @@ impl QuicLinks {
         Ok(Halves { reading: Box::new(receiving), writing })
     }
 
-    async fn connect(&self, address: &Address) -> Result<Link, ConnectError> {
-        let sockets = resolve(address).await?;
+    async fn connect(&self, address: &Address, sockets: Vec<SocketAddr>) -> Result<Link, ConnectError> {
         let attempts: Vec<_> =
             sockets.into_iter().map(|socket| self.connect_socket(address, socket)).collect();
         let connected = race(attempts, ATTEMPT_DELAY, |_| ()).await;

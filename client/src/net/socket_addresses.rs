@@ -1,22 +1,7 @@
-//! The socket addresses of a broker: looks them up, and combines the errors of the attempts to
-//! connect to them.
+//! Combines the errors of the attempts to connect to the socket addresses of a broker.
 
 use super::address::Address;
 use crate::error::ConnectError;
-use std::net::SocketAddr;
-
-/// The socket addresses of a host name, at least one, in the system's order of preference.
-pub(super) async fn resolve(address: &Address) -> Result<Vec<SocketAddr>, ConnectError> {
-    let unreachable = |reason: String| ConnectError::unreachable(address, reason);
-    let found: Vec<SocketAddr> = tokio::net::lookup_host((address.host.as_str(), address.port))
-        .await
-        .map_err(|error| unreachable(error.to_string()))?
-        .collect();
-    if found.is_empty() {
-        return Err(unreachable("the host name has no address".to_owned()));
-    }
-    Ok(found)
-}
 
 /// One error for all endpoints of a broker. One that was reached says more than those that were
 /// not.

@@ -72,6 +72,15 @@ impl ClusterHandle {
     /// Configures a client of the listener with this port.
     #[doc(hidden)]
     pub fn client_at(&self, port: u16) -> ClientBuilder {
+        self.client_with(port, Duration::ZERO)
+    }
+
+    /// Configures a client whose round trips take this much longer.
+    pub fn distant_client(&self, round_trip: Duration) -> ClientBuilder {
+        self.client_with(KAFKA_PORT, round_trip)
+    }
+
+    fn client_with(&self, port: u16, round_trip: Duration) -> ClientBuilder {
         let servers: Vec<_> =
             self.machines().map(|index| format!("{}:{port}", host(index))).collect();
         let lost = Arc::clone(&self.inner.lost_end_txn);
@@ -85,7 +94,7 @@ impl ClusterHandle {
         };
         let cluster = self.clone();
         Client::builder(&servers.join(","))
-            .dial_with(self.inner.simulation.dialer().with_tap(tap))
+            .dial_with(self.inner.simulation.dialer().with_tap(tap).with_round_trip(round_trip))
             .seed(self.draw())
             .wall_clock(move || cluster.wall_ms())
     }

@@ -60,6 +60,7 @@ mod durable_log;
 mod event_queue;
 mod handle;
 
+mod name_server;
 mod network;
 mod random;
 mod run;

@@ -11,6 +11,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::ReadBuf;
 
 use crate::event_queue::EventQueue;
+use crate::name_server::NameServer;
 use crate::random::Random;
 use crate::tap::{Tap, Verdict};
 
@@ -101,6 +102,8 @@ struct Connection {
     tap: Option<Box<dyn Tap>>,
     /// The requests since a [`Verdict::Hold`].
     held: Vec<Bytes>,
+    /// The additional latency of a distant client, in each direction.
+    distance_us: u64,
 }
 
 #[derive(Debug, Default)]
@@ -117,6 +120,7 @@ pub(crate) struct Network {
     random: Random,
     events: EventQueue<Event>,
     hosts: BTreeMap<String, usize>,
+    pub(crate) name_server: NameServer,
     /// By machine and port number.
     ports: BTreeMap<(usize, u16), Port>,
     connections: BTreeMap<u64, Connection>,
@@ -142,6 +146,7 @@ impl Network {
             random,
             events: EventQueue::default(),
             hosts: BTreeMap::new(),
+            name_server: NameServer::default(),
             ports: BTreeMap::new(),
             connections: BTreeMap::new(),
             next_connection: 0,
@@ -223,8 +228,15 @@ impl Network {
         port.pending.push_back(own.peer());
         port.acceptor.take().into_iter().for_each(Waker::wake);
         let ends = [End::new(from), End::new(to)];
-        self.connections.insert(own.connection, Connection { ends, tap: None, held: Vec::new() });
+        let connection = Connection { ends, tap: None, held: Vec::new(), distance_us: 0 };
+self.connections.insert(own.connection, connection);
         Some(Ok(own))
+    }
+
+    pub(crate) fn set_distance(&mut self, id: EndId, distance_us: u64) {
+        if let Some(connection) = self.connections.get_mut(&id.connection) {
+            connection.distance_us = distance_us;
+        }
     }
 
     pub(crate) fn set_tap(&mut self, id: EndId, tap: Box<dyn Tap>) {
@@ -282,7 +294,7 @@ impl Network {
     /// Shows the complete frames that an end has written to the tap.
     fn send_frames(&mut self, id: EndId) -> io::Result<()> {
         loop {
-            let Connection { ends, tap, held } = self.open_connection(id)?;
+            let Connection { ends, tap, held, .. } = self.open_connection(id)?;
             let written = &mut ends[id.side].partial_frame;
             let size = written.first_chunk().map(|size| 4 + u32::from_be_bytes(*size) as usize);
             let (Some(size), Some(tap)) = (size.filter(|size| *size <= written.len()), tap) else {
@@ -367,7 +379,7 @@ impl Network {
         let at_us = self.now_us + delay_us + self.draw_latency_us();
         let connection = self.connections.get_mut(&to.connection).expect("it has a link");
         let end = &mut connection.ends[to.side];
-        end.last_arrival_us = at_us.max(end.last_arrival_us);
+        end.last_arrival_us = (at_us + connection.distance_us).max(end.last_arrival_us);
         self.events.push(end.last_arrival_us, Event::Arrive(to, segment));
     }
 

@@ -278,6 +278,16 @@ impl Simulation {
         self.lock().network.set_host(host, machine);
     }
 
+    /// Each lookup of a broker takes this long. From five seconds on, it fails.
+    pub fn delay_lookups(&self, delay_us: u64, until_us: u64) {
+        self.lock().network.name_server.delay(delay_us, until_us);
+    }
+
+    /// Gives a host a new IP address. Lookups return the old one until `stale_until_us`.
+    pub fn renumber(&self, host: &str, stale_until_us: u64) {
+        self.lock().network.name_server.renumber(host, stale_until_us);
+    }
+
     #[must_use]
     pub fn resolve(&self, host: &str) -> Option<usize> {
         let state = self.state.lock();

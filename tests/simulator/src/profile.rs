@@ -137,6 +137,8 @@ pub struct Profile {
     pub replaces_processes: bool,
     /// Whether a process restarts after a failed sync, with data in the page cache that the disk lacks.
     pub keeps_page_cache: bool,
+    /// Whether name lookups are slow, silent or stale at times.
+    pub disturbs_lookups: bool,
     /// Whether clients other than those of the features send few requests.
     pub is_focused: bool,
     /// Whether the cluster starts empty to restore a backup. It then has no clients of its own.
@@ -399,6 +401,7 @@ impl Profile {
             recreates_topic: false,
             replaces_processes: false,
             keeps_page_cache: false,
+            disturbs_lookups: false,
             is_focused: false,
             restores: false,
             mixes_protocols: false,
@@ -443,6 +446,7 @@ impl Profile {
         profile.recreates_topic = copy.one_in(8);
         profile.replaces_processes = copy.one_in(6) && profile.has_damage();
         profile.keeps_page_cache = copy.one_in(4);
+        profile.disturbs_lookups = copy.one_in(5);
         profile
     }
 

@@ -119,6 +119,8 @@ pub(super) enum FaultStep {
     LiftRetention,
     /// The bucket gets other faults.
     DisturbBucket,
+    /// The name server gets other faults.
+    DisturbLookups,
     /// An isolated machine reaches the applications again.
     ReachClients(usize),
     /// A process is replaced, or a replaced one continues.

@@ -1,5 +1,7 @@
 //! The transport between brokers. The configuration selects one for the whole cluster.
 
+use std::net::SocketAddr;
+
 use varve_protocol::vocabulary::BrokerId;
 
 use super::dial_error::DialError;
@@ -66,7 +68,7 @@ impl PeerConnector {
         &self,
         shared: &LinkContext,
         peer: BrokerId,
-        address: &str,
+        address: SocketAddr,
     ) -> Result<Halves, DialError> {
         match self {
             PeerConnector::Tcp => Ok(plain(connect(address).await?)),

@@ -11,18 +11,17 @@ use varve_protocol::wire::{DecodeError, EncodeError};
 use super::hello::HelloError;
 use crate::listener::FrameError;
 
-/// The limit for connecting, and then again for the response to the hello.
-pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Why a connection failed.
 #[derive(Debug, Error)]
 pub enum DialError {
+    #[error(transparent)]
+    Lookup(#[from] varve_dns::LookupError),
     /// The address is unreachable, or refused the connection.
     #[error("{0}")]
     Connect(io::Error),
     /// There was no response in time.
-    #[error("no response within {DIAL_TIMEOUT:?}")]
-    TimedOut,
+    #[error("no response within {0:?}")]
+    TimedOut(Duration),
     /// There is no certificate name for this broker number.
     #[error("broker {0} has no certificate name")]
     NoCertificateName(BrokerId),

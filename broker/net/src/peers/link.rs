@@ -17,7 +17,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use varve_protocol::vocabulary::{BrokerId, IncarnationId};
 use varve_protocol::wire::{EncodedFrame, Request};
 
-use super::dial::{Dialer, dial_any};
+use super::dial::{Dialer, FailedDial, Reached};
 use super::dial_error::DialError;
 use super::error::PeerError;
 use super::frames::PeerVersions;
@@ -252,8 +252,9 @@ impl Link {
     pub(super) async fn run(mut self) {
         let mut reconnect = Reconnect::default();
         let mut rejections = 0;
+        let mut has_logged_lookup = false;
         // A refused connection shows that the peer's process has died only at this address.
-        let mut last_connected_address = String::new();
+        let mut last_connected = None;
         loop {
             if *self.stop.borrow() || self.queue.is_closed() {
                 return;
@@ -262,13 +263,9 @@ impl Link {
             let claimant = self.incarnations.lock().claimant;
             let process = self.process.subscribe();
             let mut failures = Vec::with_capacity(addresses.len());
-            let on_failed = |address: &str, error: &DialError| {
-                tracing::debug!(
-                    broker = %self.peer, address, %error,
-                    "failed to connect to broker"
-                );
+            let on_failed = |FailedDial { address, socket, error }: FailedDial<'_>| {
                 failures.push(Failure::of(address, error));
-                if address == last_connected_address {
+                if socket.is_some() && socket == last_connected {
                     self.incarnations.lock().connected = IncarnationId::ZERO;
                     if error.is_refused() && reconnect.on_refused() && self.lane == Lane::Control {
                         // The controller warns if the broker has not announced its shutdown.
@@ -280,11 +277,18 @@ impl Link {
                     }
                 }
             };
-            let dialed = dial_any(&self.dialer, self.peer, &addresses, self.lane, on_failed).await;
-            if let Some((address, Dialed { incoming, outgoing, versions, incarnation })) = dialed {
+            let reached = tokio::select! {
+                biased;
+                reached = self.dialer.dial(self.peer, &addresses, self.lane, on_failed) => reached,
+                // A long attempt at a frozen process must not keep its successor waiting.
+                Ok(()) = self.addresses.changed(), if self.dialer.is_patient(self.peer) => continue,
+            };
+            if let Some(Reached { address, socket, dialed }) = reached {
+                let Dialed { incoming, outgoing, versions, incarnation } = dialed;
                 self.versions.send_replace(versions);
                 reconnect.on_connected();
                 rejections = 0;
+                has_logged_lookup = false;
                 self.dialer.shared.on_connect_result(self.peer, None);
                 tracing::debug!(
                     broker = %self.peer, address, lane = ?self.lane,
@@ -293,7 +297,7 @@ impl Link {
                 self.incarnations.lock().connected = incarnation;
                 self.incarnations.lock().duplicate = claimant;
                 self.dialer.shared.host.on_peer_address(self.peer, &address);
-                last_connected_address = address;
+                last_connected = Some(socket);
                 if self.lane == Lane::Control {
                     self.process
                         .send_if_modified(|current| replace(current, incarnation) != incarnation);
@@ -308,12 +312,25 @@ impl Link {
                     .send_if_modified(|state| std::mem::take(state) != LinkState::Disconnected);
             }
             self.log_rejections(&failures, &mut rejections);
+            self.log_lookup_failure(&addresses, &mut has_logged_lookup);
             tokio::select! {
                 biased;
                 _ = self.stop.wait_for(|stop| *stop) => return,
                 () = tokio::time::sleep(backoff) => {}
                 _ = self.addresses.changed() => {}
             }
+        }
+    }
+
+    /// Logs once for each outage that DNS may be its cause.
+    fn log_lookup_failure(&self, addresses: &[String], is_logged: &mut bool) {
+        let failure = addresses.iter().find_map(|address| self.dialer.lookup_failure(address));
+        if let Some(error) = failure.filter(|_| self.lane == Lane::Control && !*is_logged) {
+            *is_logged = true;
+            tracing::warn!(
+                broker = %self.peer, %error,
+                "failed to connect to broker; if it runs, check its name and the name servers"
+            );
         }
     }
 

@@ -37,8 +37,7 @@ mod wire;
 
 pub use addresses::internal_address;
 pub use connector::PeerTransport;
-pub use dial::dial;
-pub use dial::{Dialer, dial_any};
+pub use dial::{Dialer, FailedDial, Reached};
 pub use dial_error::DialError;
 pub use error::PeerError;
 pub use frames::PeerVersions;

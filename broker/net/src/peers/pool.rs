@@ -218,6 +218,19 @@ impl Peers {
         control.filter(|(_, link)| link.is_connected()).map(|((peer, _), _)| *peer).collect()
     }
 
+    /// The brokers that are not connected, and whose names have failed their last lookup.
+    #[must_use]
+    pub fn lookup_failures(&self) -> Vec<(BrokerId, varve_dns::LookupError)> {
+        let connected = self.connected();
+        let image = self.dialer.shared.host.image();
+        let all = self.links.addresses.lock().all(&image);
+        let missing = all.into_iter().filter(|(peer, _)| !connected.contains(peer));
+        let failure = |(peer, addresses): (BrokerId, Vec<String>)| {
+            Some((peer, addresses.iter().find_map(|address| self.dialer.lookup_failure(address))?))
+        };
+        missing.filter_map(failure).collect()
+    }
+
     /// The last rejections by and of other brokers.
     #[must_use]
     pub fn rejections(&self) -> Vec<HelloError> {

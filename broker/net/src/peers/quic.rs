@@ -6,8 +6,8 @@
 //! TCP connections of a killed process are closed at once. So each QUIC connection has a *watch*: a
 //! TLS connection to the same port number that carries only a hello. When the watch closes, the
 //! QUIC connection and all its lanes are closed too. The next attempt to connect the watch is
-//! refused, which shows that the peer's process has died, just as over TCP. The watch also resolves
-//! the address for the datagrams, and shows whether the port is open before one is sent.
+//! refused, which shows that the peer's process has died, just as over TCP. The watch also
+//! shows whether the port is open before one is sent.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +22,7 @@ use quinn::{
     IdleTimeout, MtuDiscoveryConfig, TokioRuntime, TransportConfig, VarInt,
 };
 use varve_protocol::vocabulary::BrokerId;
-use varve_runtime::{Socket, spawn};
+use varve_runtime::{Socket, clock, spawn};
 
 use super::dial_error::DialError;
 use super::hello::HelloError;
@@ -37,7 +37,7 @@ use crate::listener::{DATAGRAM_BYTES_MAX, Incoming, widen};
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// A connection is closed after this long without a packet.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The limit for connecting over QUIC once the watch is open.
+/// The limit for connecting over QUIC once the watch is open, in addition to the time that this took.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 /// Received and unread bytes of one lane, and of one connection.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
@@ -53,7 +53,7 @@ pub const STREAMS_MAX: u32 = 1_024;
 pub(super) struct QuicLinks {
     client: ClientConfig,
     /// Guards the table; held for a lookup.
-    slots: Mutex<BTreeMap<(BrokerId, String), Arc<Slot>>>,
+    slots: Mutex<BTreeMap<(BrokerId, SocketAddr), Arc<Slot>>>,
 }
 
 /// The connection to one peer at one address. Locked while connecting, so that all lanes share one
@@ -73,7 +73,7 @@ impl QuicLinks {
         shared: &LinkContext,
         trust: &PeerTrust,
         peer: BrokerId,
-        address: &str,
+        address: SocketAddr,
     ) -> Result<Halves, DialError> {
         let slot = self.slot(peer, address);
         let mut slot = slot.lock().await;
@@ -95,14 +95,14 @@ impl QuicLinks {
         })
     }
 
-    fn slot(&self, peer: BrokerId, address: &str) -> Arc<Slot> {
+    fn slot(&self, peer: BrokerId, address: SocketAddr) -> Arc<Slot> {
         let mut slots = self.slots.lock();
         // Former addresses are not used any more.
         slots.retain(|_, slot| {
             let is_asked_for = Arc::strong_count(slot) > 1;
             is_asked_for || slot.try_lock().is_ok_and(|link| link.strong_count() > 0)
         });
-        Arc::clone(slots.entry((peer, address.to_owned())).or_default())
+        Arc::clone(slots.entry((peer, address)).or_default())
     }
 
     async fn connect(
@@ -110,21 +110,21 @@ impl QuicLinks {
         shared: &LinkContext,
         trust: &PeerTrust,
         peer: BrokerId,
-        address: &str,
+        address: SocketAddr,
     ) -> Result<PeerConnection, DialError> {
-        let Socket::Tcp(stream) = connect(address).await? else {
+        let began = clock::now();
+        let socket @ Socket::Tcp(_) = connect(address).await? else {
             return Err(DialError::Quic("the environment has no UDP".to_owned()));
         };
-        let remote = stream.peer_addr().map_err(DialError::Connect)?;
-        let watch = over_tls(trust, peer, Socket::Tcp(stream)).await?;
+        let watch = over_tls(trust, peer, socket).await?;
         let watch = exchange_hello(shared, peer, Lane::Watch, watch).await?;
-        let endpoint = endpoint(remote).map_err(DialError::Connect)?;
+        let endpoint = endpoint(address).map_err(DialError::Connect)?;
         let name = trust.names.of(peer);
-        let connecting = endpoint.connect_with(self.client.clone(), remote, &name);
+        let connecting = endpoint.connect_with(self.client.clone(), address, &name);
         let connecting = connecting.map_err(|error| DialError::Quic(error.to_string()))?;
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT + clock::since(began), connecting).await;
         let connection = connected
-            .map_err(|_| DialError::NoDatagrams(remote))?
+            .map_err(|_| DialError::NoDatagrams(address))?
             .map_err(|error| explain(peer, &error))?;
         spawn::critical("QUIC watch", end_with(watch, connection.clone()));
         Ok(PeerConnection { connection, _endpoint: endpoint })

@@ -4,7 +4,9 @@
 //! transport.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use quinn::{Connection, Endpoint, VarInt};
@@ -83,8 +85,14 @@ impl Outgoing for PeerOutgoing {
     }
 }
 
-pub(super) async fn connect(address: &str) -> Result<Socket, DialError> {
-    with_environment(|environment| environment.connect(address)).await.map_err(DialError::Connect)
+/// A machine that does not respond within this time is tried again. TCP would wait longer each time,
+/// and so be late after a partition.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);
+
+pub(super) async fn connect(address: SocketAddr) -> Result<Socket, DialError> {
+    let connecting = with_environment(|environment| environment.connect(address));
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
+    connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(DialError::Connect)
 }
 
 /// A connection without TLS.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use thiserror::Error;
 use varve_net::listener::{Frame, FrameError, FrameReader, Outgoing as _};
 use varve_net::peers::{
-    self, DialError, Dialed, Lane, PeerOutgoing, PeerVersions, Peers, Reconnect,
+    self, Dialed, Lane, PeerOutgoing, PeerVersions, Peers, Reconnect,
 };
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{ReplicaFetchRequest, ReplicaProgressRequest};
@@ -136,13 +136,7 @@ impl Fetcher {
     async fn dial(&self) -> Option<Dialed> {
         self.peers.epoch()?;
         let addresses = self.peers.addresses(self.leader);
-        let on_failed = |address: &str, error: &DialError| {
-            tracing::debug!(broker = %self.leader, address, %error, "failed to connect to broker");
-        };
-        let leader = self.leader;
-        let lane = Lane::Fetch;
-        let dialed = peers::dial_any(&self.dialer, leader, &addresses, lane, on_failed).await;
-        dialed.map(|(_, dialed)| dialed)
+        Some(self.dialer.dial(self.leader, &addresses, Lane::Fetch, |_| ()).await?.dialed)
     }
 
     fn take_updates(&mut self) {

@@ -99,6 +99,20 @@ impl Membership {
 
     /// Logs what a start waits for, and which brokers are not connected.
     fn log_missing_brokers(&self) {
+        let failures = self.peers.lookup_failures();
+        if let Some((_, error)) = failures.first() {
+            let missing: Vec<_> = failures.iter().map(|(broker, _)| *broker).collect();
+            tracing::warn!(
+                missing = list(&missing), %error,
+                "waiting for DNS: this broker cannot look up the names of other brokers. Check the \
+                 name servers and the names in cluster.voters. In a container, a name may exist \
+                 only while its broker runs"
+            );
+            // The advice below could destroy a cluster that only lacks DNS.
+            if self.peers.connected_count() == 0 {
+                return;
+            }
+        }
         let status = self.metadata.quorum_status();
         let own = self.metadata.broker_id();
         let connected = self.peers.connected();

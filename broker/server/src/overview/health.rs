@@ -70,6 +70,7 @@ impl Problem {
             | Condition::TokenKeysUnavailable { .. }
             | Condition::AuditLogUnwritable { .. }
             | Condition::HiddenTopics
+            | Condition::LookupFailure { .. }
             | Condition::Other => None,
         }
     }

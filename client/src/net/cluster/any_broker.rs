@@ -3,11 +3,11 @@
 use super::super::address::Address;
 use super::super::connection::Connection;
 use super::super::erased::ErasedRequest;
-use super::super::race::{ATTEMPT_DELAY, race};
 use super::{Answer, Cluster, Lane, Peer, cluster_id, request_over};
 use crate::clock::{self, Instant};
 use crate::error::{ConnectError, RequestError};
 use futures_core::future::BoxFuture;
+use varve_dns::{ATTEMPT_DELAY, race};
 use std::sync::Arc;
 use std::time::Duration;
 

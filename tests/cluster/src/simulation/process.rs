@@ -14,8 +14,8 @@ use varve_runtime::{
 };
 use varve_storage::{DataDir, DataDirError, SimDisk};
 
-use super::state::{Exit, Process, SharedState, State, Thread, WALL_MS, drop_tasks};
-use super::stream::{MemoryPort, connect};
+use super::state::{lock_for_change, Exit, Process, SharedState, State, Thread, WALL_MS, drop_tasks};
+use super::stream::{MemoryPort, connect, sleep};
 use crate::network::Node;
 use crate::scheduler::{Task, ThreadId};
 
@@ -155,13 +155,28 @@ impl Environment for SimThread {
         Ok(Box::new(MemoryPort::open(&self.state, self.id.machine, address)?))
     }
 
-    fn connect(&self, address: &str) -> BoxFuture<io::Result<Socket>> {
-        let (state, from) = (Arc::clone(&self.state), Node::Machine(self.id.machine));
-        let parsed = address.rsplit_once(':');
-        let parsed = parsed.and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?)));
+    fn look_up(&self, host: &str, reply: varve_dns::Reply) {
+        let state = Arc::clone(&self.state);
+        let now_us = lock_for_change(&state).now_us;
+        let (delay_us, ip) = state.lock().network.name_server.look_up(host, now_us);
+        let answer = ip.map(|ip| vec![SocketAddr::new(ip, 0)]).ok_or(io::ErrorKind::TimedOut.into());
+        if delay_us == 0 {
+            return reply.send(answer);
+        }
+        let answering = async move {
+            sleep(&state, delay_us).await;
+            reply.send(answer);
+        };
+        self.spawn("lookup", Box::pin(answering));
+    }
+
+    fn connect(&self, address: SocketAddr) -> BoxFuture<io::Result<Socket>> {
+        let state = Arc::clone(&self.state);
+        let from = Node::Machine(self.id.machine);
+        let host = state.lock().network.name_server.host_at(address.ip()).map(str::to_owned);
         Box::pin(async move {
-            let (host, port) = parsed.ok_or(io::ErrorKind::InvalidInput)?;
-            Ok(Socket::Memory(Box::new(connect(&state, from, &host, port).await?)))
+            let stream = connect(&state, from, host.as_deref(), address.port()).await?;
+            Ok(Socket::Memory(Box::new(stream)))
         })
     }
 

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use varve_client::{Dial, Dialing};
@@ -121,11 +122,19 @@ type NewTap = Arc<dyn Fn(usize) -> Box<dyn Tap> + Send + Sync>;
 pub struct Dialer {
     state: SharedState,
     new_tap: Option<NewTap>,
+    round_trip_us: u64,
 }
 
 impl Dialer {
     pub(super) fn new(state: &SharedState) -> Self {
-        Self { state: Arc::clone(state), new_tap: None }
+        Self { state: Arc::clone(state), new_tap: None, round_trip_us: 0 }
+    }
+
+    /// Adds this time to each round trip.
+    #[must_use]
+    pub fn with_round_trip(mut self, round_trip: Duration) -> Self {
+        self.round_trip_us = u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX);
+        self
     }
 
     /// Gives each connection a tap. `new_tap` receives the index of the machine.
@@ -141,11 +150,14 @@ impl Dialer {
 
 impl Dial for Dialer {
     fn dial(&self, host: &str, port: u16) -> Dialing {
-        let (Self { state, new_tap }, host) = (self.clone(), host.to_owned());
+        let Self { state, new_tap, round_trip_us } = self.clone();
+let host = host.to_owned();
         Box::pin(async move {
             let machine = state.lock().network.resolve(&host).ok_or(io::ErrorKind::NotFound)?;
             let machine = state.lock().index_at(machine);
-            let stream = connect(&state, Node::Clients, &host, port).await?;
+            sleep(&state, round_trip_us).await;
+            let stream = connect(&state, Node::Clients, Some(&host), port).await?;
+            state.lock().network.set_distance(stream.end, round_trip_us / 2);
             if let Some(tap) = new_tap.map(|new_tap| new_tap(machine)) {
                 state.lock().network.set_tap(stream.end, tap);
             }
@@ -164,7 +176,7 @@ impl fmt::Debug for Dialer {
 pub(super) async fn connect(
     state: &SharedState,
     from: Node,
-    host: &str,
+    host: Option<&str>,
     port: u16,
 ) -> io::Result<MemoryStream> {
     let latency = || sleep(state, state.lock().network.draw_latency_us());
@@ -172,7 +184,7 @@ pub(super) async fn connect(
     loop {
         let connected = {
             let mut state = lock_for_change(state);
-            match state.network.resolve(host) {
+            match host.and_then(|host| state.network.resolve(host)) {
                 Some(machine) => state.network.connect(from, machine, port),
                 // Another host may have the address now, or none.
                 None => {
@@ -190,7 +202,7 @@ pub(super) async fn connect(
 }
 
 /// Sleeps with a resolution of a microsecond.
-async fn sleep(state: &SharedState, duration_us: u64) {
+pub(super) async fn sleep(state: &SharedState, duration_us: u64) {
     let until_us = lock_for_change(state).now_us + duration_us;
     std::future::poll_fn(|context| {
         let mut state = lock_for_change(state);

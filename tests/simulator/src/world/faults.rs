@@ -29,6 +29,9 @@ impl World {
             self.profile.calm_us + 500_000 + self.random.skewed(self.profile.fault_every_us);
         self.after(delay_us, Event::InjectFault);
         self.begin_damage();
+        if self.profile.disturbs_lookups {
+            self.after(self.profile.calm_us, Event::FaultStep(FaultStep::DisturbLookups));
+        }
         if self.profile.isolates_before_expiry() {
             self.after(
                 self.profile.calm_us + 2_500_000,
@@ -225,6 +228,7 @@ impl World {
             FaultStep::CorrectClock(_) if self.is_healed && self.profile.has_tiering => {}
             FaultStep::CorrectClock(index) => self.simulation.set_wall_skew(index, 0),
             FaultStep::DisturbBucket => self.disturb_bucket(),
+            FaultStep::DisturbLookups => self.disturb_lookups(),
             FaultStep::ReachClients(index) => self.reach_clients(index),
             FaultStep::Replace => self.continue_replacement(),
             FaultStep::Backup => self.take_next_backup(),

@@ -244,10 +244,19 @@ async fn another_cluster_is_rejected_by_both() {
     let theirs = Host::new("two");
     let (address, _listening) = listen(2, &theirs).await;
     let peers = links_to(&ours, Vec::new());
-    let address = address.to_string();
-    let rejected = dial(peers.dialer(), BrokerId(2), &address, Lane::Control).await.unwrap_err();
-    assert!(rejected.to_string().contains("broker 1 belongs to cluster one"), "{rejected}");
-    assert!(!rejected.is_refused());
+    let rejected = rejection_at(&peers, address).await;
+    assert!(rejected.contains("broker 1 belongs to cluster one"), "{rejected}");
+}
+
+async fn rejection_at(peers: &Peers, address: SocketAddr) -> String {
+    let mut rejection = String::new();
+    let on_failed = |failed: FailedDial<'_>| {
+        assert!(!failed.error.is_refused());
+        rejection = failed.error.to_string();
+    };
+    let addresses = [address.to_string()];
+    assert!(peers.dialer().dial(BrokerId(2), &addresses, Lane::Control, on_failed).await.is_none());
+    rejection
 }
 
 #[tokio::test]
@@ -255,9 +264,7 @@ async fn an_address_of_another_broker_is_reported() {
     let host = Host::new("one");
     let (address, _listening) = listen(3, &host).await;
     let peers = links(&host, address);
-    let address = address.to_string();
-    let rejected = dial(peers.dialer(), BrokerId(2), &address, Lane::Control).await.unwrap_err();
-    let message = rejected.to_string();
+    let message = rejection_at(&peers, address).await;
     assert!(message.contains("the address of broker 2 leads to broker 3"), "{message}");
 }
 

@@ -6,7 +6,7 @@ use varve_config::Voter;
 use varve_test::coverage::Branch;
 use varve_test::machine::INTERNAL_PORT;
 
-use crate::world::World;
+use crate::world::{Event, FaultStep, World};
 
 /// The number of addresses for each broker.
 const ADDRESSES_EACH: usize = 2;
@@ -36,7 +36,23 @@ impl World {
             }
             self.set_address(index, address);
         }
+        if may_change && self.profile.disturbs_lookups && self.random.one_in(2) {
+            let stale_until_us = self.now_us + self.random.below(3_000_000);
+            self.simulation.renumber(&self.machines[index].address, stale_until_us);
+        }
         self.machines[index].config.cluster.voters = self.current_voters();
+    }
+
+    /// Makes lookups slow or silent for a while.
+    pub(crate) fn disturb_lookups(&mut self) {
+        if self.is_healed {
+            return;
+        }
+        let delay_us = [50_000, 300_000, 1_200_000, u64::MAX][self.random.index(4)];
+        let lasting_us = self.random.skewed(3_000_000);
+        self.trace.line(self.now_us, format_args!("FAULT lookups take {delay_us} us"));
+        self.simulation.delay_lookups(delay_us, (self.now_us + lasting_us).min(self.profile.faults_us));
+        self.after(2 * lasting_us, Event::FaultStep(FaultStep::DisturbLookups));
     }
 
     /// Changes the addresses of all brokers while none is running. Each gets the address of the

@@ -22,7 +22,7 @@ use varve_protocol::messages::offset_commit::{
 use varve_protocol::messages::{ConsumerGroupHeartbeatRequest, OffsetCommitRequest};
 use varve_test::simulation::Random;
 
-use crate::world::link::{Link, Run, SECOND};
+use crate::world::link::{Link, Run, SECOND, repeat};
 
 pub(super) const GROUP: &str = "readers";
 pub(super) const TOPIC: &str = "read";
@@ -76,7 +76,8 @@ pub(super) async fn start(run: &Run, topic_id: TopicId, random: &mut Random) -> 
 
 /// A consumer of the client crate, with either protocol. So the group changes its type.
 async fn come_and_go(mut link: Link) {
-    let client = link.run.client().await;
+    let round_trip = Duration::from_millis([0, 0, 30, 300][link.random.index(4)]);
+    let client = repeat(|| link.run.cluster.distant_client(round_trip).build()).await;
     let strategy =
         [AssignmentStrategy::Range, AssignmentStrategy::CooperativeSticky][link.random.index(2)];
     while !link.run.is_healed() {

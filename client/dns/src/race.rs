@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// How long an attempt runs before the next one starts beside it: the Connection Attempt Delay of
 /// RFC 8305.
-pub(super) const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+pub const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Runs `attempts` until one succeeds, and drops the others. The next one starts as soon as one has
 /// failed, or when the latest has run for `delay`. `on_late` gets the index of an attempt that the
@@ -19,7 +19,7 @@ pub(super) const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 ///
 /// # Errors
 /// If all fail: their errors, in the order of the attempts.
-pub(super) async fn race<T, E, F>(
+pub async fn race<T, E, F>(
     attempts: Vec<F>,
     delay: Duration,
     mut on_late: impl FnMut(usize),
@@ -80,18 +80,19 @@ async fn first_to_end<F: Future>(running: &mut Vec<(usize, Pin<Box<F>>)>) -> (us
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock;
     use std::cell::RefCell;
+    use tokio::time::Instant;
 
     /// Attempts that end with a result after some milliseconds.
+    #[expect(clippy::disallowed_methods, reason = "the clock is paused")]
     async fn check(attempts: &[(u64, Result<char, char>)], expected: &str) {
-        let start = clock::now();
+        let start = Instant::now();
         let started = &RefCell::new(Vec::new());
         let attempt = |(duration_ms, result): &(u64, Result<char, char>)| {
             let duration = Duration::from_millis(*duration_ms);
             let result = *result;
             async move {
-                started.borrow_mut().push((clock::now() - start).as_millis());
+                started.borrow_mut().push(start.elapsed().as_millis());
                 tokio::time::sleep(duration).await;
                 result
             }
