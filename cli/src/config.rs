@@ -168,9 +168,10 @@ fn value_of(entry: &ConfigEntry) -> Cell {
     }
 }
 
-fn source_of(source: ConfigSource) -> &'static str {
+pub(crate) fn source_of(source: ConfigSource) -> &'static str {
     match source {
         ConfigSource::Topic => "topic",
+        ConfigSource::Group => "group",
         ConfigSource::DynamicBroker => "this broker",
         ConfigSource::DynamicDefaultBroker => "cluster",
         ConfigSource::StaticBroker => "broker's file",
@@ -335,7 +336,8 @@ fn of_definition(definition: &ConfigDefinition, kind: &str) -> Facts {
         ("default", definition.default.unwrap_or("(not set)").to_owned()),
     ];
     if let Some(synonym) = definition.synonym {
-        facts.push(("cluster", format!("{synonym} sets the default of all topics")));
+        let resources = if definition.scope == ConfigScope::Group { "groups" } else { "topics" };
+        facts.push(("cluster", format!("{synonym} sets the default of all {resources}")));
     }
     let effect = match (definition.support, definition.scope) {
         (Support::Ignored(reason), _) => format!("none: {reason}"),

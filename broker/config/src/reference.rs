@@ -44,7 +44,9 @@ const GROUPS_HEAD: &str = "
 ## Settings of groups
 
 These settings of [consumer groups and share groups](groups.md) are stored in the cluster. Change them with \
-`varve group config GROUP KEY=VALUE`.
+`varve group config GROUP KEY=VALUE`. \
+`varve cluster config set group.KEY=VALUE` sets the default of a `consumer.*` or `share.*` key for all \
+groups.
 
 | key | default | meaning |
 |---|---|---|

@@ -233,7 +233,10 @@ impl MetadataImage {
     #[must_use]
     pub fn group_values(&self, group: &str) -> GroupValues<'_> {
         static EMPTY: ConfigMap = ConfigMap::new();
-        GroupValues(self.group_configs.get(group).map_or(&EMPTY, Arc::as_ref))
+        // A broker's file has no defaults of groups.
+        static NO_FILE: StaticConfig = StaticConfig::EMPTY;
+        let overrides = self.group_configs.get(group).map_or(&EMPTY, Arc::as_ref);
+        GroupValues { overrides, layers: self.config_layers(None, &NO_FILE) }
     }
 
     /// The groups that have settings, sorted by name.

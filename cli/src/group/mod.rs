@@ -146,7 +146,7 @@ async fn config(connection: &ConnectionArgs, arguments: &ConfigArgs) -> Result<(
     entries.sort_by_key(|entry| (entry.is_default(), entry.name.clone()));
     let mut table = Table::new(["KEY", "VALUE", "SOURCE"]);
     for entry in entries {
-        let source = if entry.is_default() { "default" } else { "group" };
+        let source = crate::config::source_of(entry.source);
         table.row([entry.name.into(), entry.value.into(), source.into()]);
     }
     table.print(&arguments.output)

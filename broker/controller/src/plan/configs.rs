@@ -219,7 +219,7 @@ fn plan_group_change(
     if !(1..=GROUP_NAME_BYTES_MAX).contains(&group.len()) {
         return Err(ConfigError::InvalidGroupName);
     }
-    let current = image.group_values(group).0;
+    let current = image.group_values(group).overrides;
     let changes = alter_group_configs(current, &edits_of(edits, current))?;
     image.check_setting_room(current, &changes)?;
     let is_new = current.is_empty() && !changes.is_empty();

@@ -197,7 +197,7 @@ pub fn alter_topic_configs(
     for edit in edits {
         let definition = topic_config(&edit.name);
         let effective = |definition: &ConfigDefinition| {
-            layers.topic_value(definition, current).map(|(value, _)| value.to_owned())
+            layers.resource_value(definition, current).map(|(value, _)| value.to_owned())
         };
         let Some(value) = edited_value(edit, definition, effective)? else {
             next.remove(&edit.name);
@@ -363,7 +363,7 @@ fn check_tiering(
 fn reject_conflicts(next: &ConfigMap, layers: &ConfigLayers<'_>) -> Result<(), AlterError> {
     let integer = |name: &str| {
         let definition = topic_config(name)?;
-        let (text, _) = layers.topic_value(definition, next)?;
+        let (text, _) = layers.resource_value(definition, next)?;
         match definition.parse(text) {
             Ok(ConfigValue::Integer(value)) => Some(value),
             _ => None,

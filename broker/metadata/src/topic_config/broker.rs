@@ -1,10 +1,11 @@
 //! The broker configurations with Kafka's names. DescribeConfigs returns them, and they provide the
-//! defaults of topics.
+//! defaults of topics and groups.
 //!
 //! The broker's configuration file uses varve's own names (see `config` in `varve-broker`). This
 //! table exists for Kafka tools. It omits keys that have no meaning in varve.
 
 use super::definition::{ConfigDefinition, ConfigKind, ConfigScope, Support, Validator};
+use super::group::GROUP_CONFIGS;
 use super::topic::TOPIC_CONFIGS;
 
 /// Returns the definition of a broker configuration.
@@ -23,19 +24,24 @@ pub fn is_cluster_setting(name: &str) -> bool {
         || TOPIC_CONFIGS.iter().any(|definition| definition.synonym == Some(name))
 }
 
-/// All broker configurations, sorted by name: the defaults of topics, and the broker's own keys.
+/// All broker configurations, sorted by name: the defaults of topics and groups, and the broker's
+/// own keys.
 pub static BROKER_CONFIGS: std::sync::LazyLock<Vec<ConfigDefinition>> =
     std::sync::LazyLock::new(|| {
-        let mut definitions: Vec<_> =
-            TOPIC_CONFIGS.iter().filter_map(topic_default).chain(OWN).collect();
+        let defaults = TOPIC_CONFIGS.iter().chain(GROUP_CONFIGS).filter_map(default_setting);
+        let mut definitions: Vec<_> = defaults.chain(OWN).collect();
         definitions.sort_by_key(|definition| definition.name);
         definitions
     });
 
-/// Creates the broker configuration that is the default of a topic configuration.
-fn topic_default(topic: &ConfigDefinition) -> Option<ConfigDefinition> {
-    let name = topic.synonym?;
-    Some(ConfigDefinition { name, synonym: None, scope: ConfigScope::Dynamic, ..*topic })
+/// Creates the broker configuration that is the default of a key of topics or groups.
+fn default_setting(key: &ConfigDefinition) -> Option<ConfigDefinition> {
+    let scope = match key.scope {
+        // The coordinator of a group and the leaders of its partitions must agree.
+        ConfigScope::Group => ConfigScope::Cluster,
+        _ => ConfigScope::Dynamic,
+    };
+    Some(ConfigDefinition { name: key.synonym?, synonym: None, scope, ..*key })
 }
 
 const fn read_only(

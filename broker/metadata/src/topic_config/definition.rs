@@ -11,7 +11,7 @@ pub struct ConfigDefinition {
     pub default: Option<&'static str>,
     /// Which values of the type are valid.
     pub validator: Validator,
-    /// For topics: the broker configuration that provides the default. Not used for brokers.
+    /// For topics and groups: the broker configuration that provides the default.
     pub synonym: Option<&'static str>,
     /// How the key can be changed.
     pub scope: ConfigScope,

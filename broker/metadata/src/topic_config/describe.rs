@@ -66,7 +66,7 @@ pub struct ConfigEntry {
     pub synonyms: Vec<ConfigSynonym>,
 }
 
-/// The layers that apply below a topic's own overrides.
+/// The layers that apply below the own values of a topic or a group.
 #[derive(Debug, Clone, Copy)]
 pub struct ConfigLayers<'a> {
     /// The dynamic values of this broker.
@@ -80,10 +80,10 @@ pub struct ConfigLayers<'a> {
 }
 
 impl<'a> ConfigLayers<'a> {
-    /// Returns the effective value of a topic configuration, and its layer. `None` only if the key
-    /// has no default.
+    /// Returns the effective value of a key of a topic or a group, and its layer. `None` only if the
+    /// key has no default.
     #[must_use]
-    pub fn topic_value<'v>(
+    pub fn resource_value<'v>(
         &self,
         definition: &ConfigDefinition,
         overrides: &'v ConfigMap,
@@ -92,7 +92,7 @@ impl<'a> ConfigLayers<'a> {
         'a: 'v,
     {
         if let Some(value) = overrides.get(definition.name) {
-            return Some((value, ConfigSource::Topic));
+            return Some((value, own_source(definition)));
         }
         if let Some(synonym) = definition.synonym
             && let Some(found) = self.dynamic_or_fixed(synonym)
@@ -154,7 +154,7 @@ impl<'a> ConfigLayers<'a> {
         let hidden = overrides.contains_key(INTERNAL_SEGMENT_BYTES);
         let hidden = hidden.then(|| topic_config(INTERNAL_SEGMENT_BYTES)).flatten();
         let entry = |definition: &'static ConfigDefinition| {
-            self.topic_entry(definition, overrides, default_of(definition, replication_factor))
+            self.resource_entry(definition, overrides, default_of(definition, replication_factor))
         };
         TOPIC_CONFIGS.iter().chain(hidden).map(entry).collect()
     }
@@ -174,7 +174,7 @@ impl<'a> ConfigLayers<'a> {
         entries.map(|entry| ConfigEntry { is_read_only: false, ..entry }).collect()
     }
 
-    fn topic_entry(
+    pub(super) fn resource_entry(
         &self,
         definition: &'static ConfigDefinition,
         overrides: &ConfigMap,
@@ -185,13 +185,13 @@ impl<'a> ConfigLayers<'a> {
             synonyms.push(ConfigSynonym {
                 name: definition.name,
                 value: Some(value.clone()),
-                source: ConfigSource::Topic,
+                source: own_source(definition),
             });
         }
         if let Some(synonym) = definition.synonym {
             self.push_broker_synonyms(synonym, default.as_deref(), &mut synonyms);
         }
-        let (value, source) = match self.topic_value(definition, overrides) {
+        let (value, source) = match self.resource_value(definition, overrides) {
             Some((value, source)) => (Some(value.to_owned()), source),
             None => (default, ConfigSource::Default),
         };
@@ -275,6 +275,13 @@ impl<'a> ConfigLayers<'a> {
             .get(name)
             .map(String::as_str)
             .or_else(|| of_file.filter(|_| !is_cluster_setting(name)))
+    }
+}
+
+fn own_source(definition: &ConfigDefinition) -> ConfigSource {
+    match definition.scope {
+        ConfigScope::Group => ConfigSource::Group,
+        _ => ConfigSource::Topic,
     }
 }
 

@@ -1,8 +1,10 @@
 //! The settings of a consumer group or a share group. They may be set before the group exists.
+//!
+//! The setting `group.KEY` of the cluster is the default of `KEY` for all groups.
 
 use super::ConfigMap;
 use super::definition::{ConfigDefinition, ConfigKind, ConfigScope, Support, Validator};
-use super::describe::{ConfigEntry, ConfigSource, ConfigSynonym};
+use super::describe::{ConfigEntry, ConfigLayers};
 use super::value::ConfigValue;
 
 const fn key(
@@ -30,6 +32,12 @@ const fn key(
     }
 }
 
+/// Turns a setting of the cluster into the key of a group that has it as its default.
+const fn with_cluster_default(setting: ConfigDefinition) -> ConfigDefinition {
+    let (_, name) = setting.name.split_at("group.".len());
+    ConfigDefinition { name, synonym: Some(setting.name), ..setting }
+}
+
 const fn int(
     name: &'static str,
     default: &'static str,
@@ -37,7 +45,7 @@ const fn int(
     documentation: &'static str,
 ) -> ConfigDefinition {
     let validator = Validator::Between(*valid.start(), *valid.end());
-    key(name, ConfigKind::Int, default, validator, documentation)
+    with_cluster_default(key(name, ConfigKind::Int, default, validator, documentation))
 }
 
 const HOUR_MS: i64 = 3_600_000;
@@ -48,11 +56,12 @@ const HEARTBEAT_INTERVAL: &str = "The longest time between two heartbeats of a m
 const SESSION_TIMEOUT: &str =
     "A member that sends no heartbeat for this many milliseconds is removed.";
 
-/// All keys, sorted by name.
+/// All keys, sorted by their names in a group. Dead letters have no default, because one topic would
+/// mix the records of different users.
 pub static GROUP_CONFIGS: &[ConfigDefinition] = &[
-    int("consumer.assignment.interval.ms", "0", 0..=15_000, ASSIGNMENT_INTERVAL),
-    int("consumer.heartbeat.interval.ms", "10000", 100..=15_000, HEARTBEAT_INTERVAL),
-    int("consumer.session.timeout.ms", "45000", 6_000..=HOUR_MS / 2, SESSION_TIMEOUT),
+    int("group.consumer.assignment.interval.ms", "0", 0..=15_000, ASSIGNMENT_INTERVAL),
+    int("group.consumer.heartbeat.interval.ms", "10000", 100..=15_000, HEARTBEAT_INTERVAL),
+    int("group.consumer.session.timeout.ms", "45000", 6_000..=HOUR_MS / 2, SESSION_TIMEOUT),
     key(
         "errors.deadletterqueue.copy.record.enable",
         ConfigKind::Boolean,
@@ -68,58 +77,63 @@ pub static GROUP_CONFIGS: &[ConfigDefinition] = &[
         "The topic for records that were rejected or have reached the delivery limit. Without one, \
          they are dropped.",
     ),
-    int("share.assignment.interval.ms", "0", 0..=15_000, ASSIGNMENT_INTERVAL),
-    key(
-        "share.auto.offset.reset",
+    int("group.share.assignment.interval.ms", "0", 0..=15_000, ASSIGNMENT_INTERVAL),
+    with_cluster_default(key(
+        "group.share.auto.offset.reset",
         ConfigKind::String,
         "latest",
         Validator::OffsetReset,
         "Where the group starts in a topic that is new to it: latest, earliest, or an age such as \
          by_duration:PT1H.",
+    )),
+    int(
+        "group.share.delivery.count.limit",
+        "5",
+        1..=1_000,
+        "How often a record is delivered at most.",
     ),
-    int("share.delivery.count.limit", "5", 1..=1_000, "How often a record is delivered at most."),
-    int("share.heartbeat.interval.ms", "10000", 100..=15_000, HEARTBEAT_INTERVAL),
-    key(
-        "share.isolation.level",
+    int("group.share.heartbeat.interval.ms", "10000", 100..=15_000, HEARTBEAT_INTERVAL),
+    with_cluster_default(key(
+        "group.share.isolation.level",
         ConfigKind::String,
         "read_uncommitted",
         Validator::OneOf(&["read_committed", "read_uncommitted"]),
         "With read_committed, the group skips aborted records, and waits for open transactions.",
-    ),
+    )),
     int(
-        "share.partition.max.record.locks",
+        "group.share.partition.max.record.locks",
         "2000",
         1..=10_000,
         "A partition delivers no new records while it has this many unfinished ones.",
     ),
     int(
-        "share.record.lock.duration.ms",
+        "group.share.record.lock.duration.ms",
         "30000",
         1_000..=HOUR_MS,
         "A record is delivered again if its member neither acknowledges it nor renews its lock \
          within this many milliseconds.",
     ),
-    key(
-        "share.renew.acknowledge.enable",
+    with_cluster_default(key(
+        "group.share.renew.acknowledge.enable",
         ConfigKind::Boolean,
         "true",
         Validator::Any,
         "Whether members may renew their locks.",
-    ),
+    )),
     int(
-        "share.retry.backoff.max.ms",
+        "group.share.retry.backoff.max.ms",
         "300000",
         0..=24 * HOUR_MS,
         "The longest wait between two deliveries of a record, in milliseconds.",
     ),
     int(
-        "share.retry.backoff.ms",
+        "group.share.retry.backoff.ms",
         "0",
         0..=HOUR_MS,
         "The wait before the second delivery of a record, in milliseconds. It doubles with each \
          delivery, and varies by a fifth.",
     ),
-    int("share.session.timeout.ms", "45000", 6_000..=HOUR_MS / 2, SESSION_TIMEOUT),
+    int("group.share.session.timeout.ms", "45000", 6_000..=HOUR_MS / 2, SESSION_TIMEOUT),
 ];
 
 /// Returns the definition of a group's setting.
@@ -134,13 +148,18 @@ pub fn group_config(name: &str) -> Option<&'static ConfigDefinition> {
 /// The effective settings of one group. The methods panic for a key that is not in
 /// [`GROUP_CONFIGS`] with their type.
 #[derive(Clone, Copy, Debug)]
-pub struct GroupValues<'a>(pub &'a ConfigMap);
+pub struct GroupValues<'a> {
+    /// The group's own values.
+    pub overrides: &'a ConfigMap,
+    pub(crate) layers: ConfigLayers<'a>,
+}
 
 impl<'a> GroupValues<'a> {
     #[must_use]
     pub fn text(self, name: &str) -> &'a str {
-        let default = || group_config(name)?.default;
-        self.0.get(name).map(String::as_str).or_else(default).expect("the table has the key")
+        let definition = group_config(name).expect("the table has the key");
+        let found = self.layers.resource_value(definition, self.overrides);
+        found.expect("every key has a default").0
     }
 
     #[must_use]
@@ -159,12 +178,8 @@ impl<'a> GroupValues<'a> {
     #[must_use]
     pub fn describe(self) -> Vec<ConfigEntry> {
         let entry = |definition: &'static ConfigDefinition| {
-            let name = definition.name;
-            let is_set = self.0.contains_key(definition.name);
-            let source = if is_set { ConfigSource::Group } else { ConfigSource::Default };
-            let value = Some(self.text(name).to_owned());
-            let synonyms = vec![ConfigSynonym { name, value: value.clone(), source }];
-            ConfigEntry { definition, value, source, is_read_only: false, synonyms }
+            let default = definition.default.map(str::to_owned);
+            self.layers.resource_entry(definition, self.overrides, default)
         };
         GROUP_CONFIGS.iter().map(entry).collect()
     }
@@ -179,6 +194,8 @@ mod tests {
         assert!(GROUP_CONFIGS.is_sorted_by_key(|definition| definition.name));
         for definition in GROUP_CONFIGS {
             definition.parse(definition.default.unwrap()).unwrap();
+            let default = format!("group.{}", definition.name);
+            assert!(definition.synonym.is_none_or(|synonym| synonym == default), "{default}");
         }
     }
 }

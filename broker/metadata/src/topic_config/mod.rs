@@ -7,7 +7,8 @@
 //!
 //! The layers, the strongest first: the topic's own value, the broker's dynamic value, the
 //! cluster's dynamic default, the broker's configuration file, the built-in default (KIP-226).
-//! For the settings of the whole cluster, stored values take the place of the file.
+//! For the settings of the whole cluster, stored values take the place of the file. Groups have the
+//! same layers, but their defaults are settings of the whole cluster.
 
 mod alter;
 mod broker;

@@ -13,6 +13,8 @@ pub struct StaticConfig {
 }
 
 impl StaticConfig {
+    pub(crate) const EMPTY: Self = Self { values: BTreeMap::new() };
+
     /// Sets one key of the broker table.
     ///
     /// # Panics

@@ -53,8 +53,10 @@ fn defaults_of_topics_can_be_changed_for_all() {
         let Some(synonym) = key.synonym else { continue };
         let mut world = Configs::default();
         world.cluster.insert(synonym.to_owned(), "changed".to_owned());
-        let value =
-            world.layers().topic_value(key, &ConfigMap::new()).map(|(value, _)| value.to_owned());
+        let value = world
+            .layers()
+            .resource_value(key, &ConfigMap::new())
+            .map(|(value, _)| value.to_owned());
         assert_eq!(value.as_deref(), Some("changed"), "{}", key.name);
     }
 }
@@ -175,7 +177,7 @@ fn the_source_with_the_highest_priority_wins() {
     let definition = topic_config("retention.ms").unwrap();
     let value = |world: &Configs| {
         let none = ConfigMap::new();
-        let (value, source) = world.layers().topic_value(definition, &none).unwrap();
+        let (value, source) = world.layers().resource_value(definition, &none).unwrap();
         (value.to_owned(), source)
     };
     assert_eq!(value(&world), ("2".to_owned(), ConfigSource::Broker));
@@ -185,6 +187,31 @@ fn the_source_with_the_highest_priority_wins() {
     assert_eq!(value(&world), ("4".to_owned(), ConfigSource::Static));
     world.fixed.set("log.retention.ms", "604800000");
     assert_eq!(value(&world), ("604800000".to_owned(), ConfigSource::Default));
+}
+
+#[test]
+fn groups_have_the_defaults_of_the_cluster() {
+    const KEY: &str = "share.record.lock.duration.ms";
+    const DEFAULT: &str = "group.share.record.lock.duration.ms";
+    let check = |world: &Configs, overrides: &[(&str, &str)], expected: &[(&str, &str, i8)]| {
+        let overrides = map(overrides);
+        let values = GroupValues { overrides: &overrides, layers: world.layers() };
+        let entries = values.describe();
+        let entry = entries.iter().find(|entry| entry.definition.name == KEY).unwrap();
+        let synonyms = entry.synonyms.iter().map(|synonym| {
+            (synonym.name, synonym.value.as_deref().unwrap(), synonym.source.code())
+        });
+        assert_eq!(synonyms.collect::<Vec<_>>(), expected);
+        assert_eq!((values.text(KEY), entry.source.code()), (expected[0].1, expected[0].2));
+    };
+    let layers = [(KEY, "2000", 8), (DEFAULT, "55000", 3), (DEFAULT, "30000", 5)];
+    let mut world = Configs::default();
+    check(&world, &[], &layers[2..]);
+    world.cluster = map(&[(DEFAULT, "55000")]);
+    check(&world, &[], &layers[1..]);
+    check(&world, &[(KEY, "2000")], &layers);
+    assert!(is_cluster_setting(DEFAULT));
+    assert!(alter_broker_configs(&ConfigMap::new(), &[ConfigEdit::set(DEFAULT, "1")]).is_err());
 }
 
 /// With a default of 1, the last in-sync replica of three acknowledged records that only its disk

@@ -30,7 +30,7 @@ impl TopicValues<'_> {
     #[must_use]
     pub fn min_in_sync(&self) -> MinInSync {
         let definition = topic_config(MIN_INSYNC_REPLICAS).expect("the table has the key");
-        let replicas = self.layers.topic_value(definition, self.overrides);
+        let replicas = self.layers.resource_value(definition, self.overrides);
         MinInSync {
             replicas: replicas.and_then(|(text, _)| text.parse().ok()),
             domains: self.unsigned("min.insync.domains") as usize,
@@ -97,7 +97,7 @@ impl TopicValues<'_> {
     fn value(&self, name: &str) -> ConfigValue {
         let definition = topic_config(name).expect("the table has the key");
         let (text, _) =
-            self.layers.topic_value(definition, self.overrides).expect("the key has a default");
+            self.layers.resource_value(definition, self.overrides).expect("the key has a default");
         definition.parse_kind(text).unwrap_or_else(|_| {
             // The value may come from another version that accepted it. Use the default instead.
             let default = definition.default.expect("see above");

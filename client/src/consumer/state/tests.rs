@@ -173,6 +173,18 @@ fn fetched_records_are_returned_before_a_later_error() {
     }
 }
 
+#[test]
+fn an_old_message_format_is_not_called_corrupt() {
+    // The offset, the length, the CRC and the magic byte of a message, and its other fields.
+    let message =
+        [&10_i64.to_be_bytes()[..], &22_i32.to_be_bytes(), &[0; 4], &[1], &[0; 17]].concat();
+    let data = PartitionData { records: bytes::Bytes::from(message).into(), ..Default::default() };
+    let consumer = TestConsumer::begun_at(10, OffsetReset::Error);
+    consumer.fetch(LEADER, data);
+    let reported = consumer.state.lock().next_error().expect("the error is reported");
+    assert!(matches!(reported, ConsumeError::OldFormat { format: 1, .. }), "{reported}");
+}
+
 /// The records that `recv` is decoding belong to a log that no longer exists. After the reset they are dropped.
 #[test]
 fn no_record_from_before_a_reset_is_returned() {

@@ -83,7 +83,7 @@ pub(super) async fn start(run: &Run, topic_id: TopicId, random: &mut Random) -> 
     ];
     run.configure(ConfigResource::Group(GROUP.to_owned()), &settings).await;
     // A broker without these settings would use the defaults.
-    while !run.cluster.has_applied(|image| !image.group_values(GROUP).0.is_empty()) {
+    while !run.cluster.has_applied(|image| !image.group_values(GROUP).overrides.is_empty()) {
         tokio::time::sleep(SECOND / 10).await;
     }
     let ledger = Ledger::default();

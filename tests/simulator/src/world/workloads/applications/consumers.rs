@@ -57,7 +57,7 @@ impl World {
             ApplicationEvent::Consume(index),
         );
         // As short as that of the classic members, if the limits of the setting allow it.
-        let is_set = !self.invariants.newest.image.group_values(GROUP).0.is_empty();
+        let is_set = !self.invariants.newest.image.group_values(GROUP).overrides.is_empty();
         if self.profile.mixes_protocols && !is_set && self.random.one_in(10) {
             let session_ms = (3 * self.profile.session_ms).max(6_000).to_string();
             self.set_config(GROUP_RESOURCE, GROUP, "consumer.session.timeout.ms", &session_ms);
