@@ -36,6 +36,7 @@ use crate::history::History;
 use crate::lag::LagMeter;
 use crate::lease::Lease;
 use crate::metadata_log::MetadataHandle;
+use crate::pattern::PatternQueue;
 use crate::remote::RemoteStorage;
 use crate::response_cache::ResponseCache;
 use crate::security::Security;
@@ -98,7 +99,7 @@ pub struct Broker {
     /// For requests that may list the whole cluster, or have many items.
     pub(crate) costly_requests: Turns,
     /// For regular expressions, so that complex ones delay only each other.
-    pub(crate) expressions: Turns,
+    pub(crate) patterns: PatternQueue,
     /// Limits the threads that decompress large requests in addition to the network workers, because
     /// each of them needs memory.
     pub(crate) long_validations: Semaphore,

@@ -1,27 +1,93 @@
 //! Regular expressions from clients, at a bounded cost.
+//!
+//! A pattern compiles to an NFA whose size is linear in the pattern, with counted repetitions
+//! written out. A full DFA can be exponentially larger, so the matcher computes only the states that
+//! the names reach, and keeps them in a cache of fixed size.
 
-use regex_automata::dfa::{Automaton, StartKind, dense};
+use std::sync::Arc;
+use std::time::Duration;
+
+use regex_automata::hybrid::dfa::{Cache, DFA};
+use regex_automata::hybrid::{CacheError, LazyStateID};
 use regex_automata::nfa::thompson::{self, WhichCaptures};
 use regex_automata::{Anchored, Input, MatchKind};
 use regex_syntax::ast::{self, Ast, Flag};
 use regex_syntax::hir::translate::TranslatorBuilder;
 use regex_syntax::hir::{Hir, Look};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use varve_coordinator::groups::TEXT_BYTES_MAX;
+use varve_runtime::{clock, spawn};
 
-const TEXT_BYTES_MAX: usize = 1 << 10;
-/// The memory for each step of the compilation. It also limits their time.
-const STEP_BYTES_MAX: usize = 128 << 10;
-const COMPILED_BYTES_MAX: usize = 1 << 20;
+use crate::broker::Broker;
+use crate::handlers::RequestContext;
 
-/// A pattern that must match a whole name. A comparison takes one step for each byte of the name.
+/// About four states for each byte of the longest text.
+const NFA_BYTES_MAX: usize = 4 << 20;
+const CACHE_BYTES_MAX: usize = 16 << 20;
+/// The time to compute states for all names of one request. Kafka has no limit.
+const WORK_MAX: Duration = Duration::from_secs(2);
+/// A state of the largest NFA takes about this long. If it takes longer, the thread was paused.
+const STATE_WORK_MAX: Duration = Duration::from_millis(2);
+
+/// The right to match one pattern. A broker matches one at a time, and users take turns.
+pub(crate) struct PatternTurn {
+    _of_user: Option<OwnedMutexGuard<()>>,
+    _of_broker: OwnedMutexGuard<()>,
+}
+
+/// The requests that wait for a [`PatternTurn`], in their order.
+pub(crate) type PatternQueue = Arc<Mutex<()>>;
+
+impl PatternTurn {
+    /// Collect the names after this call, so that waiting requests hold no memory for them.
+    pub(crate) async fn wait(broker: &Broker, context: &RequestContext) -> Self {
+        let of_user = match &context.gate.caller.tenant {
+            Some(tenant) => Some(Arc::clone(&tenant.patterns).lock_owned().await),
+            None => None,
+        };
+        let of_broker = Arc::clone(&broker.patterns).lock_owned().await;
+        Self { _of_user: of_user, _of_broker: of_broker }
+    }
+
+    /// Returns the items whose whole name matches. `None` if the text is invalid, or exceeds a limit.
+    ///
+    /// The cost of a match reveals something about a name, so pass only what the client may see.
+    pub(crate) fn select<T: Send + 'static>(
+        self,
+        text: String,
+        items: Vec<T>,
+        name: fn(&T) -> &str,
+    ) -> impl Future<Output = Option<Vec<T>>> + Send + 'static {
+        spawn::blocking(move || {
+            // The turn lasts as long as the work, even if the client disconnects.
+            let _turn = self;
+            let mut pattern = Pattern::new(&text)?;
+            let mut selected = Vec::new();
+            for item in items {
+                if pattern.matches(name(&item))? {
+                    selected.push(item);
+                }
+            }
+            Some(selected)
+        })
+    }
+}
+
+/// A pattern that must match a whole name.
 ///
 /// Classes and the flag `i` know only ASCII, and `.` is one byte. The case folding of Unicode
 /// classes could take seconds.
-#[derive(Debug)]
-pub(crate) struct Pattern(dense::DFA<Vec<u32>>);
+struct Pattern {
+    dfa: DFA,
+    cache: Cache,
+    work_left: Duration,
+}
 
 impl Pattern {
     /// `None` if the text is invalid, or exceeds a limit.
-    pub(crate) fn new(text: &str) -> Option<Self> {
+    fn new(text: &str) -> Option<Self> {
+        // librdkafka joins all patterns of a consumer. The only limit of Kafka is the same: the text
+        // must fit the key of a record.
         let text = &escape_quotes(Some(text).filter(|text| text.len() <= TEXT_BYTES_MAX)?);
         let parsed = ast::parse::Parser::new().parse(text).ok()?;
         ast::visit(&parsed, RejectUnicodeFlag).ok()?;
@@ -31,19 +97,38 @@ impl Pattern {
         let config = thompson::Config::new()
             .utf8(false)
             .which_captures(WhichCaptures::None)
-            .nfa_size_limit(Some(STEP_BYTES_MAX));
+            .nfa_size_limit(Some(NFA_BYTES_MAX));
         let nfa = thompson::Compiler::new().configure(config).build_from_hir(&whole).ok()?;
-        let config = dense::Config::new()
-            .start_kind(StartKind::Anchored)
-            .match_kind(MatchKind::All)
-            .determinize_size_limit(Some(STEP_BYTES_MAX))
-            .dfa_size_limit(Some(COMPILED_BYTES_MAX));
-        dense::Builder::new().configure(config).build_from_nfa(&nfa).ok().map(Self)
+        let config = DFA::config().match_kind(MatchKind::All).cache_capacity(CACHE_BYTES_MAX);
+        let dfa = DFA::builder().configure(config).build_from_nfa(nfa).ok()?;
+        Some(Self { cache: dfa.create_cache(), dfa, work_left: WORK_MAX })
     }
 
-    pub(crate) fn is_match(&self, name: &str) -> bool {
-        let found = self.0.try_search_fwd(&Input::new(name).anchored(Anchored::Yes));
-        found.expect("only Unicode word boundaries make a search fail").is_some()
+    /// `None` if the pattern has used up [`WORK_MAX`]. The searches of the library have no such limit.
+    fn matches(&mut self, name: &str) -> Option<bool> {
+        let input = Input::new(name).anchored(Anchored::Yes);
+        let mut state = self.dfa.start_state_forward(&mut self.cache, &input).ok()?;
+        for byte in name.bytes() {
+            // No state matches before the end of the name, so only the dead one has a tag.
+            if state.is_tagged() {
+                return Some(false);
+            }
+            state = match self.dfa.next_state_untagged(&self.cache, state, byte) {
+                cached if !cached.is_unknown() => cached,
+                _ => self.compute(|dfa, cache| dfa.next_state(cache, state, byte))?,
+            };
+        }
+        Some(self.compute(|dfa, cache| dfa.next_eoi_state(cache, state))?.is_match())
+    }
+
+    fn compute(
+        &mut self,
+        next: impl FnOnce(&DFA, &mut Cache) -> Result<LazyStateID, CacheError>,
+    ) -> Option<LazyStateID> {
+        let began = clock::now();
+        let state = next(&self.dfa, &mut self.cache).ok()?;
+        self.work_left = self.work_left.checked_sub(clock::since(began).min(STATE_WORK_MAX))?;
+        Some(state)
     }
 }
 
@@ -91,7 +176,7 @@ mod tests {
     use super::*;
 
     fn is_match(pattern: &str, name: &str) -> bool {
-        Pattern::new(pattern).unwrap().is_match(name)
+        Pattern::new(pattern).unwrap().matches(name).unwrap()
     }
 
     #[test]
@@ -119,11 +204,32 @@ mod tests {
         assert!(Pattern::new(&"a".repeat(TEXT_BYTES_MAX + 1)).is_none());
     }
 
+    /// Regression: the full DFA of five words that may be anywhere in a name exceeded its limit.
+    #[test]
+    fn joined_subscriptions_are_accepted() {
+        let check = |count: usize, pattern: fn(usize) -> String| {
+            let text = (0..count).map(pattern).collect::<Vec<_>>().join("|");
+            assert!(is_match(&text, "prod.shop.t7x.v1") && !is_match(&text, "prod.shop.other"));
+        };
+        check(500, |index| format!("(^.*t{index}x.*)"));
+        check(1_000, |index| format!(r"(^prod\.shop\.t{index}x\..*)"));
+        check(10, |index| format!(r"(^[a-z0-9.-]{{1,64}}\.[a-z0-9.-]{{1,64}}\.v{index})"));
+    }
+
+    #[test]
+    fn work_is_limited_within_one_name() {
+        // Nearly every byte leads to a new state.
+        let binary: String = (0..3_000).map(|number| format!("{number:b}")).collect();
+        let mut pattern = Pattern::new("[01]*1[01]{900}c").unwrap();
+        pattern.work_left = Duration::from_millis(1);
+        assert_eq!(pattern.matches(&binary), None);
+    }
+
     /// Without the limits, other users could wait for seconds.
     #[test]
     fn expensive_patterns_are_rejected() {
         let all = r"[\x00-\x{10ffff}]";
-        for text in ["[ab]*a[ab]{900}c", r"(?iu)[\D]", r"(?iu:[\D])", all, "((a{99}){99}){99}"] {
+        for text in [r"(?iu)[\D]", r"(?iu:[\D])", all, "((a{99}){99}){99}"] {
             assert!(Pattern::new(text).is_none(), "{text}");
         }
     }

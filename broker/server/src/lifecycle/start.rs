@@ -444,7 +444,7 @@ impl Joined {
             security: Arc::new(security),
             admission: Admission::new(descriptors.logins_max, descriptors.connections_max, turns()),
             costly_requests: turns(),
-            expressions: Turns::new(1),
+            patterns: Arc::default(),
             long_validations: Semaphore::new(processors.max(2)),
         });
         let weak = Arc::downgrade(&broker);

@@ -8,6 +8,8 @@ use varve_runtime::memory::{Share, Shares};
 use varve_runtime::metrics::{UserMetrics, UserRegistry};
 use varve_runtime::turns::{CallQueue, TurnQueue};
 
+use crate::pattern::PatternQueue;
+
 /// The places of a [`CallQueue`] for each processor. Ordinary load must not use them up.
 const CALLS_PER_PROCESSOR: usize = 4;
 
@@ -16,6 +18,7 @@ pub(crate) struct Tenant {
     pub(crate) share: Share,
     pub(crate) queue: Option<TurnQueue>,
     pub(crate) calls: Arc<CallQueue>,
+    pub(crate) patterns: PatternQueue,
     pub(crate) metrics: Arc<UserMetrics>,
 }
 
@@ -35,7 +38,13 @@ impl Tenants {
         let calls = CallQueue::new(CALLS_PER_PROCESSOR * processors);
         let users = UserRegistry::default();
         let metrics = users.user("ANONYMOUS");
-        let anonymous = Arc::new(Tenant { share: Share::default(), queue: None, calls, metrics });
+        let anonymous = Arc::new(Tenant {
+            share: Share::default(),
+            queue: None,
+            calls,
+            patterns: Arc::default(),
+            metrics,
+        });
         Self {
             shares: Shares::new(shares_bytes_max),
             by_user: Mutex::default(),
@@ -52,7 +61,13 @@ impl Tenants {
             let share = self.shares.add();
             let queue = Some(TurnQueue::new(self.processors / 2));
             let calls = CallQueue::new(CALLS_PER_PROCESSOR * self.processors);
-            let tenant = Arc::new(Tenant { share, queue, calls, metrics: self.users.user(user) });
+            let tenant = Arc::new(Tenant {
+                share,
+                queue,
+                calls,
+                patterns: Arc::default(),
+                metrics: self.users.user(user),
+            });
             by_user.insert(user.to_owned(), Arc::downgrade(&tenant));
             tenant
         })

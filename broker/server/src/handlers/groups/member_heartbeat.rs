@@ -2,6 +2,7 @@
 //! its group, and receives its partitions (KIP-848, KIP-932).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use varve_coordinator::groups::{GroupType, HeartbeatResponse, MatchedRegex, MemberHeartbeat};
 use varve_protocol::acl::{Operation, Resource};
@@ -19,7 +20,11 @@ use varve_runtime::spawn;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::pattern::Pattern;
+use crate::pattern::PatternTurn;
+
+/// A heartbeat waits this long for the new topics of its expression. The patterns of other clients
+/// must not cost a member its session.
+const REFRESH_WAIT_MAX: Duration = Duration::from_secs(3);
 
 impl Handler for ConsumerGroupHeartbeatRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
@@ -129,7 +134,8 @@ async fn send(
         return ErrorCode::NotCoordinator.into();
     }
     if let Some(text) = response.stale_regex.take()
-        && let Ok(regex) = match_topics(broker, context, text).await
+        && let Ok(Ok(regex)) =
+            tokio::time::timeout(REFRESH_WAIT_MAX, match_topics(broker, context, text)).await
     {
         // The next coordinator asks again.
         let _ = broker
@@ -149,20 +155,20 @@ async fn match_topics(
     if text.is_empty() {
         return Ok(MatchedRegex::default());
     }
+    let turn = PatternTurn::wait(broker, context).await;
     let image = broker.metadata.committed();
-    let matching = || {
-        let pattern = Pattern::new(&text)?;
-        let names = image.topics().map(|topic| &*topic.name).filter(|name| pattern.is_match(name));
+    let shown: Vec<Arc<str>> = spawn::long_work(|| {
+        let names = image.topics().map(|topic| &topic.name);
         let shown =
             names.filter(|name| context.gate.shows(Operation::Describe, Resource::topic(name)));
-        Some(shown.map(str::to_owned).collect::<Vec<_>>())
-    };
-    let Some(mut topics) = broker.expressions.run(async { spawn::long_work(matching) }).await
-    else {
-        let message =
-            "SubscribedTopicRegex is not a valid regular expression of RE2, or is too complex.";
+        shown.cloned().collect()
+    });
+    let Some(topics) = turn.select(text.clone(), shown, |name| name).await else {
+        let message = "SubscribedTopicRegex is not a valid regular expression of RE2, or is too long or too \
+             complex. Simplify it, or subscribe to topics by name.";
         return Err(HeartbeatResponse::rejected(ErrorCode::InvalidRegularExpression, message));
     };
+    let mut topics: Vec<_> = topics.iter().map(ToString::to_string).collect();
     topics.sort_unstable();
     Ok(MatchedRegex { text, topics, version: image.topics_created().cast_signed() })
 }

@@ -13,7 +13,7 @@ use varve_protocol::vocabulary::TimestampMs;
 use crate::broker::Broker;
 use crate::coordinator::transactions;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::pattern::Pattern;
+use crate::pattern::PatternTurn;
 
 /// A state of Kafka that varve does not use. Clients can filter by it.
 const PREPARE_EPOCH_FENCE: &str = "PrepareEpochFence";
@@ -22,7 +22,7 @@ impl Handler for ListTransactionsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let listed = list(broker, context, self);
+        let listed = list(broker, context, self).await;
         listed.unwrap_or_else(|error| {
             context.note_error(error);
             ListTransactionsResponse {
@@ -33,7 +33,7 @@ impl Handler for ListTransactionsRequest {
     }
 }
 
-fn list(
+async fn list(
     broker: &Broker,
     context: &RequestContext,
     mut request: ListTransactionsRequest,
@@ -41,17 +41,20 @@ fn list(
     let unknown_state_filters = unknown_states(request.state_filters.clone());
     request.state_filters.sort_unstable();
     request.producer_id_filters.sort_unstable();
-    let pattern = request.transactional_id_pattern.as_deref().filter(|text| !text.is_empty());
-    let pattern = pattern.map(|text| Pattern::new(text).ok_or(ErrorCode::InvalidRegularExpression));
-    let pattern = pattern.transpose()?;
+    let pattern = match request.transactional_id_pattern.take().filter(|text| !text.is_empty()) {
+        Some(text) => Some((text, PatternTurn::wait(broker, context).await)),
+        None => None,
+    };
     let mut listed = broker.transactions.list()?;
     let now = broker.metadata.now().wall;
     listed.retain(|listing| {
         let id = Resource { kind: ResourceType::TransactionalId, name: &listing.transactional_id };
-        is_wanted(listing, &request, now)
-            && context.gate.allows(Operation::Describe, id)
-            && pattern.as_ref().is_none_or(|pattern| pattern.is_match(id.name))
+        is_wanted(listing, &request, now) && context.gate.allows(Operation::Describe, id)
     });
+    if let Some((text, turn)) = pattern {
+        let selected = turn.select(text, listed, |listing| &listing.transactional_id).await;
+        listed = selected.ok_or(ErrorCode::InvalidRegularExpression)?;
+    }
     let transaction_states = listed.into_iter().map(|listing| TransactionState {
         transactional_id: listing.transactional_id.to_string(),
         producer_id: listing.producer_id.0,
