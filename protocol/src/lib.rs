@@ -15,6 +15,7 @@ pub mod records;
 pub mod release;
 #[cfg(feature = "scram")]
 pub mod scram;
+pub mod tls;
 pub mod units;
 pub mod url;
 pub mod vocabulary;

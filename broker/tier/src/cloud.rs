@@ -217,6 +217,7 @@ fn explain(error: object_store::Error) -> BucketError {
             {
                 text = format!("{text}: {cause}");
             }
+            text = varve_protocol::tls::explain(&text);
             if text.contains("URL scheme is not allowed") {
                 text.push_str("; for an endpoint without TLS, set AWS_ALLOW_HTTP=true or AZURE_ALLOW_HTTP=true");
             }

@@ -171,7 +171,7 @@ fn handshake_error(address: &Address, error: &io::Error) -> ConnectError {
     if error.kind() == io::ErrorKind::InvalidData {
         return ConnectError::Tls {
             address,
-            reason: error.to_string(),
+            reason: varve_protocol::tls::explain(error),
             hint: ConnectHint::of_io(error),
         };
     }

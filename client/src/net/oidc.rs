@@ -7,6 +7,7 @@ use base64::Engine as _;
 use std::sync::Arc;
 use std::time::Duration;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use varve_protocol::tls::explain;
 
 /// For each step of a fetch: the lookup, connecting, the request and the response.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,7 +54,7 @@ fn fetch(agent: &ureq::Agent, config: &SaslConfig) -> Result<Token, ConnectError
         .chain(config.scope.as_deref().map(|scope| ("scope", scope)));
     let response =
         agent.post(url).header("authorization", format!("Basic {basic}")).send_form(form);
-    let mut response = response.map_err(|error| failed(error.to_string(), true))?;
+    let mut response = response.map_err(|error| failed(explain(&error), true))?;
     let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec();
     let body = body.map_err(|error| failed(error.to_string(), true))?;
     let status = response.status();

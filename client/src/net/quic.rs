@@ -30,6 +30,7 @@ use std::time::Duration;
 use varve_dns::{ATTEMPT_DELAY, race};
 use stream::Link;
 pub(super) use stream::Sending;
+use varve_protocol::tls::explain;
 
 /// The protocol name for Kafka's protocol over QUIC (RFC 7301).
 const ALPN: &[u8] = b"varve-kafka/1";
@@ -181,14 +182,18 @@ fn connect_error(address: &Address, error: ConnectionError) -> ConnectError {
     let hint = ConnectHint::of_quic(&error);
     match error {
         ConnectionError::TransportError(error) => {
-            ConnectError::Tls { address, reason: error.to_string(), hint }
+            ConnectError::Tls { address, reason: explain(&error), hint }
         }
         // A broker that is stopping sends these two during the handshake.
         ConnectionError::ConnectionClosed(close)
             if close.error_code != quinn::TransportErrorCode::CONNECTION_REFUSED
                 && close.error_code != quinn::TransportErrorCode::APPLICATION_ERROR =>
         {
-            ConnectError::Tls { address, reason: format!("rejected by the broker: {close}"), hint }
+            ConnectError::Tls {
+                address,
+                reason: format!("rejected by the broker: {}", explain(&close)),
+                hint,
+            }
         }
         error => ConnectError::Unreachable { address, reason: error.to_string(), hint },
     }

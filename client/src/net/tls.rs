@@ -6,6 +6,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use std::path::Path;
 use std::sync::Arc;
+use varve_protocol::tls::explain;
 
 /// The configuration for TLS over TCP.
 pub(super) fn over_tcp(config: &TlsConfig) -> Result<Arc<ClientConfig>, ConfigError> {
@@ -32,12 +33,13 @@ fn build(
     match (&config.certificate_file, &config.key_file) {
         (Some(certificate), Some(key)) => {
             let key_der = PrivateKeyDer::from_pem_file(key)
-                .map_err(|error| unreadable(key, "private key", &error.to_string()))?;
+                .map_err(|error| unreadable(key, "private key", &explain(&error)))?;
             builder.with_client_auth_cert(certificates(certificate)?, key_der).map_err(|error| {
                 ConfigError::invalid(format!(
-                    "{} with {}: {error}",
+                    "{} with {}: {}",
                     certificate.display(),
-                    key.display()
+                    key.display(),
+                    explain(&error)
                 ))
             })
         }

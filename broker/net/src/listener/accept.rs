@@ -10,6 +10,7 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+use varve_protocol::tls::explain;
 use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::memory::Memory;
 use varve_runtime::memory::MemoryBudget;
@@ -317,7 +318,7 @@ impl TlsPort {
             Ok(0) | Err(_) => Ok(Secured::Closed),
             Ok(_) if first[0] == TLS_FIRST_BYTE => {
                 let accepted = turns.run(self.tls.accept(RetryingStream::new(stream))).await;
-                let (stream, certificate) = accepted.map_err(|error| error.to_string())?;
+                let (stream, certificate) = accepted.map_err(|error| explain(&error))?;
                 Ok(Secured::Tls(stream, certificate))
             }
             Ok(_) if self.plaintext => Ok(Secured::Plain(Socket::Tcp(stream))),

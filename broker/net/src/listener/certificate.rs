@@ -20,6 +20,7 @@ use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 use thiserror::Error;
+use varve_protocol::tls::explain;
 use varve_protocol::vocabulary::TimestampMs;
 use varve_runtime::clock;
 use x509_cert::der::Decode as _;
@@ -38,7 +39,7 @@ pub enum TlsError {
         source: pem::Error,
     },
     /// The certificate and the private key do not match, or the key type is not supported.
-    #[error("the certificate {cert} cannot be used with the key {key}: {source}", cert = cert.display(), key = key.display())]
+    #[error("the certificate {cert} cannot be used with the key {key}: {}", explain(.source), cert = cert.display(), key = key.display())]
     Pair { cert: PathBuf, key: PathBuf, source: rustls::Error },
     /// A CA certificate or a revocation list cannot be used.
     #[error("{path} is not a {what}: {reason}", path = path.display())]
@@ -53,7 +54,7 @@ fn pem_problem(error: &pem::Error) -> String {
     match error {
         pem::Error::MissingSectionEnd { .. } => "the file ends before its END line".to_owned(),
         pem::Error::IllegalSectionStart { .. } => "a BEGIN line is invalid".to_owned(),
-        other => other.to_string(),
+        other => explain(other),
     }
 }
 
@@ -328,7 +329,8 @@ impl PeerChain {
     fn verify(&mut self) -> Result<(), String> {
         self.verified_with = self.source.current.load_full();
         let verified = self.source.verify_client_cert(self.own(), &self.chain[1..], unix_now());
-        verified.map_err(|error| format!("the certificate is no longer valid: {error}"))?;
+        verified
+            .map_err(|error| format!("the certificate is no longer valid: {}", explain(&error)))?;
         // A certificate of the chain may have expired that the verification does not need.
         let now = clock::wall();
         self.expires_at =
@@ -382,7 +384,7 @@ fn load_verifiers(ca: &Path, crl: Option<&Path>) -> Result<Verifiers, TlsError> 
         roots.add(authority).map_err(|error| TlsError::Ca {
             path,
             what,
-            reason: error.to_string(),
+            reason: explain(&error),
         })?;
     }
     let what = "revocation list";
@@ -391,7 +393,7 @@ fn load_verifiers(ca: &Path, crl: Option<&Path>) -> Result<Verifiers, TlsError> 
     let invalid = |error: rustls::server::VerifierBuilderError| TlsError::Ca {
         path: crl.unwrap_or(ca).to_owned(),
         what,
-        reason: error.to_string(),
+        reason: explain(&error),
     };
     // A CA without a list has revoked nothing.
     let roots = Arc::new(roots);
@@ -456,4 +458,42 @@ fn chain_expiry(chain: &[CertificateDer<'_>]) -> Option<TimestampMs> {
 fn changed_at(files: &TlsFiles) -> Vec<Option<SystemTime>> {
     let paths = [&files.cert, &files.key].into_iter().chain(&files.ca).chain(&files.crl);
     paths.map(|path| std::fs::metadata(path).and_then(|found| found.modified()).ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn testdata(name: &str) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(name)
+    }
+
+    fn open(cert: &Path, key: &Path) -> Result<Certificate, TlsError> {
+        let files = TlsFiles { cert: cert.to_owned(), key: key.to_owned(), ..TlsFiles::default() };
+        Certificate::open(files, Box::new(|_| Vec::new()))
+    }
+
+    #[test]
+    fn a_self_signed_client_is_accepted_or_its_rejection_is_explained() {
+        let check = |path: &Path| {
+            let own = CertificateDer::from_pem_file(path).unwrap();
+            let verifier = load_verifiers(path, None).unwrap().of_clients;
+            verifier.verify_client_cert(&own, &[], unix_now()).map_err(|error| explain(&error))
+        };
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        std::fs::write(file.path(), params.self_signed(&key).unwrap().pem()).unwrap();
+        check(file.path()).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        std::fs::write(file.path(), params.self_signed(&key).unwrap().pem()).unwrap();
+        assert!(check(file.path()).unwrap_err().contains("is marked as a CA"));
+        assert!(check(&testdata("version-1.pem")).unwrap_err().contains("has X.509 version 1"));
+    }
+
+    #[test]
+    fn an_unsupported_key_is_explained() {
+        let error = open(&testdata("version-1.pem"), &testdata("p-521-key.pem")).unwrap_err();
+        assert!(error.to_string().contains("such as P-521"), "{error}");
+    }
 }

@@ -81,7 +81,7 @@ pub enum FrameError {
     )]
     TooSlow { arrived: usize, size: usize },
     /// The socket failed.
-    #[error("{0}")]
+    #[error("{}", varve_protocol::tls::explain(.0))]
     Io(#[from] io::Error),
 }
 

@@ -19,6 +19,7 @@ use quinn::{
 use rustls::pki_types::CertificateDer;
 use thiserror::Error;
 use tokio::sync::watch;
+use varve_protocol::tls;
 use varve_runtime::metrics::TransportKind;
 use varve_runtime::spawn::Tasks;
 
@@ -253,8 +254,10 @@ impl IncomingConnection {
 
 fn explain(error: ConnectionError) -> String {
     match error {
-        ConnectionError::ConnectionClosed(close) => format!("closed by the client: {close}"),
-        error => error.to_string(),
+        ConnectionError::ConnectionClosed(close) => {
+            format!("closed by the client: {}", tls::explain(&close))
+        }
+        error => tls::explain(&error),
     }
 }
 

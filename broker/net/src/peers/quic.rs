@@ -164,7 +164,10 @@ fn explain(peer: BrokerId, error: &ConnectionError) -> DialError {
     };
     // RFC 9001, 4.8.
     if (0x100..0x200).contains(&u64::from(code)) {
-        DialError::Hello(HelloError::Untrusted { broker: peer, reason: error.to_string() })
+        DialError::Hello(HelloError::Untrusted {
+            broker: peer,
+            reason: varve_protocol::tls::explain(error),
+        })
     } else {
         DialError::Quic(error.to_string())
     }

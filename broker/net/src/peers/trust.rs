@@ -15,6 +15,7 @@ use rustls::client::{Resumption, verify_server_name};
 use rustls::pki_types::CertificateDer;
 use rustls::server::ParsedCertificate;
 use varve_config::PeerNames;
+use varve_protocol::tls::explain;
 use varve_protocol::vocabulary::BrokerId;
 
 use super::hello::HelloError;
@@ -103,14 +104,16 @@ fn rejections(loaded: &Loaded, names: &PeerNames, broker: BrokerId) -> Vec<Strin
                 verifiers.of_servers.verify_server_cert(own, between, &name, &[], unix_now())
             {
                 problems.push(format!(
-                    "brokers that connect to this broker will reject the certificate: {error}"
+                    "brokers that connect to this broker will reject the certificate: {}",
+                    explain(&error)
                 ));
             }
         }
     }
     if let Err(error) = verifiers.of_clients.verify_client_cert(own, between, unix_now()) {
         problems.push(format!(
-            "brokers that this broker connects to will reject the certificate: {error}"
+            "brokers that this broker connects to will reject the certificate: {}",
+            explain(&error)
         ));
     }
     problems

@@ -13,6 +13,7 @@ use quinn::{Connection, Endpoint, VarInt};
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use varve_protocol::tls::explain;
 use varve_protocol::vocabulary::BrokerId;
 use varve_protocol::wire::EncodedFrame;
 use varve_runtime::{Socket, Stream, with_environment};
@@ -132,11 +133,5 @@ pub(super) async fn over_tls(
 /// learn only with its first read that its certificate was rejected.
 pub(super) fn tls_rejection(peer: BrokerId, error: &io::Error) -> Option<HelloError> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
-    let reason = match error {
-        rustls::Error::AlertReceived(alert) => {
-            format!("the other broker rejected this broker's certificate: {alert:?}")
-        }
-        error => error.to_string(),
-    };
-    Some(HelloError::Untrusted { broker: peer, reason })
+    Some(HelloError::Untrusted { broker: peer, reason: explain(error) })
 }

@@ -10,6 +10,7 @@ use serde_json::Value;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use varve_config::OidcConfig;
 use varve_net::listener::{TlsError, read_all};
+use varve_protocol::tls::explain;
 use varve_protocol::url::is_safe_url;
 use varve_runtime::{clock, spawn};
 
@@ -141,7 +142,7 @@ impl Provider {
         let body = self.agent.get(url).call().and_then(|mut response| {
             response.body_mut().with_config().limit(DOCUMENT_BYTES_MAX).read_to_vec()
         });
-        let body = body.map_err(|error| format!("{url}: {error}"))?;
+        let body = body.map_err(|error| format!("{url}: {}", explain(&error)))?;
         serde_json::from_slice(&body).map_err(|error| format!("{url} is not JSON: {error}"))
     }
 }

@@ -57,9 +57,10 @@ impl SharedConnection {
     pub(super) fn fail(&self, operation: &str, error: &io::Error) {
         // Over QUIC, only the cause contains the reason why the broker closed the connection.
         let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+        let reason = varve_protocol::tls::explain(&format!("{error}{cause}"));
         self.close_with(&RequestError::Disconnected {
             address: self.address.to_string(),
-            reason: format!("failed to {operation}: {error}{cause}"),
+            reason: format!("failed to {operation}: {reason}"),
             hint: ConnectHint::of_io(error),
         });
     }

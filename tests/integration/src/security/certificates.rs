@@ -197,6 +197,24 @@ fn certificates_log_in_until_they_are_revoked() {
     );
 }
 
+/// Regression: the log had only the name of an enum variant.
+#[test]
+fn the_log_says_why_a_certificate_is_rejected() {
+    let folder = tempfile::tempdir().unwrap();
+    let authority = Authority::create(folder.path());
+    authority.issue("broker", true);
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let pem = params.self_signed(&key).unwrap().pem() + &key.serialize_pem();
+    std::fs::write(authority.path("self-signed"), pem).unwrap();
+    let (broker, _) = start(&authority);
+    assert!(!is_served(&mut authority.connect(broker.address(), "self-signed")));
+    wait_for("the explanation", PATIENCE, || {
+        broker.log_tail().contains("basicConstraints=critical,CA:FALSE").then_some(())
+    });
+}
+
 /// Regression: the listener for clients loaded it, and locked out all clients.
 #[test]
 fn a_certificate_that_the_internal_listener_rejects_is_not_shown_to_clients() {
