@@ -23,7 +23,7 @@ use thiserror::Error;
 use varve_protocol::tls::explain;
 use varve_protocol::vocabulary::TimestampMs;
 use varve_runtime::clock;
-use x509_cert::der::Decode as _;
+use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
@@ -359,11 +359,7 @@ pub fn warn_if_readable(path: &Path) {
 
 fn load(files: &TlsFiles, check: &Check) -> Result<Loaded, TlsError> {
     let TlsFiles { cert, key, ca, crl, .. } = files;
-    let pair = CertifiedKey::from_der(
-        read_all(cert, "certificate")?,
-        private_key(key)?,
-        &crate::crypto::provider(),
-    );
+    let pair = certified_key(read_all(cert, "certificate")?, private_key(key)?);
     let pair =
         pair.map_err(|source| TlsError::Pair { cert: cert.clone(), key: key.clone(), source })?;
     let verifiers = ca.as_deref().map(|ca| load_verifiers(ca, crl.as_deref())).transpose()?;
@@ -372,6 +368,26 @@ fn load(files: &TlsFiles, check: &Check) -> Result<Loaded, TlsError> {
         problems if problems.is_empty() => Ok(loaded),
         problems => Err(TlsError::Rejected { cert: cert.clone(), problems }),
     }
+}
+
+/// Like [`CertifiedKey::from_der`], which cannot compare the keys of an X.509 version 1 certificate.
+/// Java and OpenSSL accept such a certificate from a broker.
+fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<CertifiedKey, rustls::Error> {
+    let key = crate::crypto::provider().key_provider.load_private_key(key)?;
+    let pair = CertifiedKey::new(chain, key);
+    let own = x509_cert::Certificate::from_der(pair.end_entity_cert()?).ok();
+    let certified =
+        own.and_then(|own| own.tbs_certificate().subject_public_key_info().to_der().ok());
+    let is_same = certified
+        .zip(pair.key.public_key())
+        .is_some_and(|(certified, public)| certified[..] == public[..]);
+    if !is_same {
+        pair.keys_match()?;
+    }
+    Ok(pair)
 }
 
 fn load_verifiers(ca: &Path, crl: Option<&Path>) -> Result<Verifiers, TlsError> {
@@ -489,6 +505,15 @@ mod tests {
         std::fs::write(file.path(), params.self_signed(&key).unwrap().pem()).unwrap();
         assert!(check(file.path()).unwrap_err().contains("is marked as a CA"));
         assert!(check(&testdata("version-1.pem")).unwrap_err().contains("has X.509 version 1"));
+    }
+
+    #[test]
+    fn a_broker_can_present_a_certificate_of_version_1() {
+        let old = testdata("version-1.pem");
+        open(&old, &old).unwrap();
+        let other = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(other.path(), rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
+        assert!(open(&old, other.path()).is_err());
     }
 
     #[test]
