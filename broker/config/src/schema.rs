@@ -289,10 +289,16 @@ settings! {
     OidcConfig {
         /// The URL of the provider, exactly as its tokens have it in `iss`.
         issuer: Option<String> = None;
-        /// What tokens must have in `aud`.
-        audience: Option<String> = None;
-        /// The URL of the provider's keys. If unset, the broker finds it through OpenID discovery.
+        /// Tokens must have one of these values in the claim `audience_claim`.
+        audience: Vec<String> = Vec::new();
+        /// The claim with the audience, such as "client_id" for Amazon Cognito, whose tokens lack `aud`.
+        audience_claim: String = "aud".to_owned();
+        /// The URL of the provider's keys, or "file:///PATH". If unset, the broker finds it through OpenID
+        /// discovery.
         jwks_url: Option<String> = None;
+        /// Allows fetching the keys without TLS from an address other than loopback. Everyone who can
+        /// change that traffic can then log in as any user.
+        allow_insecure_http: bool = false;
         /// PEM file with the CAs of the provider. If unset, those of the system.
         ca: Option<PathBuf> = None;
         /// The claim with the name of the user. Dots lead into nested objects.

@@ -120,19 +120,28 @@ impl BrokerConfig {
     fn check_oidc(&self, found: &mut InvalidValues) {
         let oidc = &self.security.oidc;
         let is_used = self.listeners.for_clients().any(|(_, listener)| listener.accepts_tokens());
-        for (key, value) in [("issuer", &oidc.issuer), ("audience", &oidc.audience)] {
+        for (key, is_unset) in
+            [("issuer", oidc.issuer.is_none()), ("audience", oidc.audience.is_empty())]
+        {
             let message = "must be set, because a listener has \"oidc\" in its auth";
-            found.add_if(format!("security.oidc.{key}"), is_used && value.is_none(), message);
+            found.add_if(format!("security.oidc.{key}"), is_used && is_unset, message);
         }
+        let has_empty_audience = oidc.audience.iter().any(String::is_empty);
+        found.add_if("security.oidc.audience", has_empty_audience, "must not have an empty value");
         let (key, url) = match &oidc.jwks_url {
+            Some(url) if url.starts_with("file:/") => return,
             Some(url) => ("security.oidc.jwks_url", Some(url)),
             None => ("security.oidc.issuer", oidc.issuer.as_ref()),
         };
-        let is_unsafe = url.is_some_and(|url| !is_safe_url(url));
+        let is_allowed = |url: &str| {
+            is_safe_url(url) || (oidc.allow_insecure_http && url.starts_with("http://"))
+        };
         found.add_if(
             key,
-            is_unsafe,
-            "must start with https://, or with http:// and a loopback address",
+            url.is_some_and(|url| !is_allowed(url)),
+            "must start with https://, or with http:// and a loopback address; otherwise set \
+             security.oidc.jwks_url to a file:/// with the keys, or \
+             security.oidc.allow_insecure_http = true if nobody can change the traffic",
         );
     }
 

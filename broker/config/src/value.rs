@@ -258,10 +258,12 @@ impl ConfigValue for String {
 impl ConfigValue for Vec<String> {
     const EXPECTED: &'static str = "a list of strings, such as [\"a\", \"b\"]";
 
-    /// Outside of a file, `;` separates the items.
+    /// Outside of a file, `;` separates the items. In a file, one item needs no brackets.
     fn read(raw: &Raw) -> Option<Self> {
         match raw {
             Raw::Array(items) => items.iter().map(String::read).collect(),
+            Raw::Text(item) if item.is_empty() => Some(Vec::new()),
+            Raw::Text(item) => Some(vec![item.clone()]),
             Raw::Word(list) if list.starts_with('[') => {
                 list.parse::<toml::Value>().ok()?.try_into().ok()
             }

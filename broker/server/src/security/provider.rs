@@ -1,5 +1,5 @@
 //! The keys of an OpenID provider. They are fetched on a timer, and when a token names an unknown
-//! one. While the provider is down, the last keys stay in use.
+//! one. While the provider is down, the last keys stay in use. A file with keys is read in the same way.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,6 +26,7 @@ const DOCUMENT_BYTES_MAX: u64 = 1 << 20;
 pub(crate) struct Provider {
     expected: Expected,
     jwks_url: Option<String>,
+    allow_insecure_http: bool,
     agent: ureq::Agent,
     keys: ArcSwap<Vec<Key>>,
     /// Why the last fetch has failed.
@@ -37,8 +38,17 @@ pub(crate) struct Provider {
 impl Provider {
     /// Does not connect yet. `None` without an issuer or an audience.
     pub(crate) fn open(config: &OidcConfig) -> Result<Option<Self>, TlsError> {
-        let OidcConfig { issuer, audience, jwks_url, ca, user_claim, roles_claim } = config.clone();
-        let Some((issuer, audience)) = issuer.zip(audience) else { return Ok(None) };
+        let OidcConfig {
+            issuer,
+            audience,
+            audience_claim,
+            jwks_url,
+            allow_insecure_http,
+            ca,
+            user_claim,
+            roles_claim,
+        } = config.clone();
+        let Some(issuer) = issuer.filter(|_| !audience.is_empty()) else { return Ok(None) };
         let roots: Vec<CertificateDer<'_>> = match ca {
             Some(path) => read_all(&path, "certificate")?,
             None => rustls_native_certs::load_native_certs().certs,
@@ -57,8 +67,15 @@ impl Provider {
                     .filter(|_| jwks_url.as_ref().unwrap_or(&issuer).starts_with("https")),
             );
         Ok(Some(Self {
-            expected: Expected { issuer, audience, user_claim, roles_claim },
+            expected: Expected {
+                issuer,
+                audiences: audience,
+                audience_claim,
+                user_claim,
+                roles_claim,
+            },
             jwks_url,
+            allow_insecure_http,
             agent: agent.build().new_agent(),
             keys: ArcSwap::default(),
             error: ArcSwap::default(),
@@ -130,8 +147,14 @@ impl Provider {
                         found["issuer"]
                     ));
                 }
-                let url = found["jwks_uri"].as_str().filter(|url| is_safe_url(url));
-                url.ok_or("the provider names no jwks_uri with https")?.to_owned()
+                let is_allowed = |url: &&str| {
+                    is_safe_url(url) || (self.allow_insecure_http && url.starts_with("http://"))
+                };
+                let url = found["jwks_uri"].as_str().filter(is_allowed).ok_or(
+                    "the provider names no jwks_uri with https; set security.oidc.jwks_url, or \
+                     security.oidc.allow_insecure_http = true",
+                );
+                url?.to_owned()
             }
         };
         let keys = parse_keys(&self.get(&url)?);
@@ -139,9 +162,12 @@ impl Provider {
     }
 
     fn get(&self, url: &str) -> Result<Value, String> {
-        let body = self.agent.get(url).call().and_then(|mut response| {
-            response.body_mut().with_config().limit(DOCUMENT_BYTES_MAX).read_to_vec()
-        });
+        let body = match url.strip_prefix("file:") {
+            Some(path) => std::fs::read(path).map_err(ureq::Error::Io),
+            None => self.agent.get(url).call().and_then(|mut response| {
+                response.body_mut().with_config().limit(DOCUMENT_BYTES_MAX).read_to_vec()
+            }),
+        };
         let body = body.map_err(|error| format!("{url}: {}", explain(&error)))?;
         serde_json::from_slice(&body).map_err(|error| format!("{url} is not JSON: {error}"))
     }

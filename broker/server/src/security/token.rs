@@ -20,7 +20,9 @@ const ROLES_MAX: usize = 256;
 #[derive(Clone, Debug)]
 pub(super) struct Expected {
     pub(super) issuer: String,
-    pub(super) audience: String,
+    /// One of them is enough.
+    pub(super) audiences: Vec<String>,
+    pub(super) audience_claim: String,
     pub(super) user_claim: String,
     pub(super) roles_claim: String,
 }
@@ -37,13 +39,21 @@ pub(super) struct Verified {
 pub(super) enum TokenError {
     #[error("the token is not a signed JWT")]
     Malformed,
-    #[error("the broker has no key of security.oidc.issuer for this token")]
+    #[error(
+        "the broker has no key of security.oidc.issuer for this token; security.oidc.jwks_url must \
+         have its RSA, P-256, P-384 or Ed25519 key"
+    )]
     UnknownKey,
     #[error("the signature of the token is wrong")]
     Signature,
     #[error("the claim iss of the token differs from security.oidc.issuer")]
     Issuer,
-    #[error("the claim aud of the token lacks security.oidc.audience")]
+    #[error(
+        "the token has no audience; set security.oidc.audience_claim to a claim that names the \
+         application, such as client_id"
+    )]
+    NoAudience,
+    #[error("the token is for another audience; to accept it, add that to security.oidc.audience")]
     Audience,
     #[error("the token has expired, or has no claim exp")]
     Expired,
@@ -134,10 +144,10 @@ pub(super) fn verify(
     let claims = signed_claims(token, keys)?;
     let require = |condition: bool, error| condition.then_some(()).ok_or(error);
     require(claims["iss"] == *expected.issuer, TokenError::Issuer)?;
-    require(
-        strings(&claims["aud"]).any(|audience| audience == expected.audience),
-        TokenError::Audience,
-    )?;
+    let audience = claim(&claims, &expected.audience_claim);
+    require(!audience.is_null(), TokenError::NoAudience)?;
+    let is_expected = |found: &str| expected.audiences.iter().any(|known| known == found);
+    require(strings(audience).any(is_expected), TokenError::Audience)?;
     let now = now.0 as f64 / 1_000.0;
     let remaining = claims["exp"].as_f64().ok_or(TokenError::Expired)? - now;
     require(remaining > -SKEW_SECONDS, TokenError::Expired)?;
@@ -214,12 +224,13 @@ mod tests {
         let keys = parse_keys(
             &json!({"keys": [key("k", "sig", 1), key("e", "enc", 2), {"kty": "oct", "k": "AA"}]}),
         );
-        let [issuer, audience, user_claim, roles_claim] =
-            ["i", "a", "sub", "r.all"].map(str::to_owned);
+        let [issuer, audience_claim, user_claim, roles_claim] =
+            ["i", "aud", "sub", "r.all"].map(str::to_owned);
+        let audiences = vec!["a".to_owned(), "b".to_owned()];
         verify(
             &token,
             &keys,
-            &Expected { issuer, audience, user_claim, roles_claim },
+            &Expected { issuer, audiences, audience_claim, user_claim, roles_claim },
             TimestampMs(1_000_000),
         )
     }
@@ -262,7 +273,9 @@ mod tests {
             (json!({"iss": "other"}), Some(Issuer)),
             (json!({"iss": null}), Some(Issuer)),
             (json!({"aud": "other"}), Some(Audience)),
-            (json!({"aud": null}), Some(Audience)),
+            (json!({"aud": "b"}), None),
+            (json!({"aud": []}), Some(Audience)),
+            (json!({"aud": null, "client_id": "a"}), Some(NoAudience)),
             (json!({"exp": 970}), Some(Expired)),
             (json!({"exp": null}), Some(Expired)),
             (json!({"nbf": 1_031}), Some(Early)),

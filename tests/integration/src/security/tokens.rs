@@ -1,4 +1,4 @@
-//! Tokens of a provider with HTTPS. `tests/suites/logins` uses real providers.
+//! Tokens, and the sources of their keys. `tests/suites/logins` uses real providers.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -25,6 +25,14 @@ fn key() -> Ed25519KeyPair {
 
 fn token(user: &str, role: &str) -> String {
     let claims = json!({"iss": "issuer", "aud": "varve", "exp": wall_ms() / 1_000 + 600, "name": user, "realm": {"roles": [role]}});
+    sign(claims)
+}
+
+fn public_key() -> serde_json::Value {
+    json!({"kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key().public_key())})
+}
+
+fn sign(claims: serde_json::Value) -> String {
     let signed = [json!({"alg": "EdDSA"}), claims]
         .map(|it| URL_SAFE_NO_PAD.encode(it.to_string()))
         .join(".");
@@ -45,8 +53,7 @@ fn start_provider(authority: &Authority) -> String {
     );
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}/", listener.local_addr().unwrap());
-    let keys =
-        [json!({"kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key().public_key())})];
+    let keys = [public_key()];
     let body = json!({"keys": keys, "access_token": token("app", "readers"), "expires_in": 600})
         .to_string();
     spawn::thread("provider", move || {
@@ -137,6 +144,56 @@ fn roles_come_only_from_tokens_whose_keys_came_over_verified_tls() {
     tenant.broker.set("security.oidc.ca", &format!("{:?}", stranger.path("ca")));
     tenant.broker.restart();
     assert!(matches!(fetching(&authority), Err(ConnectError::Authentication { .. })));
+}
+
+/// Whether a token with this `client_id` and without `aud` logs in.
+fn logs_in(tenant: &Tenant, client_id: &str) -> bool {
+    let expiry = wall_ms() / 1_000 + 600;
+    let token = sign(json!({"iss": "issuer", "client_id": client_id, "exp": expiry, "sub": "app"}));
+    let supply = move || std::future::ready(Ok::<_, String>(Token::new(&token, PATIENCE)));
+    topics(tenant.builder().tokens_from(supply)).is_ok()
+}
+
+const WITHOUT_AUD: [(&str, &str); 4] = [
+    ("listeners.kafka.auth", r#"["password", "oidc"]"#),
+    ("security.oidc.issuer", r#""issuer""#),
+    ("security.oidc.audience", r#"["billing", "shipping"]"#),
+    ("security.oidc.audience_claim", r#""client_id""#),
+];
+
+#[test]
+fn keys_come_from_a_file_and_another_claim_has_the_audience() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), json!({"keys": [public_key()]}).to_string()).unwrap();
+    let url = format!("\"file://{}\"", file.path().display());
+    let mut settings = WITHOUT_AUD.to_vec();
+    settings.push(("security.oidc.jwks_url", url.as_str()));
+    let tenant = Tenant::start(&settings);
+    assert!(logs_in(&tenant, "billing") && logs_in(&tenant, "shipping"));
+    assert!(!logs_in(&tenant, "stranger"));
+}
+
+#[test]
+fn keys_come_over_plain_http_only_if_that_is_allowed() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    // This address leads to the local machine, but is no loopback address.
+    let url = format!("\"http://0.0.0.0:{}/\"", listener.local_addr().unwrap().port());
+    let body = json!({"keys": [public_key()]}).to_string();
+    spawn::thread("provider", move || {
+        for mut socket in listener.incoming().flatten() {
+            let _ = BufReader::new(&mut socket).read_line(&mut String::new());
+            let _ =
+                write!(socket, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+            let _ = std::io::copy(&mut socket, &mut std::io::sink());
+        }
+    });
+    let mut settings = WITHOUT_AUD.to_vec();
+    settings.push(("security.oidc.jwks_url", url.as_str()));
+    let folder = tempfile::tempdir().unwrap();
+    let log = BrokerProcess::begin(folder.path(), &settings).wait_rejected();
+    assert!(log.contains("security.oidc.allow_insecure_http"), "{log}");
+    settings.push(("security.oidc.allow_insecure_http", "true"));
+    assert!(logs_in(&Tenant::start(&settings), "billing"));
 }
 
 /// Kafka CVE-2026-110985, CVE-2026-110952.

@@ -326,7 +326,9 @@ static OF_SECURITY: &[(&str, &[&str])] = &[
         &[
             "security.oidc.issuer",
             "security.oidc.audience",
+            "security.oidc.audience_claim",
             "security.oidc.jwks_url",
+            "security.oidc.allow_insecure_http",
             "security.oidc.ca",
             "security.oidc.user_claim",
             "security.oidc.roles_claim",
