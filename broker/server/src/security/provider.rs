@@ -12,14 +12,16 @@ use varve_config::OidcConfig;
 use varve_net::listener::{TlsError, read_all};
 use varve_protocol::tls::explain;
 use varve_protocol::url::is_safe_url;
-use varve_runtime::{clock, spawn};
+use varve_runtime::spawn::{self, Thread};
+use varve_runtime::{ThreadKind, clock};
 
 use super::token::{Expected, Key, TokenError, Verified, parse_keys, verify};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// Strangers can name unknown keys, so they cause at most one fetch in this time.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
-const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
+/// For each step of a fetch: the lookup, connecting, the request and the response.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const DOCUMENT_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Debug)]
@@ -59,7 +61,6 @@ impl Provider {
             .root_certs(RootCerts::Specific(Arc::new(roots)));
         let agent = ureq::Agent::config_builder()
             .tls_config(tls.build())
-            .timeout_global(Some(FETCH_TIMEOUT))
             .max_redirects(0)
             .max_idle_connections(0)
             .proxy(
@@ -76,7 +77,7 @@ impl Provider {
             },
             jwks_url,
             allow_insecure_http,
-            agent: agent.build().new_agent(),
+            agent: varve_dns::http_agent(agent, STEP_TIMEOUT),
             keys: ArcSwap::default(),
             error: ArcSwap::default(),
             fetched_at: Arc::default(),
@@ -115,8 +116,7 @@ impl Provider {
             return;
         }
         let this = Arc::clone(self);
-        // It finishes even if the client that waits for it disconnects.
-        let fetch = spawn::blocking(move || {
+        let fetch = move || {
             let error = this.fetch_keys().map(|keys| this.keys.store(Arc::new(keys))).err();
             if let Some(error) = error.as_ref().filter(|_| this.error() != error) {
                 tracing::warn!(
@@ -127,8 +127,13 @@ impl Provider {
             }
             this.error.store(Arc::new(error));
             *fetched_at = Some(clock::now());
-        });
-        fetch.await;
+        };
+        // It finishes even if the client that waits for it disconnects, and takes no thread of the disks.
+        match Thread::start("keys", ThreadKind::Disk) {
+            Ok(thread) => thread.run("fetch of keys", async { spawn::blocking(fetch).await }),
+            Err(error) => return self.error.store(Arc::new(Some(error.to_string()))),
+        }
+        drop(self.fetched_at.lock().await);
     }
 
     /// Blocks on the network.
