@@ -41,6 +41,8 @@ const TCP_USER_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The connection is closed after this number of unacknowledged keepalive probes.
 const KEEPALIVE_PROBES_MAX: u32 = 3;
+/// The longest time without a packet to a client. Kafka uses that of the system, usually two hours.
+const CLIENT_KEEPALIVE_IDLE_MAX: Duration = Duration::from_secs(120);
 
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 
@@ -214,6 +216,19 @@ pub fn set_keepalive(stream: &TcpStream) -> io::Result<()> {
     let unacknowledged_ms = u32::try_from(TCP_USER_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
     sockopt::set_tcp_user_timeout(stream, unacknowledged_ms)?;
     Ok(())
+}
+
+/// Sends keepalive probes before a NAT gateway forgets an idle connection, which some do after four
+/// minutes. A shorter `net.ipv4.tcp_keepalive_time` stays in effect. The system decides when a
+/// client that does not respond is gone.
+///
+/// # Errors
+/// The error of the socket.
+pub fn set_client_keepalive(stream: &TcpStream) -> io::Result<()> {
+    use rustix::net::sockopt;
+    sockopt::set_socket_keepalive(stream, true)?;
+    let idle = sockopt::tcp_keepidle(stream)?.min(CLIENT_KEEPALIVE_IDLE_MAX);
+    Ok(sockopt::set_tcp_keepidle(stream, idle)?)
 }
 
 #[cfg(test)]

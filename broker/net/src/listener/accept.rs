@@ -17,7 +17,7 @@ use varve_runtime::memory::MemoryBudget;
 use varve_runtime::metrics::{ConnectionMetrics, Metrics, TransportKind};
 use varve_runtime::spawn::{self, Tasks};
 use varve_runtime::turns::Turns;
-use varve_runtime::{Acceptor, Socket, set_keepalive};
+use varve_runtime::{Acceptor, Socket, set_client_keepalive, set_keepalive};
 
 use super::connection::Client;
 use super::connection::{self, Ended, ListenerContext};
@@ -54,7 +54,7 @@ pub struct Listener {
     tls: Option<TlsPort>,
     quic: Option<QuicPort>,
     /// Whether TCP keepalive detects a peer whose machine or network has failed.
-    uses_keepalive: bool,
+    is_between_brokers: bool,
     suspended: watch::Receiver<bool>,
 }
 
@@ -70,7 +70,7 @@ impl Listener {
     #[must_use]
     pub fn new(tcp: Box<dyn Acceptor>) -> Listener {
         let (_, suspended) = watch::channel(false);
-        Listener { tcp, tls: None, quic: None, uses_keepalive: false, suspended }
+        Listener { tcp, tls: None, quic: None, is_between_brokers: false, suspended }
     }
 
     /// While `suspended` is true, all connections are closed without their pending responses.
@@ -90,7 +90,7 @@ impl Listener {
     /// Closes TCP connections whose peer machine does not respond, including idle connections.
     #[must_use]
     pub fn with_keepalive(mut self) -> Listener {
-        self.uses_keepalive = true;
+        self.is_between_brokers = true;
         self
     }
 
@@ -143,7 +143,7 @@ pub async fn serve<S: Service>(
     options: ServeOptions,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ListenerStopped> {
-    let Listener { mut tcp, tls, quic, uses_keepalive, mut suspended } = listener;
+    let Listener { mut tcp, tls, quic, is_between_brokers, mut suspended } = listener;
     let ServeOptions { limits, memory, metrics, admission, shutdown_max } = options;
     let bound = tcp.local_addr().map_err(ListenerStopped)?;
     let tls = tls.map(Arc::new);
@@ -179,7 +179,7 @@ pub async fn serve<S: Service>(
             accepted = poll_fn(|context| tcp.poll_accept(context)) => match accepted {
                 Ok(_) if *suspended.borrow() => {}
                 Ok((socket, remote)) => {
-                    let Ok(local) = prepare(&socket, uses_keepalive) else { continue };
+                    let Ok(local) = prepare(&socket, is_between_brokers) else { continue };
                     let local = local.unwrap_or(bound);
                     let order = shared.admission.next_order();
                     let peer = Peer { remote, local, transport: TransportKind::Tcp, order };
@@ -256,12 +256,14 @@ async fn accept_quic(port: Option<&QuicPort>) -> Option<IncomingConnection> {
 }
 
 /// Sets the options of a TCP socket, and returns its local address.
-fn prepare(socket: &Socket, uses_keepalive: bool) -> io::Result<Option<SocketAddr>> {
+fn prepare(socket: &Socket, is_between_brokers: bool) -> io::Result<Option<SocketAddr>> {
     let Socket::Tcp(stream) = socket else { return Ok(None) };
     // Responses are written as a whole, so Nagle's algorithm would only delay them.
     stream.set_nodelay(true)?;
-    if uses_keepalive {
+    if is_between_brokers {
         set_keepalive(stream)?;
+    } else {
+        set_client_keepalive(stream)?;
     }
     stream.local_addr().map(Some)
 }
@@ -336,4 +338,24 @@ fn is_transient(error: &io::Error) -> bool {
     const OF_LINUX: [i32; 13] = [1, 23, 24, 64, 71, 92, 95, 100, 101, 105, 110, 112, 113];
     matches!(error.kind(), ConnectionAborted | ConnectionReset | Interrupted | OutOfMemory)
         || error.raw_os_error().is_some_and(|code| OF_LINUX.contains(&code))
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::net::sockopt;
+
+    use super::*;
+
+    /// Regression: NAT gateways forgot idle connections, and no setting of the kernel could help.
+    #[tokio::test]
+    async fn an_idle_client_gets_probes_but_may_be_silent_for_long() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let socket = Socket::Tcp(stream);
+        prepare(&socket, false).unwrap();
+        let Socket::Tcp(stream) = &socket else { unreachable!() };
+        assert!(sockopt::socket_keepalive(stream).unwrap());
+        assert!(sockopt::tcp_keepidle(stream).unwrap().as_secs() < 240);
+        assert_eq!(sockopt::tcp_user_timeout(stream).unwrap(), 0);
+    }
 }
