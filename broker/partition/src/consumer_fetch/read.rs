@@ -46,8 +46,18 @@ pub struct Pass {
     pub partitions: Vec<(Target, PartitionData)>,
     /// The size of all records.
     pub bytes: usize,
-    /// Whether a partition has an error or another result that must be returned at once.
+    /// Whether a partition has an error, more records than a limit allows, or another result that
+    /// must be returned at once.
     pub is_urgent: bool,
+}
+
+/// What the reads of one pass have found so far.
+#[derive(Default)]
+struct Totals {
+    /// The size of the records from the bucket.
+    remote_bytes: usize,
+    /// A partition has further records that the client may read.
+    is_cut_short: bool,
 }
 
 pub async fn read(
@@ -79,20 +89,21 @@ fn upper(handle: &PartitionHandle, bounds: Bounds) -> Offset {
 fn read_all(targets: Vec<Target>, bounds: Bounds, resources: &dyn ReadResources) -> Pass {
     let mut pass =
         Pass { partitions: Vec::with_capacity(targets.len()), bytes: 0, is_urgent: false };
-    let mut remote_bytes = 0;
+    let mut totals = Totals::default();
     for target in targets {
         let room = bounds.bytes_max.saturating_sub(pass.bytes);
         let is_first = pass.bytes == 0;
         let data = match &target.partition {
             Ok(handle) => {
                 let reader = PartitionReader::new(handle, resources);
-                read_one(reader, &target, bounds, room, is_first, &mut remote_bytes)
+                read_one(reader, &target, bounds, room, is_first, &mut totals)
             }
             Err(code) => rejected(*code),
         };
         pass.bytes += data.records.len();
         // `min_bytes` does not apply to the bucket. A waiting fetch would repeat its downloads.
-        pass.is_urgent |= remote_bytes > 0
+        pass.is_urgent |= totals.remote_bytes > 0
+            || (totals.is_cut_short && pass.bytes > 0)
             || data.error_code != 0
             || data.diverging_epoch.epoch >= 0
             || data.preferred_read_replica >= 0;
@@ -110,14 +121,13 @@ pub fn rejected(code: ErrorCode) -> PartitionData {
     }
 }
 
-/// Adds the size of the records that it reads from the bucket to `remote_bytes`.
 fn read_one(
     reader: PartitionReader<'_>,
     target: &Target,
     bounds: Bounds,
     room: usize,
     is_first: bool,
-    remote_bytes: &mut usize,
+    totals: &mut Totals,
 ) -> PartitionData {
     let handle = reader.handle();
     let requested = target.marked.requested;
@@ -169,12 +179,13 @@ fn read_one(
         bytes_max: room.min(bytes_max),
         at_least_one: is_first,
         lists_aborted: bounds.is_read_committed,
-        downloaded_bytes: *remote_bytes,
+        downloaded_bytes: totals.remote_bytes,
     };
     match reader.poll_read(&request) {
         Poll::Pending => data,
         Poll::Ready(Ok(read)) => {
-            *remote_bytes += read.downloaded_bytes();
+            totals.remote_bytes += read.downloaded_bytes();
+            totals.is_cut_short |= read.next_offset < readable_end;
             data.aborted_transactions =
                 bounds.is_read_committed.then(|| read.aborted.iter().map(aborted_entry).collect());
             data.records = read.into_record_set();
