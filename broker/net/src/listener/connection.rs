@@ -285,6 +285,8 @@ struct Connection<'a, S: Service, R, W> {
     waiting_bytes: usize,
     /// The client is throttled: no request is read before this time (KIP-219).
     muted_until: Option<Instant>,
+    /// One bit for each API key that the client has used since its login.
+    used_apis: u128,
     share: Share,
     calls: Arc<CallQueue>,
     /// The request that waits for a place in `calls`. No further one is read meanwhile.
@@ -293,12 +295,31 @@ struct Connection<'a, S: Service, R, W> {
 
 enum Event {
     Frame(Frame),
+    /// The next request is the first one with this API key.
+    FirstUse(i16),
     Place(Place),
     Response(Option<Response>),
     Unmuted,
     /// Nothing has happened for this long.
     Quiet(Duration),
     Stop,
+}
+
+/// The bit of an API key. varve's own keys have none.
+fn api_bit(api_key: i16) -> u128 {
+    u32::try_from(api_key).ok().and_then(|key| 1_u128.checked_shl(key)).unwrap_or(0)
+}
+
+async fn next_request(
+    reader: &mut FrameReader<'_, impl Incoming>,
+    used_apis: u128,
+    is_alone: bool,
+) -> Result<Event, FrameError> {
+    let api_key = reader.peek_api_key().await?;
+    if api_bit(api_key) & !used_apis != 0 {
+        return Ok(Event::FirstUse(api_key));
+    }
+    reader.next_of(is_alone).await.map(Event::Frame)
 }
 
 /// Waits for a place while there is room to decode. Earlier requests in the queue may use that room up.
@@ -343,6 +364,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             muted_until: None,
+            used_apis: 0,
             share: Share::default(),
             queued: None,
         };
@@ -369,6 +391,11 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                     Some(place) => self.on_frame(frame, place).await?,
                     None => self.queued = Some(frame),
                 },
+                Event::FirstUse(api_key) => {
+                    self.used_apis |= api_bit(api_key);
+                    let until = self.shared.service.first_mute(self.session, api_key);
+                    self.muted_until = self.muted_until.max(until.map(Instant::from));
+                }
                 Event::Place(place) => {
                     let frame = self.queued.take().expect("it has waited for the place");
                     self.on_frame(frame, place).await?;
@@ -400,7 +427,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         if !self.ticket.log_in(owner) {
             return Err(Ended::ConnectionsMax);
         }
-        self.muted_until = self.shared.service.first_mute(self.session).map(Instant::from);
+        self.used_apis = 0;
         self.lift_login_limits();
         Ok(())
     }
@@ -470,7 +497,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             event = async {
                 match queued_bytes {
                     Some(bytes) => Ok(Event::Place(enter(&self.calls, &mut self.reader, bytes).await)),
-                    None if has_room => self.reader.next_of(is_alone).await.map(Event::Frame),
+                    None if has_room => next_request(&mut self.reader, self.used_apis, is_alone).await,
                     None => Err(self.reader.closed().await),
                 }
             }, if queued_bytes.is_some() || has_room || ends_with_peer => Ok(event?),

@@ -200,13 +200,29 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
                 let permit = self.take_whole(wanted, is_only).await;
                 return Ok(self.split(wanted, permit));
             }
-            self.make_room(wanted).await;
-            match self.receive(wanted).await? {
-                0 if self.buffer.is_empty() => return Err(FrameError::Closed),
-                0 => return Err(FrameError::UnexpectedEof),
-                count => self.received.add(count as u64),
-            }
+            self.receive_more(wanted).await?;
         }
+    }
+
+    /// Returns the API key of the next frame, and takes no memory of a budget for it.
+    pub(super) async fn peek_api_key(&mut self) -> Result<i16, FrameError> {
+        loop {
+            self.parse_size()?;
+            if let Some(key) = self.buffer.get(SIZE_BYTES..).and_then(<[u8]>::first_chunk) {
+                return Ok(i16::from_be_bytes(*key));
+            }
+            self.receive_more(SIZE_BYTES + size_of::<i16>()).await?;
+        }
+    }
+
+    async fn receive_more(&mut self, wanted: usize) -> Result<(), FrameError> {
+        self.make_room(wanted).await;
+        match self.receive(wanted).await? {
+            0 if self.buffer.is_empty() => return Err(FrameError::Closed),
+            0 => return Err(FrameError::UnexpectedEof),
+            count => self.received.add(count as u64),
+        }
+        Ok(())
     }
 
     /// Waits until a frame of this size may be decoded.

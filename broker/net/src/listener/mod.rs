@@ -165,8 +165,8 @@ pub trait Service: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Until when no request is read after the login.
-    fn first_mute(&self, _: &Self::State) -> Option<Instant> {
+    /// Until when the first request of a connection with this API key is not read.
+    fn first_mute(&self, _: &Self::State, _api_key: i16) -> Option<Instant> {
         None
     }
 

@@ -127,8 +127,8 @@ impl Service for ClientService {
         checked.map_err(|message| SessionEnd { reason: RejectReason::Authentication, message })
     }
 
-    fn first_mute(&self, session: &Session) -> Option<Instant> {
-        session.first_mute()
+    fn first_mute(&self, session: &Session, api_key: i16) -> Option<Instant> {
+        session.first_mute(api_key)
     }
 
     fn muted_until(&self, session: &Session) -> Option<Instant> {
@@ -155,7 +155,8 @@ pub(crate) async fn handle_forwarded(
     if request.is_from_console {
         let mut session = Session::new(Login::of_console(caller));
         // Each page has new connections, so only this applies the quotas.
-        if session.first_mute().is_some() {
+        let api_key = request.frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
+        if session.first_mute(api_key).is_some() {
             let error_code = ErrorCode::ThrottlingQuotaExceeded.code();
             return ForwardResponse { error_code, ..ForwardResponse::default() };
         }

@@ -11,6 +11,7 @@ use varve_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
 use varve_protocol::quota::QuotaKey;
+use varve_protocol::wire::ApiKey;
 use varve_runtime::clock;
 use varve_runtime::metrics::NamedConnection;
 
@@ -50,12 +51,15 @@ impl Session {
         }
     }
 
-    /// Until when a connection that has just logged in is not read. Otherwise a client could escape
-    /// its quotas by sending each request on a new connection.
-    pub(super) fn first_mute(&self) -> Option<Instant> {
-        let login = self.login.lock();
-        let over = |key| login.caller().charge(&self.client_id, key, 0.0);
-        let over = over(QuotaKey::ProducerByteRate).max(over(QuotaKey::ConsumerByteRate));
+    /// Until when the first request of this kind waits for the quota that counts it. Otherwise a
+    /// client could escape its quotas by sending each request on a new connection.
+    pub(super) fn first_mute(&self, api_key: i16) -> Option<Instant> {
+        let key = match ApiKey::from_code(api_key)? {
+            ApiKey::Produce => QuotaKey::ProducerByteRate,
+            ApiKey::Fetch | ApiKey::ShareFetch => QuotaKey::ConsumerByteRate,
+            _ => return None,
+        };
+        let over = self.login.lock().caller().charge(&self.client_id, key, 0.0);
         over.checked_sub(NEW_CONNECTION_CREDIT).map(|time| clock::now() + time)
     }
 
