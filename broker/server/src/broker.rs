@@ -148,12 +148,12 @@ impl Broker {
 
     pub(crate) fn on_connection_closed(&self, closed: ClosedConnection) {
         if closed.has_share_session {
-            self.shares.on_disconnected(closed.id);
+            self.shares.on_disconnected(closed.disconnect.connection);
         }
         // Clients also leave a broker that is sick or cut off.
         let is_healthy = self.is_up_to_date() && !self.is_ejected() && !*self.is_suspended.borrow();
         if is_healthy && self.config.groups.remove_disconnected_members {
-            self.groups.on_disconnected(closed.members, closed.id);
+            self.groups.on_disconnected(closed.members, closed.disconnect);
         }
     }
 

@@ -1,16 +1,20 @@
 //! Reports closed connections of clients to the groups and the share sessions that have used them.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use varve_coordinator::groups::ConnectionId;
+use varve_coordinator::groups::{ConnectionId, Disconnect};
 use varve_coordinator::transactions::ConnectionOrder;
 use varve_net::listener::AcceptOrder;
 use varve_protocol::vocabulary::MonotonicMs;
+use varve_runtime::clock;
 
 /// The IDs that one connection remembers. Beyond this, its oldest members wait for their session timeouts.
 const MEMBER_BYTES_MAX: usize = 16 << 10;
+/// A client that takes longer was idle.
+const SETUP_MS_MAX: i64 = 4_000;
 
 #[derive(Debug)]
 pub(crate) struct Connections {
@@ -23,6 +27,9 @@ pub(crate) struct Connections {
 pub(crate) struct ClientConnection {
     pub(crate) id: ConnectionId,
     opened_at: MonotonicMs,
+    /// The end of the TLS handshake.
+    secured_at: MonotonicMs,
+    setup_ms: OnceLock<i64>,
     /// Groups and members, oldest first. Locked for a search.
     members: Mutex<Vec<(String, String)>>,
     has_share_session: AtomicBool,
@@ -33,7 +40,7 @@ pub(crate) struct ClientConnection {
 
 #[derive(Debug)]
 pub(crate) struct ClosedConnection {
-    pub(crate) id: ConnectionId,
+    pub(crate) disconnect: Disconnect,
     /// The IDs of groups and members.
     pub(crate) members: Vec<(String, String)>,
     pub(crate) has_share_session: bool,
@@ -50,6 +57,8 @@ impl Connections {
         ClientConnection {
             id: ConnectionId(order.number),
             opened_at: order.at,
+            secured_at: clock::monotonic(),
+            setup_ms: OnceLock::new(),
             has_software: AtomicBool::new(false),
             members,
             has_share_session,
@@ -61,6 +70,16 @@ impl Connections {
 impl ClientConnection {
     pub(crate) fn order(&self) -> ConnectionOrder {
         ConnectionOrder { opened_at: self.opened_at, number: self.id.0 }
+    }
+
+    /// The client has sent a request that belongs neither to its versions nor to its login.
+    pub(crate) fn note_work(&self) {
+        self.setup_ms.get_or_init(|| (clock::monotonic() - self.secured_at).min(SETUP_MS_MAX));
+    }
+
+    /// The time before its first work. It includes all round trips, even through a proxy.
+    pub(crate) fn setup_ms(&self) -> i64 {
+        self.setup_ms.get().copied().unwrap_or(0)
     }
 
     /// A member has sent a heartbeat on this connection.
@@ -96,8 +115,9 @@ impl Drop for ClientConnection {
         let members = std::mem::take(self.members.get_mut());
         let has_share_session = *self.has_share_session.get_mut();
         if has_share_session || !members.is_empty() {
+            let disconnect = Disconnect { connection: self.id, setup_ms: self.setup_ms() };
             // The receiver ends with the broker.
-            let _ = self.closed.send(ClosedConnection { id: self.id, members, has_share_session });
+            let _ = self.closed.send(ClosedConnection { disconnect, members, has_share_session });
         }
     }
 }

@@ -46,6 +46,7 @@ pub use names::{GroupType, StateName};
 pub use offsets::{Committed, Offsets};
 pub use pending_offsets::PendingOffsets;
 pub use replay::Replay;
+pub use session::{Disconnect, reconnect_ms};
 pub use settings::{GroupSettings, TEXT_BYTES_MAX};
 
 pub use super::placement::partition_of;

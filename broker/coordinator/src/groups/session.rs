@@ -1,4 +1,8 @@
-//! Decides when a member is dead: after its session timeout, or soon after its connection has closed.
+//! Decides how often a member sends heartbeats, and when it is dead: after its session timeout, or
+//! soon after its connection has closed.
+//!
+//! A closed connection can also mean that the network has failed. A member is therefore removed early
+//! only if it alone has lost its connection, and another member has been alive since.
 
 use varve_protocol::vocabulary::MonotonicMs;
 
@@ -6,11 +10,22 @@ use super::ids::ConnectionId;
 
 /// A member whose connection has closed gets two of its heartbeat intervals, and at least this long.
 const RECONNECT_MS_MIN: i64 = 2_000;
+/// How often a disconnected member is checked while no other member could take over.
+const TAKEOVER_CHECK_MS: i64 = 500;
 /// The default of all classic clients. It applies until the interval of a member was measured.
 const CLASSIC_INTERVAL_MS: i64 = 3_000;
 /// If a heartbeat or a timer is this late, the coordinator may have stalled. Clients close their
 /// connections then, so a closed one is no sign of a dead member.
 const STALL_MS_MIN: i64 = 1_000;
+/// librdkafka uses the interval as the timeout of a heartbeat. So no interval is shorter than this,
+/// or than [`SETUP_FACTOR`] times the setup of the member's connection.
+const INTERVAL_MS_MIN: i64 = 100;
+/// A setup takes at least one round trip.
+const SETUP_FACTOR: i64 = 4;
+/// Kafka's interval. A network that needs a longer one does not work with Kafka either.
+const DISTANT_INTERVAL_MS: i64 = 5_000;
+/// Each new connection doubles the shortest interval of a member, until one has lasted this long.
+const STEADY_CONNECTION_MS: i64 = 60_000;
 
 /// A deadline that moves often, behind a timer that is armed seldom.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,11 +40,40 @@ pub(crate) struct MemberSession {
     connection: Option<ConnectionId>,
     /// The newest connection that the member has used, even if it has closed.
     newest_connection: ConnectionId,
+    /// When its connection last closed, and how long it could take to return. Stays after it has returned.
+    outage: Option<Outage>,
+    /// The changes of its connection since one was steady, and the time of the last.
+    reconnects: (u32, MonotonicMs),
     heartbeat_at: Option<MonotonicMs>,
     /// The last two times between heartbeats.
     gaps_ms: Option<[i64; 2]>,
     /// The interval that the coordinator has asked for. Classic members choose their own.
     interval_ms: Option<i64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Outage {
+    began_at: MonotonicMs,
+    return_ms: i64,
+}
+
+/// A client connection has closed.
+#[derive(Clone, Copy, Debug)]
+pub struct Disconnect {
+    pub connection: ConnectionId,
+    /// How long the client took for its versions and its login.
+    pub setup_ms: i64,
+}
+
+/// What the rest of a group shows about a member without a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OtherMembers {
+    /// None has been alive since.
+    Silent,
+    /// One can take over.
+    Alive,
+    /// One has lost its connection at about the same time.
+    Disconnected,
 }
 
 /// What a session's timer means.
@@ -75,8 +119,28 @@ impl MemberSession {
         if let Some(gap_ms) = self.heartbeat_at.replace(now).map(|at| now - at) {
             self.gaps_ms = Some([self.gaps_ms.map_or(gap_ms, |[_, last]| last), gap_ms]);
         }
+        self.reconnects = self.reconnects_with(now, connection);
         self.note_connection(connection);
         self.interval_ms = interval_ms;
+    }
+
+    /// The shortest interval for a member whose heartbeat has just arrived on `connection`.
+    pub(crate) fn interval_ms_min(
+        &self,
+        now: MonotonicMs,
+        connection: ConnectionId,
+        setup_ms: i64,
+    ) -> i64 {
+        let (reconnects, _) = self.reconnects_with(now, connection);
+        let nearby_ms = (SETUP_FACTOR * setup_ms).max(INTERVAL_MS_MIN);
+        nearby_ms.saturating_mul(2_i64.saturating_pow(reconnects)).min(DISTANT_INTERVAL_MS)
+    }
+
+    fn reconnects_with(&self, now: MonotonicMs, connection: ConnectionId) -> (u32, MonotonicMs) {
+        let (count, at) = self.reconnects;
+        let count = if now - at < STEADY_CONNECTION_MS { count } else { 0 };
+        let is_new = self.interval_ms.is_some() && connection > self.newest_connection;
+        if is_new { (count.saturating_add(1), now) } else { (count, at) }
     }
 
     /// A classic member sends no heartbeats while it joins, so that time is no gap.
@@ -90,23 +154,46 @@ impl MemberSession {
         self.newest_connection = self.newest_connection.max(connection);
     }
 
-    /// Shortens the session if this was the member's connection. Returns a timer to arm.
+    /// Shortens the session if this was the connection of a dynamic member. Returns a timer to arm.
     pub(crate) fn on_disconnected(
         &mut self,
         now: MonotonicMs,
-        connection: ConnectionId,
+        Disconnect { connection, setup_ms }: Disconnect,
+        is_static: bool,
     ) -> Option<MonotonicMs> {
         self.connection.take_if(|current| *current == connection)?;
         let expected_ms = self.interval_ms.unwrap_or(CLASSIC_INTERVAL_MS);
         let [older_ms, last_ms] = self.gaps_ms.unwrap_or([expected_ms; 2]);
         let longest_ms = older_ms.max(last_ms).max(self.silence_ms(now));
-        if longest_ms > 2 * expected_ms + STALL_MS_MIN {
+        let interval_ms = self.interval_ms.unwrap_or(0).max(longest_ms);
+        let return_ms = reconnect_ms(setup_ms).max(2 * interval_ms);
+        self.outage = Some(Outage { began_at: now, return_ms });
+        if is_static || longest_ms > 2 * expected_ms + STALL_MS_MIN {
             return None;
         }
-        let interval_ms = self.interval_ms.unwrap_or(0).max(longest_ms);
-        let deadline = now.after((2 * interval_ms).max(RECONNECT_MS_MIN));
+        let deadline = now.after(return_ms);
         self.early_deadline = Some(deadline);
         self.arm(deadline)
+    }
+
+    /// `others` has the session of each other member, and whether that waits for a response.
+    pub(crate) fn compare<'a>(
+        &self,
+        now: MonotonicMs,
+        others: impl Iterator<Item = (&'a Self, bool)>,
+    ) -> OtherMembers {
+        let is_due = self.early_deadline.is_some_and(|at| at <= now);
+        let mut found = OtherMembers::Silent;
+        let Some(own) = self.outage.filter(|_| is_due) else { return found };
+        for (other, is_waiting) in others {
+            if other.outage.is_some_and(|outage| outage.began_at.after(outage.return_ms) >= own.began_at) {
+                return OtherMembers::Disconnected;
+            }
+            if is_waiting || other.renewed_at > own.began_at {
+                found = OtherMembers::Alive;
+            }
+        }
+        found
     }
 
     fn arm(&mut self, at: MonotonicMs) -> Option<MonotonicMs> {
@@ -117,16 +204,33 @@ impl MemberSession {
         self.armed
     }
 
-    /// A timer entry came due.
-    pub(crate) fn on_timer(&mut self, entry: MonotonicMs, now: MonotonicMs) -> SessionTimer {
+    /// A timer entry came due. `others` is the result of [`Self::compare`].
+    pub(crate) fn on_timer(
+        &mut self,
+        entry: MonotonicMs,
+        now: MonotonicMs,
+        others: OtherMembers,
+    ) -> SessionTimer {
         if self.armed != Some(entry) {
             return SessionTimer::Stale;
         }
-        self.early_deadline.take_if(|at| now - *at > STALL_MS_MIN);
+        self.early_deadline = match (self.early_deadline, others) {
+            (Some(at), _) if at > now => Some(at),
+            (Some(at), _) if now - at > STALL_MS_MIN => None,
+            (Some(at), OtherMembers::Alive) => Some(at),
+            (Some(_), OtherMembers::Silent) => Some(now.after(TAKEOVER_CHECK_MS)),
+            (None, _) | (_, OtherMembers::Disconnected) => None,
+        };
         let deadline = self.early_deadline.map_or(self.deadline, |at| at.min(self.deadline));
         self.armed = Some(deadline).filter(|at| *at > now);
         self.armed.map_or(SessionTimer::Expired, SessionTimer::Rearm)
     }
+}
+
+/// How long a client may take to find its broker again, and to log in.
+#[must_use]
+pub fn reconnect_ms(setup_ms: i64) -> i64 {
+    (2 * SETUP_FACTOR * setup_ms).max(RECONNECT_MS_MIN)
 }
 
 #[cfg(test)]
@@ -134,6 +238,10 @@ mod tests {
     use super::*;
 
     const OWN: ConnectionId = ConnectionId(1);
+
+    fn nearby(connection: ConnectionId) -> Disconnect {
+        Disconnect { connection, setup_ms: 1 }
+    }
 
     fn session(heartbeats_ms: &[i64], interval_ms: Option<i64>) -> MemberSession {
         let mut session = MemberSession::default();
@@ -156,10 +264,10 @@ mod tests {
             (&[], None, 0, None),
         ] {
             let at =
-                session(heartbeats_ms, interval_ms).on_disconnected(MonotonicMs(closed_ms), OWN);
+                session(heartbeats_ms, interval_ms).on_disconnected(MonotonicMs(closed_ms), nearby(OWN), false);
             assert_eq!(at, expected.map(MonotonicMs), "{heartbeats_ms:?}");
         }
-        assert_eq!(session(&[0], None).on_disconnected(MonotonicMs(0), ConnectionId(2)), None);
+        assert_eq!(session(&[0], None).on_disconnected(MonotonicMs(0), nearby(ConnectionId(2)), false), None);
     }
 
     #[test]
@@ -167,7 +275,7 @@ mod tests {
         let newer = ConnectionId(2);
         let mut session = MemberSession::default();
         session.on_heartbeat(MonotonicMs(0), newer, None);
-        session.on_disconnected(MonotonicMs(0), newer);
+        session.on_disconnected(MonotonicMs(0), nearby(newer), false);
         assert!(session.has_newer_connection(OWN));
         session.on_heartbeat(MonotonicMs(0), OWN, None);
         assert!(session.has_newer_connection(OWN));
@@ -177,13 +285,51 @@ mod tests {
     #[test]
     fn a_return_or_a_stalled_coordinator_restores_the_whole_session() {
         let mut closed = session(&[0], Some(400));
-        let at = closed.on_disconnected(MonotonicMs(0), OWN).unwrap();
-        assert_eq!({ closed }.on_timer(at, at), SessionTimer::Expired);
+        let at = closed.on_disconnected(MonotonicMs(0), nearby(OWN), false).unwrap();
+        assert_eq!({ closed }.on_timer(at, at, OtherMembers::Alive), SessionTimer::Expired);
         assert_eq!(
-            { closed }.on_timer(at, at.after(3_000)),
+            { closed }.on_timer(at, at.after(3_000), OtherMembers::Alive),
             SessionTimer::Rearm(MonotonicMs(45_000))
         );
         closed.extend(MonotonicMs(1_000), 45_000);
-        assert_eq!(closed.on_timer(at, at), SessionTimer::Rearm(MonotonicMs(46_000)));
+        assert_eq!(closed.on_timer(at, at, OtherMembers::Alive), SessionTimer::Rearm(MonotonicMs(46_000)));
+    }
+
+    /// Regression: a proxy that restarted cost every member its partitions.
+    #[test]
+    fn a_member_is_removed_early_only_if_it_alone_is_gone_and_another_is_alive() {
+        let check = |others: &[MemberSession], expected| {
+            let mut closed = session(&[10_000], Some(400));
+            let at = closed.on_disconnected(MonotonicMs(10_000), nearby(OWN), false).unwrap();
+            let others = closed.compare(at, others.iter().map(|other| (other, false)));
+            assert_eq!(closed.on_timer(at, at, others), expected);
+        };
+        let closed_at = |ms, is_static| {
+            let mut other = session(&[ms], Some(400));
+            other.on_disconnected(MonotonicMs(ms), nearby(OWN), is_static);
+            other
+        };
+        let alive = session(&[10_400], Some(400));
+        let again = SessionTimer::Rearm(MonotonicMs(12_500));
+        let whole = SessionTimer::Rearm(MonotonicMs(55_000));
+        check(&[], again);
+        check(&[session(&[9_900], Some(400))], again);
+        check(&[alive], SessionTimer::Expired);
+        check(&[alive, closed_at(5_000, false)], SessionTimer::Expired);
+        check(&[alive, closed_at(9_000, false)], whole);
+        check(&[alive, closed_at(11_000, true)], whole);
+    }
+
+    /// Regression: librdkafka gave up each heartbeat at a round trip of 600 ms.
+    #[test]
+    fn the_interval_follows_the_setup_and_grows_with_new_connections() {
+        let mut session = session(&[0], Some(400));
+        let now = MonotonicMs(0);
+        assert_eq!([1, 600, 2_400].map(|ms| session.interval_ms_min(now, OWN, ms)), [100, 2_400, 5_000]);
+        for (connection, expected_ms) in [(2, 200), (2, 200), (3, 400)] {
+            assert_eq!(session.interval_ms_min(now, ConnectionId(connection), 1), expected_ms);
+            session.on_heartbeat(now, ConnectionId(connection), Some(400));
+        }
+        assert_eq!(session.interval_ms_min(now.after(60_000), ConnectionId(3), 1), 100);
     }
 }

@@ -214,6 +214,9 @@ impl Dispatcher {
         login.on_request(api == ApiKey::ApiVersions, incoming.began)?;
         incoming.context.expires_at = login.expires_at();
         drop(login);
+        if let Some(connection) = session.connection.as_ref().filter(|_| api != ApiKey::ApiVersions) {
+            connection.note_work();
+        }
         match (api, self.broker.forwarder.as_ref().filter(|_| self.must_forward(route))) {
             // There is no error after which every client asks another broker.
             (ApiKey::Metadata | ApiKey::FindCoordinator, _) if self.broker.must_hand_over() => {

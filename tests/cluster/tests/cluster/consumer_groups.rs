@@ -351,18 +351,28 @@ fn a_static_member_keeps_its_place() {
 }
 
 #[test]
-fn a_dynamic_member_is_removed_two_seconds_after_its_connection_unless_it_returns() {
-    check(async |it| {
-        for beat in [join("dead"), join("back"), join_as("static", "x")] {
-            it.send(beat).await.unwrap();
+fn a_member_is_removed_two_seconds_after_its_connection_if_it_alone_is_gone() {
+    check(async |scene| {
+        let coordinator = scene.cluster.coordinator_of(GROUP).unwrap();
+        scene.send(join("stays")).await.unwrap();
+        for (beats, expected) in [
+            (vec![join("dead")], 1),
+            (vec![join_as("static", "x")], 2),
+            (vec![Beat { member_epoch: -1, ..join_as("static", "x") }], 1),
+            (vec![join("behind"), join("a proxy")], 3),
+        ] {
+            let mut stream = scene.cluster.dial(coordinator).await.unwrap();
+            for beat in beats {
+                assert_eq!(call(&mut stream, 1, &beat).await.unwrap().error_code, 0);
+            }
+            drop(stream);
+            let count = scene.describe().await.members.len();
+            sleep(SECOND * 19 / 10).await;
+            scene.send(join("stays")).await.unwrap();
+            assert_eq!(scene.describe().await.members.len(), count);
+            sleep(SECOND / 5).await;
+            assert_eq!(scene.describe().await.members.len(), expected);
         }
-        it.stream = it.cluster.dial(it.cluster.coordinator_of(GROUP).unwrap()).await.unwrap();
-        sleep(SECOND * 19 / 10).await;
-        it.full("back", 3, &[]).await.unwrap();
-        assert_eq!(it.describe().await.members.len(), 3);
-        sleep(SECOND / 5).await;
-        let members = it.describe().await.members;
-        assert_eq!(Vec::from_iter(members.iter().map(|it| &*it.member_id)), ["back", "static"]);
     });
 }
 

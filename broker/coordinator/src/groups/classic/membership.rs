@@ -6,7 +6,7 @@ use varve_protocol::vocabulary::MonotonicMs;
 use super::group::{ClassicGroup, State};
 use crate::groups::effect::{GroupEvent, RebalanceCause};
 use crate::groups::ids::{ConnectionId, MemberId};
-use crate::groups::session::SessionTimer;
+use crate::groups::session::{Disconnect, OtherMembers, SessionTimer};
 use crate::groups::step::Step;
 use crate::groups::timer::Timer;
 
@@ -122,11 +122,11 @@ impl ClassicGroup {
         &mut self,
         step: &mut Step<'_>,
         id: &str,
-        connection: ConnectionId,
+        disconnect: Disconnect,
     ) {
-        if let Some(member) = self.members.get_mut(id).filter(|member| member.instance_id.is_none())
-            && let Some(at) = member.session.on_disconnected(step.now.monotonic, connection)
-        {
+        let Some(member) = self.members.get_mut(id) else { return };
+        let is_static = member.instance_id.is_some();
+        if let Some(at) = member.session.on_disconnected(step.now.monotonic, disconnect, is_static) {
             step.out.timers.arm(at, Timer::Session(self.id.clone(), member.id.clone()));
         }
     }
@@ -139,12 +139,15 @@ impl ClassicGroup {
         entry: MonotonicMs,
     ) {
         let now = step.now.monotonic;
+        let others = self.members.values().filter(|other| other.id != *id);
+        let others = others.map(|other| (&other.session, other.awaiting_join.is_some()));
+        let others = self.members.get(id).map_or(OtherMembers::Silent, |member| member.session.compare(now, others));
         let session = match (self.members.get_mut(id), self.pending_members.get_mut(id)) {
             (Some(member), _) => &mut member.session,
             (None, Some(pending)) => &mut pending.session,
             (None, None) => return,
         };
-        match session.on_timer(entry, now) {
+        match session.on_timer(entry, now, others) {
             SessionTimer::Stale => return,
             SessionTimer::Rearm(at) => {
                 step.out.timers.arm(at, Timer::Session(self.id.clone(), id.clone()));

@@ -12,7 +12,8 @@ use super::super::classic::membership::{Heartbeat, LeavingMember};
 use super::super::classic::sync::Sync;
 use super::super::effect::{JoinResponse, Response, SyncResponse};
 use super::super::group::Group;
-use super::super::ids::{ConnectionId, GroupId};
+use super::super::ids::GroupId;
+use super::super::session::Disconnect;
 use super::super::settings::TEXT_BYTES_MAX;
 use super::Coordinator;
 use crate::state_machine::{Phase, Token};
@@ -113,13 +114,13 @@ impl Coordinator {
         now: Now,
         group_id: &str,
         member_id: &str,
-        connection: ConnectionId,
+        disconnect: Disconnect,
     ) {
         self.with_classic(now, group_id, |classic, step| {
-            classic.on_disconnected(step, member_id, connection)
+            classic.on_disconnected(step, member_id, disconnect)
         });
         self.with_modern(now, group_id, |modern, step| {
-            modern.on_disconnected(step, member_id, connection)
+            modern.on_disconnected(step, member_id, disconnect)
         });
     }
 

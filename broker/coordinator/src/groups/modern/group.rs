@@ -14,9 +14,9 @@ use super::unwritten::Unwritten;
 use crate::groups::classic::join::Join;
 use crate::groups::commit::{Commit, CommitOffset};
 use crate::groups::effect::{GroupEvent, RebalanceCause};
-use crate::groups::ids::{ConnectionId, GroupId, MemberId};
+use crate::groups::ids::{GroupId, MemberId};
 use crate::groups::names::{GroupType, StateName};
-use crate::groups::session::SessionTimer;
+use crate::groups::session::{Disconnect, SessionTimer};
 use crate::groups::step::Step;
 use crate::groups::timer::Timer;
 use crate::state_machine::Token;
@@ -492,26 +492,28 @@ impl ModernGroup {
         &mut self,
         step: &mut Step<'_>,
         id: &str,
-        connection: ConnectionId,
+        disconnect: Disconnect,
     ) {
-        if let Some(member) =
-            self.members.get_mut(id).filter(|member| member.metadata.instance_id.is_none())
-            && let Some(at) = member.session.on_disconnected(step.now.monotonic, connection)
-        {
+        let Some(member) = self.members.get_mut(id) else { return };
+        let is_static = member.metadata.instance_id.is_some();
+        if let Some(at) = member.session.on_disconnected(step.now.monotonic, disconnect, is_static) {
             step.out.timers.arm(at, Timer::Session(self.id.clone(), member.id.clone()));
         }
     }
 
     pub(crate) fn on_timer(&mut self, step: &mut Step<'_>, timer: &Timer, entry: MonotonicMs) {
         let (Timer::Session(_, id) | Timer::Revocation(_, id)) = timer else { return };
-        let Some(member) = self.members.get_mut(id).filter(|_| !self.is_converting) else { return };
+        let Some(member) = self.members.get(id).filter(|_| !self.is_converting) else { return };
         if matches!(timer, Timer::Revocation(..)) {
             if member.due_at == Some(entry) {
                 self.remove_member(step, id, RebalanceCause::NotSynced);
             }
             return;
         }
-        match member.session.on_timer(entry, step.now.monotonic) {
+        let others = self.members().filter(|other| other.id != *id);
+        let others = member.session.compare(step.now.monotonic, others.map(|other| (&other.session, false)));
+        let member = self.members.get_mut(id).expect("found above");
+        match member.session.on_timer(entry, step.now.monotonic, others) {
             SessionTimer::Stale => {}
             SessionTimer::Rearm(at) => step.out.timers.arm(at, timer.clone()),
             SessionTimer::Expired => {

@@ -13,8 +13,8 @@ use crate::groups::names::GroupType;
 use crate::groups::step::Step;
 use crate::state_machine::Token;
 
-/// The interval on a broker with few members. librdkafka also uses it as the timeout of a heartbeat.
-const INTERVAL_MS_MIN: i64 = 400;
+/// The interval of an idle member that is near, on a broker with few members.
+const IDLE_INTERVAL_MS_MIN: i64 = 400;
 /// The interval grows, so that a broker receives this many heartbeats a second from idle members.
 const HEARTBEATS_PER_SECOND: usize = 1_000;
 /// A member in a rebalance sends this many times as often.
@@ -117,6 +117,7 @@ impl ModernGroup {
         let is_full = beat.is_full();
         let known_epoch = beat.epoch;
         let connection = beat.connection;
+        let setup_ms = beat.setup_ms;
         let is_new = known_epoch == 0 && self.admit_member(id, beat.instance_id.as_deref());
         let member = &self.members[id];
         let is_behind = known_epoch != member.epoch;
@@ -146,7 +147,8 @@ impl ModernGroup {
         let is_repeated = is_late_join || (is_behind && known_epoch > 0);
         let is_reassigned = !is_repeated && self.reconcile(step, id, known_epoch, owned.as_ref());
         self.renew_session(step, id);
-        let idle_ms = self.idle_interval_ms(step);
+        let least_ms = self.members[id].session.interval_ms_min(step.now.monotonic, connection, setup_ms);
+        let idle_ms = self.idle_interval_ms(step, least_ms);
         let stale_regex = self.take_stale_regex(step, id);
         let member = self.members.get_mut(id).expect("it was checked");
         // The member may not have read the last response, if that used another connection.
@@ -155,11 +157,8 @@ impl ModernGroup {
             member.session.on_heartbeat(step.now.monotonic, connection, Some(idle_ms));
         }
         let is_idle = member.is_settled(self.epoch) && stale_regex.is_none();
-        let interval_ms = if is_idle {
-            idle_ms
-        } else {
-            (idle_ms / REBALANCE_FACTOR).max(INTERVAL_MS_MIN / REBALANCE_FACTOR)
-        };
+        let busy_ms = (idle_ms / REBALANCE_FACTOR).max(least_ms).min(idle_ms);
+        let interval_ms = if is_idle { idle_ms } else { busy_ms };
         let must_send = is_full || is_reassigned || is_behind || has_other_connection;
         HeartbeatResponse {
             member_epoch: member.epoch,
@@ -170,14 +169,15 @@ impl ModernGroup {
         }
     }
 
-    fn idle_interval_ms(&self, step: &Step<'_>) -> i64 {
+    fn idle_interval_ms(&self, step: &Step<'_>, least_ms: i64) -> i64 {
         let longest_ms =
             self.setting(step, ["consumer.heartbeat.interval.ms", "share.heartbeat.interval.ms"]);
         let session_ms =
             self.setting(step, ["consumer.session.timeout.ms", "share.session.timeout.ms"]);
         let longest_ms = longest_ms.min(session_ms / 3);
         let members = step.context.members_here + step.context.members_elsewhere;
-        ((1_000 * members / HEARTBEATS_PER_SECOND) as i64).max(INTERVAL_MS_MIN).min(longest_ms)
+        let loaded_ms = (1_000 * members / HEARTBEATS_PER_SECOND) as i64;
+        loaded_ms.max(IDLE_INTERVAL_MS_MIN).max(least_ms).min(longest_ms)
     }
 
     /// Returns a member's expression if it is due. Other members do not get it for a while.

@@ -43,6 +43,8 @@ pub struct MemberHeartbeat {
     pub client_id: String,
     pub client_host: String,
     pub connection: ConnectionId,
+    /// How long the client took for its versions and its login on that connection.
+    pub setup_ms: i64,
 }
 
 /// A regular expression, and the topics that it matches and its sender may describe.
@@ -80,6 +82,7 @@ impl MemberHeartbeat {
             client_id: String::new(),
             client_host: String::new(),
             connection: ConnectionId::default(),
+            setup_ms: 0,
         }
     }
 

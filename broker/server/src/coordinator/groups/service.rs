@@ -5,7 +5,7 @@ use std::sync::Arc;
 use varve_config::BrokerConfig;
 use varve_coordinator::TransactionMarker;
 use varve_coordinator::groups::{
-    Commit, ConnectionId, Coordinator, GroupSettings, HeartbeatResponse, Join, JoinResponse,
+    Commit, Disconnect, Coordinator, GroupSettings, HeartbeatResponse, Join, JoinResponse,
     MemberHeartbeat, Response, Sync, SyncResponse, TEXT_BYTES_MAX, TransactionalCommit,
 };
 use varve_partition::shard::Partitions;
@@ -136,7 +136,7 @@ impl GroupCoordinator {
     }
 
     /// A connection has closed that has carried the heartbeats of these groups and members.
-    pub(crate) fn on_disconnected(&self, members: Vec<(String, String)>, connection: ConnectionId) {
+    pub(crate) fn on_disconnected(&self, members: Vec<(String, String)>, disconnect: Disconnect) {
         self.runtime.step_by_partition(
             members,
             |(group_id, _)| group_id,
@@ -146,7 +146,7 @@ impl GroupCoordinator {
                         self.runtime.metadata().now(),
                         &group_id,
                         &member_id,
-                        connection,
+                        disconnect,
                     );
                 }
             },

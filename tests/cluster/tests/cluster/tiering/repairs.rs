@@ -51,7 +51,11 @@ impl Scene {
             assert_eq!(self.send_as(producer, 1).await, (0, producer));
         }
         sleep(20 * SECOND).await;
-        replicas.iter().for_each(|id| self.cluster.crash(BrokerId(*id)));
+        // The leader is the last one, or a dead follower could be elected in between.
+        for id in replicas.iter().rev() {
+            self.cluster.crash(BrokerId(*id));
+            sleep(SECOND).await;
+        }
         for path in self.files(".snapshot") {
             self.cluster.disk(BrokerId(4)).lose_file(&path);
         }
