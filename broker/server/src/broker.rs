@@ -148,7 +148,7 @@ impl Broker {
 
     pub(crate) fn on_connection_closed(&self, closed: ClosedConnection) {
         if closed.has_share_session {
-            self.shares.on_disconnected(closed.disconnect.connection);
+            self.shares.on_disconnected(closed.disconnect);
         }
         // Clients also leave a broker that is sick or cut off.
         let is_healthy = self.is_up_to_date() && !self.is_ejected() && !*self.is_suspended.borrow();

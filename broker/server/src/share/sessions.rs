@@ -1,13 +1,16 @@
 //! The share sessions of a broker, and the partitions that they use.
 //!
-//! A session belongs to one member on one connection. Its end releases the member's records.
+//! A session belongs to a user, a group and a member, and its requests may use any connection. Its end releases
+//! the member's records. The connection of its fetches is the sign of life. If that closes, the session ends unless
+//! a request arrives soon: franz-go cancels a fetch by closing its connection, and then acknowledges on another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use varve_coordinator::groups::ConnectionId;
+use varve_coordinator::groups::{ConnectionId, Disconnect, reconnect_ms};
 use varve_coordinator::window::Holder;
 use varve_partition::shard::PartitionHandle;
 use varve_protocol::error_code::ErrorCode;
@@ -55,6 +58,7 @@ impl SessionId {
 #[derive(Debug)]
 pub(crate) struct SessionRequest {
     pub(crate) connection: ConnectionId,
+    pub(crate) is_fetch: bool,
     pub(crate) epoch: i32,
     pub(crate) added: Vec<TopicIdPartition>,
     pub(crate) forgotten: Vec<TopicIdPartition>,
@@ -73,6 +77,8 @@ struct Table {
     sessions: BTreeMap<SessionId, Session>,
     /// Invariant: the sessions of each connection that has any.
     by_connection: BTreeMap<ConnectionId, BTreeSet<SessionId>>,
+    /// The closed connections whose sessions have not ended yet.
+    closed: BTreeSet<ConnectionId>,
     /// Invariant: the sum of the partitions of `sessions`.
     partition_count: usize,
     /// Those whose tasks run. A partition outlives its sessions while it has locks or unstored changes.
@@ -95,6 +101,7 @@ impl ShareLeader {
         let table = Table {
             sessions,
             by_connection,
+            closed: BTreeSet::new(),
             partition_count: 0,
             partitions,
             tasks: Some(Tasks::new()),
@@ -116,6 +123,17 @@ impl ShareLeader {
         request: SessionRequest,
     ) -> Result<Vec<TopicIdPartition>, ErrorCode> {
         let table = &mut *self.table.lock();
+        // Clients that are gone cannot take the room of others.
+        if table.sessions.len() >= self.sessions_max || table.partition_count >= PARTITIONS_MAX / 2 {
+            while let Some(connection) = table.closed.first().copied() {
+                table.close_all(connection);
+            }
+        }
+        let has_lost_connection = table.sessions.get(id).is_some_and(|session| table.closed.contains(&session.connection));
+        if has_lost_connection && request.epoch == OPEN {
+            // The member has given up its records, and may not have received the last ones.
+            table.close(id);
+        }
         let known = table
             .sessions
             .get(id)
@@ -140,8 +158,7 @@ impl ShareLeader {
         if request.epoch == OPEN {
             // The member keeps its locks, also if its old connection closes later (KAFKA-19950).
             table.remove(id);
-            let own = table.by_connection.get(&request.connection).map_or(0, BTreeSet::len);
-            if table.sessions.len() >= self.sessions_max || own >= CONNECTION_SESSIONS_MAX {
+            if table.sessions.len() >= self.sessions_max || table.is_full(request.connection) {
                 return Err(ErrorCode::ShareSessionLimitReached);
             }
             table.by_connection.entry(request.connection).or_default().insert(id.clone());
@@ -152,12 +169,14 @@ impl ShareLeader {
             };
             table.sessions.insert(id.clone(), session);
         }
-        let session =
-            table.sessions.get_mut(id).filter(|session| session.connection == request.connection);
-        let session = session.ok_or(ErrorCode::ShareSessionNotFound)?;
+        let session = table.sessions.get(id).ok_or(ErrorCode::ShareSessionNotFound)?;
         if request.epoch != session.next_epoch && request.epoch != CLOSE {
             return Err(ErrorCode::InvalidShareSessionEpoch);
         }
+        if session.connection != request.connection && (request.is_fetch || has_lost_connection) {
+            table.move_to(id, request.connection)?;
+        }
+        let session = table.sessions.get_mut(id).expect("found above");
         session.next_epoch = session.next_epoch.checked_add(1).unwrap_or(1);
         table.partition_count -= session.partitions.len();
         for name in request.added {
@@ -272,11 +291,20 @@ impl ShareLeader {
         table.close(id);
     }
 
-    pub(crate) fn on_disconnected(&self, connection: ConnectionId) {
-        let mut table = self.table.lock();
-        for id in table.by_connection.remove(&connection).unwrap_or_default() {
-            table.close(&id);
+    /// Ends the sessions of a connection, unless their members continue on another in time.
+    pub(crate) fn on_disconnected(&self, Disconnect { connection, setup_ms }: Disconnect) {
+        let Table { by_connection, closed, tasks: Some(tasks), .. } = &mut *self.table.lock() else { return };
+        if !by_connection.contains_key(&connection) {
+            return;
         }
+        closed.insert(connection);
+        let table = Arc::downgrade(&self.table);
+        tasks.spawn_critical("end of share sessions", async move {
+            tokio::time::sleep(Duration::from_millis(reconnect_ms(setup_ms).unsigned_abs())).await;
+            if let Some(table) = table.upgrade() {
+                table.lock().close_all(connection);
+            }
+        });
     }
 
     /// Ends all partitions. Their members continue at the next leaders.
@@ -302,16 +330,39 @@ impl Table {
         self.remove(id);
     }
 
+    fn close_all(&mut self, connection: ConnectionId) {
+        self.closed.remove(&connection);
+        for id in self.by_connection.remove(&connection).unwrap_or_default() {
+            self.close(&id);
+        }
+    }
+
     fn remove(&mut self, id: &SessionId) {
         let Some(session) = self.sessions.remove(id) else { return };
         self.partition_count -= session.partitions.len();
         session.partitions.into_values().flatten().for_each(|partition| partition.remove_session());
-        if self
-            .by_connection
-            .get_mut(&session.connection)
-            .is_some_and(|sessions| sessions.remove(id) && sessions.is_empty())
-        {
-            self.by_connection.remove(&session.connection);
+        self.leave(id, session.connection);
+    }
+
+    fn is_full(&self, connection: ConnectionId) -> bool {
+        self.by_connection.get(&connection).is_some_and(|own| own.len() >= CONNECTION_SESSIONS_MAX)
+    }
+
+    fn move_to(&mut self, id: &SessionId, connection: ConnectionId) -> Result<(), ErrorCode> {
+        if self.is_full(connection) {
+            return Err(ErrorCode::ShareSessionLimitReached);
+        }
+        let session = self.sessions.get_mut(id).expect("the caller has found it");
+        let earlier = std::mem::replace(&mut session.connection, connection);
+        self.leave(id, earlier);
+        self.by_connection.entry(connection).or_default().insert(id.clone());
+        Ok(())
+    }
+
+    fn leave(&mut self, id: &SessionId, connection: ConnectionId) {
+        let own = self.by_connection.get_mut(&connection);
+        if own.is_some_and(|sessions| sessions.remove(id) && sessions.is_empty()) {
+            self.by_connection.remove(&connection);
         }
     }
 }

@@ -144,6 +144,7 @@ async fn exchange(
         .collect();
     let change = SessionRequest {
         connection: connection.id,
+        is_fetch,
         epoch: request.share_session_epoch,
         added: if is_fetch { named.clone() } else { Vec::new() },
         forgotten,
