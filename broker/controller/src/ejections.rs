@@ -19,11 +19,12 @@ use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs};
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::diagnosis::diagnose;
-use crate::liveness::{Heartbeat, HeartbeatOutcome, SILENCE_MS_MAX};
+use crate::liveness::{Heartbeat, HeartbeatOutcome};
 use crate::plan::plan_ejection;
+use crate::session_timeout::SessionTimeout;
 
-/// How long a broker gets no lease before it is ejected. No lease may last longer.
-pub const LEASE_WITHHELD_MS: i64 = 500;
+/// An older report of a broker says nothing about its health.
+const REPORT_AGE_MS_MAX: i64 = 1_000;
 /// How often the partitions of an ejected broker are checked for one that can do without it.
 const SCAN_INTERVAL_MS: i64 = 1_000;
 /// An ejected broker returns after this time without a fault. Each further ejection doubles it.
@@ -113,12 +114,13 @@ impl Ejections {
         let is_enabled = layers.broker_boolean(EJECTION_ENABLE);
         let reports = self.brokers.iter().filter_map(|(id, observed)| {
             let (report, at) = observed.report.as_ref().filter(|_| is_enabled)?;
-            (now - *at <= SILENCE_MS_MAX).then_some((*id, report))
+            (now - *at <= REPORT_AGE_MS_MAX).then_some((*id, report))
         });
         let is_ejected = |id| image.broker(id).is_some_and(|broker| broker.ejected_for.is_some());
         let blame = |id| (is_ejected(id), id != controller, id);
         self.faults = diagnose(&reports.collect(), layers.broker_integer(EJECTION_SYNC), blame);
 
+        let withheld_ms = SessionTimeout::of(image, fixed).withheld_ms();
         let mut due = Vec::new();
         for (id, observed) in &mut self.brokers {
             let broker = image.broker(*id).expect("others were removed above");
@@ -132,7 +134,8 @@ impl Ejections {
             {
                 observed.withheld_since = None;
                 due.push(record(None));
-            } else if observed.is_ejection_due(broker, fault, has_work, now) {
+            } else if observed.withhold_lease(broker, fault, has_work, now).is_some_and(|ms| ms >= withheld_ms) {
+                observed.on_ejected(broker);
                 due.push(record(fault));
             }
         }
@@ -175,7 +178,7 @@ impl Observed {
     }
 
     fn on_diagnosis(&mut self, fault: Option<BrokerFault>, now: MonotonicMs) {
-        let is_silent = self.report.as_ref().is_none_or(|(_, at)| now - *at > SILENCE_MS_MAX);
+        let is_silent = self.report.as_ref().is_none_or(|(_, at)| now - *at > REPORT_AGE_MS_MAX);
         if fault.is_some() || is_silent {
             self.sick_at = now;
         } else if now - self.sick_at > 2 * QUIET_MS_MAX {
@@ -190,15 +193,15 @@ impl Observed {
         has_waited && !sabotage::is_on(Sabotage::NeverReadmit)
     }
 
-    /// Withholds the lease while an ejection has something to change, and returns true when the
-    /// last lease has ended. `has_work` reads all partitions.
-    fn is_ejection_due(
+    /// Withholds the lease while an ejection has something to change, and returns for how long it
+    /// has done so. `has_work` reads all partitions.
+    fn withhold_lease(
         &mut self,
         broker: &BrokerImage,
         fault: Option<BrokerFault>,
         has_work: impl FnOnce() -> bool,
         now: MonotonicMs,
-    ) -> bool {
+    ) -> Option<i64> {
         let is_wanted = match broker.ejected_for {
             None => fault.is_some(),
             Some(_) if self.withheld_since.is_some() => true,
@@ -209,14 +212,15 @@ impl Observed {
             }
         };
         self.withheld_since = is_wanted.then(|| self.withheld_since.unwrap_or(now));
-        if self.withheld_since.take_if(|since| now - *since >= LEASE_WITHHELD_MS).is_none() {
-            return false;
-        }
+        self.withheld_since.map(|since| now - since)
+    }
+
+    fn on_ejected(&mut self, broker: &BrokerImage) {
+        self.withheld_since = None;
         self.must_apply = None;
         if broker.ejected_for.is_none() {
             let doubled = self.quiet_ms.map(|quiet_ms| (2 * quiet_ms).min(QUIET_MS_MAX));
             self.quiet_ms = doubled.or(Some(QUIET_MS_MIN));
         }
-        true
     }
 }

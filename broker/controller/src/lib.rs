@@ -20,6 +20,7 @@ mod changes;
 mod diagnosis;
 mod ejections;
 mod liveness;
+mod session_timeout;
 mod loads;
 mod placement;
 pub mod plan;
@@ -40,7 +41,7 @@ pub use changes::{
     StartMoves, Withdraw, check_restore, check_security_version, is_user_name,
 };
 pub use diagnosis::disk_fault;
-pub use ejections::{Ejections, LEASE_WITHHELD_MS, QUIET_MS_MAX};
+pub use ejections::{Ejections, QUIET_MS_MAX};
 pub use liveness::{Heartbeat, HeartbeatOutcome, Liveness};
 pub use loads::Loads;
 pub use plan::{
@@ -52,3 +53,4 @@ pub use plan::{
 pub use planning::{IdSource, Planning};
 pub use reports::{LogReports, ReportedLog};
 pub use voters::{VoterAttempt, VoterChange, VoterChanged, VoterError};
+pub use session_timeout::{SESSION_TIMEOUT_MS_MIN, SessionTimeout};

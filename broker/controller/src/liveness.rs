@@ -4,7 +4,7 @@
 //! fenced after a timeout. This is a pure value: the caller passes the time.
 //!
 //! ```text
-//! registered (fenced) ── heartbeat ─► alive ── silent for a second, or process gone ─► fenced
+//! registered (fenced) ── heartbeat ─► alive ── silent for too long, or process gone ─► fenced
 //!        ▲                              ▲ └─ wants to end ─► in controlled shutdown ─► ends
 //!        └── registers anew ────────────┴──────── heartbeat ◄──────────────────────────┘
 //! ```
@@ -15,13 +15,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::broker_heartbeat::HealthReport;
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::changes::{Fencing, LivenessChange};
 use super::plan::{leads_nothing_movable, unbalanced};
+use super::session_timeout::{SESSION_TIMEOUT_MS_MIN, SessionTimeout};
 
-/// A broker that sends no heartbeat for this long is fenced.
-pub(crate) const SILENCE_MS_MAX: i64 = 1_000;
+/// The timeout while all brokers are late, because the machine or the network is overloaded. To fence
+/// them would only add work. It is Kafka's default.
+const ALL_LATE_TIMEOUT_MS: i64 = 9_000;
 /// Preferred leaders are restored once nothing has changed for this long. librdkafka waits up to 10
 /// s before it reconnects to a broker that was away, and could not produce until then.
 const BALANCE_AFTER_MS: i64 = 15_000;
@@ -52,12 +56,14 @@ pub struct HeartbeatOutcome {
     pub may_end: bool,
     /// The broker gets no lease, although it is not fenced.
     pub withholds_lease: bool,
+    /// The duration of its lease.
+    pub lease_ms: i64,
 }
 
 impl HeartbeatOutcome {
     /// The response to a rejected heartbeat.
     pub fn rejected(code: ErrorCode) -> Self {
-        Self { code, is_caught_up: false, is_fenced: true, may_end: false, withholds_lease: false }
+        Self { code, is_caught_up: false, is_fenced: true, may_end: false, withholds_lease: false, lease_ms: 0 }
     }
 }
 
@@ -75,6 +81,10 @@ pub struct Liveness {
     stirred_at: MonotonicMs,
     /// The time of the last tick.
     ticked_at: MonotonicMs,
+    /// When all brokers were last late.
+    all_late_at: Option<MonotonicMs>,
+    /// The setting of the session timeout, and since when this controller has granted leases by it.
+    setting: Option<(i64, MonotonicMs)>,
 }
 
 impl Liveness {
@@ -82,6 +92,7 @@ impl Liveness {
     pub fn on_elected(&mut self, now: MonotonicMs, image: &MetadataImage) {
         self.last_heartbeat = image.brokers().map(|broker| (broker.id, now)).collect();
         self.must_show.clear();
+        self.setting = None;
         self.stirred_at = now;
         self.ticked_at = now;
     }
@@ -136,6 +147,7 @@ impl Liveness {
                 && broker.in_controlled_shutdown
                 && leads_nothing_movable(image, id),
             withholds_lease: false,
+            lease_ms: 0,
         };
         let change = if wants_shutdown && !broker.in_controlled_shutdown {
             Some(LivenessChange::ShutDown {
@@ -174,13 +186,25 @@ impl Liveness {
         Some(LivenessChange::Fence(std::mem::take(lost).into_iter().map(fencing).collect()))
     }
 
-    pub fn on_tick(&mut self, now: MonotonicMs, image: &MetadataImage) -> Vec<LivenessChange> {
+    /// Call this before each lease is granted. Returns for how long the setting has been the same.
+    pub fn note_timeout(&mut self, timeout: SessionTimeout, now: MonotonicMs) -> i64 {
+        self.setting.take_if(|(setting_ms, _)| *setting_ms != timeout.setting_ms);
+        now - self.setting.get_or_insert((timeout.setting_ms, now)).1
+    }
+
+    pub fn on_tick(
+        &mut self,
+        now: MonotonicMs,
+        image: &MetadataImage,
+        timeout: SessionTimeout,
+    ) -> Vec<LivenessChange> {
         self.ignore_own_pause(now);
+        let silence_ms_max = self.choose_silence_ms_max(now, image, timeout);
         let mut silent = Vec::new();
         for broker in image.brokers().filter(|broker| !broker.is_fenced) {
             let last_heartbeat = *self.last_heartbeat.entry(broker.id).or_insert(now);
             let silent_ms = now - last_heartbeat;
-            if silent_ms > SILENCE_MS_MAX {
+            if silent_ms > silence_ms_max {
                 let id = broker.id;
                 let epoch = broker.epoch;
                 let why = "missed heartbeats";
@@ -196,14 +220,38 @@ impl Liveness {
                 changes.push(LivenessChange::PreferLeaders);
             }
         }
+        changes.extend(self.follow_setting(now, image, timeout));
         changes
+    }
+
+    /// If all brokers are late, they get more time, and so does the last one to return.
+    fn choose_silence_ms_max(&mut self, now: MonotonicMs, image: &MetadataImage, timeout: SessionTimeout) -> i64 {
+        let usual_ms = timeout.silence_ms_max();
+        let unfenced = || image.brokers().filter(|broker| !broker.is_fenced);
+        let heard = unfenced().filter_map(|broker| self.last_heartbeat.get(&broker.id));
+        let late_count = heard.filter(|at| now - **at > usual_ms / 2).count();
+        // The controller's own heartbeats use no network. After a power failure, silence is no surprise.
+        if late_count >= 2 && late_count + 1 >= unfenced().count() && self.unheard.is_empty() {
+            self.all_late_at = Some(now);
+        }
+        let is_patient = self.all_late_at.is_some_and(|at| now - at < usual_ms);
+        if is_patient { usual_ms.max(ALL_LATE_TIMEOUT_MS) } else { usual_ms }
+    }
+
+    fn follow_setting(&mut self, now: MonotonicMs, image: &MetadataImage, timeout: SessionTimeout) -> Option<LivenessChange> {
+        let have_leases_ended = self.note_timeout(timeout, now) >= timeout.withheld_ms()
+            || sabotage::is_on(Sabotage::ShortenTimeoutEarly);
+        let SessionTimeout { setting_ms, stored_ms } = timeout;
+        let is_due = setting_ms > stored_ms || (setting_ms < stored_ms && have_leases_ended);
+        (is_due && image.cluster_version() >= ClusterVersion::TIERING)
+            .then_some(LivenessChange::StoreTimeout { timeout_ms: setting_ms })
     }
 
     /// If the controller itself was paused (by the scheduler or a slow disk), brokers are not
     /// fenced for that time.
     fn ignore_own_pause(&mut self, now: MonotonicMs) {
         let absent_ms = now - self.ticked_at;
-        if absent_ms > SILENCE_MS_MAX / 2 {
+        if absent_ms > SESSION_TIMEOUT_MS_MIN / 2 {
             self.last_heartbeat.values_mut().for_each(|last_heartbeat| {
                 *last_heartbeat = now.min(last_heartbeat.after(absent_ms));
             });

@@ -39,6 +39,7 @@ pub fn diff(old: &MetadataImage, new: &MetadataImage) -> Delta {
         security: _,
         group_configs: _,
         bucket: _,
+        session_timeout_ms: _,
     } = new;
     diff_brokers(&old.brokers, brokers, &mut delta);
     diff_topics(&old.topics, topics, &mut delta);

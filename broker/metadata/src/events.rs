@@ -180,6 +180,7 @@ impl EntryEvents {
             | MetadataRecord::Secret(_)
             | MetadataRecord::RemoteLog(_)
             | MetadataRecord::Bucket(_)
+            | MetadataRecord::SessionTimeout(_)
             | MetadataRecord::Cause(_)
             | MetadataRecord::ClusterId(_)
             | MetadataRecord::ClusterSettings(_)

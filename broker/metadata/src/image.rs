@@ -57,6 +57,7 @@ pub struct MetadataImage {
     pub(crate) topics_created: u64,
     pub(crate) security: SecurityImage,
     pub(crate) bucket: BucketRecord,
+    pub(crate) session_timeout_ms: Option<i64>,
 }
 
 /// The last block of producer ids that a broker was given.
@@ -126,6 +127,12 @@ impl MetadataImage {
     #[must_use]
     pub fn bucket(&self) -> &BucketRecord {
         &self.bucket
+    }
+
+    /// The session timeout on which the leases of brokers may rest. `None` for the default.
+    #[must_use]
+    pub fn session_timeout_ms(&self) -> Option<i64> {
+        self.session_timeout_ms
     }
 
     /// Whether some records may exist only in the bucket.

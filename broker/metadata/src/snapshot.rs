@@ -10,7 +10,7 @@ use super::record::{
     AclRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord, ConfigRecord,
     ConfigTarget, GroupConfigRecord, LostDirectoriesRecord, MetadataRecord, PartitionRecord,
     ProducerIdBlockRecord, QuotaRecord, RemoteLogRecord, RoleMemberRecord, SecretRecord,
-    TopicRecord, TopicsCreatedRecord,
+    SessionTimeoutRecord, TopicRecord, TopicsCreatedRecord,
 };
 use super::topic_image::{PartitionImage, TopicImage};
 use crate::security_image::{SecurityImage, User};
@@ -36,6 +36,7 @@ impl MetadataImage {
             topics_created,
             security,
             bucket,
+            session_timeout_ms,
             // They follow from the topics.
             ids_by_name: _,
             ids_by_folded_name: _,
@@ -77,6 +78,7 @@ impl MetadataImage {
         }
         push_security_records(security, &mut records);
         records.extend((*bucket != Default::default()).then(|| bucket.clone().into()));
+        records.extend(session_timeout_ms.map(|timeout_ms| SessionTimeoutRecord { timeout_ms }.into()));
         for (group, configs) in group_configs.iter() {
             records.extend(configs.iter().map(|(name, value)| {
                 let group = group.to_string();

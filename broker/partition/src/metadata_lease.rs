@@ -10,8 +10,7 @@ use parking_lot::Mutex;
 use varve_protocol::vocabulary::MonotonicMs;
 use varve_sabotage::{self as sabotage, Sabotage};
 
-/// No broker begins to remove data by a setting that was replaced this long ago. A broker that is silent for
-/// this time is also fenced. Kafka has no such limit.
+/// No broker begins to remove data by a setting that was replaced this long ago. Kafka has no such limit.
 pub const DURATION_MS: i64 = 1_000;
 
 /// Until when the metadata of this broker counts as current. The default is for a broker without a cluster, and

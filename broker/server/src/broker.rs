@@ -42,9 +42,8 @@ use crate::response_cache::ResponseCache;
 use crate::security::Security;
 use crate::share::ShareLeader;
 
-/// After this time without a successful heartbeat, the broker may be fenced. The controller fences a
-/// broker after one second. The remaining time allows for the election of another controller.
-const HEARTBEAT_SILENCE_MS_MAX: i64 = 3_000;
+/// A broker without a lease for this long has lost its controller. An election takes less time.
+const LEASE_LAPSE_MS_MAX: i64 = 2_500;
 const FOLLOWER_LAG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state that all request handlers of a broker share.
@@ -142,8 +141,8 @@ impl Broker {
 
     /// Whether no controller responds to this broker's heartbeats.
     pub(crate) fn has_lost_controller(&self) -> bool {
-        let silent_ms = self.lease.silent_ms(clock::monotonic());
-        self.forwarder.is_some() && silent_ms.is_none_or(|ms| ms > HEARTBEAT_SILENCE_MS_MAX)
+        let lapsed_ms = self.lease.lapsed_ms(clock::monotonic());
+        self.forwarder.is_some() && lapsed_ms.is_none_or(|ms| ms > LEASE_LAPSE_MS_MAX)
     }
 
     pub(crate) fn on_connection_closed(&self, closed: ClosedConnection) {

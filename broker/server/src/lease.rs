@@ -3,12 +3,13 @@
 //! Committed records stay valid whatever happens. But only while no other broker leads can this
 //! broker claim that there are no later records, or that a committed offset is the last one. A
 //! partitioned leader does not learn that it was replaced. So it makes such claims only under a
-//! lease, while no other leader can have been elected. The controller fences a broker after a
-//! second without heartbeats. It responds to a heartbeat only after a majority of the quorum has
+//! lease, while no other leader can have been elected. The controller fences a broker after its
+//! session timeout. It responds to a heartbeat only after a majority of the quorum has
 //! confirmed, since the heartbeat arrived, that it is still the controller. A partitioned or paused
 //! controller therefore grants no lease. A fenced broker is unfenced only once it has applied the
-//! record that fenced it. So a successful heartbeat is valid, from the time at which it was sent,
-//! for as long as no other controller can be elected.
+//! record that fenced it. A new controller starts all timeouts again. So a successful heartbeat is
+//! valid, from the time at which it was sent, for a part of the session timeout, which the
+//! [controller chooses](varve_controller::SessionTimeout).
 //!
 //! The controller does not wait if a broker asks it to move its partitions. Such a broker gives up
 //! its lease first. A broker that is ejected gets no lease for a while before that.
@@ -25,10 +26,6 @@ use tokio::sync::watch;
 use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::clock;
 
-/// An election timeout (500 ms), minus a margin for reading clocks. A heartbeat is sent every 200
-/// ms and confirmed with a heartbeat of the quorum (100 ms). That leaves 150 ms for the network.
-const LEASE_DURATION_MS: i64 = 450;
-const _: () = assert!(LEASE_DURATION_MS < varve_controller::LEASE_WITHHELD_MS);
 /// How long a request waits for an expired lease. A new controller or a busy machine interrupts the
 /// lease for a moment, and some clients never read again after an error to an OffsetFetch
 /// (librdkafka issue 5586). A broker that is partitioned for longer returns an error or closes the
@@ -50,8 +47,8 @@ impl Default for Lease {
 
 impl Lease {
     /// A heartbeat that was sent at this time has succeeded: this broker was not fenced.
-    pub(crate) fn on_heartbeat_response(&self, sent_at: MonotonicMs) {
-        let until = Some(sent_at.after(LEASE_DURATION_MS));
+    pub(crate) fn on_heartbeat_response(&self, sent_at: MonotonicMs, lease_ms: i64) {
+        let until = Some(sent_at.after(lease_ms));
         self.until.send_if_modified(|known| {
             let is_later = until > *known;
             *known = until.max(*known);
@@ -71,10 +68,9 @@ impl Lease {
             && !self.is_given_up.load(Ordering::SeqCst)
     }
 
-    /// The time since the last successful heartbeat was sent. `None` if none has succeeded.
-    pub(crate) fn silent_ms(&self, now: MonotonicMs) -> Option<i64> {
-        let until = (*self.until.borrow())?;
-        Some(now - until + LEASE_DURATION_MS)
+    /// The time since the lease has ended; negative while it lasts. `None` if there was none.
+    pub(crate) fn lapsed_ms(&self, now: MonotonicMs) -> Option<i64> {
+        self.until.borrow().map(|until| now - until)
     }
 
     /// Waits until the lease is valid. Call it before reading.
@@ -96,16 +92,18 @@ impl Lease {
 mod tests {
     use super::*;
 
+    const LEASE_MS: i64 = 450;
+
     #[test]
     fn the_lease_starts_when_the_confirmed_heartbeat_was_sent() {
         let lease = Lease::default();
         assert!(!lease.holds(MonotonicMs(0)));
-        lease.on_heartbeat_response(MonotonicMs(1_000));
-        assert!(lease.holds(MonotonicMs(1_000 + LEASE_DURATION_MS - 1)));
-        assert!(!lease.holds(MonotonicMs(1_000 + LEASE_DURATION_MS)));
-        assert_eq!(lease.silent_ms(MonotonicMs(1_700)), Some(700));
+        lease.on_heartbeat_response(MonotonicMs(1_000), LEASE_MS);
+        assert!(lease.holds(MonotonicMs(1_000 + LEASE_MS - 1)));
+        assert!(!lease.holds(MonotonicMs(1_000 + LEASE_MS)));
+        assert_eq!(lease.lapsed_ms(MonotonicMs(1_700)), Some(250));
         // A late response to an earlier heartbeat does not shorten the lease.
-        lease.on_heartbeat_response(MonotonicMs(900));
-        assert!(lease.holds(MonotonicMs(1_000 + LEASE_DURATION_MS - 1)));
+        lease.on_heartbeat_response(MonotonicMs(900), LEASE_MS);
+        assert!(lease.holds(MonotonicMs(1_000 + LEASE_MS - 1)));
     }
 }

@@ -70,5 +70,7 @@ message! {
         10002 => withholds_lease: bool = false, 0..;
         // varve's own: the last committed entry of the metadata log.
         10003 => commit_index: u64 = 0, 0..;
+        // varve's own: how long the lease lasts, from the time at which the heartbeat was sent.
+        10004 => lease_ms: i64 = 450, 0..;
     }
 }

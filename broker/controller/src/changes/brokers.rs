@@ -1,7 +1,7 @@
 //! Requests that concern brokers.
 
 use varve_metadata::BrokerIntent;
-use varve_metadata::record::{EjectionRecord, MetadataRecord};
+use varve_metadata::record::{EjectionRecord, MetadataRecord, SessionTimeoutRecord};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -12,6 +12,7 @@ use crate::plan::{
     plan_remove_broker, plan_shutdown, plan_unfence,
 };
 use crate::planning::Planning;
+use crate::session_timeout::SessionTimeout;
 
 /// The events of brokers that are fenced together name the reasons of this many.
 const REASONS_MAX: usize = 10;
@@ -115,6 +116,8 @@ pub enum LivenessChange {
     },
     /// Elect the preferred replica of every partition where possible.
     PreferLeaders,
+    /// Leases may rest on this session timeout, and none rests on a longer one.
+    StoreTimeout { timeout_ms: i64 },
 }
 
 /// A broker to fence.
@@ -166,6 +169,11 @@ impl Change for LivenessChange {
                     plan_shutdown(image, fixed, id, epoch, has_failed_disk),
                     format!("broker {id} {why}"),
                 )
+            }
+            Self::StoreTimeout { timeout_ms } => {
+                let is_current = SessionTimeout::of(image, fixed).setting_ms == timeout_ms;
+                let record = is_current.then(|| SessionTimeoutRecord { timeout_ms }.into());
+                (Vec::from_iter(record), "broker.session.timeout.ms has changed".to_owned())
             }
             Self::PreferLeaders => {
                 (plan_preferred_leaders(image), "the preferred leader is back".to_owned())

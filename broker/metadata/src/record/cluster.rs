@@ -135,3 +135,22 @@ impl RecordKind for LostDirectoriesRecord {
         Ok(())
     }
 }
+
+message! {
+    /// No lease of a broker rests on a longer session timeout than this one. It follows the setting:
+    /// upwards at once, and downwards when the longer leases have ended.
+    #[derive(Copy, Eq)]
+    pub struct SessionTimeoutRecord, versions 0..=0, flexible NEVER {
+        timeout_ms: i64 = 0, 0..;
+    }
+}
+
+impl RecordKind for SessionTimeoutRecord {
+    const KIND: i16 = 28;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::TIERING];
+
+    fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
+        image.session_timeout_ms = Some(self.timeout_ms);
+        Ok(())
+    }
+}

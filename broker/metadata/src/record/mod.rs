@@ -19,7 +19,7 @@ pub use brokers::{
 };
 pub use cluster::{
     CauseRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord,
-    LostDirectoriesRecord, ProducerIdBlockRecord,
+    LostDirectoriesRecord, ProducerIdBlockRecord, SessionTimeoutRecord,
 };
 pub use configs::{ConfigRecord, ConfigTarget, GroupConfigRecord};
 pub use partitions::{PartitionChangeRecord, PartitionRecord};
@@ -145,6 +145,7 @@ records! {
         GroupConfig(GroupConfigRecord),
         RemoteLog(RemoteLogRecord),
         Bucket(BucketRecord),
+        SessionTimeout(SessionTimeoutRecord),
     }
 }
 

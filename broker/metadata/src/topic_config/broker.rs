@@ -113,6 +113,8 @@ pub const FOLLOWER_THROTTLE: &str = "follower.replication.throttled.rate";
 
 /// Whether retention and compaction are paused in all logs.
 pub const CLEANUP_PAUSED: &str = "log.cleanup.paused";
+/// A broker that sends no heartbeat for this long is fenced.
+pub const SESSION_TIMEOUT: &str = "broker.session.timeout.ms";
 /// Whether the controller ejects sick brokers.
 pub const EJECTION_ENABLE: &str = "broker.ejection.enable";
 /// A ping that takes longer is late.
@@ -144,7 +146,7 @@ pub const REMOTE_BACKUP_INTERVAL: &str = "remote.backup.interval.ms";
 pub const REMOTE_UPLOAD_RATE: &str = "remote.log.manager.copy.max.bytes.per.second";
 pub const REMOTE_DOWNLOAD_RATE: &str = "remote.log.manager.fetch.max.bytes.per.second";
 
-static OWN: [ConfigDefinition; 65] = [
+static OWN: [ConfigDefinition; 66] = [
     cluster_wide(
         REMOTE_URL,
         Text,
@@ -245,6 +247,14 @@ static OWN: [ConfigDefinition; 65] = [
          may be old.",
     ),
     cluster_wide(
+        SESSION_TIMEOUT,
+        Int,
+        Some("1000"),
+        Validator::Between(1_000, 30_000),
+        "A broker that sends no heartbeat for this many milliseconds loses its partitions. Raise it \
+         for overloaded machines or distant brokers. A broker whose process exits is replaced at once.",
+    ),
+    cluster_wide(
         EJECTION_ENABLE,
         Boolean,
         Some("true"),
@@ -257,8 +267,8 @@ static OWN: [ConfigDefinition; 65] = [
         Int,
         Some("100"),
         Validator::Between(1, 10_000),
-        "A link between two brokers is slow if round trips often take longer than this, in \
-         milliseconds. Raise it if brokers are far apart.",
+        "A link between two brokers is slow if round trips often take this many milliseconds \
+         longer than its fastest one.",
     ),
     cluster_wide(
         EJECTION_SYNC,

@@ -92,6 +92,7 @@ pub(crate) async fn heartbeat(
             is_fenced: response.is_fenced,
             should_shut_down: response.may_end,
             withholds_lease: response.withholds_lease,
+            lease_ms: response.lease_ms,
             commit_index: metadata.quorum_status().commit,
             cluster_time_ms: cluster_time_ms(metadata, request, now),
             ..BrokerHeartbeatResponse::default()

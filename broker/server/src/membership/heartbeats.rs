@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use varve_controller::disk_fault;
+use varve_controller::{SessionTimeout, disk_fault};
 use varve_metadata::BrokerFault;
 use varve_net::peers::Peers;
 use varve_partition::cluster_clock::{ClusterClock, time_in_message};
@@ -73,7 +73,7 @@ pub(super) async fn send_heartbeats(
             // The controller has already acted on the cause of late pings.
             broker.health_samples.lock().retain_peers(&[]);
         } else if !response.withholds_lease {
-            broker.lease.on_heartbeat_response(sent_at);
+            broker.lease.on_heartbeat_response(sent_at, response.lease_ms);
             metadata.lease().on_granted(response.commit_index, sent_at);
             metadata.lease().on_applied(metadata.applied_index());
         }
@@ -149,11 +149,14 @@ pub(super) async fn send_heartbeat(
             }
         }
     }
+    // The next controller must get a heartbeat well within the session timeout.
+    let session_ms = SessionTimeout::of(&metadata.load(), metadata.fixed()).silence_ms_max();
+    let timeout = REQUEST_TIMEOUT.max(Duration::from_millis(session_ms.unsigned_abs() / 4));
     match metadata.controller()? {
         controller if controller == own => {
             let response = decide::heartbeat(metadata, &request, clock::monotonic());
-            tokio::time::timeout(REQUEST_TIMEOUT, response).await.ok()
+            tokio::time::timeout(timeout, response).await.ok()
         }
-        controller => peers.request(controller, &request, REQUEST_TIMEOUT).await.ok(),
+        controller => peers.request(controller, &request, timeout).await.ok(),
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval_at};
 use varve_controller::{
-    Ejections, EnsureClusterId, Heartbeat, HeartbeatOutcome, Liveness, LivenessChange,
+    Ejections, EnsureClusterId, Heartbeat, HeartbeatOutcome, Liveness, LivenessChange, SessionTimeout,
 };
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, IncarnationId, MonotonicMs};
@@ -189,7 +189,8 @@ impl MetadataWriter {
             self.liveness.on_elected(now, image);
             self.ejections.on_elected(now);
         }
-        let changes = self.liveness.on_tick(now, image).into_iter().map(queued_by_controller);
+        let timeout = SessionTimeout::of(image, &self.shared.fixed);
+        let changes = self.liveness.on_tick(now, image, timeout).into_iter().map(queued_by_controller);
         let ejections =
             self.ejections.on_tick(self.shared.broker_id, now, image, &self.shared.fixed);
         let is_new = image.cluster_id().is_empty();
@@ -251,6 +252,9 @@ impl MetadataWriter {
         let last = self.node.last_index();
         let (mut outcome, change) = self.liveness.on_heartbeat(&heartbeat, last, now, image);
         if outcome.code == ErrorCode::None {
+            let timeout = SessionTimeout::of(image, &self.shared.fixed);
+            self.liveness.note_timeout(timeout, now);
+            outcome.lease_ms = timeout.lease_ms(self.node.image());
             self.ejections.on_heartbeat(heartbeat, &mut outcome, last, now, image);
         }
         (outcome, change)

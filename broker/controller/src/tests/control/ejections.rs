@@ -8,7 +8,7 @@ use varve_protocol::vocabulary::{BrokerId, MonotonicMs};
 
 use super::{alter, apply, check, epoch, fence, fixed, heartbeat, unfence, world};
 use crate::plan::{plan_ejection, plan_preferred_leaders};
-use crate::{Ejections, HeartbeatOutcome, LEASE_WITHHELD_MS};
+use crate::{Ejections, HeartbeatOutcome, SessionTimeout};
 
 fn eject(image: &mut MetadataImage, id: i32) {
     let epoch = epoch(image, id);
@@ -81,7 +81,8 @@ impl Controller {
             }
             if let Some(due) = self.ejections.on_tick(BrokerId(1), now, &self.image, &fixed()).pop()
             {
-                assert!(due.fault.is_none() || self.now_ms - self.leased_ms >= LEASE_WITHHELD_MS);
+                let lease_ms = SessionTimeout::of(&self.image, &fixed()).lease_ms(&self.image);
+                assert!(due.fault.is_none() || self.now_ms - self.leased_ms > lease_ms);
                 let records = plan_ejection(&self.image, &fixed(), due);
                 apply(&mut self.image, &records);
                 self.last += 1;

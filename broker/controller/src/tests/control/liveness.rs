@@ -6,7 +6,9 @@ use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs};
 
 use super::{alter, apply, check, epoch, fence, hand_over, heartbeat, unfence, world};
 use crate::plan::plan_preferred_leaders;
-use crate::{Liveness, LivenessChange};
+use crate::{Liveness, LivenessChange, SessionTimeout};
+
+const DEFAULT: SessionTimeout = SessionTimeout { setting_ms: 1_000, stored_ms: 1_000 };
 
 /// The state of a controller that was elected at time 0.
 fn elected(image: &MetadataImage) -> Liveness {
@@ -40,11 +42,11 @@ fn silent_brokers_are_fenced_after_a_timeout_and_dead_ones_at_once() {
     let image = world(&[&[1, 2, 3]], &[]);
     let mut liveness = elected(&image);
     for now_ms in (0..1_000).step_by(50) {
-        assert_eq!(liveness.on_tick(MonotonicMs(now_ms), &image), []);
+        assert_eq!(liveness.on_tick(MonotonicMs(now_ms), &image, DEFAULT), []);
         receive_heartbeats(&mut liveness, &image, &[1, 2], now_ms);
     }
-    assert_eq!(fences(&liveness.on_tick(MonotonicMs(1_000), &image)), []);
-    assert_eq!(fences(&liveness.on_tick(MonotonicMs(1_050), &image)), [(3, "missed heartbeats")]);
+    assert_eq!(fences(&liveness.on_tick(MonotonicMs(1_000), &image, DEFAULT)), []);
+    assert_eq!(fences(&liveness.on_tick(MonotonicMs(1_050), &image, DEFAULT)), [(3, "missed heartbeats")]);
     let id = BrokerId(2);
     let epoch = epoch(&image, 2);
     // An earlier process of this broker has ended. The current one is alive.
@@ -79,13 +81,13 @@ fn after_a_power_failure_all_former_processes_are_fenced_together() {
 fn a_controller_fences_nobody_because_of_its_own_pause() {
     let image = world(&[&[1, 2, 3]], &[]);
     let mut liveness = elected(&image);
-    assert_eq!(fences(&liveness.on_tick(MonotonicMs(50), &image)), []);
-    assert_eq!(fences(&liveness.on_tick(MonotonicMs(60_000), &image)), []);
+    assert_eq!(fences(&liveness.on_tick(MonotonicMs(50), &image, DEFAULT)), []);
+    assert_eq!(fences(&liveness.on_tick(MonotonicMs(60_000), &image, DEFAULT)), []);
     for now_ms in (60_050..=60_950).step_by(50) {
         receive_heartbeats(&mut liveness, &image, &[1, 3], now_ms);
-        assert_eq!(fences(&liveness.on_tick(MonotonicMs(now_ms), &image)), []);
+        assert_eq!(fences(&liveness.on_tick(MonotonicMs(now_ms), &image, DEFAULT)), []);
     }
-    assert_eq!(fences(&liveness.on_tick(MonotonicMs(61_000), &image)), [(2, "missed heartbeats")]);
+    assert_eq!(fences(&liveness.on_tick(MonotonicMs(61_000), &image, DEFAULT)), [(2, "missed heartbeats")]);
 }
 
 #[test]
@@ -98,7 +100,7 @@ fn preferred_leaders_return_once_the_cluster_is_stable() {
     let mut asked = Vec::new();
     for now_ms in (0..20_000).step_by(50) {
         receive_heartbeats(&mut liveness, &image, &[1, 2, 3], now_ms);
-        for change in liveness.on_tick(MonotonicMs(now_ms), &image) {
+        for change in liveness.on_tick(MonotonicMs(now_ms), &image, DEFAULT) {
             assert_eq!(change, LivenessChange::PreferLeaders);
             asked.push(now_ms);
             let records = plan_preferred_leaders(&image);
@@ -127,4 +129,25 @@ fn fenced_brokers_are_unfenced_once_they_have_caught_up() {
     assert_eq!(receive_heartbeat(19, 25), (false, false));
     // Entries that were added after the first heartbeat do not matter.
     assert_eq!(receive_heartbeat(20, 30), (true, true));
+}
+
+/// Regression: on an overloaded machine, all three brokers were fenced.
+#[test]
+fn brokers_get_more_time_while_all_are_late() {
+    let image = world(&[&[1, 2, 3]], &[]);
+    // When brokers 1, 2 and 3 send heartbeats again, and when the first one is fenced.
+    for (returns_ms, expected_ms) in [
+        ([3_000, 3_200, 3_900], None),
+        ([3_000, 3_000, 20_000], Some(3_950)),
+        ([0, 20_000, 20_000], Some(9_050)),
+    ] {
+        let mut liveness = elected(&image);
+        let fenced_ms = (0..12_000).step_by(50).find(|now_ms| {
+            for (id, _) in (1..).zip(returns_ms).filter(|(_, at_ms)| at_ms <= now_ms) {
+                receive_heartbeats(&mut liveness, &image, &[id], *now_ms);
+            }
+            !fences(&liveness.on_tick(MonotonicMs(*now_ms), &image, DEFAULT)).is_empty()
+        });
+        assert_eq!(fenced_ms, expected_ms, "{returns_ms:?}");
+    }
 }
