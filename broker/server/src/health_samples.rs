@@ -27,6 +27,8 @@ pub(crate) struct HealthSamples {
     /// For each interval in which the disk was syncing: how long a sync took, and the appended bytes.
     disk: VecDeque<(Duration, u64)>,
     pings: BTreeMap<BrokerId, Pings>,
+    /// The shortest round trip to each broker since the start.
+    distances: BTreeMap<BrokerId, Duration>,
 }
 
 /// The last 64 pings to one broker.
@@ -61,6 +63,16 @@ impl HealthSamples {
         let pings = self.pings.entry(peer).or_default();
         pings.late = pings.late << 1 | u64::from(is_late);
         pings.count = (pings.count + 1).min(u64::BITS);
+    }
+
+    pub(crate) fn on_round_trip(&mut self, peer: BrokerId, time: Duration) {
+        let distance = self.distances.entry(peer).or_insert(time);
+        *distance = time.min(*distance);
+    }
+
+    /// A link is not slow because it is long.
+    pub(crate) fn distance(&self, peer: BrokerId) -> Duration {
+        self.distances.get(&peer).copied().unwrap_or_default()
     }
 
     /// Whether a recent ping to this broker was late.

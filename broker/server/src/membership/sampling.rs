@@ -13,6 +13,9 @@ use varve_runtime::spawn::Tasks;
 use crate::broker::Broker;
 use crate::health_samples::SAMPLE_INTERVAL;
 
+/// A round trip that takes longer does not count as the distance of a broker.
+const DISTANCE_MAX: Duration = Duration::from_millis(400);
+
 /// Runs until the broker stops. In each interval it pings the next broker in turn, and those whose
 /// recent pings were late. So the cost does not grow with the size of a healthy cluster.
 pub(super) async fn take_samples(
@@ -45,13 +48,20 @@ pub(super) async fn take_samples(
         samples.retain_peers(&others);
         for (index, peer) in others.iter().copied().enumerate() {
             if index == turn % others.len() || samples.suspects(peer) {
-                let broker = Arc::clone(&broker);
-                let peers = peers.clone();
-                pings.spawn("ping", async move {
-                    let is_late = !peers.ping(peer, limit).await;
-                    broker.health_samples.lock().on_ping(peer, is_late);
-                });
+                let limit = limit + samples.distance(peer);
+                pings.spawn("ping", ping(Arc::clone(&broker), peers.clone(), peer, limit));
             }
         }
+    }
+}
+
+/// A late ping counts at once. Its response can still show how far away the broker is.
+async fn ping(broker: Arc<Broker>, peers: Peers, peer: BrokerId, limit: Duration) {
+    let began = clock::now();
+    let mut ping = std::pin::pin!(peers.ping(peer, limit.max(DISTANCE_MAX)));
+    let in_time = tokio::time::timeout(limit, &mut ping).await.ok();
+    broker.health_samples.lock().on_ping(peer, in_time != Some(true));
+    if in_time == Some(true) || (in_time.is_none() && ping.await) {
+        broker.health_samples.lock().on_round_trip(peer, clock::since(began));
     }
 }
