@@ -177,6 +177,8 @@ pub enum Sabotage {
     EjectBelowMinimum,
     /// A broker keeps its lease while it is ejected.
     EjectWithLease,
+    /// A shorter session timeout of brokers applies while leases still rest on the longer one.
+    ShortenTimeoutEarly,
     /// An ejected broker never returns.
     NeverReadmit,
     /// An upgrade is finalized although a broker has an older release.

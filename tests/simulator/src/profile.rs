@@ -139,6 +139,8 @@ pub struct Profile {
     pub keeps_page_cache: bool,
     /// Whether name lookups are slow, silent or stale at times.
     pub disturbs_lookups: bool,
+    /// Whether the session timeout of brokers is raised, and lowered while a leader is cut off.
+    pub changes_session_timeout: bool,
     /// Whether clients other than those of the features send few requests.
     pub is_focused: bool,
     /// Whether the cluster starts empty to restore a backup. It then has no clients of its own.
@@ -402,6 +404,7 @@ impl Profile {
             replaces_processes: false,
             keeps_page_cache: false,
             disturbs_lookups: false,
+            changes_session_timeout: false,
             is_focused: false,
             restores: false,
             mixes_protocols: false,
@@ -447,6 +450,7 @@ impl Profile {
         profile.replaces_processes = copy.one_in(6) && profile.has_damage();
         profile.keeps_page_cache = copy.one_in(4);
         profile.disturbs_lookups = copy.one_in(5);
+        profile.changes_session_timeout = copy.one_in(10);
         profile
     }
 

@@ -131,6 +131,8 @@ impl Bug {
             .only_if(|run| run.has(Fault::HungDisk) && run.min_insync > 1),
         code("eject a broker that has a lease", Sabotage::EjectWithLease, 200)
             .only_if(|run| run.has(Fault::SickDisk)),
+        code("shorten the session timeout early", Sabotage::ShortenTimeoutEarly, 100)
+            .only_if(|run| run.changes_session_timeout),
         code("never let an ejected broker return", Sabotage::NeverReadmit, 50)
             .only_if(|run| run.has(Fault::HungDisk)),
         code("finalize an upgrade early", Sabotage::FinalizeEarly, 50).only_if(|run| run.upgrades),

@@ -117,6 +117,10 @@ pub(super) enum FaultStep {
     IsolateLeader,
     /// An operator reacts to a network partition.
     LiftRetention,
+    /// Brokers get long leases. The next step follows.
+    RaiseSessionTimeout,
+    /// An operator wants a quicker failover for a leader that is cut off.
+    LowerSessionTimeout,
     /// The bucket gets other faults.
     DisturbBucket,
     /// The name server gets other faults.

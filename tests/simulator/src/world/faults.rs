@@ -4,6 +4,7 @@ mod addresses;
 pub(super) mod damage;
 pub(super) mod full_disks;
 
+use varve_metadata::topic_config::SESSION_TIMEOUT;
 use varve_protocol::vocabulary::BrokerId;
 use varve_test::BucketFaults;
 use varve_test::coverage::Branch;
@@ -12,7 +13,7 @@ use varve_test::process::Process;
 use varve_test::simulation::Node;
 
 use super::tiering::{HEALTHY, KEPT};
-use super::workloads::administrator::TOPIC;
+use super::workloads::administrator::{BROKER_RESOURCE, TOPIC};
 use crate::machine::change_storage;
 use crate::profile::Fault;
 use crate::world::{Event, FaultStep, World, index_of};
@@ -29,6 +30,10 @@ impl World {
             self.profile.calm_us + 500_000 + self.random.skewed(self.profile.fault_every_us);
         self.after(delay_us, Event::InjectFault);
         self.begin_damage();
+        if self.profile.changes_session_timeout {
+            let delay_us = self.profile.calm_us + 2_000_000;
+            self.after(delay_us, Event::FaultStep(FaultStep::RaiseSessionTimeout));
+        }
         if self.profile.disturbs_lookups {
             self.after(self.profile.calm_us, Event::FaultStep(FaultStep::DisturbLookups));
         }
@@ -223,7 +228,19 @@ impl World {
                 self.set_topic_config(TOPIC, "retention.ms", "3000");
                 self.after(1_000_000, Event::FaultStep(FaultStep::IsolateLeader));
             }
-            FaultStep::IsolateLeader => self.isolate_leader(),
+            FaultStep::IsolateLeader => {
+                self.isolate_leader();
+                let delay_us = self.random.below(1_200_000);
+                self.after(delay_us, Event::FaultStep(FaultStep::LiftRetention));
+            }
+            FaultStep::RaiseSessionTimeout => {
+                self.set_config(BROKER_RESOURCE, "", SESSION_TIMEOUT, "9000");
+                self.after(1_000_000, Event::FaultStep(FaultStep::LowerSessionTimeout));
+            }
+            FaultStep::LowerSessionTimeout => {
+                self.isolate_leader();
+                self.set_config(BROKER_RESOURCE, "", SESSION_TIMEOUT, "1000");
+            }
             FaultStep::LiftRetention => self.lift_retention(),
             FaultStep::CorrectClock(_) if self.is_healed && self.profile.has_tiering => {}
             FaultStep::CorrectClock(index) => self.simulation.set_wall_skew(index, 0),
@@ -392,8 +409,6 @@ impl World {
                 self.after(6_000_000, Event::FaultStep(FaultStep::Flow(from, to)));
             }
         }
-        let delay_us = self.random.below(1_200_000);
-        self.after(delay_us, Event::FaultStep(FaultStep::LiftRetention));
     }
 
     fn fill_disk(&mut self, index: usize) {
