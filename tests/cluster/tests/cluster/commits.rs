@@ -246,3 +246,25 @@ impl Application {
         assert_eq!(processed.len(), usize::try_from(RECORDS).unwrap());
     }
 }
+
+/// Regression: whole batches never filled a minimum that was as large as the limit of a partition.
+#[test]
+fn a_consumer_that_is_behind_does_not_wait_for_its_minimum() {
+    varve_test::run(async {
+        let cluster = varve_test::TestCluster::start(1).await;
+        let client = cluster.client().await;
+        let topic = varve_client::NewTopic::new("orders").partitions(1);
+        client.admin().create_topic(topic).await.unwrap();
+        crate::send(&client.producer().build().await.unwrap(), 0..50).await;
+        let consumer = client.consumer("behind").subscribe(["orders"]);
+        let consumer = consumer.fetch_min_bytes(200).max_partition_fetch_bytes(200);
+        let consumer = consumer.auto_offset_reset(varve_client::OffsetReset::Earliest);
+        let mut consumer = consumer.build().await.unwrap();
+        consumer.recv().await.unwrap();
+        let began = cluster.now();
+        for _ in 0..40 {
+            consumer.recv().await.unwrap();
+        }
+        assert!(cluster.now() - began < Duration::from_millis(500));
+    });
+}

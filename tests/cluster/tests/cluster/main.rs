@@ -5,6 +5,7 @@
 mod blocking;
 mod commits;
 mod consumer_groups;
+mod distances;
 mod exactly_once;
 mod faults;
 mod lag;

@@ -414,3 +414,20 @@ fn a_closing_member_uses_up_only_the_deliveries_that_its_application_has_seen() 
         assert_eq!(drain(&it.member().await).await, ["1", "2"]);
     });
 }
+
+/// Regression: franz-go acknowledges on a second connection, and may just have closed the first.
+#[test]
+fn a_session_continues_on_another_connection() {
+    check(&[], async |scene| {
+        scene.reset(0).await.unwrap();
+        let mut first = scene.dial_leader().await;
+        let mut second = scene.dial_leader().await;
+        assert_eq!(scene.fetch(&mut first, 0, None).await.1, [0, 1, 2]);
+        assert_eq!(scene.fetch(&mut second, 1, Some(0)).await, (ErrorCode::None, vec![]));
+        drop(second);
+        sleep(SECOND).await;
+        assert_eq!(scene.fetch(&mut first, 2, Some(1)).await, (ErrorCode::None, vec![]));
+        sleep(3 * SECOND).await;
+        assert_eq!(scene.fetch(&mut first, 3, Some(2)).await, (ErrorCode::None, vec![]));
+    });
+}

@@ -582,3 +582,13 @@ fn a_missing_dead_letter_topic() {
         "dead-letter topic",
     );
 }
+
+#[test]
+fn a_name_that_does_not_resolve() {
+    check_with(&[1, 2, 3], async |scene| {
+        scene.cluster.simulation().delay_lookups(u64::MAX, u64::MAX);
+        scene.cluster.crash(SICK);
+        sleep(15 * SECOND).await;
+        scene.expect(&[Question::Partition], "dns", "DNS").await;
+    });
+}
