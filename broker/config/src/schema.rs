@@ -367,9 +367,8 @@ settings! {
         transaction_bytes_max: ByteSize = ByteSize::mib(128);
         /// Memory for the requests of one connection. One request is always accepted.
         connection_bytes_max: ByteSize = ByteSize::mib(16);
-        /// Record bytes that wait to be written, for each log shard. Batches above the limit are
-        /// rejected with REQUEST_TIMED_OUT, which clients retry. An empty queue accepts a batch of
-        /// any size.
+        /// Record bytes that wait to be written, for each log shard. At the limit, producers wait.
+        /// An empty queue accepts a batch of any size.
         shard_queue_bytes_max: ByteSize = ByteSize::mib(64);
         /// How much appended data stays in the page cache, for consumers and followers. Older data
         /// is read from the disk. The log shards get equal parts. Replicas without consumers share

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use varve_harness::batches::batch_of;
-use varve_harness::clock::{now, wait_for};
+use varve_harness::clock::now;
 use varve_harness::connection::{
     Connection, FETCH_VERSION, PRODUCE_VERSION, fetch_request, only_partition, produce_request,
     request_frame,
@@ -197,28 +197,35 @@ fn incomplete_requests_do_not_block_others() {
     broker.assert_running();
 }
 
-/// `memory.shard_queue_bytes_max`: an overloaded shard rejects batches with an error that every
-/// client retries, and accepts them again later.
+/// Regression: a full shard queue rejected batches, so producers with `acks=0` lost them. Now the
+/// batches wait, and keep their order.
 #[test]
-fn a_full_shard_queue_rejects_batches() {
+fn a_full_shard_queue_delays_batches() {
+    const REQUESTS: usize = 50;
     let broker = start(&[("memory.shard_queue_bytes_max", "1")]);
-    let request = produce_request(TOPIC, 0, batch(1_000_000));
-    let mut connections = [broker.connect(), broker.connect(), broker.connect()];
-    let message = wait_for("a full queue", Duration::from_secs(60), || {
-        // A worker accepts each request while the shard writes the previous ones.
-        let ids: Vec<i32> = connections
-            .iter_mut()
-            .map(|connection| connection.send(PRODUCE_VERSION, &request).unwrap())
-            .collect();
-        let responses = connections.iter_mut().zip(ids).map(|(connection, id)| {
+    let acknowledged = produce_request(TOPIC, 0, batch(100_000));
+    let unacknowledged = ProduceRequest { acks: 0, ..produce_request(TOPIC, 0, batch(100_000)) };
+    let produce = |mut connection: Connection| {
+        let mut ids = Vec::new();
+        for _ in 0..REQUESTS {
+            connection.send(PRODUCE_VERSION, &unacknowledged).unwrap();
+            ids.push(connection.send(PRODUCE_VERSION, &acknowledged).unwrap());
+        }
+        let mut last_offset = -1;
+        for id in ids {
             let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION, id).unwrap();
-            only_partition(response).unwrap()
-        });
-        let rejected =
-            responses.filter(|received| received.error_code != 0).collect::<Vec<_>>().pop()?;
-        assert_eq!(rejected.error_code, 7, "{rejected:?}");
-        rejected.error_message
+            let response = only_partition(response).unwrap();
+            assert_eq!(response.error_code, 0, "{response:?}");
+            assert!(response.base_offset > last_offset + 1, "{response:?}");
+            last_offset = response.base_offset;
+        }
+    };
+    let produce = &produce;
+    std::thread::scope(|scope| {
+        for connection in [broker.connect(), broker.connect(), broker.connect()] {
+            scope.spawn(move || produce(connection));
+        }
     });
-    assert!(message.contains("memory.shard_queue_bytes_max"), "{message}");
-    assert_eq!(connections[0].produce(TOPIC, 0, batch(1_000_000)).unwrap().error_code, 0);
+    let next = broker.connect().produce(TOPIC, 0, batch(1)).unwrap();
+    assert_eq!(next.base_offset, 3 * 2 * REQUESTS as i64);
 }

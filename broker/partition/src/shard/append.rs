@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
 use varve_protocol::records::ValidatedBatch;
 use varve_protocol::vocabulary::{Acks, LeaderEpoch};
 use varve_runtime::clock;
@@ -11,7 +11,7 @@ use varve_storage::{AppendOrigin, TransactionCheck};
 
 use super::command::{AppendItem, AppendResponse, Command, ProduceError};
 use super::handle::PartitionHandle;
-use super::message::{Message, PendingResponse};
+use super::message::{Message, PendingResponse, Responder};
 use super::stamps::AppendStamps;
 
 /// The timeout of an append by this broker itself, which has no timeout from a client.
@@ -26,12 +26,20 @@ type AppendResults = Vec<Result<AppendResponse, ProduceError>>;
 /// Appends that were sent to their shards, or that wait for room in a queue.
 #[derive(Debug)]
 pub struct StartedAppend {
-    /// Commands whose queue was full.
-    unsent: Vec<(mpsc::Sender<Message>, Message)>,
+    unsent: Vec<UnsentAppend>,
     /// For each shard: the receiver of the response, and the indexes of the batches that it covers.
     parts: Vec<(PendingResponse<AppendResults>, Vec<usize>)>,
     results: Vec<Option<Result<AppendResponse, ProduceError>>>,
     stamps: Arc<AppendStamps>,
+}
+
+/// A command whose queue was full. It holds no capacity, because its caller may wait for it late.
+#[derive(Debug)]
+struct UnsentAppend {
+    handle: PartitionHandle,
+    command: Command<Responder>,
+    /// What it counts in the queue.
+    bytes: u64,
 }
 
 impl PartitionHandle {
@@ -93,40 +101,29 @@ pub fn start_append(
         }
     }
     for (handle, items, indexes) in by_shard {
-        let queued = if origin == AppendOrigin::Client {
-            let bytes =
-                items.iter().map(|item| item.batch.bytes.len().max(BATCH_BYTES_MIN) as u64).sum();
-            let Some(queued) = handle.queue_capacity().take(bytes) else {
-                for (item, index) in items.into_iter().zip(indexes) {
-                    started.results[index] = Some(Err(ProduceError::QueueFull));
-                    if item.batch.header.has_producer() {
-                        let partition = item.partition;
-                        let header = item.batch.header;
-                        let error = ProduceError::QueueFull;
-                        let command = Command::NoteRejection { partition, header, error };
-                        started.send(&handle, Message::Command(command));
-                    }
-                }
-                continue;
-            };
-            Some(queued)
+        let bytes = if origin == AppendOrigin::Client {
+            items.iter().map(|item| item.batch.bytes.len().max(BATCH_BYTES_MIN) as u64).sum()
         } else {
-            None
+            0
         };
         let (response, responded) = PendingResponse::channel();
         let command = Command::Append { items, origin, acks, deadline, response };
         started.parts.push((responded, indexes));
-        // If the shard has stopped, the command is dropped, and the response channel closes.
-        let message = Message::Append(command, Arc::clone(&started.stamps), queued);
-        started.send(&handle, message);
+        started.send(handle, command, bytes);
     }
     started
 }
 
 impl StartedAppend {
-    fn send(&mut self, handle: &PartitionHandle, message: Message) {
-        if let Err(mpsc::error::TrySendError::Full(message)) = handle.queue().try_send(message) {
-            self.unsent.push((handle.queue().clone(), message));
+    fn send(&mut self, handle: PartitionHandle, command: Command<Responder>, bytes: u64) {
+        let Some(queued) = handle.queue_capacity().try_take(bytes) else {
+            return self.unsent.push(UnsentAppend { handle, command, bytes });
+        };
+        // If the shard has stopped, the command is dropped, and the response channel closes.
+        let message = Message::Append(command, Arc::clone(&self.stamps), queued);
+        let sent = handle.queue().try_send(message);
+        if let Err(TrySendError::Full(Message::Append(command, ..))) = sent {
+            self.unsent.push(UnsentAppend { handle, command, bytes });
         }
     }
 
@@ -148,9 +145,11 @@ impl StartedAppend {
 
     /// Waits for all results, and returns them in the order of the batches.
     pub async fn wait(mut self) -> Vec<Result<AppendResponse, ProduceError>> {
-        for (queue, message) in self.unsent {
-            // An error means that the shard has stopped, as in `start_append`.
-            let _ = queue.send(message).await;
+        for UnsentAppend { handle, command, bytes } in self.unsent {
+            let queued = handle.queue_capacity().take(bytes).await;
+            let message = Message::Append(command, Arc::clone(&self.stamps), queued);
+            // An error means that the shard has stopped, as in `Self::send`.
+            let _ = handle.queue().send(message).await;
         }
         for (responded, indexes) in self.parts {
             match responded.receive().await {

@@ -182,12 +182,6 @@ pub enum ProduceError {
          or the bucket; send the batch again, and see varve cluster health if this lasts"
     )]
     LoadingProducers,
-    /// The queue of the log's shard has no room for more records. The batch is not written.
-    #[error(
-        "the log shard's queue is full (memory.shard_queue_bytes_max): the disk is slower than the \
-         producers; the batch was not written, send it again"
-    )]
-    QueueFull,
     /// The batch was not acknowledged within the request's timeout. It may still be committed
     /// later.
     #[error("the batch was not acknowledged in time")]

@@ -47,7 +47,7 @@ pub fn produce_error(error: &ProduceError) -> ErrorCode {
         ProduceError::LoadingProducers => ErrorCode::KafkaStorageError,
         // Clients retry this code after a backoff with the same broker, which is right for a full
         // queue.
-        ProduceError::TimedOut | ProduceError::QueueFull => ErrorCode::RequestTimedOut,
+        ProduceError::TimedOut => ErrorCode::RequestTimedOut,
         // Retriable, and makes clients look up the leader again. If a replica was deleted here
         // while a batch waited, the partition may have moved to another broker together with the
         // batch.

@@ -42,7 +42,7 @@ pub(crate) enum Message {
     Command(Command<Responder>),
     /// An append, its latency measurements, and the queue capacity that its records hold until the
     /// append.
-    Append(Command<Responder>, Arc<AppendStamps>, Option<QueuedRecords>),
+    Append(Command<Responder>, Arc<AppendStamps>, QueuedRecords),
     /// From the sync thread. The time is `None` if there were no records to sync.
     Flushed(FlushDone, Option<FlushTime>),
     /// From a thread that ran maintenance.

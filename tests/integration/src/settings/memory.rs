@@ -4,9 +4,9 @@
 use std::io::Write;
 use std::time::Duration;
 
-use varve_harness::connection::{Connection, only_partition, produce_request, request_frame};
+use varve_harness::connection::{Connection, request_frame};
 use varve_protocol::messages::describe_configs::DescribeConfigsResource;
-use varve_protocol::messages::{DescribeConfigsRequest, PeerHelloRequest, ProduceRequest};
+use varve_protocol::messages::{DescribeConfigsRequest, PeerHelloRequest};
 use varve_protocol::vocabulary::IncarnationId;
 
 use super::connections::fate;
@@ -29,24 +29,6 @@ pub(super) fn half_large_request(trial: &Trial<'_>) -> String {
         assert_eq!(append(&mut connection, trial, sized(700_000)), 0);
         has_disconnected_slow_clients(trial)
     })
-}
-
-/// Whether the broker rejects some of many simultaneous appends with REQUEST_TIMED_OUT.
-pub(super) fn rejects_of_many_appends(trial: &Trial<'_>) -> String {
-    const TOGETHER: usize = 60;
-    const ROUNDS: usize = 20;
-    let mut connection = topic(trial);
-    let request = produce_request(&trial.name, 0, sized(50_000));
-    let rejects = |_| {
-        let ids: Vec<i32> = (0..TOGETHER).map(|_| connection.send(9, &request).unwrap()).collect();
-        let responses = ids.into_iter().map(|id| {
-            let response = connection.receive::<ProduceRequest>(9, id).unwrap();
-            only_partition(response).unwrap().error_code
-        });
-        // All responses are read. Otherwise, the next round would receive them.
-        responses.filter(|code| *code == 7).count() > 0
-    };
-    (0..ROUNDS).any(rejects).to_string()
 }
 
 /// Returns what happens to a client that does not read its responses, while another one is served.

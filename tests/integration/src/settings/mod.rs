@@ -178,7 +178,6 @@ static EFFECTS: &[Effect] = &[
         ]),
     effect(&[("security.allow_insecure_http", "true")], serves, ("does not start", "serves"))
         .with(&[("http.bind", "\"0.0.0.0:0\"")]),
-    effect(&[("memory.shard_queue_bytes_max", "1")], rejects_of_many_appends, ("false", "true")),
     effect(
         &[("memory.request_bytes_max", "\"1MiB\"")],
         half_large_request,
@@ -280,6 +279,11 @@ static UNSEEN: &[(&str, &str, &str)] = &[
         "memory.page_cache_bytes_max",
         "file systems in memory ignore it; the tests of the storage crate check what stays in the \
          page cache",
+        "broker/server/src/lifecycle/start.rs",
+    ),
+    (
+        "memory.shard_queue_bytes_max",
+        "it decides only where batches wait; `queue_capacity` tests the limit",
         "broker/server/src/lifecycle/start.rs",
     ),
     (
