@@ -13,7 +13,7 @@ use super::connector::Connector;
 use super::environment::Environment;
 use super::erased::{ErasedRequest, ErasedResponse};
 use super::metadata::{LeaderHint, MetadataCache};
-use crate::clock::{self, Instant};
+use crate::clock::Instant;
 use crate::config::{ClientConfig, Transport};
 use crate::error::{ConnectError, ConnectHint, RequestError};
 use crate::watch;
@@ -249,7 +249,7 @@ impl Cluster {
     ) -> BoxFuture<'a, Result<Answer, RequestError>> {
         let asking = async move {
             if matches!(target, Target::Any) {
-                return self.ask_any(request, deadline).await;
+                return self.ask_any(request).await;
             }
             let located = self.locate(target).await?;
             let is_sent = AtomicBool::new(false);
@@ -260,7 +260,7 @@ impl Cluster {
                     None => self.any_connection().await?,
                 };
                 is_sent.store(true, Ordering::Relaxed);
-                request_over(connection, request, deadline).await
+                request_over(connection, request).await
             };
             let broker = located.unwrap_or(NO_BROKER);
             let mut result = self.response_unless_moved(target, broker, requesting).await;
@@ -312,14 +312,14 @@ impl Cluster {
     }
 }
 
-/// Sends a request in the highest version that both sides support.
+/// Sends a request in the highest version that both sides support. The deadline of a caller must not
+/// shorten the timeout, because that closes a connection which other callers use.
 async fn request_over(
     connection: Arc<Connection>,
     request: &dyn ErasedRequest,
-    deadline: Instant,
 ) -> Result<Answer, RequestError> {
     let version = request.version(&connection)?;
-    let timeout = connection.timeout(clock::now(), deadline);
+    let timeout = connection.request_timeout();
     let submit = || request.submit(&connection, version);
     let bytes = connection.exchange(request.api(), &submit, timeout).await?;
     Ok((request.decode(&connection, version, bytes)?, connection, version))

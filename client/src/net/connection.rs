@@ -30,9 +30,6 @@ use varve_protocol::wire::{
     RequestHeader, ResponseHeader, encode_request,
 };
 
-/// The least time for a response before the connection is closed, also if the caller has less.
-const TIMEOUT_MIN: Duration = Duration::from_secs(1);
-
 /// An open connection whose versions are negotiated. Closes when the last handle is dropped.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -376,13 +373,6 @@ impl Connection {
             api: api.name().to_owned(),
             timeout,
         }
-    }
-
-    /// The timeout for the response to a caller that waits until `deadline`. It may be later than
-    /// that, because it closes the connection, which other callers use, too.
-    pub(crate) fn timeout(&self, now: Instant, deadline: Instant) -> Duration {
-        let left = deadline.saturating_duration_since(now);
-        left.max(TIMEOUT_MIN).min(self.request_timeout)
     }
 
     fn encode<R: Request>(

@@ -6,7 +6,7 @@ use super::ledger::{Lease, Outgoing, Ticket};
 use super::shared::{Shared, State};
 use crate::clock::{self, Instant};
 use crate::error::{AcknowledgeError, ConnectError, ConsumeError, ErrorContext, RequestError};
-use crate::net::{Connection, Lane, MetadataCache};
+use crate::net::{Connection, Lane, MetadataCache, Target};
 use futures_util::future::OptionFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,8 +22,8 @@ use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
 /// short while this member holds records.
 const IDLE_WAIT_MS: i32 = 500;
 const BUSY_WAIT_MS: i32 = 50;
-/// A broker responds within its wait and the time for storing the acknowledgements.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(7);
+/// After this long without a response, the member checks whether the leader has changed.
+const LEADER_CHECK_DELAY: Duration = Duration::from_secs(2);
 const FETCH_BYTES_MAX: i32 = 16 << 20;
 /// The first version with renewals and with an exact number of records.
 const RENEW_VERSION_MIN: i16 = 2;
@@ -257,7 +257,9 @@ impl<'a> Session<'a> {
             forgotten_topics_data: forgotten.collect(),
         };
         self.partitions.clone_from(&work.partitions);
-        let response = connection.request(version, &request, RESPONSE_TIMEOUT).await?;
+        let wait = Duration::from_millis(request.max_wait_ms.unsigned_abs().into());
+        let responding = connection.request(version, &request, connection.request_timeout() + wait);
+        let response = self.response_unless_moved(responding).await?;
         check(response.error_code)?;
         self.lock_time =
             Duration::from_millis(response.acquisition_lock_timeout_ms.unsigned_abs().into());
@@ -289,9 +291,9 @@ impl<'a> Session<'a> {
             is_renew_ack: outgoing.values().any(Outgoing::renews),
             topics: topics(outgoing.keys().copied().collect(), outgoing),
         };
-        let response = connection
-            .request(connection.version::<ShareAcknowledgeRequest>()?, &request, RESPONSE_TIMEOUT)
-            .await?;
+        let version = connection.version::<ShareAcknowledgeRequest>()?;
+        let responding = connection.request(version, &request, connection.request_timeout());
+        let response = self.response_unless_moved(responding).await?;
         check(response.error_code)?;
         let results = response.responses.into_iter().flat_map(|topic| {
             topic.partitions.into_iter().map(move |partition| {
@@ -309,6 +311,25 @@ impl<'a> Session<'a> {
             })
         });
         Ok(results.collect())
+    }
+
+    /// Waits for a response, unless it is late and the broker has lost a partition. One partition
+    /// suffices, because a broker that fails loses all.
+    async fn response_unless_moved<T>(
+        &self,
+        response: impl Future<Output = Result<T, RequestError>>,
+    ) -> Result<T, RequestError> {
+        let mut response = std::pin::pin!(response);
+        if let Ok(result) = tokio::time::timeout(LEADER_CHECK_DELAY, response.as_mut()).await {
+            return result;
+        }
+        let cluster = &self.shared.cluster;
+        let metadata = cluster.metadata();
+        let target = self.partitions.iter().find_map(|name| {
+            let topic: &str = metadata.topic_name(name.topic_id)?;
+            Some(Target::Leader { topic, partition: name.partition.0 })
+        });
+        cluster.response_unless_moved(target.unwrap_or(Target::Any), self.broker, response).await
     }
 
     /// Adds the acquired records to the ledger. Returns false after an error.

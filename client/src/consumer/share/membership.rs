@@ -15,7 +15,6 @@ use varve_protocol::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatRe
 use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time between two metadata requests while a partition has no known leader.
 const LEADER_SEARCH_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -112,13 +111,8 @@ async fn send(
     let broker = cluster.coordinator(&shared.group).await?;
     let sending = async {
         let connection = cluster.connection(broker, Lane::Group(shared.lane)).await?;
-        connection
-            .request(
-                connection.version::<ShareGroupHeartbeatRequest>()?,
-                &request,
-                HEARTBEAT_TIMEOUT,
-            )
-            .await
+        let version = connection.version::<ShareGroupHeartbeatRequest>()?;
+        connection.request(version, &request, connection.request_timeout()).await
     };
     cluster.response_unless_moved(target, broker, sending).await
 }

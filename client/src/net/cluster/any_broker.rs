@@ -4,12 +4,12 @@ use super::super::address::Address;
 use super::super::connection::Connection;
 use super::super::erased::ErasedRequest;
 use super::{Answer, Cluster, Lane, Peer, cluster_id, request_over};
-use crate::clock::{self, Instant};
+use crate::clock;
 use crate::error::{ConnectError, RequestError};
 use futures_core::future::BoxFuture;
-use varve_dns::{ATTEMPT_DELAY, race};
 use std::sync::Arc;
 use std::time::Duration;
+use varve_dns::{ATTEMPT_DELAY, race};
 
 /// How long other brokers are preferred after one did not respond. A stopped or partitioned broker
 /// costs at most one short delay in this time, and a broker that responds again is used again soon.
@@ -40,11 +40,10 @@ impl Cluster {
     pub(super) fn ask_any<'a>(
         &'a self,
         request: &'a dyn ErasedRequest,
-        deadline: Instant,
     ) -> BoxFuture<'a, Result<Answer, RequestError>> {
         let asking = move |connection| async move {
             let start = clock::now();
-            let answer = request_over(connection, request, deadline).await;
+            let answer = request_over(connection, request).await;
             answer.map(|answer| (answer, clock::now() - start))
         };
         Box::pin(async move {

@@ -4,7 +4,7 @@ use super::super::address::Address;
 use super::super::connection::Connection;
 use super::super::metadata::{Broker, MetadataCache, TopicMetadata};
 use super::{Cluster, cluster_id};
-use crate::clock::{self, Instant};
+use crate::clock;
 use crate::error::{ConnectError, RequestError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ impl Cluster {
                     FindCoordinatorRequest { key_type, key: key.to_owned(), ..Default::default() }
                 }
             };
-            let (response, connection, version) = self.ask_any(&build, deadline).await?;
+            let (response, connection, version) = self.ask_any(&build).await?;
             let response = response.downcast::<FindCoordinatorRequest>();
             let (code, node, host, port) = if version >= 4 {
                 match response.coordinators.into_iter().next() {
@@ -156,7 +156,7 @@ impl Cluster {
             allow_auto_topic_creation: allow_auto_create,
             ..Default::default()
         };
-        let (response, connection, _) = self.ask_any(&build, self.request_deadline()).await?;
+        let (response, connection, _) = self.ask_any(&build).await?;
         let response = response.downcast::<MetadataRequest>();
         if let Some(expected) = &metadata.cluster_id {
             // The connection may be older than the first cluster ID.
@@ -167,11 +167,6 @@ impl Cluster {
             Arc::make_mut(metadata).apply(response, topics.is_none(), clock::now());
         });
         Ok(self.metadata())
-    }
-
-    /// When a request must have its response that may need a new connection.
-    fn request_deadline(&self) -> Instant {
-        clock::now() + self.config.connect_timeout + self.config.request_timeout
     }
 }
 

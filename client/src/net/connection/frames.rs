@@ -226,7 +226,6 @@ async fn read_frame(
 mod tests {
     use super::super::Connection;
     use super::*;
-    use crate::clock;
     use crate::config::ClientConfig;
     use crate::net::address::Address;
     use crate::net::transport::Halves;
@@ -310,18 +309,6 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(3)).await;
         assert!(!connection.is_closed());
         tokio::time::sleep(Duration::from_secs(2)).await;
-        assert!(connection.is_closed());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_caller_with_little_time_leaves_the_connection_open_for_others() {
-        let (connection, _far) = silent();
-        let request = ApiVersionsRequest::default();
-        let deadline = clock::now() + Duration::from_millis(10);
-        let asking = connection.request(0, &request, connection.timeout(clock::now(), deadline));
-        assert!(tokio::time::timeout_at(deadline, asking).await.is_err());
-        assert!(!connection.is_closed());
-        tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(connection.is_closed());
     }
 }

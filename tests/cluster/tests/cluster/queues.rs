@@ -231,6 +231,20 @@ fn a_held_record_stays_locked_and_a_dropped_one_returns() {
     });
 }
 
+/// Regression: a response that took 7 s ended the session, and each time used up a delivery.
+#[test]
+fn a_slow_response_uses_up_no_delivery() {
+    check(&[EARLIEST], async |scene| {
+        let member = scene.member().await;
+        let _held = next(&member).await.unwrap();
+        assert_eq!(drain(&member).await, ["1", "2"]);
+        scene.cluster.isolate_clients();
+        sleep(9 * SECOND).await;
+        scene.cluster.heal();
+        assert!(next(&member).await.is_none());
+    });
+}
+
 /// 20742 and 19198.
 #[test]
 fn new_partitions_start_at_their_first_record_and_a_new_topic_has_a_new_state() {
