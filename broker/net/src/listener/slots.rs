@@ -77,15 +77,16 @@ impl Admission {
         *last
     }
 
-    /// Admits a new connection. If necessary, the address with the most unfinished logins loses its
-    /// oldest one.
+    /// Admits a new connection. If necessary, the address with the most unfinished logins loses the
+    /// one in the middle. Its older half can finish however many connections follow, and silent
+    /// connections cannot keep a new one out.
     #[must_use]
     pub fn admit(&self, address: IpAddr) -> Ticket {
         let stage = watch::Sender::new(Stage::LoggingIn);
         let owner = Owner::of_address(address);
         let mut logins = self.logins.lock();
         if let Some((_, largest)) = logins.largest_if_full() {
-            logins.evict(largest, Slots::pop_first);
+            logins.evict(largest, pop_middle);
         }
         let id = logins.insert(owner.clone(), stage.clone());
         let slot = Slot { pool: Arc::clone(&self.logins), owner, id };
@@ -187,6 +188,11 @@ impl TicketWatch {
 type Holder = watch::Sender<Stage>;
 type Slots = BTreeMap<u64, Holder>;
 
+fn pop_middle(slots: &mut Slots) -> Option<(u64, Holder)> {
+    let id = *slots.keys().nth(slots.len().saturating_sub(1) / 2)?;
+    slots.remove_entry(&id)
+}
+
 #[derive(Debug, Default)]
 struct Pool {
     count_max: usize,
@@ -253,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_address_with_the_most_logins_loses_its_oldest() {
+    fn the_address_with_the_most_logins_loses_one() {
         let admission = Admission::new(3, 0, Turns::new(1));
         let addresses =
             ["10.0.0.1", "2001:db8::1", "2001:db8::2", "10.0.0.2", "10.0.0.2", "10.0.0.2"];
@@ -261,6 +267,15 @@ mod tests {
         assert_eq!(evicted(&tickets), [1, 2, 3]);
         drop(tickets);
         assert_eq!(admission.logins.lock().count, 0);
+    }
+
+    /// Regression: after the restart of a proxy, each new connection evicted the login that was
+    /// nearest to success, so none finished.
+    #[test]
+    fn many_new_connections_do_not_evict_the_oldest_logins() {
+        let admission = Admission::new(5, 0, Turns::new(1));
+        let tickets = [(); 10].map(|()| admission.admit([10, 0, 0, 1].into()));
+        assert_eq!(evicted(&tickets), [2, 3, 4, 5, 6]);
     }
 
     #[test]
