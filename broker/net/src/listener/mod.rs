@@ -57,7 +57,7 @@ pub use frame_reader::{Frame, FrameError, FrameReader};
 pub use quic::QuicError;
 pub(crate) use quic::{DATAGRAM_BYTES_MAX, widen};
 pub use response_writer::OnSent;
-pub use slots::{AcceptOrder, Admission, LOGIN_TIMEOUT, Owner, Ticket};
+pub use slots::{AcceptOrder, Admission, Owner, Ticket};
 pub use tls::{ListenerKind, PeerCertificate, Tls};
 pub use transport::{Incoming, Outgoing};
 

@@ -17,8 +17,9 @@ use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::clock;
 use varve_runtime::turns::Turns;
 
-/// A connection must have logged in this long after it was accepted.
-pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection must have logged in this long after it was accepted. The slots protect the broker, so
+/// this only cleans up. Kafka allows ten minutes, and librdkafka gives up after 30 s.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whom a connection is counted for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -287,5 +288,13 @@ mod tests {
         let admitted = tickets.iter_mut().zip(users).map(|(ticket, user)| ticket.log_in(user));
         assert_eq!(Vec::from_iter(admitted), [true, true, true, true, false, true, true, false]);
         assert_eq!(evicted(&tickets), [2, 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_login_may_take_as_long_as_clients_allow() {
+        let ticket = Admission::new(1, 1, Turns::new(1)).admit([10, 0, 0, 1].into());
+        let revoked = tokio::time::timeout(Duration::from_secs(31), ticket.watch().revoked());
+        assert!(revoked.await.is_err());
+        assert_eq!(ticket.watch().revoked().await, Revoked::LoginTimeout);
     }
 }

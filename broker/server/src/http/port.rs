@@ -13,7 +13,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tower_service::Service;
-use varve_net::listener::{Admission, LOGIN_FRAME_BYTES_MAX, LOGIN_TIMEOUT, PeerCertificate, Tls};
+use varve_net::listener::{Admission, LOGIN_FRAME_BYTES_MAX, PeerCertificate, Tls};
 use varve_protocol::codec::Secret;
 use varve_runtime::spawn::{self, Tasks};
 use varve_runtime::turns::Turns;
@@ -28,7 +28,9 @@ use super::unread::{Reservation, ResponseReader, UnreadBudget};
 const READERS: usize = 2;
 /// How long the shutdown waits for these threads.
 const READERS_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time for a whole connection. Its handshake and its header each have [`LOGIN_TIMEOUT`].
+/// The time for the TLS handshake, and again for the header of the request.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for a whole connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// For the responses that clients have not read yet. The console has its own budget, because every
 /// user may use it, and must not keep scrapes out.
@@ -125,7 +127,7 @@ impl Port {
             return self.exchange(stream, address, None).await;
         };
         let accepted =
-            tokio::time::timeout(LOGIN_TIMEOUT, self.admission.handshakes.run(tls.accept(stream)));
+            tokio::time::timeout(HEADER_TIMEOUT, self.admission.handshakes.run(tls.accept(stream)));
         if let Ok(Ok((stream, certificate))) = accepted.await {
             self.exchange(stream, address, certificate).await;
         }
@@ -145,7 +147,7 @@ impl Port {
             async move { Ok::<_, Infallible>(within_budget(response.await, address, budget, held)) }
         });
         let mut builder = hyper::server::conn::http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(LOGIN_TIMEOUT);
+        builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
         builder.keep_alive(false).max_buf_size(LOGIN_FRAME_BYTES_MAX);
         // An error concerns only this client.
         let _ = builder.serve_connection(TokioIo::new(stream), service).await;
