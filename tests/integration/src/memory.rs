@@ -192,7 +192,7 @@ fn incomplete_requests_do_not_block_others() {
         assert_eq!(connection.produce(TOPIC, 0, batch.clone()).unwrap().error_code, 0);
     }
     let took = now() - began;
-    assert!(took < Duration::from_secs(10), "{took:?}");
+    assert!(took < Duration::from_secs(20), "{took:?}");
     drop(silent);
     broker.assert_running();
 }

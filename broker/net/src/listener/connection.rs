@@ -620,7 +620,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                     transfer_progress.get_or_insert_with(|| TransferProgress::begin(now));
                 let delays_reads = is_in_memory && memory.remote_records.is_short();
                 let is_short = delays_reads
-                    || memory.responses.is_short()
+                    || (held > SMALL_RESPONSE_BYTES && memory.responses.is_short())
                     || self.reader.holds_contended_memory();
                 let transfer = if delays_reads {
                     limits.transfer.min(REMOTE_TRANSFER_MAX)

@@ -303,6 +303,25 @@ fn unread_responses_are_dropped_when_memory_is_short() {
     assert!(text.contains("varve_connections_rejected_total{reason=\"too_slow\"} 1"), "{text}");
 }
 
+/// Regression: a pause closed a connection, although that freed no memory.
+#[test]
+fn a_slow_client_that_holds_no_memory_stays_connected() {
+    let limits = ServerLimits { transfer: Duration::from_secs(60), ..limits() };
+    let budget = MemoryBudget::new(1);
+    let memory = ServerMemory { responses: budget.clone(), ..memory(64 << 20, 1) };
+    let _held = budget.hold(1);
+    let mut waiting = Box::pin(budget.room());
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    assert!(waiting.as_mut().poll(&mut context).is_pending());
+    with_service(Echo, limits, memory, |address| {
+        let mut stream = connect(address);
+        stream.set_write_timeout(Some(Duration::from_secs(4))).unwrap();
+        let frame = frame(0, 1_000);
+        let error = std::iter::repeat_with(|| stream.write_all(&frame)).find_map(Result::err);
+        assert_eq!(error.unwrap().kind(), std::io::ErrorKind::WouldBlock);
+    });
+}
+
 /// Regression: a few clients that read slowly, but steadily, kept all memory for records from the bucket.
 #[test]
 fn slow_responses_are_dropped_while_reads_of_the_bucket_wait() {

@@ -1,7 +1,7 @@
 //! Detects whether the transfer of a request or a response is too slow.
 //!
 //! A slow peer is served as long as the transfer makes any progress. Only while other requests wait
-//! for the memory that it holds, stricter rules apply: some bytes must move every second, and the
+//! for the memory that it holds, stricter rules apply: it may pause only for a few seconds, and the
 //! average rate must be high enough to finish the transfer within `limits.request_transfer_ms`.
 
 use std::time::Duration;
@@ -11,7 +11,8 @@ use varve_protocol::vocabulary::MonotonicMs;
 /// How often a long transfer is checked.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A transfer is never too slow in this initial time. Later, it may pause for less than this.
-const GRACE_MS: i64 = 1_000;
+/// It covers a packet that is lost twice at a round trip of 600 ms. Kafka has no such limit.
+const GRACE_MS: i64 = 3_000;
 
 /// The progress of a request or a response. Times are milliseconds of the monotonic clock.
 #[derive(Clone, Copy, Debug)]
@@ -120,9 +121,9 @@ mod tests {
     fn slow_transfers_continue_unless_others_wait_for_memory() {
         check(0, false, Some((30, TransferError::Stalled)));
         check(10, false, None);
-        check(0, true, Some((1, TransferError::TooSlow)));
-        check(10, true, Some((2, TransferError::TooSlow)));
-        check(60_000, true, Some((3, TransferError::TooSlow)));
+        check(0, true, Some((3, TransferError::TooSlow)));
+        check(10, true, Some((4, TransferError::TooSlow)));
+        check(60_000, true, Some((8, TransferError::TooSlow)));
         check(100_000, true, None);
     }
 

@@ -200,7 +200,7 @@ fn stalled_requests_of_one_user_delay_no_other() {
         let held = metrics.lines().find_map(|it| it.strip_prefix("varve_request_memory_bytes "));
         held?.parse::<u64>().ok().filter(|bytes| *bytes > 6 << 20)
     });
-    // Without its share, it would wait until the broker has closed all others, seven in a second.
+    // Without its share, it would wait until the broker has closed all others, seven at a time.
     tenant.admin.stream().set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     let mut builder = BatchBuilder::new(Compression::None);
     builder.push(NewRecord { value: Some(&[0; 100_000]), ..NewRecord::default() }).unwrap();
