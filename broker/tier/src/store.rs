@@ -16,7 +16,8 @@ use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::bucket::{Bucket, BucketError, BucketFuture, OBJECT_BYTES_MAX, PutMode};
 use crate::format::{
-    BlockEntry, Extent, Index, MANIFEST, Manifest, PAGE, SEGMENT, Sealed, from_offset, object_path,
+    BACKUPS, BlockEntry, Extent, Index, MANIFEST, Manifest, PAGE, SEGMENT, Sealed, from_offset,
+    object_path,
 };
 use crate::rate::Rate;
 
@@ -25,6 +26,9 @@ use crate::rate::Rate;
 const LOOKUPS_MAX: usize = 256;
 /// A request gets more time for each of its bytes, as if it ran at this rate.
 const BYTES_PER_SECOND_MIN: u64 = 512 << 10;
+/// How often the deadline of a request of unknown size doubles, once after each timeout.
+const DOUBLINGS_MAX: u32 = 4;
+const SLOW_PATHS_MAX: usize = 10_000;
 /// For a request within a long job, which would otherwise start again.
 const ATTEMPTS_MAX: u32 = 3;
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
@@ -92,6 +96,14 @@ enum Operation {
     Delete,
 }
 
+/// The bytes that a request transfers. They determine its deadline.
+#[derive(Clone, Copy)]
+enum Size {
+    Known(u64),
+    /// It may be far larger, so the next request for the path gets more time after a timeout.
+    Estimated(u64),
+}
+
 /// Why an object was not read or written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RemoteError {
@@ -138,6 +150,10 @@ pub struct Store {
     /// Held for a lookup or an insertion.
     lists: Mutex<Lists>,
     lookups: Semaphore,
+    /// Each running write holds a clone.
+    writes: Arc<()>,
+    /// How often the deadline for a path has doubled. Held for a lookup or an insertion.
+    slow_paths: Mutex<BTreeMap<String, u32>>,
     /// The newest backup in the last listing.
     pub(crate) seen_backup: Mutex<Option<u64>>,
 }
@@ -167,6 +183,8 @@ impl Store {
             download_rate: Rate::default(),
             lists: Mutex::default(),
             lookups: Semaphore::new(LOOKUPS_MAX),
+            writes: Arc::default(),
+            slow_paths: Mutex::default(),
             seen_backup: Mutex::default(),
         }
     }
@@ -177,12 +195,16 @@ impl Store {
         parts: Vec<Bytes>,
         mode: PutMode,
     ) -> Result<(), RemoteError> {
-        let size = parts.iter().map(|part| part.len() as u64).sum();
+        let size: u64 = parts.iter().map(|part| part.len() as u64).sum();
         let request = match size > OBJECT_BYTES_MAX {
             true => Box::pin(std::future::ready(Err(BucketError::TooLarge(size)))),
             false => self.bucket.put(path, parts, mode),
         };
-        self.request(Operation::Put, path, size, request).await?;
+        // The running writes share one link.
+        let write = Arc::clone(&self.writes);
+        let write_count = Arc::strong_count(&write) as u64 - 1;
+        let shared = Size::Known((size * write_count).min(OBJECT_BYTES_MAX));
+        self.request(Operation::Put, path, shared, request).await?;
         self.metrics.uploaded_bytes.add(size);
         Ok(())
     }
@@ -192,7 +214,12 @@ impl Store {
         path: &str,
         range: Option<Range<u64>>,
     ) -> Result<Bytes, RemoteError> {
-        let size = range.as_ref().map_or(0, |range| range.end - range.start);
+        let size = match &range {
+            Some(range) => Size::Known(range.end - range.start),
+            None if path.starts_with(BACKUPS) => Size::Estimated(0),
+            // Manifests and pages have a limited number of segments.
+            None => Size::Known(0),
+        };
         let result = self.request(Operation::Get, path, size, self.bucket.get(path, range)).await;
         let bytes = result.map_err(|error| match error {
             RemoteError::Request { source: source @ BucketError::TooLarge(_), .. } => {
@@ -214,36 +241,53 @@ impl Store {
         directory: &str,
         expected: usize,
     ) -> Result<Vec<String>, RemoteError> {
-        self.request(
-            Operation::List,
-            directory,
-            expected as u64 * 1_024,
-            self.bucket.list(directory),
-        )
-        .await
+        let bytes = expected as u64 * 1_024;
+        // Only a few backups are kept, but garbage has no limit.
+        let size = if directory == BACKUPS { Size::Known(bytes) } else { Size::Estimated(bytes) };
+        let names =
+            self.request(Operation::List, directory, size, self.bucket.list(directory)).await?;
+        self.slow_paths.lock().remove(directory);
+        Ok(names)
     }
 
     pub(crate) async fn delete(&self, path: &str) -> Result<(), RemoteError> {
-        self.request(Operation::Delete, path, 0, self.bucket.delete(path)).await
+        self.request(Operation::Delete, path, Size::Known(0), self.bucket.delete(path)).await
     }
 
     async fn request<T>(
         &self,
         kind: Operation,
         path: &str,
-        size: u64,
+        size: Size,
         request: BucketFuture<'_, T>,
     ) -> Result<T, RemoteError> {
-        let timeout =
-            self.limits.request_timeout + Duration::from_secs(size / BYTES_PER_SECOND_MIN);
+        let (bytes, doublings) = match size {
+            Size::Known(bytes) => (bytes, 0),
+            Size::Estimated(bytes) => {
+                (bytes, self.slow_paths.lock().get(path).copied().unwrap_or(0))
+            }
+        };
+        let usual = self.limits.request_timeout + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let timeout = usual * 2_u32.pow(doublings);
         self.metrics.requests[kind as usize].increment();
         let result =
             tokio::time::timeout(timeout, request).await.unwrap_or(Err(BucketError::TimedOut));
+        if matches!(size, Size::Estimated(_)) && matches!(result, Err(BucketError::TimedOut)) {
+            self.double_deadline(path, doublings);
+        }
         result.map_err(|source| {
             self.metrics.failures[kind as usize].add((source != BucketError::Exists).into());
             let operation = TierMetrics::OPERATIONS[kind as usize];
             RemoteError::Request { operation, path: path.to_owned(), source }
         })
+    }
+
+    fn double_deadline(&self, path: &str, doublings: u32) {
+        let mut slow_paths = self.slow_paths.lock();
+        if slow_paths.len() >= SLOW_PATHS_MAX {
+            slow_paths.clear();
+        }
+        slow_paths.insert(path.to_owned(), (doublings + 1).min(DOUBLINGS_MAX));
     }
 
     /// The manifest of a pointer. It is empty if the pointer has no records.
@@ -527,5 +571,47 @@ mod tests {
         let file = std::fs::File::create(directory.path().join(&path)).unwrap();
         file.set_len(OBJECT_BYTES_MAX + 1).unwrap();
         assert!(store.backup(1).await.unwrap_err().is_damage());
+    }
+
+    /// Each request takes a minute.
+    #[derive(Debug)]
+    struct SlowBucket;
+
+    fn after_a_minute<T: Default + Send + 'static>() -> BucketFuture<'static, T> {
+        Box::pin(async {
+            tokio::time::sleep(Duration::from_secs(60)).await;
+            Ok(T::default())
+        })
+    }
+
+    impl Bucket for SlowBucket {
+        fn put<'a>(&'a self, _: &'a str, _: Vec<Bytes>, _: PutMode) -> BucketFuture<'a, ()> {
+            after_a_minute()
+        }
+
+        fn get<'a>(&'a self, _: &'a str, _: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
+            after_a_minute()
+        }
+
+        fn list<'a>(&'a self, _: &'a str) -> BucketFuture<'a, Vec<String>> {
+            after_a_minute()
+        }
+
+        fn delete<'a>(&'a self, _: &'a str) -> BucketFuture<'a, ()> {
+            after_a_minute()
+        }
+    }
+
+    /// Regression: a large backup, a long listing and parallel uploads timed out in every attempt.
+    #[tokio::test(start_paused = true)]
+    async fn large_transfers_get_enough_time() {
+        let store = Store::new(Arc::new(SlowBucket), TierLimits::default(), Arc::default());
+        let path = backup_path(1);
+        retry(|| store.get(&path, None)).await.unwrap();
+        retry(|| store.list("garbage", 0)).await.unwrap();
+        let part = Bytes::from(vec![0; 16 << 20]);
+        let upload = || store.put("segment", vec![part.clone()], PutMode::Overwrite);
+        let (first, second) = tokio::join!(retry(upload), retry(upload));
+        assert!(first.is_ok() && second.is_ok());
     }
 }

@@ -24,8 +24,8 @@ const TICK: Duration = Duration::from_millis(250);
 const RETRY_BACKOFF: Duration = Duration::from_secs(2);
 /// How often the controller reads one byte of a backup.
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a request that sets the URL waits for the bucket.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request that sets the URL waits for the bucket. Clients give up after 30 s.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long a request waits for its backup.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The partitions whose garbage is collected at once.
