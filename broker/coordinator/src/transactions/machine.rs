@@ -119,7 +119,7 @@ impl TransactionMachine {
         }
         let transaction = self.entries.get(id).and_then(|entry| entry.transaction.as_ref());
         let decision = match transaction {
-            Some(transaction) => transaction.decide(&request, &self.settings, now.wall),
+            Some(transaction) => transaction.decide(&request, now.wall),
             None => self.decide_first(&request, now),
         };
         match decision {

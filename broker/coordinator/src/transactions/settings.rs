@@ -2,8 +2,6 @@
 
 /// Bytes of a transactional ID. The length field in the log has 15 bits.
 pub(super) const TRANSACTIONAL_ID_BYTES_MAX: usize = i16::MAX as usize;
-/// Partitions of one transaction. Each change of a transaction writes all of them to the log.
-const TRANSACTION_PARTITIONS_MAX: usize = 10_000;
 
 /// The limits of transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,19 +15,12 @@ pub struct TransactionSettings {
     pub ids_max: usize,
     /// Bytes of these IDs, with the partitions of their transactions.
     pub bytes_max: usize,
-    pub(super) transaction_partitions_max: usize,
 }
 
 impl TransactionSettings {
     /// The settings until the state machine has received those of the cluster.
     #[must_use]
     pub fn new(timeout_ms_max: i32, ids_max: usize) -> Self {
-        Self {
-            timeout_ms_max,
-            id_expiration_ms: i64::MAX,
-            ids_max,
-            bytes_max: usize::MAX,
-            transaction_partitions_max: TRANSACTION_PARTITIONS_MAX,
-        }
+        Self { timeout_ms_max, id_expiration_ms: i64::MAX, ids_max, bytes_max: usize::MAX }
     }
 }

@@ -20,7 +20,6 @@ use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::producer_identity::ProducerIdentity;
 use super::request::{AddPartitions, End, Init, Request};
-use super::settings::TransactionSettings;
 use super::state::TransactionState;
 
 /// Indexes of partitions by topic.
@@ -104,14 +103,11 @@ impl Transaction {
     pub(super) fn decide(
         &self,
         request: &Request,
-        settings: &TransactionSettings,
         now: TimestampMs,
     ) -> Result<Decision, ErrorCode> {
         match request {
             Request::Init(init) => self.init(init, now),
-            Request::AddPartitions(add) => {
-                self.add_partitions(add, settings.transaction_partitions_max, now)
-            }
+            Request::AddPartitions(add) => self.add_partitions(add, now),
             Request::End(end) => self.end(end, now),
         }
     }
@@ -151,12 +147,7 @@ impl Transaction {
         }))
     }
 
-    fn add_partitions(
-        &self,
-        add: &AddPartitions,
-        partitions_max: usize,
-        now: TimestampMs,
-    ) -> Result<Decision, ErrorCode> {
+    fn add_partitions(&self, add: &AddPartitions, now: TimestampMs) -> Result<Decision, ErrorCode> {
         self.check_producer(add.producer)?;
         if self.state.is_preparing() {
             return Err(ErrorCode::ConcurrentTransactions);
@@ -168,9 +159,6 @@ impl Transaction {
         let mut partitions = self.partitions.clone();
         for (topic, index) in &add.partitions {
             partitions.entry(topic.clone()).or_default().insert(*index);
-        }
-        if partitions.values().map(BTreeSet::len).sum::<usize>() > partitions_max {
-            return Err(ErrorCode::TransactionAbortable);
         }
         let is_ongoing = self.state == TransactionState::Ongoing;
         Ok(Decision::Change(Self {

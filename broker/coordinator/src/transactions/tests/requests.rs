@@ -12,14 +12,22 @@ fn invalid_requests_change_nothing() {
         ("list", ""),
         ("init a", "[a Empty 1/0]; ok 1/0"),
         ("add a 1/0", "ok 1/0"),
-        ("add a 1/0 t:0 t:1 t:2 t:3 t:4", "TransactionAbortable"),
         ("list", "a Empty 1"),
         ("add a 1/0 t:0 t:1 t:2 t:3", "[a Ongoing 1/0 t:0 t:1 t:2 t:3]; ok 1/0"),
-        ("add a 1/0 t:4", "TransactionAbortable"),
         ("init b", "[b Empty 1/0]; ok 1/0"),
         ("init c", "[c Empty 1/0]; ok 1/0"),
         ("init d", "PolicyViolation"),
     ]);
+}
+
+/// Regression: a transaction with more than 10,000 partitions failed in every attempt.
+#[test]
+fn only_memory_limits_the_partitions_of_a_transaction() {
+    let partitions: Vec<_> = (0..10_001).map(|index| format!("t:{index}")).collect();
+    let partitions = partitions.join(" ");
+    let add = format!("add a 1/0 {partitions}");
+    let added = format!("[a Ongoing 1/0 {partitions}]; ok 1/0");
+    check(&[("init a", "[a Empty 1/0]; ok 1/0"), (add.as_str(), added.as_str())]);
 }
 
 #[test]

@@ -72,7 +72,6 @@ impl Script {
             id_expiration_ms: EXPIRATION_MS,
             ids_max: 3,
             bytes_max: 1 << 20,
-            transaction_partitions_max: 4,
         };
         let mut world = Self {
             machine: TransactionMachine::new(Arc::new(settings)),

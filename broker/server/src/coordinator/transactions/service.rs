@@ -175,7 +175,7 @@ impl TransactionCoordinator {
     ///
     /// # Errors
     /// CONCURRENT_TRANSACTIONS while the last transaction ends; INVALID_PRODUCER_ID_MAPPING;
-    /// PRODUCER_FENCED; TRANSACTION_ABORTABLE if the transaction has too many partitions;
+    /// PRODUCER_FENCED; POLICY_VIOLATION if the memory for transactions is used up;
     /// NETWORK_EXCEPTION as for [`TransactionCoordinator::end`].
     pub async fn add_partitions(
         &self,
