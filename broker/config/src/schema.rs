@@ -394,7 +394,7 @@ settings! {
         /// requests wait for memory, the transfer must also be fast enough to finish within this
         /// time.
         request_transfer_ms: DurationMs = DurationMs::seconds(30);
-        /// Maximum number of partitions on this broker.
+        /// Maximum number of partitions in the cluster. Give all voters the same value.
         partitions_max: u32 = 100_000;
         /// Maximum number of incremental fetch sessions.
         fetch_sessions_max: u32 = 1_000;

@@ -219,7 +219,8 @@ impl Facts {
                 activity.and_then(|activity| activity.samples.last()).map(|sample| {
                     format!("its last syncs took {} on average", latency(sample.sync_us))
                 }),
-                "check the disk, the kernel's log, and other programs that use the disk",
+                "check the disk, the kernel's log, and other programs that use the disk; if such \
+                 syncs are normal, set broker.ejection.enable=false",
                 "varve cluster events --since -10m",
             ),
             BrokerFault::SlowLink => (

@@ -52,7 +52,7 @@ pub enum TopicError {
     /// More partitions than the cluster may have.
     #[error(
         "The cluster may have {partitions_max} partitions at most and has {partition_count}; \
-         delete topics, or raise limits.partitions_max."
+         delete topics, or raise limits.partitions_max on all voters."
     )]
     TooManyPartitions {
         /// How many there are.

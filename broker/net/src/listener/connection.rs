@@ -41,11 +41,11 @@ pub(super) enum Ended {
     Write(io::Error),
     /// A response was not ready within `ServerLimits::transfer`, or the client read no byte of it
     /// for that long.
-    #[error("the client read nothing of a response for {0} s")]
+    #[error("the client read nothing of a response for {0} s; see limits.request_transfer_ms")]
     Stalled(u64),
     #[error(
-        "the client read a response too slowly while other requests waited for memory; see the \
-         `memory` configuration"
+        "the client read a response too slowly while other requests waited for memory; raise \
+         memory.response_bytes_max, or lower fetch.max.bytes of the client"
     )]
     TooSlow,
     /// The client sent no request for too long.

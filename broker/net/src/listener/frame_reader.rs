@@ -66,18 +66,21 @@ pub enum FrameError {
     #[error("closed by the client in the middle of a request")]
     UnexpectedEof,
     /// The frame size is below the minimum or above the limit.
-    #[error("invalid request size {size}, must be from 8 to {size_max} bytes")]
+    #[error(
+        "invalid request size {size}, must be from 8 to {size_max} bytes; before the login, use a \
+         smaller token, and after it, see limits.request_bytes_max"
+    )]
     Size { size: i32, size_max: usize },
     /// The client does not use the Kafka protocol.
     #[error("the client uses {0}, but this port expects the Kafka protocol without TLS")]
     OtherProtocol(&'static str),
     /// A frame has begun, and no more bytes arrived for this long.
-    #[error("received no more bytes of a request for {} s", .0.as_secs_f32())]
+    #[error("received no more bytes of a request for {} s; see limits.request_transfer_ms", .0.as_secs_f32())]
     Stalled(Duration),
     /// A frame arrives too slowly while other requests wait for memory.
     #[error(
         "a request arrived too slowly while other requests waited for memory ({arrived} of {size} \
-         bytes); see the `memory` configuration"
+         bytes); raise memory.request_bytes_max"
     )]
     TooSlow { arrived: usize, size: usize },
     /// The socket failed.

@@ -115,7 +115,10 @@ enum Stage {
 pub enum Revoked {
     #[error("the client did not log in within {} s", LOGIN_TIMEOUT.as_secs())]
     LoginTimeout,
-    #[error("too many connections, and this address or user has the most")]
+    #[error(
+        "too many connections, and this address or user has the most; if it has logged in, \
+         raise limits.connections_max"
+    )]
     Evicted,
 }
 

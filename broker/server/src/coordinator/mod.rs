@@ -11,6 +11,7 @@
 
 pub mod groups;
 mod kind;
+mod limit_warning;
 mod load;
 mod runtime;
 mod shard;

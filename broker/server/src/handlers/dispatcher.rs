@@ -254,7 +254,10 @@ impl Dispatcher {
         caller.tenant.iter().for_each(|tenant| tenant.metrics.received_bytes.add(size as u64));
         let route = route(api).ok_or_else(|| format!("{} is not supported", api.name()))?;
         if route.handled_by != HandledBy::AnyBroker && size > CHANGE_BYTES_MAX {
-            return Err(format!("{} has more than {CHANGE_BYTES_MAX} bytes", api.name()));
+            return Err(format!(
+                "{} has more than {CHANGE_BYTES_MAX} bytes; split the request",
+                api.name()
+            ));
         }
         if api != ApiKey::ApiVersions && !is_supported(api, api_version) {
             return Err(format!("{} v{api_version} is not supported", api.name()));

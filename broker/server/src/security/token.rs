@@ -61,7 +61,9 @@ pub(super) enum TokenError {
     Early,
     #[error("the token lacks the claim of security.oidc.user_claim")]
     NoUser,
-    #[error("the token has more than {ROLES_MAX} roles")]
+    #[error(
+        "the token has more than {ROLES_MAX} roles; remove some, or change security.oidc.roles_claim"
+    )]
     TooManyRoles,
 }
 

@@ -138,6 +138,11 @@ fn groups_and_transactions_are_limited_in_bytes() {
     let ids = (0..100).take_while(|number| start(&mut tenant.admin, *number) == 0).count();
     assert!((1..36).contains(&groups) && (1..36).contains(&ids), "{groups} groups, {ids} IDs");
     assert_eq!((commit(&mut tenant.admin, &name(0), 1), start(&mut tenant.admin, 0)), (0, 0));
+    wait_for("the remedies in the log", PATIENCE, || {
+        let log = std::fs::read_to_string(tenant.folder.path().join("broker.log")).unwrap();
+        let remedies = ["and memory.group_bytes_max", "and memory.transaction_bytes_max"];
+        remedies.iter().all(|remedy| log.contains(remedy)).then_some(())
+    });
 }
 
 #[test]

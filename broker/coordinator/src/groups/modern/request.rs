@@ -129,7 +129,7 @@ impl MemberHeartbeat {
             (self.text_bytes() > bytes_max, "The subscription is too large."),
             (
                 !self.topics.as_deref().is_none_or(|topics| fits_cluster(topics, image)),
-                "The subscription has too many missing topics.",
+                "The subscription has too many missing topics. Create them, or use a pattern.",
             ),
         ];
         if let Some((_, message)) = faults.into_iter().find(|(is_fault, _)| *is_fault) {

@@ -18,6 +18,7 @@ use varve_runtime::metrics::Metrics;
 use varve_storage::TransactionCheck;
 
 use super::kind::ConsumerGroups;
+use crate::coordinator::limit_warning::LimitWarning;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::coordinator::shard::is_live;
 use crate::metadata_log::MetadataHandle;
@@ -28,6 +29,7 @@ pub struct GroupCoordinator {
     runtime: CoordinatorRuntime<ConsumerGroups>,
     /// Longest text that may be committed with an offset.
     offset_metadata_bytes_max: usize,
+    limit_warning: LimitWarning,
 }
 
 fn settings_of(config: &BrokerConfig) -> GroupSettings {
@@ -66,7 +68,10 @@ impl GroupCoordinator {
         let offset_metadata_bytes_max =
             config.groups.offset_metadata_bytes_max.as_usize().min(TEXT_BYTES_MAX);
         let runtime = CoordinatorRuntime::start(groups, metadata, partitions);
-        Self { runtime, offset_metadata_bytes_max }
+        let limit_warning = LimitWarning::new(
+            "delete unused groups, or raise groups.groups_max and memory.group_bytes_max",
+        );
+        Self { runtime, offset_metadata_bytes_max, limit_warning }
     }
 
     /// Longest text that may be committed with an offset, in bytes.
@@ -103,7 +108,10 @@ impl GroupCoordinator {
         let group_id = join.group_id.clone();
         let asked = self.runtime.ask(&group_id, |core, now, token| core.on_join(now, join, token));
         match asked.await? {
-            Response::Join(response) => Ok(response),
+            Response::Join(response) => {
+                self.limit_warning.on_error(&group_id, response.error);
+                Ok(response)
+            }
             other => unreachable!("{other:?} belongs to another request"),
         }
     }
@@ -234,7 +242,9 @@ impl GroupCoordinator {
         let group_id = commit.group_id.clone();
         let asked =
             self.runtime.ask(&group_id, |core, now, token| core.on_commit(now, commit, token));
-        into_result(error_of(asked.await?))
+        let error = error_of(asked.await?);
+        self.limit_warning.on_error(&group_id, error);
+        into_result(error)
     }
 
     /// DeleteGroups: deletes an empty group and its offsets. Returns the group's error code.
@@ -278,7 +288,9 @@ impl GroupCoordinator {
         let asked = self.runtime.ask(&group_id, |core, now, token| {
             core.on_transactional_commit(now, commit, check, token);
         });
-        into_result(error_of(asked.await?))
+        let error = error_of(asked.await?);
+        self.limit_warning.on_error(&group_id, error);
+        into_result(error)
     }
 
     /// Appends a marker to a partition of the offsets topic, and commits or drops the offsets of its

@@ -18,6 +18,7 @@ use varve_runtime::spawn::Tasks;
 
 use super::kind::Transactions;
 use super::markers::{self, MarkerSender};
+use crate::coordinator::limit_warning::LimitWarning;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::metadata_log::{MetadataHandle, ProducerIds};
 
@@ -37,6 +38,7 @@ pub struct TransactionCoordinator {
     /// The IDs of all producers that this broker initializes, also of those without transactions.
     producer_ids: Arc<ProducerIds>,
     ids_max: usize,
+    limit_warning: LimitWarning,
     /// Held while unused transactional IDs are removed, so that concurrent requests do not remove
     /// more than necessary.
     removing: Arc<tokio::sync::Mutex<()>>,
@@ -77,6 +79,9 @@ impl TransactionCoordinator {
             runtime,
             producer_ids: Arc::default(),
             ids_max,
+            limit_warning: LimitWarning::new(
+                "raise transactions.ids_max and memory.transaction_bytes_max",
+            ),
             removing: Arc::default(),
             tasks: Arc::new(Mutex::new(tasks)),
         }
@@ -128,10 +133,11 @@ impl TransactionCoordinator {
             if response != Response::Failed(ErrorCode::PolicyViolation)
                 || !self.make_room(&may_use).await
             {
-                return done(response);
+                return done(response).inspect_err(|error| self.limit_warning.on_error(id, *error));
             }
         }
-        // Other requests have taken the room each time. The client repeats this one.
+        // Other requests have taken the room each time, or memory is short. The client repeats this one.
+        self.limit_warning.on_error(id, ErrorCode::PolicyViolation);
         Err(ErrorCode::ConcurrentTransactions)
     }
 
@@ -185,7 +191,8 @@ impl TransactionCoordinator {
         connection: Option<ConnectionOrder>,
     ) -> Result<(), ErrorCode> {
         let add = AddPartitions { producer, partitions, connection };
-        done(self.ask(id, Request::AddPartitions(add)).await?).map(|_| ())
+        let added = done(self.ask(id, Request::AddPartitions(add)).await?);
+        added.map(|_| ()).inspect_err(|error| self.limit_warning.on_error(id, *error))
     }
 
     /// Returns for each partition whether it belongs to the ongoing transaction: no error, or

@@ -87,7 +87,15 @@ impl From<Denial> for PartitionError {
 impl From<BatchError> for PartitionError {
     fn from(error: BatchError) -> Self {
         let is_too_costly = matches!(error, BatchError::Decompress(DecompressError::Ratio { .. }));
-        Self { is_too_costly, ..Self::new(batch_error(&error), error.to_string()) }
+        let message = match &error {
+            BatchError::Decompress(
+                DecompressError::Ratio { .. } | DecompressError::TooLarge { .. },
+            ) => {
+                format!("{error}; send smaller batches, or compress them with lz4")
+            }
+            _ => error.to_string(),
+        };
+        Self { is_too_costly, ..Self::new(batch_error(&error), message) }
     }
 }
 

@@ -1,0 +1,33 @@
+//! Logs the remedy when a coordinator has reached a limit. Most responses have no field for it.
+
+use std::sync::Arc;
+
+use varve_protocol::error_code::ErrorCode;
+use varve_runtime::clock;
+use varve_runtime::log_rate_limit::LogRateLimit;
+
+const LOGGED_ID_BYTES_MAX: usize = 255;
+
+/// A rate-limited warning. Clones share the limit.
+#[derive(Clone, Debug)]
+pub(super) struct LimitWarning {
+    remedy: &'static str,
+    log_limit: Arc<LogRateLimit<ErrorCode>>,
+}
+
+impl LimitWarning {
+    pub(super) fn new(remedy: &'static str) -> Self {
+        Self { remedy, log_limit: Arc::new(LogRateLimit::new(1)) }
+    }
+
+    /// Logs the warning if `error` means that a request for the group or transactional ID `id` has met a limit.
+    pub(super) fn on_error(&self, id: &str, error: ErrorCode) {
+        if error == ErrorCode::PolicyViolation
+            && let Some(suppressed) = self.log_limit.check(&error, clock::monotonic())
+        {
+            let remedy = self.remedy;
+            let id = &id[..id.floor_char_boundary(LOGGED_ID_BYTES_MAX)];
+            tracing::warn!(id, suppressed, "rejected a request at a limit; {remedy}");
+        }
+    }
+}
