@@ -6,6 +6,7 @@ mod blocking;
 mod commits;
 mod consumer_groups;
 mod distances;
+mod documented_limits;
 mod exactly_once;
 mod faults;
 mod lag;
