@@ -4,15 +4,18 @@ use crate::codec::message;
 
 message! {
     /// Returns the APIs and versions that a broker supports (KIP-35, KIP-511).
-    pub struct ApiVersionsRequest, versions 0..=4, flexible 3 {
+    pub struct ApiVersionsRequest, versions 0..=5, flexible 3 {
         client_software_name: String = String::new(), 3..;
         client_software_version: String = String::new(), 3..;
+        /// With `node_id`, the broker that the client expects at this address (KIP-1242).
+        cluster_id: Option<String> = None, 5..;
+        node_id: i32 = -1, 5..;
     }
 }
 
 message! {
     /// The response to [`ApiVersionsRequest`].
-    pub struct ApiVersionsResponse, versions 0..=4, flexible 3 {
+    pub struct ApiVersionsResponse, versions 0..=5, flexible 3 {
         error_code: i16 = 0, 0..;
         api_keys: Vec<ApiVersion> = Vec::new(), 0..;
         throttle_time_ms: i32 = 0, 1..;
@@ -24,21 +27,21 @@ message! {
     }
 
     /// Part of [`ApiVersionsResponse`].
-    pub struct ApiVersion, versions 0..=4, flexible 3 {
+    pub struct ApiVersion, versions 0..=5, flexible 3 {
         api_key: i16 = 0, 0..;
         min_version: i16 = 0, 0..;
         max_version: i16 = 0, 0..;
     }
 
     /// Part of [`ApiVersionsResponse`].
-    pub struct SupportedFeatureKey, versions 0..=4, flexible 3 {
+    pub struct SupportedFeatureKey, versions 0..=5, flexible 3 {
         name: String = String::new(), 3..;
         min_version: i16 = 0, 3..;
         max_version: i16 = 0, 3..;
     }
 
     /// Part of [`ApiVersionsResponse`].
-    pub struct FinalizedFeatureKey, versions 0..=4, flexible 3 {
+    pub struct FinalizedFeatureKey, versions 0..=5, flexible 3 {
         name: String = String::new(), 3..;
         max_version_level: i16 = 0, 3..;
         min_version_level: i16 = 0, 3..;

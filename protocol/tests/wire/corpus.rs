@@ -22,7 +22,7 @@ pub(crate) fn pairs() -> Vec<Pair> {
     let lines = zstd::decode_all(packed.as_slice()).expect("the corpus is whole");
     let mut lines = String::from_utf8(lines).expect("the corpus is text");
     lines.push_str(include_str!("../golden/voters.jsonl"));
-    // Hand-made requests to Kafka, for what none of these clients sends.
+    // Hand-made requests to Kafka 4.3 and 4.4, for what none of these clients sends.
     lines.push_str(include_str!("../golden/protocols.jsonl"));
     let pairs: Vec<Pair> = lines.lines().map(pair).collect();
     assert!(pairs.len() > 3000, "only {} pairs", pairs.len());

@@ -14,9 +14,11 @@ pub(crate) fn is_known_difference(codec: &Codec, version: i16) -> bool {
     match codec.api {
         // It ends at an earlier version.
         ApiKey::ListOffsets => version > 10,
-        ApiKey::DescribeLogDirs => version > 4,
+        ApiKey::ApiVersions | ApiKey::DescribeLogDirs => version > 4,
+        ApiKey::TxnOffsetCommit => version > 5,
+        ApiKey::DeleteGroups => version > 2,
         ApiKey::WriteTxnMarkers | ApiKey::ShareFetch | ApiKey::ShareAcknowledge => version > 1,
-        ApiKey::DescribeShareGroupOffsets => version > 0,
+        ApiKey::DescribeShareGroupOffsets | ApiKey::AddRaftVoter => version > 0,
         ApiKey::OffsetCommit | ApiKey::OffsetFetch if codec.side == Side::Request => version > 9,
         _ => false,
     }

@@ -104,8 +104,11 @@ impl Copier {
 
     fn commit(&mut self, committed_offset: i64) {
         let partition = TxnOffsetCommitRequestPartition { committed_offset, ..Default::default() };
-        let topic =
-            TxnOffsetCommitRequestTopic { name: TOPIC.to_owned(), partitions: vec![partition] };
+        let topic = TxnOffsetCommitRequestTopic {
+            name: TOPIC.to_owned(),
+            partitions: vec![partition],
+            ..Default::default()
+        };
         let request = TxnOffsetCommitRequest {
             transactional_id: COPIER.to_owned(),
             group_id: COPIER.to_owned(),

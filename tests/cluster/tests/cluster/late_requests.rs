@@ -77,8 +77,11 @@ fn check(moves: bool) {
         let commit = |committed_offset| {
             let partitions =
                 vec![TxnOffsetCommitRequestPartition { committed_offset, ..Default::default() }];
-            let topics =
-                vec![TxnOffsetCommitRequestTopic { name: "orders".to_owned(), partitions }];
+            let topics = vec![TxnOffsetCommitRequestTopic {
+                name: "orders".to_owned(),
+                partitions,
+                ..Default::default()
+            }];
             TxnOffsetCommitRequest {
                 transactional_id: NAME.to_owned(),
                 group_id: NAME.to_owned(),

@@ -112,7 +112,7 @@ impl Producer {
     pub(super) fn commit_offsets(
         &self,
         group: &str,
-        topic: &str,
+        topic: &Topic,
         offsets: &[(i32, i64)],
     ) -> TxnOffsetCommitRequest {
         let partitions = offsets.iter().map(|&(partition_index, committed_offset)| {
@@ -128,7 +128,8 @@ impl Producer {
             producer_id: self.id,
             producer_epoch: self.epoch,
             topics: vec![TxnOffsetCommitRequestTopic {
-                name: topic.to_owned(),
+                name: topic.name.clone(),
+                topic_id: topic.id,
                 partitions: partitions.collect(),
             }],
             ..TxnOffsetCommitRequest::default()
@@ -323,19 +324,18 @@ impl Topic {
 /// The committed offsets of a group; without partitions, those of all topics.
 pub(super) fn offset_fetch(
     group: &str,
-    partitions: Option<(&str, &[i32])>,
+    partitions: Option<(&Topic, &[i32])>,
     require_stable: bool,
 ) -> OffsetFetchRequest {
-    let topics = partitions.map(|(name, partitions)| {
-        let (name, partition_indexes) = (name.to_owned(), partitions.to_vec());
-        vec![OffsetFetchRequestTopic { name, partition_indexes }]
+    let topics = partitions.map(|(topic, partitions)| {
+        let partition_indexes = partitions.to_vec();
+        vec![OffsetFetchRequestTopic { name: topic.name.clone(), partition_indexes }]
     });
-    let topics_of_group = partitions.map(|(name, partitions)| {
-        let (name, partition_indexes) = (name.to_owned(), partitions.to_vec());
+    let topics_of_group = partitions.map(|(topic, partitions)| {
         vec![OffsetFetchRequestTopics {
-            name,
-            partition_indexes,
-            ..OffsetFetchRequestTopics::default()
+            name: topic.name.clone(),
+            topic_id: topic.id,
+            partition_indexes: partitions.to_vec(),
         }]
     });
     OffsetFetchRequest {

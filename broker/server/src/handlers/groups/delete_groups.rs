@@ -22,7 +22,7 @@ impl Handler for DeleteGroupsRequest {
                 Err(error) => error,
             };
             let error_code = error.code();
-            results.push(DeletableGroupResult { group_id, error_code });
+            results.push(DeletableGroupResult { group_id, error_code, error_message: None });
         }
         context.note_codes(results.iter().map(|result| result.error_code));
         DeleteGroupsResponse { results, ..Default::default() }

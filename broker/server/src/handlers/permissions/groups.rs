@@ -195,8 +195,8 @@ impl Permissions for DeleteGroupsRequest {
 
     fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
         let check = |id: &String| context.gate.check(Delete, Resource::group(id));
-        let denied = take_denied(&mut self.groups_names, check, |id, error_code, _| {
-            delete_groups::DeletableGroupResult { group_id: id.clone(), error_code }
+        let denied = take_denied(&mut self.groups_names, check, |id, error_code, error_message| {
+            delete_groups::DeletableGroupResult { group_id: id.clone(), error_code, error_message }
         });
         Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.results)
     }

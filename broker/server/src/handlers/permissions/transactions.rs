@@ -117,6 +117,7 @@ impl Permissions for TxnOffsetCommitRequest {
             });
             TxnOffsetCommitResponseTopic {
                 name: topic.name.clone(),
+                topic_id: topic.topic_id,
                 partitions: partitions.collect(),
             }
         });

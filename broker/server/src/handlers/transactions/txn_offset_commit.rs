@@ -11,7 +11,7 @@ use varve_protocol::messages::txn_offset_commit::{
     TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
 use varve_protocol::vocabulary::{
-    Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicIdPartition,
+    Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicIdPartition,
 };
 use varve_storage::TransactionCheck;
 
@@ -46,7 +46,7 @@ impl Handler for TxnOffsetCommitRequest {
                 partitions.push((partition_index, error));
             }
             if !partitions.is_empty() {
-                topics.push((topic.name, partitions));
+                topics.push((topic.name, topic.topic_id, partitions));
             }
         }
         let committed = if offsets.is_empty() {
@@ -62,13 +62,14 @@ impl Handler for TxnOffsetCommitRequest {
             )
         };
         // All offsets that were accepted share the result of the commit.
-        let topic = |(name, partitions): (String, Vec<(i32, Option<ErrorCode>)>)| {
-            let partitions = partitions.into_iter().map(|(partition_index, error)| {
-                let error_code = error.unwrap_or(committed).code();
-                TxnOffsetCommitResponsePartition { partition_index, error_code }
-            });
-            TxnOffsetCommitResponseTopic { name, partitions: partitions.collect() }
-        };
+        let topic =
+            |(name, topic_id, partitions): (String, TopicId, Vec<(i32, Option<ErrorCode>)>)| {
+                let partitions = partitions.into_iter().map(|(partition_index, error)| {
+                    let error_code = error.unwrap_or(committed).code();
+                    TxnOffsetCommitResponsePartition { partition_index, error_code }
+                });
+                TxnOffsetCommitResponseTopic { name, topic_id, partitions: partitions.collect() }
+            };
         let topics: Vec<_> = topics.into_iter().map(topic).collect();
         let partitions = topics.iter().flat_map(|topic| &topic.partitions);
         context.note_codes(partitions.map(|partition| partition.error_code));

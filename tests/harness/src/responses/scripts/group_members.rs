@@ -13,7 +13,7 @@ const INSTANCE: &str = "instance";
 const SESSION_TIMEOUT_MS: i32 = 30_000;
 
 pub(super) fn run(session: &mut ScriptRun) {
-    let topic = session.create_topic(1).name;
+    let topic = session.create_topic(1);
     let group = session.group();
     let mut producer = session.start_producer();
     let request = producer.commit_offsets(&group, &topic, &[(0, 5)]);

@@ -9,7 +9,7 @@ use crate::responses::requests::offset_fetch;
 use crate::responses::script_run::ScriptRun;
 
 pub(super) fn run(session: &mut ScriptRun) {
-    let topic = session.create_topic(1).name;
+    let topic = session.create_topic(1);
     let group = session.group();
     let mut producer = session.start_producer();
     session.add_group(&producer, &group);
@@ -17,7 +17,7 @@ pub(super) fn run(session: &mut ScriptRun) {
     let partitions = vec![OffsetDeleteRequestPartition { partition_index: 0 }];
     let request = OffsetDeleteRequest {
         group_id: group.clone(),
-        topics: vec![OffsetDeleteRequestTopic { name: topic.clone(), partitions }],
+        topics: vec![OffsetDeleteRequestTopic { name: topic.name.clone(), partitions }],
     };
     session.call("deletion of the pending offset", &request);
     let offsets = offset_fetch(&group, Some((&topic, &[0])), true);

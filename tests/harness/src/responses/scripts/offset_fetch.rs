@@ -15,7 +15,7 @@ pub(super) fn run(session: &mut ScriptRun) {
     let mut producer = session.start_producer();
     session.call("plain commit", &offset_commit(&group, &topic, &[(0, 3), (1, 4)]));
     session.add_group(&producer, &group);
-    let request = producer.commit_offsets(&group, &topic.name, &[(1, 7), (2, 8)]);
+    let request = producer.commit_offsets(&group, &topic, &[(1, 7), (2, 8)]);
     session.call("commit in a transaction", &request);
     fetch_all(session, &topic, "pending offsets");
     session.call("plain commit meanwhile", &offset_commit(&group, &topic, &[(1, 5)]));
@@ -26,7 +26,7 @@ pub(super) fn run(session: &mut ScriptRun) {
     session.state();
     fetch_all(session, &topic, "after the abort");
     session.add_group(&producer, &group);
-    let request = producer.commit_offsets(&group, &topic.name, &[(1, 9), (2, 10)]);
+    let request = producer.commit_offsets(&group, &topic, &[(1, 9), (2, 10)]);
     session.call("commit in the next transaction", &request);
     session.end("commit", &mut producer, true);
     session.state();
@@ -40,7 +40,7 @@ fn offset_commit(group: &str, topic: &Topic, offsets: &[(i32, i64)]) -> OffsetCo
 }
 
 fn fetch_all(session: &mut ScriptRun, topic: &Topic, when: &str) {
-    let partitions: (&str, &[i32]) = (&topic.name, &[0, 1, 2, 7]);
+    let partitions: (&Topic, &[i32]) = (topic, &[0, 1, 2, 7]);
     let group = session.group();
     let has_all = session.version_of::<OffsetFetchRequest>() >= ALL_VERSION_MIN;
     for (level, require_stable) in [("all", false), ("stable", true)] {

@@ -35,7 +35,7 @@ pub(super) fn run(session: &mut ScriptRun) {
     session.call("commit", &commit.end(true));
     session.call("abort after the commit", &commit.end(false));
     session.call("abort", &abort.end(false));
-    session.call("offsets", &offsets.commit_offsets(&group, &topic.name, &[(0, 5)]));
+    session.call("offsets", &offsets.commit_offsets(&group, &topic, &[(0, 5)]));
     session.call("group", &add_group.add_offsets(&group));
     session.call("partition", &add_partition.add_partitions(&[(&topic.name, &[0])]));
     session.call("recovery", &recovery.recover());

@@ -1,16 +1,16 @@
 //! TxnOffsetCommit without members of the group, and what becomes of the offsets.
 
 use varve_protocol::messages::TxnOffsetCommitRequest;
+use varve_protocol::vocabulary::TopicId;
 
-use crate::responses::requests::{describe_transactions, offset_fetch};
+use crate::responses::requests::{Topic, describe_transactions, offset_fetch};
 use crate::responses::script_run::ScriptRun;
 
 /// More than `offset.metadata.max.bytes`.
 const METADATA_BYTES: usize = 5_000;
 
 pub(super) fn run(session: &mut ScriptRun) {
-    let topic = session.create_topic(2).name;
-    let topic = topic.as_str();
+    let topic = &session.create_topic(2);
     let group = session.group();
     let mut producer = session.start_producer();
     for (step, producer) in producer.invalid() {
@@ -18,7 +18,7 @@ pub(super) fn run(session: &mut ScriptRun) {
     }
     session.call("empty group", &producer.commit_offsets("", topic, &[(0, 5)]));
     session.call("no partition", &producer.commit_offsets(&group, topic, &[]));
-    let unknown = session.unknown_topic();
+    let unknown = Topic { name: session.unknown_topic(), id: TopicId(7), partitions: 1 };
     session.call("unknown topic", &producer.commit_offsets(&group, &unknown, &[(0, 5)]));
     session.call("unknown partition", &producer.commit_offsets(&group, topic, &[(7, 5)]));
     session.call("no transaction", &producer.commit_offsets(&group, topic, &[(0, 5)]));

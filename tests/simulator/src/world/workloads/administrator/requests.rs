@@ -134,6 +134,7 @@ impl World {
                 voter_id,
                 voter_directory_id,
                 listeners,
+                ack_when_committed: true,
                 allow_even: true,
             };
             self.submit(route, &request, |it| {

@@ -103,6 +103,7 @@ impl World {
                 let topics = vec![TxnOffsetCommitRequestTopic {
                     name: TRANSACTION_TOPIC.to_owned(),
                     partitions,
+                    ..Default::default()
                 }];
                 let request = TxnOffsetCommitRequest {
                     transactional_id,
