@@ -25,8 +25,8 @@ macro_rules! with_apis {
         Fetch = 1, 4..=17, fetch::{FetchRequest, FetchResponse};
         ListOffsets = 2, 1..=10, list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
         Metadata = 3, 0..=13, metadata::{MetadataRequest, MetadataResponse};
-        OffsetCommit = 8, 2..=9, offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
-        OffsetFetch = 9, 1..=9, offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
+        OffsetCommit = 8, 2..=10, offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
+        OffsetFetch = 9, 1..=10, offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
         FindCoordinator = 10, 0..=5, find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
         JoinGroup = 11, 0..=9, join_group::{JoinGroupRequest, JoinGroupResponse};
         Heartbeat = 12, 0..=4, heartbeat::{HeartbeatRequest, HeartbeatResponse};
@@ -45,7 +45,7 @@ macro_rules! with_apis {
         AddOffsetsToTxn = 25, 0..=4, add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
         EndTxn = 26, 0..=5, end_txn::{EndTxnRequest, EndTxnResponse};
         WriteTxnMarkers = 27, 1..=1, write_txn_markers::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
-        TxnOffsetCommit = 28, 0..=5, txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+        TxnOffsetCommit = 28, 0..=6, txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
         DescribeAcls = 29, 1..=3, describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
         CreateAcls = 30, 1..=3, create_acls::{CreateAclsRequest, CreateAclsResponse};
         DeleteAcls = 31, 1..=3, delete_acls::{DeleteAclsRequest, DeleteAclsResponse};

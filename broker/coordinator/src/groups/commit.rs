@@ -25,7 +25,8 @@ pub struct Commit {
     pub offsets: Vec<CommitOffset>,
     /// For how long, if the version can say so and does (v2 to v4).
     pub retention_ms: Option<i64>,
-    /// Whether the client supports the errors and the member epochs of KIP-848 (v9 and later).
+    /// Whether the client supports the errors and the member epochs of KIP-848: from OffsetCommit 9
+    /// and TxnOffsetCommit 6.
     pub knows_member_epochs: bool,
 }
 

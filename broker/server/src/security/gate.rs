@@ -199,6 +199,13 @@ impl Gate {
         }
     }
 
+    /// Checks a topic that a request identifies by its ID. An unknown ID is denied, because the topic
+    /// may appear before the handler runs.
+    pub(crate) fn check_topic_id(&self, operation: Operation, id: TopicId) -> Result<(), Denial> {
+        let image = self.caller.security.metadata.committed();
+        self.topic_by_id(&image, operation, id).map(|_| ())
+    }
+
     /// Adds a change of users, roles, ACLs or quotas to the audit log.
     pub(crate) fn on_changed(&self, change: &str) {
         self.audit(Outcome::Changed, change, "");

@@ -64,12 +64,6 @@ pub(super) static ALL: &[Difference] = &[
         "version 11 is for tiered storage",
     ),
     differs(
-        "announced-versions",
-        "OffsetFetch",
-        &[("1 to 10", "1 to 9")],
-        "version 10 names topics by their IDs; clients then use version 9",
-    ),
-    differs(
         "add-partitions-to-txn",
         "topic twice in a request",
         &[("AddPartitionsToTxnTopicResult { name: \"topic-0\" }", "")],

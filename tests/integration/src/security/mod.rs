@@ -10,3 +10,4 @@ mod logins;
 mod quotas;
 mod tenant;
 mod tokens;
+mod topic_ids;

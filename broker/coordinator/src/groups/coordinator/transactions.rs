@@ -79,6 +79,9 @@ impl Coordinator {
         commit.validate_size()?;
         match self.groups.get(commit.group_id.as_str()) {
             Some(group) => group.validate_commit(commit, true)?,
+            None if commit.generation >= 0 && commit.knows_member_epochs => {
+                return Err(ErrorCode::GroupIdNotFound);
+            }
             None if commit.generation >= 0 => return Err(ErrorCode::IllegalGeneration),
             None if self.is_full() => return Err(ErrorCode::PolicyViolation),
             None => {}

@@ -237,7 +237,8 @@ impl ModernGroup {
             return Ok(());
         }
         let member = self.member(&commit.member_id).ok_or(ErrorCode::UnknownMemberId)?;
-        let uses_generations = is_transactional || member.is_classic();
+        let uses_generations =
+            member.is_classic() || (is_transactional && !commit.knows_member_epochs);
         if !uses_generations && !commit.knows_member_epochs {
             return Err(ErrorCode::UnsupportedVersion);
         }
@@ -253,7 +254,7 @@ impl ModernGroup {
         }
     }
 
-    /// Drops the offsets that a member has read from a deleted topic. Commits name topics, so those would
+    /// Drops the offsets that a member has read from a deleted topic. If a commit names the topic, those would
     /// apply to the next topic with that name, and its first records would be skipped.
     pub(crate) fn drop_deleted(&self, commit: &mut Commit, image: &MetadataImage) {
         let Some(member) = self.member(&commit.member_id) else { return };

@@ -140,7 +140,8 @@ impl Script {
             "txn-commit" => {
                 let token = self.token();
                 let (producer_id, producer_epoch) = producer(words.next());
-                let commit = commit_request(words);
+                let knows_member_epochs = words.number("v", 5) >= 6;
+                let commit = Commit { knows_member_epochs, ..commit_request(words) };
                 let commit =
                     TransactionalCommit { commit, producer_id, producer_epoch, connection: None };
                 self.core.on_transactional_commit(self.now(), commit, VERIFIED, token);

@@ -9,7 +9,7 @@ use varve_protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
-use varve_protocol::vocabulary::{Offset, PartitionIndex};
+use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicId};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
@@ -42,8 +42,8 @@ impl Handler for OffsetCommitRequest {
             let partitions = topic.partitions.into_iter().map(&mut respond).collect();
             topics.push(OffsetCommitResponseTopic {
                 name: topic.name,
+                topic_id: topic.topic_id,
                 partitions,
-                ..Default::default()
             });
         }
         OffsetCommitResponse { topics, ..Default::default() }
@@ -60,9 +60,9 @@ fn split_rejected(
     let mut offsets = Vec::new();
     let mut rejections = Vec::new();
     for topic in &request.topics {
-        let known = image.topic(&topic.name);
+        let known = find_topic(image, &topic.name, topic.topic_id);
         for partition in &topic.partitions {
-            match accept(known.map(|known| &**known), partition, metadata_bytes_max) {
+            match accept(known, partition, metadata_bytes_max) {
                 Ok(topic) => {
                     rejections.push(None);
                     offsets.push(CommitOffset {
@@ -81,12 +81,26 @@ fn split_rejected(
     (offsets, rejections)
 }
 
+/// Finds the topic of a commit. A request has either its name or its ID, depending on its version.
+pub(crate) fn find_topic<'a>(
+    image: &'a MetadataImage,
+    name: &str,
+    id: TopicId,
+) -> Result<&'a TopicImage, ErrorCode> {
+    let topic = if id == TopicId::ZERO {
+        image.topic(name).ok_or(ErrorCode::UnknownTopicOrPartition)?
+    } else {
+        image.topic_by_id(id).ok_or(ErrorCode::UnknownTopicId)?
+    };
+    Ok(&**topic)
+}
+
 fn accept<'a>(
-    topic: Option<&'a TopicImage>,
+    topic: Result<&'a TopicImage, ErrorCode>,
     partition: &OffsetCommitRequestPartition,
     metadata_bytes_max: usize,
 ) -> Result<&'a TopicImage, ErrorCode> {
-    let topic = topic.ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let topic = topic?;
     let index = PartitionIndex(partition.partition_index);
     topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     let metadata = partition.committed_metadata.as_deref().unwrap_or_default();

@@ -7,9 +7,10 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use varve_coordinator::groups::{Committed, Offsets, PendingOffsets};
+use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::offset_fetch::{
-    OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponseGroup,
+    OffsetFetchRequest, OffsetFetchRequestTopics, OffsetFetchResponse, OffsetFetchResponseGroup,
     OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 };
@@ -96,8 +97,10 @@ async fn respond(
     }
     let mut groups = Vec::with_capacity(request.groups.len());
     for group in request.groups {
+        let ids: Vec<_> = group.topics.iter().flatten().map(|topic| topic.topic_id).collect();
         let wanted: RequestedPartitions = group.topics.map(|topics| {
-            topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
+            let image = broker.metadata.committed();
+            topics.into_iter().map(|topic| by_name(&image, topic)).collect()
         });
         let member_id = group.member_id.as_deref().unwrap_or_default();
         let fetched =
@@ -109,10 +112,13 @@ async fn respond(
             Ok(found) => (found, ErrorCode::None),
             Err(error) => (Vec::new(), error),
         };
-        let topics = found.into_iter().map(|(name, partitions)| OffsetFetchResponseTopics {
-            name,
-            partitions: partitions.into_iter().map(batch_partition).collect(),
-            ..Default::default()
+        // A request for all topics has no IDs.
+        let mut ids = ids.into_iter();
+        let image = broker.metadata.committed();
+        let topics = found.into_iter().filter_map(|(name, partitions)| {
+            let topic_id = ids.next().or_else(|| image.topic_id(&name))?;
+            let partitions = partitions.into_iter().map(batch_partition).collect();
+            Some(OffsetFetchResponseTopics { name, topic_id, partitions })
         });
         groups.push(OffsetFetchResponseGroup {
             group_id: group.group_id,
@@ -121,6 +127,12 @@ async fn respond(
         });
     }
     OffsetFetchResponse { groups, ..Default::default() }
+}
+
+/// From version 10, a request has the ID of a topic instead of its name.
+fn by_name(image: &MetadataImage, topic: OffsetFetchRequestTopics) -> (String, Vec<i32>) {
+    let name = image.topic_by_id(topic.topic_id).map_or(topic.name, |known| known.name.to_string());
+    (name, topic.partition_indexes)
 }
 
 /// A member of a consumer group needs its exact epoch (KIP-848).

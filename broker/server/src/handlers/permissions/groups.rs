@@ -227,7 +227,10 @@ impl Permissions for OffsetCommitRequest {
             context.gate.check(Read, Resource::group(&self.group_id)).map_err(|denial| denial.code);
         let check = |topic: &OffsetCommitRequestTopic| {
             group?;
-            context.gate.check(Read, Resource::topic(&topic.name))
+            match context.api_version {
+                ..10 => context.gate.check(Read, Resource::topic(&topic.name)),
+                _ => context.gate.check_topic_id(Read, topic.topic_id),
+            }
         };
         let denied = take_denied(&mut self.topics, check, |topic, error_code, _| {
             let partitions = topic.partitions.iter();
@@ -237,8 +240,8 @@ impl Permissions for OffsetCommitRequest {
             });
             OffsetCommitResponseTopic {
                 name: topic.name.clone(),
+                topic_id: topic.topic_id,
                 partitions: partitions.collect(),
-                ..Default::default()
             }
         });
         Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.topics)
@@ -285,7 +288,7 @@ impl Permissions for OffsetFetchRequest {
         let gate = &context.gate;
         let verdict = match context.api_version {
             version @ ..8 => authorize_one_group(self, gate, version),
-            _ => authorize_groups(&mut self.groups, gate),
+            version => authorize_groups(&mut self.groups, gate, version),
         };
         // A request for all topics does not name them.
         verdict.filtered(gate, |response, gate| {
@@ -329,6 +332,7 @@ fn authorize_one_group(
 fn authorize_groups(
     groups: &mut Vec<OffsetFetchRequestGroup>,
     gate: &Gate,
+    version: i16,
 ) -> Verdict<OffsetFetchResponse> {
     let denied_groups = take_denied(
         groups,
@@ -349,15 +353,18 @@ fn authorize_groups(
             });
         OffsetFetchResponseTopics {
             name: topic.name.clone(),
+            topic_id: topic.topic_id,
             partitions: partitions.collect(),
-            ..Default::default()
         }
+    };
+    let check = |topic: &OffsetFetchRequestTopics| match version {
+        ..10 => gate.check(Describe, Resource::topic(&topic.name)),
+        _ => gate.check_topic_id(Describe, topic.topic_id),
     };
     let mut denied_topics = HashMap::new();
     for group in groups {
         let Some(topics) = &mut group.topics else { continue };
-        let denied =
-            take_denied(topics, |topic| gate.check(Describe, Resource::topic(&topic.name)), deny);
+        let denied = take_denied(topics, check, deny);
         denied_topics.extend((!denied.is_empty()).then(|| (group.group_id.clone(), denied)));
     }
     if denied_groups.is_empty() && denied_topics.is_empty() {

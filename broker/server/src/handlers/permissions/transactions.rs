@@ -107,7 +107,10 @@ impl Permissions for TxnOffsetCommitRequest {
             .map_err(|denial| denial.code);
         let check = |topic: &TxnOffsetCommitRequestTopic| {
             both?;
-            context.gate.check(Read, Resource::topic(&topic.name))
+            match context.api_version {
+                ..6 => context.gate.check(Read, Resource::topic(&topic.name)),
+                _ => context.gate.check_topic_id(Read, topic.topic_id),
+            }
         };
         let denied = take_denied(&mut self.topics, check, |topic, error_code, _| {
             let partitions = topic.partitions.iter();

@@ -19,6 +19,7 @@ use super::close_if_late;
 use super::partition_check::{CheckRetries, PartitionCheck, TransactionalProducer, is_not_ready};
 use crate::broker::Broker;
 use crate::coordinator::transactions::marker_writer::coordinator_epoch;
+use crate::handlers::groups::offset_commit::find_topic;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 
 /// The first version whose clients retry after COORDINATOR_LOAD_IN_PROGRESS. Some older ones fail.
@@ -27,6 +28,8 @@ const LOADING_VERSION_MIN: i16 = 2;
 const ABORTABLE_VERSION_MIN: i16 = 4;
 /// From this version, the offsets are added to the transaction implicitly.
 const ADDING_VERSION_MIN: i16 = 5;
+/// The first version with STALE_MEMBER_EPOCH and GROUP_ID_NOT_FOUND (KIP-1319).
+const MEMBER_EPOCH_VERSION_MIN: i16 = 6;
 
 impl Handler for TxnOffsetCommitRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
@@ -37,7 +40,7 @@ impl Handler for TxnOffsetCommitRequest {
         let mut offsets = Vec::new();
         let mut topics = Vec::with_capacity(self.topics.len());
         for topic in std::mem::take(&mut self.topics) {
-            let known = image.topic(&topic.name).map(|known| &**known);
+            let known = find_topic(&image, &topic.name, topic.topic_id);
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for partition in topic.partitions {
                 let partition_index = partition.partition_index;
@@ -78,11 +81,11 @@ impl Handler for TxnOffsetCommitRequest {
 }
 
 fn accept(
-    topic: Option<&TopicImage>,
+    topic: Result<&TopicImage, ErrorCode>,
     partition: TxnOffsetCommitRequestPartition,
     metadata_bytes_max: usize,
 ) -> Result<CommitOffset, ErrorCode> {
-    let topic = topic.ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let topic = topic?;
     let index = PartitionIndex(partition.partition_index);
     topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     let metadata = partition.committed_metadata.unwrap_or_default();
@@ -124,7 +127,7 @@ async fn commit(
         generation: request.generation_id,
         offsets,
         retention_ms: None,
-        knows_member_epochs: false,
+        knows_member_epochs: context.api_version >= MEMBER_EPOCH_VERSION_MIN,
     };
     let connection = context.connection_order().filter(|_| !is_adding);
     let commit = TransactionalCommit { commit, producer_id, producer_epoch, connection };
