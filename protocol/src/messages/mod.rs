@@ -35,7 +35,7 @@ macro_rules! with_apis {
         DescribeGroups = 15, 0..=6, describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
         ListGroups = 16, 0..=5, list_groups::{ListGroupsRequest, ListGroupsResponse};
         SaslHandshake = 17, 0..=1, sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
-        ApiVersions = 18, 0..=4, api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+        ApiVersions = 18, 0..=5, api_versions::{ApiVersionsRequest, ApiVersionsResponse};
         CreateTopics = 19, 2..=7, create_topics::{CreateTopicsRequest, CreateTopicsResponse};
         DeleteTopics = 20, 1..=6, delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
         DeleteRecords = 21, 0..=2, delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};

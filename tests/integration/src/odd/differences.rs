@@ -16,6 +16,7 @@ const FOLLOWERS: &str =
     "a client cannot speak for a follower: inter-broker requests have a listener of their own";
 const DIRECTORIES: &str = "a broker has one log directory; the recorded one had two";
 pub(super) static ALL: &[Difference] = &[
+    differs(7, "the recorded Kafka did not have ApiVersions 5, for which this body is too short"),
     differs(
         150,
         "a producer that waits for a response gets one; Kafka never responds to null records",

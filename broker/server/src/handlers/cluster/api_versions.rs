@@ -11,6 +11,7 @@ use varve_protocol::messages::api_versions::{
     ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
 };
 use varve_protocol::release::ClusterVersion;
+use varve_protocol::vocabulary::BrokerId;
 use varve_protocol::wire::ApiKey;
 
 use crate::handlers::RequestContext;
@@ -43,17 +44,12 @@ pub(crate) fn handle(
     context: &RequestContext,
     request: &ApiVersionsRequest,
 ) -> ApiVersionsResponse {
-    let is_named = context.api_version >= SOFTWARE_VERSION_MIN;
-    let is_valid = is_software_word(&request.client_software_name)
-        && is_software_word(&request.client_software_version);
-    if is_named && !is_valid {
-        context.note_error(ErrorCode::InvalidRequest);
-        return ApiVersionsResponse {
-            error_code: ErrorCode::InvalidRequest.code(),
-            ..ApiVersionsResponse::default()
-        };
-    }
     let image = metadata.load();
+    let own = (image.cluster_id(), metadata.broker_id());
+    if let Err(error) = validate(context, request, own) {
+        context.note_error(error);
+        return ApiVersionsResponse { error_code: error.code(), ..ApiVersionsResponse::default() };
+    }
     let version = image.cluster_version();
     let newest = image.broker(metadata.broker_id()).map_or(version, |own| own.newest_version);
     let cluster = (ClusterVersion::FEATURE, ClusterVersion::FIRST.0, newest.0, version.0);
@@ -75,6 +71,23 @@ pub(crate) fn handle(
         finalized_features_epoch: version.0.into(),
         finalized_features: features().filter(|(.., level)| *level > 0).map(finalized).collect(),
         ..ApiVersionsResponse::default()
+    }
+}
+
+/// A client that expects another broker at this address must bootstrap again (KIP-1242).
+fn validate(
+    context: &RequestContext,
+    request: &ApiVersionsRequest,
+    own: (&str, BrokerId),
+) -> Result<(), ErrorCode> {
+    if context.api_version >= SOFTWARE_VERSION_MIN && software(context, request).is_none() {
+        return Err(ErrorCode::InvalidRequest);
+    }
+    match (request.cluster_id.as_deref(), request.node_id) {
+        (None, -1) => Ok(()),
+        (None, _) | (_, -1) => Err(ErrorCode::InvalidRequest),
+        (Some(cluster_id), node_id) if (cluster_id, BrokerId(node_id)) == own => Ok(()),
+        _ => Err(ErrorCode::RebootstrapRequired),
     }
 }
 

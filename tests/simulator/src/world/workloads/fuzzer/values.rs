@@ -185,6 +185,7 @@ impl FieldValues for Values<'_> {
                 self.last_broker = (self.last_broker + 1) % self.image.broker_count();
                 (&[self.last_broker as i64 + 1], &[-1, 1, UNKNOWN_BROKER])
             }
+            "node_id" => (&[-1], &[1]),
             "broker_id" | "voter_id" => (&[UNKNOWN_BROKER], &[-1]),
             // A request with `acks=0` has no response.
             "acks" => (&[-1, 1], &[2]),
