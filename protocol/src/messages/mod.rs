@@ -22,12 +22,12 @@ macro_rules! with_apis {
     ($callback:ident) => { $callback! {
     clients {
         Produce = 0, 0..=13, produce::{ProduceRequest, ProduceResponse};
-        Fetch = 1, 4..=17, fetch::{FetchRequest, FetchResponse};
-        ListOffsets = 2, 1..=10, list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
+        Fetch = 1, 4..=18, fetch::{FetchRequest, FetchResponse};
+        ListOffsets = 2, 1..=11, list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
         Metadata = 3, 0..=13, metadata::{MetadataRequest, MetadataResponse};
         OffsetCommit = 8, 2..=10, offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
         OffsetFetch = 9, 1..=10, offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
-        FindCoordinator = 10, 0..=5, find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
+        FindCoordinator = 10, 0..=6, find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
         JoinGroup = 11, 0..=9, join_group::{JoinGroupRequest, JoinGroupResponse};
         Heartbeat = 12, 0..=4, heartbeat::{HeartbeatRequest, HeartbeatResponse};
         LeaveGroup = 13, 0..=5, leave_group::{LeaveGroupRequest, LeaveGroupResponse};
@@ -52,14 +52,14 @@ macro_rules! with_apis {
         DescribeConfigs = 32, 1..=4, describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
         AlterConfigs = 33, 0..=2, alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
         AlterReplicaLogDirs = 34, 1..=2, alter_replica_log_dirs::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
-        DescribeLogDirs = 35, 1..=4, describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+        DescribeLogDirs = 35, 1..=5, describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
         SaslAuthenticate = 36, 0..=2, sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
         CreatePartitions = 37, 0..=3, create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
         CreateDelegationToken = 38, 1..=3, create_delegation_token::{CreateDelegationTokenRequest, CreateDelegationTokenResponse};
         RenewDelegationToken = 39, 1..=2, renew_delegation_token::{RenewDelegationTokenRequest, RenewDelegationTokenResponse};
         ExpireDelegationToken = 40, 1..=2, expire_delegation_token::{ExpireDelegationTokenRequest, ExpireDelegationTokenResponse};
         DescribeDelegationToken = 41, 1..=3, describe_delegation_token::{DescribeDelegationTokenRequest, DescribeDelegationTokenResponse};
-        DeleteGroups = 42, 0..=2, delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
+        DeleteGroups = 42, 0..=3, delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
         ElectLeaders = 43, 0..=2, elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
         IncrementalAlterConfigs = 44, 0..=1, incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
         AlterPartitionReassignments = 45, 0..=1, alter_partition_reassignments::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse};
@@ -84,7 +84,7 @@ macro_rules! with_apis {
         ShareGroupDescribe = 77, 1..=1, share_group_describe::{ShareGroupDescribeRequest, ShareGroupDescribeResponse};
         ShareFetch = 78, 1..=2, share_fetch::{ShareFetchRequest, ShareFetchResponse};
         ShareAcknowledge = 79, 1..=2, share_acknowledge::{ShareAcknowledgeRequest, ShareAcknowledgeResponse};
-        AddRaftVoter = 80, 0..=0, add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
+        AddRaftVoter = 80, 0..=1, add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
         RemoveRaftVoter = 81, 0..=0, remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
         DescribeShareGroupOffsets = 90, 0..=1, describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
         AlterShareGroupOffsets = 91, 0..=0, alter_share_group_offsets::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};

@@ -52,18 +52,6 @@ pub(super) static ALL: &[Difference] = &[
     differs("announced-versions", "AddPartitionsToTxn", &[("0 to 5", "0 to 3")], ONLY_BROKERS),
     differs("announced-versions", "WriteTxnMarkers", &[("1 to 2", "1 to 1")], ONLY_BROKERS),
     differs(
-        "announced-versions",
-        "Fetch",
-        &[("4 to 18", "4 to 17")],
-        "only followers use version 18",
-    ),
-    differs(
-        "announced-versions",
-        "ListOffsets",
-        &[("1 to 11", "1 to 10")],
-        "version 11 is for tiered storage",
-    ),
-    differs(
         "add-partitions-to-txn",
         "topic twice in a request",
         &[("AddPartitionsToTxnTopicResult { name: \"topic-0\" }", "")],

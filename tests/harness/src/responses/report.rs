@@ -127,10 +127,11 @@ mod tests {
 
     #[test]
     fn only_the_listed_values_may_differ() {
-        let accepts = |varve| accepts("announced-versions", "Fetch", &["4 to 18"], &[varve]);
-        assert!(accepts("4 to 18"));
-        assert!(accepts("4 to 17"));
-        assert!(!accepts("4 to 16"));
+        let accepts =
+            |varve| accepts("announced-versions", "AddPartitionsToTxn", &["0 to 5"], &[varve]);
+        assert!(accepts("0 to 5"));
+        assert!(accepts("0 to 3"));
+        assert!(!accepts("0 to 2"));
     }
 
     #[test]

@@ -25,6 +25,7 @@ pub(super) static ALL: &[Difference] = &[
         172,
         "two records of the same offset are rejected; Kafka stores them, and its log has a hole",
     ),
+    differs(227, "the state of share groups has no coordinator that a client could use"),
     differs(
         239,
         "a group that a request names twice gets one response, so that repeats multiply no work",

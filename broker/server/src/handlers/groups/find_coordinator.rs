@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
-/// Share groups have coordinators since version 6, which varve does not support.
+/// The coordinator of the state of share groups. Only the brokers of Kafka ask for it.
 const SHARE: i8 = 2;
 /// The first version with several keys per request.
 const BATCH_VERSION_MIN: i16 = 4;

@@ -166,13 +166,15 @@ async fn find(
         LATEST => Ok(TimestampOffset { offset: upper, leader_epoch: epoch, ..nothing }),
         EARLIEST => Ok(at(first_offset)),
         EARLIEST_LOCAL => Ok(at(first_offset.max(handle.log_start()))),
-        EARLIEST_PENDING_UPLOAD => Ok(at(first_offset.max(remote.end))),
+        EARLIEST_PENDING_UPLOAD if handle.tiering().is_tiered() => {
+            Ok(at(first_offset.max(remote.end)))
+        }
         LATEST_TIERED if remote.has_records() => Ok(TimestampOffset {
             offset: Offset(remote.end.0 - 1),
             leader_epoch: remote.end_epoch,
             ..nothing
         }),
-        LATEST_TIERED => Ok(nothing),
+        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => Ok(nothing),
         timestamp => {
             let wanted = (timestamp != MAX_TIMESTAMP).then_some(TimestampMs(timestamp));
             let reader = PartitionReader::new(&handle, &*broker.remote);
