@@ -16,14 +16,14 @@ use varve_protocol::messages::write_txn_markers::{WritableTxnMarker, WritableTxn
 use varve_protocol::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, DeleteRecordsRequest,
     DescribeProducersRequest, DescribeTransactionsRequest, EndTxnRequest, FetchRequest,
-    InitProducerIdRequest, ListOffsetsRequest, OffsetFetchRequest, ProduceRequest,
-    TxnOffsetCommitRequest,
+    InitProducerIdRequest, ListOffsetsRequest, OffsetCommitRequest, OffsetFetchRequest,
+    ProduceRequest, TxnOffsetCommitRequest,
 };
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs, TopicId};
 
 use crate::clock::wall_ms;
-use crate::connection::{fetch_request, produce_request};
+use crate::connection::{commit_request, fetch_request, produce_request};
 
 /// The names of topics with their partitions.
 pub(super) type Partitions<'a> = &'a [(&'a str, &'a [i32])];
@@ -264,6 +264,13 @@ impl Topic {
         let mut request = produce_request(&self.name, partition, batch);
         request.transactional_id = transactional_id.map(str::to_owned);
         request.topic_data[0].topic_id = self.id;
+        request
+    }
+
+    /// Commits these pairs of partition and offset, without a member of the group.
+    pub(super) fn commit(&self, group: &str, offsets: &[(i32, i64)]) -> OffsetCommitRequest {
+        let mut request = commit_request(group, &self.name, offsets);
+        request.topics[0].topic_id = self.id;
         request
     }
 

@@ -5,7 +5,6 @@ use varve_protocol::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest as Beat, DeleteGroupsRequest,
 };
 
-use crate::connection::commit_request;
 use crate::responses::script_run::ScriptRun;
 
 pub(super) fn run(session: &mut ScriptRun) {
@@ -31,7 +30,7 @@ pub(super) fn run(session: &mut ScriptRun) {
     let describe =
         ConsumerGroupDescribeRequest { group_ids: vec![group.clone()], ..Default::default() };
     let commit = |member: &str, epoch, partition| {
-        let mut request = commit_request(&group, &topic.name, &[(partition, 0)]);
+        let mut request = topic.commit(&group, &[(partition, 0)]);
         (request.member_id, request.generation_id_or_member_epoch) = (member.to_owned(), epoch);
         request
     };

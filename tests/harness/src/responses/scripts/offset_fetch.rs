@@ -1,8 +1,7 @@
 //! OffsetFetch while offsets are pending in a transaction, and after it has ended.
 
-use varve_protocol::messages::{DeleteGroupsRequest, OffsetCommitRequest, OffsetFetchRequest};
+use varve_protocol::messages::{DeleteGroupsRequest, OffsetFetchRequest};
 
-use crate::connection::commit_request;
 use crate::responses::requests::{Topic, offset_fetch};
 use crate::responses::script_run::ScriptRun;
 
@@ -13,12 +12,12 @@ pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(3);
     let group = session.group();
     let mut producer = session.start_producer();
-    session.call("plain commit", &offset_commit(&group, &topic, &[(0, 3), (1, 4)]));
+    session.call("plain commit", &topic.commit(&group, &[(0, 3), (1, 4)]));
     session.add_group(&producer, &group);
     let request = producer.commit_offsets(&group, &topic, &[(1, 7), (2, 8)]);
     session.call("commit in a transaction", &request);
     fetch_all(session, &topic, "pending offsets");
-    session.call("plain commit meanwhile", &offset_commit(&group, &topic, &[(1, 5)]));
+    session.call("plain commit meanwhile", &topic.commit(&group, &[(1, 5)]));
     let request = DeleteGroupsRequest { groups_names: vec![group.clone()] };
     session.call("deletion of the group", &request);
     fetch_all(session, &topic, "after the plain commit");
@@ -31,12 +30,6 @@ pub(super) fn run(session: &mut ScriptRun) {
     session.end("commit", &mut producer, true);
     session.state();
     fetch_all(session, &topic, "after the commit");
-}
-
-fn offset_commit(group: &str, topic: &Topic, offsets: &[(i32, i64)]) -> OffsetCommitRequest {
-    let mut request = commit_request(group, &topic.name, offsets);
-    request.topics[0].topic_id = topic.id;
-    request
 }
 
 fn fetch_all(session: &mut ScriptRun, topic: &Topic, when: &str) {

@@ -13,7 +13,6 @@ use varve_protocol::messages::{
 };
 
 use crate::clock::wait_for;
-use crate::connection::commit_request;
 use crate::responses::requests::{Topic, plain_batch};
 use crate::responses::script_run::ScriptRun;
 
@@ -60,7 +59,7 @@ pub(super) fn run(session: &mut ScriptRun) {
     session.call("description", &describe);
     session.call("reset with members", &reset);
     session.call("deletion with members", &delete);
-    session.call("commit", &commit_request(&group, &topic.name, &[(0, 0)]));
+    session.call("commit", &topic.commit(&group, &[(0, 0)]));
     acknowledge(session, &topic);
     session.call("offsets", &offsets);
     session.call("leave", &beat("a", -1, None));
