@@ -1,6 +1,6 @@
 """What the suites of stream processors share: a cluster of three brokers, Maven artefacts, Java programs.
 
-    libraries = artefacts("streams", "org.apache.kafka:kafka-streams:4.3.1")
+    libraries = artefacts("streams", "org.apache.kafka:kafka-streams:4.4.0")
     with cluster(arguments) as brokers:
         classes = brokers.compile(HERE / "engines" / "Job.java", libraries)
         brokers.create("input")

@@ -9,7 +9,7 @@ use super::process::child_command;
 use super::{Brokers, MemoryLimit, Process, Processes, addresses, free_ports, wait_for_port};
 use crate::Failure;
 
-const VERSION: &str = "4.3.1";
+const VERSION: &str = "4.4.0";
 const CLUSTER_ID: &str = "dmFydmUtY29tcGFyZS0xMA";
 const JVM_FLAGS: [&str; 6] = [
     "-server",
@@ -140,7 +140,7 @@ impl Kafka {
 
 impl Brokers for Kafka {
     fn name(&self) -> &'static str {
-        "Apache Kafka 4.3.1"
+        "Apache Kafka 4.4.0"
     }
 
     fn limit_memory(&mut self, limit: MemoryLimit) {

@@ -45,7 +45,7 @@ pub fn skip(test: &str, reason: &str) {
 /// skipped and returns `None`. Tests download nothing; `tests/peers/kafka jars` does that.
 pub fn kafka_tools(test: &str) -> Option<PathBuf> {
     find(test, "java")?;
-    if !cache().join("kafka-4.3.1/complete").exists() {
+    if !cache().join("kafka-4.4.0/complete").exists() {
         report_missing(test, "Apache Kafka's tools are missing; run tests/peers/kafka jars");
         return None;
     }

@@ -26,9 +26,9 @@ const LEVEL_ZERO_VERSION_MIN: i16 = 4;
 /// transaction when a producer writes to them (KIP-890).
 const TRANSACTION_VERSION: &str = "transaction.version";
 const TRANSACTION_LEVEL: i16 = 2;
-/// Tools take the Kafka release from this feature. The level is that of Kafka 4.3 (4.3-IV0).
+/// Tools take the Kafka release from this feature. The level is that of Kafka 4.4 (4.4-IV2).
 const METADATA_VERSION: &str = "metadata.version";
-const METADATA_LEVEL: i16 = 30;
+const METADATA_LEVEL: i16 = 33;
 
 /// The name, the lowest and the highest supported level, and the finalized level.
 pub(super) type Feature = (&'static str, i16, i16, i16);
