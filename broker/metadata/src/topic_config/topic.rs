@@ -1,4 +1,4 @@
-//! The topic configurations: all of Kafka 4.3, and varve's own.
+//! The topic configurations: all of Kafka 4.4, and varve's own.
 
 use super::definition::{ConfigDefinition, ConfigKind, ConfigScope, Support, Validator};
 
@@ -26,6 +26,7 @@ pub const REMOTE_SKIP_DAMAGED: &str = "remote.skip.damaged.enable";
 
 const ALWAYS_SYNCED: Support =
     Support::Ignored("every group commit is synced unless write.caching is set");
+const NO_UPLOAD_DELAY: Support = Support::Ignored("varve does not delay uploads");
 const LONG_MAX: &str = "9223372036854775807";
 
 const fn long(
@@ -259,6 +260,17 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         Some("log.cleaner.max.compaction.lag.ms"),
         "Maximum time before a record of a compacted topic is compacted, in milliseconds.",
     ),
+    ignored(
+        int(
+            "max.decompressed.message.bytes",
+            "2147483639",
+            1,
+            None,
+            "Maximum size of a record after decompression, in bytes. No effect: \
+             varve has its own limit for each batch.",
+        ),
+        Support::Ignored("varve has its own limit for each batch"),
+    ),
     int(
         "max.message.bytes",
         "1048588",
@@ -338,6 +350,28 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         Support::Ignored(
             "varve always preallocates segment files, depending on the partition's write rate",
         ),
+    ),
+    ignored(
+        long(
+            "remote.copy.lag.bytes",
+            "-1",
+            -1,
+            None,
+            "How many newer bytes a segment waits for before its upload. No effect: \
+             varve does not delay uploads.",
+        ),
+        NO_UPLOAD_DELAY,
+    ),
+    ignored(
+        long(
+            "remote.copy.lag.ms",
+            "0",
+            -1,
+            None,
+            "How long a segment waits before its upload, in milliseconds. No effect: \
+             varve does not delay uploads.",
+        ),
+        NO_UPLOAD_DELAY,
     ),
     boolean(
         "remote.log.copy.disable",
