@@ -175,7 +175,7 @@ impl SharePartition {
                 .group_values(&self.group)
                 .boolean("share.renew.acknowledge.enable")
         {
-            return Err(ErrorCode::InvalidRequest);
+            return Err(ErrorCode::InvalidRecordState);
         }
         self.update(|window, at| window.acknowledge(at, holder, acknowledgements))
             .ok_or(ErrorCode::InvalidRecordState)??;

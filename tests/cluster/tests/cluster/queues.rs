@@ -12,7 +12,8 @@ use varve_protocol::ErrorCode;
 use varve_protocol::messages::share_fetch::{AcknowledgementBatch, SharePartition, ShareTopic};
 use varve_protocol::messages::store_windows::{WindowUpdate, WindowVersion};
 use varve_protocol::messages::{
-    PeerHelloRequest, ShareFetchRequest, ShareGroupHeartbeatRequest, StoreWindowsRequest,
+    PeerHelloRequest, ShareAcknowledgeRequest, ShareFetchRequest, ShareGroupHeartbeatRequest,
+    StoreWindowsRequest,
 };
 use varve_test::machine::INTERNAL_PORT;
 use varve_test::simulation::{call, host};
@@ -242,6 +243,29 @@ fn a_slow_response_uses_up_no_delivery() {
         sleep(9 * SECOND).await;
         scene.cluster.heal();
         assert!(next(&member).await.is_none());
+    });
+}
+
+#[test]
+fn a_forbidden_renewal_gets_the_error_of_kafka() {
+    check(&[("share.renew.acknowledge.enable", "false")], async |scene| {
+        scene.reset(0).await.unwrap();
+        let mut stream = scene.dial_leader().await;
+        assert_eq!(scene.fetch(&mut stream, 0, None).await.1, [0, 1, 2]);
+        let renewal = AcknowledgementBatch { acknowledge_types: vec![4], ..Default::default() };
+        let partitions =
+            vec![SharePartition { partition_index: 0, acknowledgement_batches: vec![renewal] }];
+        let request = ShareAcknowledgeRequest {
+            group_id: Some(GROUP.to_owned()),
+            member_id: Some("raw".to_owned()),
+            share_session_epoch: 1,
+            is_renew_ack: true,
+            topics: vec![ShareTopic { topic_id: scene.topic_id, partitions }],
+            ..Default::default()
+        };
+        let response = call(&mut stream, 2, &request).await.unwrap();
+        let error_code = response.responses[0].partitions[0].error_code;
+        assert_eq!(error_code, ErrorCode::InvalidRecordState.code());
     });
 }
 
