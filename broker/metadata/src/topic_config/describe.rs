@@ -1,7 +1,9 @@
 //! The configuration layers, and their description for DescribeConfigs.
 
 use super::ConfigMap;
-use super::broker::{BROKER_CONFIGS, broker_config, is_cluster_setting};
+use super::broker::{
+    BROKER_CONFIGS, FOLLOWER_THROTTLE, LEADER_THROTTLE, broker_config, is_cluster_setting,
+};
 use super::definition::{ConfigDefinition, ConfigScope};
 use super::min_in_sync::{MIN_INSYNC_REPLICAS, MinInSync};
 use super::static_config::StaticConfig;
@@ -160,9 +162,16 @@ impl<'a> ConfigLayers<'a> {
     }
 
     /// Describes all keys of this broker, sorted by name. The cluster has `voter_count` voters.
+    ///
+    /// As in Kafka, a throttle is listed only if it is set.
     #[must_use]
     pub fn describe_broker(&self, voter_count: usize) -> Vec<ConfigEntry> {
-        BROKER_CONFIGS.iter().map(|definition| self.broker_entry(definition, voter_count)).collect()
+        let is_listed = |definition: &&ConfigDefinition| {
+            ![LEADER_THROTTLE, FOLLOWER_THROTTLE].contains(&definition.name)
+                || self.dynamic_or_fixed(definition.name).is_some()
+        };
+        let listed = BROKER_CONFIGS.iter().filter(is_listed);
+        listed.map(|definition| self.broker_entry(definition, voter_count)).collect()
     }
 
     /// Describes the dynamic defaults of the cluster. Includes only keys that are set.

@@ -281,10 +281,20 @@ fn replication_factors_follow_the_voters_unless_they_are_set() {
 }
 
 #[test]
+fn a_throttle_is_described_only_if_it_is_set() {
+    let name = "leader.replication.throttled.rate";
+    let world = Configs { cluster: map(&[(name, "100")]), ..Configs::default() };
+    let entries = world.layers().describe_broker(1);
+    let names = entries.iter().map(|entry| entry.definition.name);
+    let throttles: Vec<_> = names.filter(|name| name.ends_with(".throttled.rate")).collect();
+    assert_eq!(throttles, [name]);
+}
+
+#[test]
 fn a_broker_describes_every_key() {
     let world = Configs::default();
     let entries = world.layers().describe_broker(1);
-    assert_eq!(entries.len(), BROKER_CONFIGS.len());
+    assert_eq!(entries.len(), BROKER_CONFIGS.len() - 2, "all but the throttles");
     for name in [
         "log.retention.ms",
         "num.partitions",
