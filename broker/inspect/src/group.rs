@@ -494,7 +494,7 @@ impl Case<'_> {
                 plural(partition.failed, "failed record"),
                 partition.partition
             ));
-            let advice = "the topic needs enough in-sync replicas, and a max.message.bytes above the size of each letter; the log of the partition's leader has the error";
+            let advice = "the topic needs enough in-sync replicas, and a max.message.bytes above the size of a letter without its record; the log of the partition's leader has the error";
             return Some(finding.next(advice, self.command("config")));
         }
         let (topic, partition) =

@@ -32,16 +32,32 @@ pub(super) struct Source {
 
 /// A batch for the first of these records, and the offsets that it covers. Waits for the disk.
 ///
-/// A record that retention or compaction has removed gets a letter without a copy.
+/// A record gets a letter without a copy if retention or compaction has removed it, or if the copy
+/// is too large for the dead-letter topic.
 pub(super) fn build(
     source: &Source,
     failed: &[FailedRecords],
     now: TimestampMs,
 ) -> Result<(Bytes, Vec<Range<i64>>), ReadError> {
-    let (mut originals, read_end) = match &source.originals {
+    let (originals, read_end) = match &source.originals {
         Some(read) => (find_originals(read, source.partition, failed)?, read.next_offset.0),
         None => (BTreeMap::new(), i64::MAX),
     };
+    let (batch, covered) = build_batch(source, failed, originals, read_end, now);
+    if batch.len() <= source.batch_bytes_max {
+        return Ok((batch, covered));
+    }
+    Ok(build_batch(source, failed, BTreeMap::new(), i64::MIN, now))
+}
+
+/// Covers the first record, and those before `read_end` that fit.
+fn build_batch(
+    source: &Source,
+    failed: &[FailedRecords],
+    mut originals: BTreeMap<i64, Record>,
+    read_end: i64,
+    now: TimestampMs,
+) -> (Bytes, Vec<Range<i64>>) {
     let mut builder = BatchBuilder::new(Compression::None);
     let mut bytes = 0;
     let mut covered = Vec::new();
@@ -85,7 +101,7 @@ pub(super) fn build(
             .expect("the record fitted into a batch");
         covered.push(offset..offset + 1);
     }
-    Ok((builder.build().expect("it has a record, and LZ4 is built in"), covered))
+    (builder.build().expect("it has a record, and LZ4 is built in"), covered)
 }
 
 /// The failed records among some batches.

@@ -543,7 +543,7 @@ impl SharePartition {
         });
     }
 
-    /// Writes one batch, and moves `from` past its first letter. So a letter that is too large does not block later ones.
+    /// Writes one batch, and moves `from` past its first letter. So a letter that fails does not block later ones.
     async fn write_letters(
         &self,
         image: &MetadataImage,

@@ -374,7 +374,7 @@ fn a_member_that_dies_with_its_coordinator_expires() {
     });
 }
 
-/// Regression: letters waited for a member, and one that was too large blocked the later ones.
+/// Regression: letters waited for a member, and one that was too large was never written.
 #[test]
 fn dead_letters_need_no_member_and_do_not_block_each_other() {
     let settings = [
@@ -403,7 +403,14 @@ fn dead_letters_need_no_member_and_do_not_block_each_other() {
             .await
             .unwrap();
         sleep(20 * SECOND).await;
-        assert_eq!(it.lag().await, 1);
+        assert_eq!(it.lag().await, 0);
+        let letters = TopicPartition::new("dlq.orders", 0);
+        let mut page = it.client.read_records(&letters, 0, 1 << 20).await.unwrap();
+        let mut sizes: Vec<_> = std::iter::from_fn(|| page.next_record().unwrap())
+            .map(|letter| letter.value.map(|value| value.len()))
+            .collect();
+        sizes.sort_unstable();
+        assert_eq!(sizes, [None, Some(1), Some(1)]);
     });
 }
 
