@@ -4,13 +4,14 @@
 mod small_records;
 
 use super::partition_index::PartitionIndex;
+use crate::error::{ConsumeError, ErrorContext};
 use crate::record::ConsumerRecord;
 use bytes::Bytes;
 use small_records::SmallRecords;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use varve_protocol::records::{
-    BatchHeader, Batches, ControlRecordType, DecompressLimits, RecordBatch, Records,
+    BatchError, BatchHeader, Batches, ControlRecordType, DecompressLimits, RecordBatch, Records,
 };
 
 /// The batches of one partition in one fetch response.
@@ -52,6 +53,39 @@ impl Chunk {
             at += header.size();
         }
         end
+    }
+}
+
+/// Why the records at a position cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    #[error("{0}")]
+    Corrupt(String),
+    #[error("the records have message format {0}; read them with Kafka's Java client")]
+    OldFormat(i8),
+}
+
+impl ReadError {
+    pub(super) fn at(self, context: Box<ErrorContext>) -> ConsumeError {
+        match self {
+            Self::Corrupt(reason) => ConsumeError::Corrupt { reason, context },
+            Self::OldFormat(format) => ConsumeError::OldFormat { format, context },
+        }
+    }
+}
+
+impl From<String> for ReadError {
+    fn from(reason: String) -> Self {
+        Self::Corrupt(reason)
+    }
+}
+
+impl From<BatchError> for ReadError {
+    fn from(error: BatchError) -> Self {
+        match error {
+            BatchError::OldMagic { magic } => Self::OldFormat(magic),
+            error => Self::Corrupt(error.to_string()),
+        }
     }
 }
 
@@ -120,8 +154,8 @@ impl Reading {
     /// The next record to deliver.
     ///
     /// # Errors
-    /// A description of the corruption at [`position`](Self::position).
-    pub(super) fn next(&mut self) -> Result<Option<ConsumerRecord>, String> {
+    /// The records at [`position`](Self::position) cannot be read.
+    pub(super) fn next(&mut self) -> Result<Option<ConsumerRecord>, ReadError> {
         if let Some(record) = self.put_back.take() {
             self.position = record.offset + 1;
             return Ok(Some(record));
@@ -161,7 +195,7 @@ impl Reading {
                 return Ok(None);
             }
             let Some(batch) = self.batches.next() else { return Ok(None) };
-            let batch = batch.map_err(|error| error.to_string())?;
+            let batch = batch?;
             if batch.header().next_offset().0 <= self.from {
                 continue;
             }
@@ -256,7 +290,7 @@ mod tests {
                 }
                 Ok(None) => break,
                 Err(error) => {
-                    found.push(error);
+                    found.push(error.to_string());
                     break;
                 }
             }
@@ -303,7 +337,7 @@ mod tests {
         let mut reading =
             Reading::new(chunk(0, &[batch(0, 0, &["a"]), corrupt.into()], &[], false), true);
         assert_eq!(reading.next().unwrap().unwrap().offset, 0);
-        assert!(reading.next().unwrap_err().contains("CRC"));
+        assert!(reading.next().unwrap_err().to_string().contains("CRC"));
         assert_eq!(reading.position(), 1);
     }
 

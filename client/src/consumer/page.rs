@@ -3,7 +3,7 @@
 use varve_protocol::messages::FetchRequest;
 use varve_protocol::messages::fetch::{FetchPartition, FetchTopic};
 
-use super::chunk::{Chunk, Reading};
+use super::chunk::{Chunk, ReadError, Reading};
 use super::partition_index::PartitionIndex;
 use crate::admin::{ResponseOutcome, again_or, check};
 use crate::client::Client;
@@ -44,10 +44,13 @@ impl RecordPage {
     /// # Errors
     /// If a batch cannot be decoded.
     pub fn next_record(&mut self) -> Result<Option<ConsumerRecord>, AdminError> {
-        self.reading.next().map_err(|reason| AdminError::Rejected {
+        self.reading.next().map_err(|error| AdminError::Rejected {
             what: WHAT,
-            code: varve_protocol::ErrorCode::CorruptMessage,
-            message: Some(reason),
+            code: match &error {
+                ReadError::Corrupt(_) => varve_protocol::ErrorCode::CorruptMessage,
+                ReadError::OldFormat(_) => varve_protocol::ErrorCode::UnsupportedForMessageFormat,
+            },
+            message: Some(error.to_string()),
             context: Box::default(),
         })
     }

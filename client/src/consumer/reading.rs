@@ -46,8 +46,8 @@ pub(super) fn next(
                 state.lock().on_read(begun);
                 *reading = None;
             }
-            Err(reason) => {
-                state.lock().on_corrupt(begun, reason);
+            Err(error) => {
+                state.lock().on_unreadable(begun, error);
                 *reading = None;
                 // The other fetched records of the partition are dropped, which makes room.
                 notify();

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use super::chunk::Reading;
+use super::chunk::{ReadError, Reading};
 use super::partition::{Partition, Phase};
 use super::partition_index::PartitionIndex;
 use crate::admin::OffsetSpec;
@@ -299,12 +299,11 @@ impl State {
         }
     }
 
-    /// The next record of `reading` is corrupt.
-    pub(super) fn on_corrupt(&mut self, reading: &Reading, reason: String) {
+    /// The next record of `reading` cannot be read.
+    pub(super) fn on_unreadable(&mut self, reading: &Reading, error: ReadError) {
         let at = TopicPartition { topic: Arc::clone(&reading.topic), partition: reading.partition };
         let context = ErrorContext::partition(&at.topic, at.partition).at(reading.position());
-        let error = ConsumeError::Corrupt { reason, context: Box::new(context) };
-        self.fail(&at, reading.token, error);
+        self.fail(&at, reading.token, error.at(Box::new(context)));
     }
 
     pub(super) fn mark(&mut self, topic: &str, partition: i32, offset: i64) -> bool {

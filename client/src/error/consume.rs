@@ -114,6 +114,18 @@ pub enum ConsumeError {
         /// The partition and the position.
         context: Box<ErrorContext>,
     },
+    /// The records have a message format from before Kafka 0.11, which only an old Kafka cluster
+    /// can hold. `recv` continues in their partition only after
+    /// [`Consumer::seek`](crate::Consumer::seek).
+    #[error(
+        "the records have message format {format}, but this client reads only format 2{context}; seek past them, or copy them to a new topic with Kafka's Java client or MirrorMaker 2"
+    )]
+    OldFormat {
+        /// The magic byte, 0 or 1.
+        format: i8,
+        /// The partition and the position.
+        context: Box<ErrorContext>,
+    },
     /// The group rejected this member.
     #[error("the group rejected this member: {code:?}{}{context}; check its configuration against \
              the other members",
@@ -251,6 +263,7 @@ impl ConsumeError {
             | ConsumeError::PartitionMissing { context, .. }
             | ConsumeError::Unauthorised { context, .. }
             | ConsumeError::Corrupt { context, .. }
+            | ConsumeError::OldFormat { context, .. }
             | ConsumeError::Group { context, .. }
             | ConsumeError::Rejected { context, .. }
             | ConsumeError::Transport { context, .. }

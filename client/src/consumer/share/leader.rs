@@ -375,7 +375,7 @@ impl<'a> Session<'a> {
                             break Err(missing);
                         }
                         Err(error) => {
-                            tracing::warn!(partition = %name, offset, error, "failed to decode records, releasing them");
+                            tracing::warn!(partition = %name, offset, %error, "failed to decode records, releasing them");
                             missing = AcknowledgeType::Release;
                         }
                     }

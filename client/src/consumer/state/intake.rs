@@ -1,6 +1,6 @@
 //! Processes the responses of brokers for single partitions.
 
-use super::super::chunk::Chunk;
+use super::super::chunk::{Chunk, ReadError};
 use super::super::partition::Phase;
 use super::fetching::RequestedPartition;
 use super::{PositionRequest, State};
@@ -12,6 +12,7 @@ use varve_protocol::backoff::Backoff;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::PartitionData;
 use varve_protocol::messages::offset_for_leader_epoch::EpochEndOffset;
+use varve_protocol::records::{BatchError, BatchHeader};
 
 /// The wait before a partition is fetched again whose leader may have changed. A new leader epoch ends it early.
 const LEADER_BACKOFF: Duration = Duration::from_millis(20);
@@ -69,10 +70,7 @@ impl State {
                 }
                 match self.add_records(asked, data, is_read_committed, now) {
                     Err(_) if is_ahead => self.retry_later(asked, backoff.initial(), now),
-                    Err(reason) => {
-                        let error = ConsumeError::Corrupt { reason, context: context() };
-                        self.fail(at, asked.token, error);
-                    }
+                    Err(error) => self.fail(at, asked.token, error.at(context())),
                     Ok(()) => {}
                 }
             }
@@ -126,15 +124,13 @@ impl State {
         }
     }
 
-    /// # Errors
-    /// A description of the corruption.
     fn add_records(
         &mut self,
         asked: &RequestedPartition,
         data: PartitionData,
         is_read_committed: bool,
         now: Instant,
-    ) -> Result<(), String> {
+    ) -> Result<(), ReadError> {
         let at = &asked.at;
         let bytes = data.records.to_bytes().map_err(|error| error.to_string())?;
         if bytes.is_empty() {
@@ -156,7 +152,10 @@ impl State {
             is_read_committed,
         };
         let len = chunk.bytes.len();
-        let end = chunk.end().ok_or_else(|| format!("no complete record batch in {len} bytes"))?;
+        let end = chunk.end().ok_or_else(|| match BatchHeader::parse(&chunk.bytes) {
+            Err(BatchError::OldMagic { magic }) => ReadError::OldFormat(magic),
+            _ => ReadError::Corrupt(format!("no complete record batch in {len} bytes")),
+        })?;
         self.on_fetched(asked, chunk, end, now);
         Ok(())
     }

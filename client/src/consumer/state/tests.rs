@@ -5,7 +5,7 @@ use super::fetching::RequestedPartition;
 use super::{FetchContext, FetchPlan, PositionRequest, State};
 use crate::clock::{self, Instant};
 use crate::config::{CommitPolicy, ConsumerConfig, OffsetReset};
-use crate::consumer::chunk::Reading;
+use crate::consumer::chunk::{ReadError, Reading};
 use crate::consumer::reading;
 use crate::error::ConsumeError;
 use crate::net::{MetadataCache, TopicMetadata, test_topic};
@@ -179,7 +179,7 @@ fn an_old_message_format_is_not_called_corrupt() {
     let message =
         [&10_i64.to_be_bytes()[..], &22_i32.to_be_bytes(), &[0; 4], &[1], &[0; 17]].concat();
     let data = PartitionData { records: bytes::Bytes::from(message).into(), ..Default::default() };
-    let consumer = TestConsumer::begun_at(10, OffsetReset::Error);
+    let mut consumer = TestConsumer::begun_at(10, OffsetReset::Error);
     consumer.fetch(LEADER, data);
     let reported = consumer.state.lock().next_error().expect("the error is reported");
     assert!(matches!(reported, ConsumeError::OldFormat { format: 1, .. }), "{reported}");
@@ -295,7 +295,10 @@ fn a_late_response_does_not_resume_a_failed_partition() {
     consumer.fetch(LEADER, batch(10, 3, 0));
     let asked = consumer.elect();
     let reading = consumer.state.lock().take_reading(true).unwrap();
-    consumer.state.lock().on_corrupt(&reading, "a bit turned over".to_owned());
+    consumer
+        .state
+        .lock()
+        .on_unreadable(&reading, ReadError::Corrupt("a bit turned over".to_owned()));
     assert_eq!(consumer.phase(), Phase::Failed);
     assert_eq!(consumer.confirm(&asked, 0, 13), None);
     assert_eq!(consumer.confirm(&asked, 0, 11), None);

@@ -178,7 +178,10 @@ pub(super) async fn poll(
     let since_ns = monotonic_ns();
     let received = consumer.recv_batch(BATCH_MAX, POLL_WAIT).await;
     first();
-    if let Err(error @ ConsumeError::Corrupt { context, .. }) = &received {
+    if let Err(
+        error @ (ConsumeError::Corrupt { context, .. } | ConsumeError::OldFormat { context, .. }),
+    ) = &received
+    {
         let at = context.topic.as_ref().zip(context.partition);
         let at = at.map(|(topic, partition)| PartitionName::new(topic.to_string(), partition));
         history.note(Event::Corrupt { at, error: error.to_string() });

@@ -122,9 +122,9 @@ impl World {
             Poll::Pending => return Ok(false),
             Poll::Ready(Ok(Some(record))) => record,
             // No replica may be left that can read the records.
-            Poll::Ready(Err(ConsumeError::Corrupt { context, .. }))
-                if self.may_stop() || self.was_last_in_sync_and_damaged(&context) =>
-            {
+            Poll::Ready(Err(
+                ConsumeError::Corrupt { context, .. } | ConsumeError::OldFormat { context, .. },
+            )) if self.may_stop() || self.was_last_in_sync_and_damaged(&context) => {
                 self.applications.members[index].is_stalled = true;
                 return Ok(false);
             }
