@@ -363,7 +363,7 @@ settings! {
         /// working, but cannot grow.
         group_bytes_max: ByteSize = ByteSize::mib(256);
         /// Memory for transactional ids and their partitions. When half of it is used, new ids are
-        /// rejected.
+        /// rejected. The last commits of evicted ids take up to as much again.
         transaction_bytes_max: ByteSize = ByteSize::mib(128);
         /// Memory for the requests of one connection. One request is always accepted.
         connection_bytes_max: ByteSize = ByteSize::mib(16);

@@ -48,9 +48,16 @@ pub(super) struct Pending {
     pub(super) response: Response,
 }
 
+impl Pending {
+    /// Whether the change removes the entry.
+    pub(super) fn is_removal(&self) -> bool {
+        self.next.as_ref().is_none_or(|next| next.state == TransactionState::Dead)
+    }
+}
+
 impl Entry {
     pub(super) fn state(&self) -> TransactionState {
-        if self.pending.as_ref().is_some_and(|pending| pending.next.is_none()) {
+        if self.pending.as_ref().is_some_and(Pending::is_removal) {
             return TransactionState::Dead;
         }
         self.transaction.as_ref().map_or(TransactionState::Empty, |transaction| transaction.state)

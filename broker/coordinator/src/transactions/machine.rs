@@ -8,12 +8,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use varve_metadata::topic_config::ConfigLayers;
+use varve_metadata::{MetadataImage, TRANSACTION_STATE};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Now, TimestampMs, TopicId};
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::entry::{Entry, Pending};
 use super::event::{MarkerWork, TransactionEvent, TransactionalId};
+use super::last_commits::LastCommits;
 use super::records::TransactionRecord;
 use super::replay::Replay;
 use super::request::{Request, Response};
@@ -39,6 +41,10 @@ pub struct TransactionMachine {
     /// The leader epoch of the last election.
     leader_epoch: LeaderEpoch,
     entries: BTreeMap<TransactionalId, Entry>,
+    /// Invariant: none of these IDs has an entry.
+    last_commits: LastCommits,
+    /// Of the topic. Its partitions share the memory for `last_commits` equally.
+    partition_count: usize,
     /// The entries whose removal is being appended.
     removing: usize,
     size: ByteEstimate,
@@ -57,6 +63,8 @@ impl TransactionMachine {
             phase: Phase::Resigned,
             leader_epoch: LeaderEpoch(-1),
             entries: BTreeMap::new(),
+            last_commits: LastCommits::default(),
+            partition_count: 1,
             removing: 0,
             size: ByteEstimate::default(),
             effects: VecDeque::new(),
@@ -120,7 +128,7 @@ impl TransactionMachine {
         let transaction = self.entries.get(id).and_then(|entry| entry.transaction.as_ref());
         let decision = match transaction {
             Some(transaction) => transaction.decide(&request, now.wall),
-            None => self.decide_first(&request, now),
+            None => self.decide_first(id, &request, now),
         };
         match decision {
             Ok(Decision::Change(next)) => {
@@ -138,7 +146,12 @@ impl TransactionMachine {
     }
 
     /// Decides about a request with an unknown transactional ID.
-    fn decide_first(&self, request: &Request, now: Now) -> Result<Decision, ErrorCode> {
+    fn decide_first(&self, id: &str, request: &Request, now: Now) -> Result<Decision, ErrorCode> {
+        if let Request::End(end) = request
+            && let Some(producer) = self.last_commits.confirm(id, end)
+        {
+            return Ok(Decision::Done(producer));
+        }
         let Request::Init(init) = request else { return Err(ErrorCode::InvalidProducerIdMapping) };
         if self.usage().entries + self.size.elsewhere.entries >= self.settings.ids_max {
             return Err(ErrorCode::PolicyViolation);
@@ -174,11 +187,21 @@ impl TransactionMachine {
             && self.entries.get(&work.id).is_some_and(is_same)
     }
 
-    /// Removes a transactional ID, unless it was used after `unused_since`.
+    /// Evicts a transactional ID, unless it was used after `unused_since`. Its last commit can still
+    /// be repeated.
     pub fn remove_unused(&mut self, id: &TransactionalId, unused_since: TimestampMs) {
         let found = self.entries.get(id).and_then(Entry::unused_since);
         if found == Some(unused_since) {
-            self.change_unasked(id, None);
+            let transaction = self.entries.get(id).and_then(|entry| entry.transaction.as_ref());
+            let next = transaction.and_then(Transaction::evicted);
+            self.change_unasked(id, next);
+        }
+    }
+
+    /// Nothing waits for these appends. If one fails, the next coordinator repeats it.
+    fn forget_commits(&mut self, ids: Vec<TransactionalId>) {
+        for id in ids {
+            self.append(&id, None);
         }
     }
 
@@ -197,16 +220,22 @@ impl TransactionMachine {
     }
 
     fn change(&mut self, id: &TransactionalId, pending: Pending) {
-        self.removing += usize::from(pending.next.is_none());
-        let value = pending.next.clone();
-        let record = TransactionRecord { transactional_id: id.to_string(), value };
+        self.removing += usize::from(pending.is_removal());
+        let append = self.append(id, pending.next.clone());
         let entry = self.entries.entry(Arc::clone(id)).or_default();
         assert!(entry.pending.is_none(), "a transactional ID has one running append");
         entry.pending = Some(pending);
+        self.appends.insert(append, Arc::clone(id));
+    }
+
+    /// The record replaces all that the log has of this ID, also its last commit.
+    fn append(&mut self, id: &str, value: Option<Transaction>) -> AppendId {
+        self.last_commits.remove(id);
+        let record = TransactionRecord { transactional_id: id.to_owned(), value };
         let append = AppendId(self.next_append);
         self.next_append += 1;
-        self.appends.insert(append, Arc::clone(id));
         self.effects.push_back(Effect::Append { id: append, records: vec![record] });
+        append
     }
 
     /// A state is durable. Starts what has to follow.
@@ -292,6 +321,14 @@ impl TransactionMachine {
                 self.entries.remove(id);
                 TransactionEvent::Expired { id: Arc::clone(id) }
             }
+            Some(evicted) if evicted.state == TransactionState::Dead => {
+                self.entries.remove(id);
+                self.last_commits.insert(Arc::clone(id), &evicted);
+                let excess =
+                    self.last_commits.excess(self.settings.bytes_max / self.partition_count);
+                self.forget_commits(excess);
+                TransactionEvent::Expired { id: Arc::clone(id) }
+            }
             Some(next) => {
                 // Without a request, the coordinator aborts a transaction only after its timeout.
                 if is_unasked && next.state == TransactionState::PrepareAbort {
@@ -347,7 +384,10 @@ impl StateMachine for TransactionMachine {
         assert_eq!(self.phase, Phase::Loading, "a coordinator loads once for each election");
         self.phase = Phase::Active;
         for (id, transaction) in replay.transactions {
-            self.enter(now, &id.into(), transaction);
+            match transaction.state {
+                TransactionState::Dead => self.last_commits.insert(id.into(), &transaction),
+                _ => self.enter(now, &id.into(), transaction),
+            }
         }
 
         for entry in self.entries.values_mut() {
@@ -361,6 +401,7 @@ impl StateMachine for TransactionMachine {
 
     fn on_resigned(&mut self) {
         self.phase = Phase::Resigned;
+        self.last_commits = LastCommits::default();
         self.removing = 0;
         self.size.clear();
         self.appends.clear();
@@ -375,7 +416,7 @@ impl StateMachine for TransactionMachine {
         let entry = self.entries.get_mut(&id).expect("an entry stays while its append runs");
         let pending = entry.pending.take().expect("the append belongs to this change");
         let waiting = entry.take_waiting();
-        self.removing -= usize::from(pending.next.is_none());
+        self.removing -= usize::from(pending.is_removal());
         let is_unasked = pending.tokens.is_empty();
         match result {
             Ok(()) => {
@@ -423,6 +464,14 @@ impl StateMachine for TransactionMachine {
         for id in expired {
             self.change_unasked(&id, None);
         }
+        let expired =
+            self.last_commits.until(TimestampMs(now.wall.0.saturating_sub(expiration_ms)));
+        self.forget_commits(expired);
+    }
+
+    fn on_metadata(&mut self, image: &Arc<MetadataImage>) {
+        let topic = image.topic(TRANSACTION_STATE);
+        self.partition_count = topic.map_or(1, |topic| topic.partitions.len().max(1));
     }
 
     fn on_cluster_settings(&mut self, settings: &ConfigLayers<'_>) {

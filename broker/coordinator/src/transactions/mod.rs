@@ -15,6 +15,7 @@
 mod description;
 mod entry;
 mod event;
+mod last_commits;
 mod machine;
 mod producer_identity;
 mod records;

@@ -47,6 +47,8 @@ message! {
         // Only varve has these tags.
         1000 => last_producer_epoch: ProducerEpoch = NO_PRODUCER.1, 1..;
         1001 => ended_count: u64 = 0, 1..;
+        // With the state CompleteCommit. A reader that ignores it merely keeps the whole ID.
+        1002 => is_evicted: bool = false, 1..;
     }
 
     pub struct Topic, versions 0..=1, flexible 1 {
@@ -91,11 +93,13 @@ fn encode_value(transaction: &Transaction) -> Bytes {
     let (producer_id, producer_epoch) = transaction.producer;
     let (last_producer_id, last_producer_epoch) = transaction.last_producer.unwrap_or(NO_PRODUCER);
     let is_empty = transaction.state == TransactionState::Empty;
+    let is_evicted = transaction.state == TransactionState::Dead;
+    let state = if is_evicted { TransactionState::CompleteCommit } else { transaction.state };
     let value = TransactionLogValue {
         producer_id,
         producer_epoch,
         timeout_ms: transaction.timeout_ms,
-        state: transaction.state.code(),
+        state: state.code(),
         topics: (!is_empty).then(|| topics(&transaction.partitions)),
         updated_at: transaction.updated_at,
         started_at: transaction.started_at.unwrap_or(TimestampMs(-1)),
@@ -104,6 +108,7 @@ fn encode_value(transaction: &Transaction) -> Bytes {
         transaction_version: transaction.transaction_version.into(),
         ended_count: transaction.ended_count,
         last_producer_epoch,
+        is_evicted,
     };
     versioned::encode(VALUE_VERSION, &value)
 }
@@ -111,12 +116,14 @@ fn encode_value(transaction: &Transaction) -> Bytes {
 fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
     let value: TransactionLogValue = versioned::decode(bytes)?;
     let last_producer = (value.last_producer_id, value.last_producer_epoch);
+    let state = TransactionState::from_code(value.state).ok_or(RecordError::State(value.state))?;
+    let is_evicted = value.is_evicted && state == TransactionState::CompleteCommit;
     Ok(Transaction {
         producer: (value.producer_id, value.producer_epoch),
         last_producer: Some(last_producer).filter(|(id, epoch)| id.0 >= 0 && epoch.0 >= 0),
         next_producer_id: Some(value.next_producer_id).filter(|id| id.0 >= 0),
         timeout_ms: value.timeout_ms,
-        state: TransactionState::from_code(value.state).ok_or(RecordError::State(value.state))?,
+        state: if is_evicted { TransactionState::Dead } else { state },
         partitions: partitions(value.topics.unwrap_or_default()),
         started_at: Some(value.started_at).filter(|at| at.0 >= 0),
         updated_at: value.updated_at,

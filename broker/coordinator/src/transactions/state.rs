@@ -25,7 +25,7 @@ pub enum TransactionState {
     CompleteCommit = 4,
     /// All markers are written.
     CompleteAbort = 5,
-    /// The transactional ID has expired and is being removed. The log never contains this state.
+    /// The transactional ID has expired or was evicted. The log never contains this number.
     Dead = 6,
 }
 

@@ -282,6 +282,12 @@ impl Transaction {
         }
     }
 
+    /// What remains of an evicted transactional ID: its last transaction, if that was committed.
+    pub(super) fn evicted(&self) -> Option<Self> {
+        (self.state == TransactionState::CompleteCommit)
+            .then(|| Self { state: TransactionState::Dead, ..self.clone() })
+    }
+
     /// Checks that a request comes from the producer that owns the transactional ID now.
     ///
     /// # Errors

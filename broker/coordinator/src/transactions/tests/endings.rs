@@ -124,3 +124,44 @@ fn a_connection_from_before_the_load_ends_only_what_it_has_begun() {
         ("commit1 a 1/0 age=5", "NetworkException"),
     ]);
 }
+
+/// Regression: Flink could not restore a savepoint whose transactional IDs were evicted.
+#[test]
+fn the_commit_of_an_evicted_id_can_be_repeated_until_it_expires() {
+    check(&[
+        ("init a", "[a Empty 1/0]; ok 1/0"),
+        ("add a 1/0 t:0", "[a Ongoing 1/0 t:0]; ok 1/0"),
+        ("commit1 a 1/0", "[a PrepareCommit 1/0 t:0]; ok 1/0; 1 markers commit 1/0 v0 by 1"),
+        ("written a", "[a CompleteCommit 1/0]; committed"),
+        ("unused", "a"),
+        ("remove a", "[a Dead 1/0]; expired"),
+        ("commit1 a 1/0", "ok 1/0"),
+        ("crash", ""),
+        ("list", ""),
+        ("commit1 a 1/0", "ok 1/0"),
+        ("commit1 a 1/1", "InvalidProducerIdMapping"),
+        ("abort1 a 1/0", "InvalidProducerIdMapping"),
+        ("add a 1/0 t:0", "InvalidProducerIdMapping"),
+        ("wait 999999", ""),
+        ("expire", ""),
+        ("wait 1", ""),
+        ("expire", "[a removed]"),
+        ("commit1 a 1/0", "InvalidProducerIdMapping"),
+    ]);
+}
+
+#[test]
+fn an_evicted_id_confirms_no_aborted_transaction() {
+    check(&[
+        ("init a", "[a Empty 1/0]; ok 1/0"),
+        ("add a 1/0 t:0", "[a Ongoing 1/0 t:0]; ok 1/0"),
+        ("commit1 a 1/0", "[a PrepareCommit 1/0 t:0]; ok 1/0; 1 markers commit 1/0 v0 by 1"),
+        ("written a", "[a CompleteCommit 1/0]; committed"),
+        ("add a 1/0 t:0", "[a Ongoing 1/0 t:0]; ok 1/0"),
+        ("abort1 a 1/0", "[a PrepareAbort 1/0 t:0]; ok 1/0; 1 markers abort 1/0 v0 by 1"),
+        ("written a", "[a CompleteAbort 1/0]; aborted"),
+        ("unused", "a"),
+        ("remove a", "[a removed]; expired"),
+        ("commit1 a 1/0", "InvalidProducerIdMapping"),
+    ]);
+}
