@@ -106,8 +106,8 @@ class Broker:
         self.stop = stop
 
 
-def start_varve(folder, settings, port):
-    """A varve broker in `folder`, which ends when this process does."""
+def start_varve(folder, settings, port, prefix=()):
+    """A varve broker in `folder`, which ends when this process does. `prefix` precedes its command."""
     config = folder / "varve.toml"
     lines = {
         "data_dir": json.dumps(str(folder / "data")),
@@ -119,7 +119,7 @@ def start_varve(folder, settings, port):
     config.write_text("".join(f"{key} = {value}\n" for key, value in lines.items()))
     log = open(folder / "varve.log", "ab")
     process = subprocess.Popen(
-        [varve_binary(), "broker", "--supervised", "-c", config],
+        [*prefix, varve_binary(), "broker", "--supervised", "-c", config],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=log,
