@@ -81,7 +81,7 @@ pub enum Validator {
     Ratio,
     /// One of these words.
     OneOf(&'static [&'static str]),
-    /// A list of these words, without duplicates.
+    /// A list of these words.
     EachOf(&'static [&'static str]),
     /// -1, or a valid gzip compression level.
     GzipLevel,

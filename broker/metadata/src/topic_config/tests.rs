@@ -131,6 +131,7 @@ fn values_are_validated_as_in_kafka() {
     check("min.cleanable.dirty.ratio", "NaN", "Not a number of type DOUBLE");
     check("cleanup.policy", "compact, delete", "ok");
     check("cleanup.policy", "", "ok");
+    check("cleanup.policy", "delete,delete", "ok");
     check("cleanup.policy", "x", "String must be one of: compact, delete");
     check("message.timestamp.type", "5", "String must be one of: CreateTime, LogAppendTime");
     check("leader.replication.throttled.replicas", "0:1,2:3", "ok");

@@ -163,15 +163,10 @@ impl ConfigDefinition {
     }
 
     fn validate_items(&self, items: &[String], words: &[&str]) -> Result<(), InvalidValue> {
-        for (index, item) in items.iter().enumerate() {
+        for item in items {
             if !words.contains(&item.as_str()) {
                 let reason = format!("String must be one of: {}", words.join(", "));
                 return Err(self.invalid(item, reason));
-            }
-            if items[..index].contains(item) {
-                let reason =
-                    format!("Configuration '{}' values must not be duplicated.", self.name);
-                return Err(self.invalid(&format!("[{}]", items.join(", ")), reason));
             }
         }
         Ok(())
