@@ -12,7 +12,7 @@ import urllib.request
 from engine import LOGGING, artefacts, tail
 from suite import free_ports, say
 
-VERSION = "4.4.0"
+VERSION = "4.3.1"
 SECONDS_PER_KILL = 10
 # What "ACL requirements" in the guide of Kafka Connect names for the workers and the source's transactions.
 RIGHTS = [*(("read,write,create", f"topic:connect-{name}") for name in ("configs", "offsets", "status")),
