@@ -134,7 +134,10 @@ impl Ejections {
             {
                 observed.withheld_since = None;
                 due.push(record(None));
-            } else if observed.withhold_lease(broker, fault, has_work, now).is_some_and(|ms| ms >= withheld_ms) {
+            } else if observed
+                .withhold_lease(broker, fault, has_work, now)
+                .is_some_and(|ms| ms >= withheld_ms)
+            {
                 observed.on_ejected(broker);
                 due.push(record(fault));
             }

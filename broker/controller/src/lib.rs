@@ -20,12 +20,12 @@ mod changes;
 mod diagnosis;
 mod ejections;
 mod liveness;
-mod session_timeout;
 mod loads;
 mod placement;
 pub mod plan;
 mod planning;
 mod reports;
+mod session_timeout;
 #[cfg(test)]
 mod tests;
 mod voters;
@@ -52,5 +52,5 @@ pub use plan::{
 };
 pub use planning::{IdSource, Planning};
 pub use reports::{LogReports, ReportedLog};
-pub use voters::{VoterAttempt, VoterChange, VoterChanged, VoterError};
 pub use session_timeout::{SESSION_TIMEOUT_MS_MIN, SessionTimeout};
+pub use voters::{VoterAttempt, VoterChange, VoterChanged, VoterError};

@@ -63,7 +63,14 @@ pub struct HeartbeatOutcome {
 impl HeartbeatOutcome {
     /// The response to a rejected heartbeat.
     pub fn rejected(code: ErrorCode) -> Self {
-        Self { code, is_caught_up: false, is_fenced: true, may_end: false, withholds_lease: false, lease_ms: 0 }
+        Self {
+            code,
+            is_caught_up: false,
+            is_fenced: true,
+            may_end: false,
+            withholds_lease: false,
+            lease_ms: 0,
+        }
     }
 }
 
@@ -225,7 +232,12 @@ impl Liveness {
     }
 
     /// If all brokers are late, they get more time, and so does the last one to return.
-    fn choose_silence_ms_max(&mut self, now: MonotonicMs, image: &MetadataImage, timeout: SessionTimeout) -> i64 {
+    fn choose_silence_ms_max(
+        &mut self,
+        now: MonotonicMs,
+        image: &MetadataImage,
+        timeout: SessionTimeout,
+    ) -> i64 {
         let usual_ms = timeout.silence_ms_max();
         let unfenced = || image.brokers().filter(|broker| !broker.is_fenced);
         let heard = unfenced().filter_map(|broker| self.last_heartbeat.get(&broker.id));
@@ -238,7 +250,12 @@ impl Liveness {
         if is_patient { usual_ms.max(ALL_LATE_TIMEOUT_MS) } else { usual_ms }
     }
 
-    fn follow_setting(&mut self, now: MonotonicMs, image: &MetadataImage, timeout: SessionTimeout) -> Option<LivenessChange> {
+    fn follow_setting(
+        &mut self,
+        now: MonotonicMs,
+        image: &MetadataImage,
+        timeout: SessionTimeout,
+    ) -> Option<LivenessChange> {
         let have_leases_ended = self.note_timeout(timeout, now) >= timeout.withheld_ms()
             || sabotage::is_on(Sabotage::ShortenTimeoutEarly);
         let SessionTimeout { setting_ms, stored_ms } = timeout;

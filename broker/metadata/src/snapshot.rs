@@ -78,7 +78,9 @@ impl MetadataImage {
         }
         push_security_records(security, &mut records);
         records.extend((*bucket != Default::default()).then(|| bucket.clone().into()));
-        records.extend(session_timeout_ms.map(|timeout_ms| SessionTimeoutRecord { timeout_ms }.into()));
+        records.extend(
+            session_timeout_ms.map(|timeout_ms| SessionTimeoutRecord { timeout_ms }.into()),
+        );
         for (group, configs) in group_configs.iter() {
             records.extend(configs.iter().map(|(name, value)| {
                 let group = group.to_string();

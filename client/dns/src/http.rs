@@ -40,7 +40,8 @@ impl resolver::Resolver for BlockingResolver {
         _: NextTimeout,
     ) -> Result<ResolvedSocketAddrs, ureq::Error> {
         let host = uri.host().ok_or(ureq::Error::HostNotFound)?;
-        let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("http") { 80 } else { 443 });
+        let port =
+            uri.port_u16().unwrap_or(if uri.scheme_str() == Some("http") { 80 } else { 443 });
         let runtime = Handle::try_current().map_err(io::Error::other)?;
         let found = runtime.block_on(self.resolver.resolve(host, port, self.timeout));
         let mut addresses = self.empty();

@@ -80,7 +80,7 @@ impl Connector {
             }
         };
         let resolver = Resolver::default();
-Ok(Connector { transport, transport_connector, dial, resolver, authenticator })
+        Ok(Connector { transport, transport_connector, dial, resolver, authenticator })
     }
 
     /// What carries the connections.

@@ -27,9 +27,9 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use varve_dns::{ATTEMPT_DELAY, race};
 use stream::Link;
 pub(super) use stream::Sending;
+use varve_dns::{ATTEMPT_DELAY, race};
 use varve_protocol::tls::explain;
 
 /// The protocol name for Kafka's protocol over QUIC (RFC 7301).
@@ -67,7 +67,11 @@ impl QuicLinks {
     }
 
     /// Opens a stream to a broker, over the open connection or a new one.
-    pub(super) async fn open(&self, address: &Address, sockets: Vec<SocketAddr>) -> Result<Halves, ConnectError> {
+    pub(super) async fn open(
+        &self,
+        address: &Address,
+        sockets: Vec<SocketAddr>,
+    ) -> Result<Halves, ConnectError> {
         let slot = Arc::clone(self.links.lock().entry(address.clone()).or_default());
         let mut slot = slot.lock().await;
         let open = slot.upgrade().filter(|link| link.connection.close_reason().is_none());
@@ -86,7 +90,11 @@ impl QuicLinks {
         Ok(Halves { reading: Box::new(receiving), writing })
     }
 
-    async fn connect(&self, address: &Address, sockets: Vec<SocketAddr>) -> Result<Link, ConnectError> {
+    async fn connect(
+        &self,
+        address: &Address,
+        sockets: Vec<SocketAddr>,
+    ) -> Result<Link, ConnectError> {
         let attempts: Vec<_> =
             sockets.into_iter().map(|socket| self.connect_socket(address, socket)).collect();
         let connected = race(attempts, ATTEMPT_DELAY, |_| ()).await;

@@ -34,7 +34,10 @@ impl NameServer {
             self.renumber(host, 0);
         }
         let Record { ip, stale } = self.names[host];
-        (delay_us, Some(stale.filter(|(_, until_us)| now_us < *until_us).map_or(ip, |(old, _)| old)))
+        (
+            delay_us,
+            Some(stale.filter(|(_, until_us)| now_us < *until_us).map_or(ip, |(old, _)| old)),
+        )
     }
 
     /// The name that has this address now.

@@ -229,7 +229,7 @@ impl Network {
         port.acceptor.take().into_iter().for_each(Waker::wake);
         let ends = [End::new(from), End::new(to)];
         let connection = Connection { ends, tap: None, held: Vec::new(), distance_us: 0 };
-self.connections.insert(own.connection, connection);
+        self.connections.insert(own.connection, connection);
         Some(Ok(own))
     }
 

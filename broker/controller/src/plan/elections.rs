@@ -14,8 +14,8 @@ use super::handover::request_handover;
 use super::partition_changes::{
     BrokerState, BrokerStates, PartitionChangePlanner, TopicRule, change, finish_reassignment,
 };
-use crate::session_timeout::SESSION_TIMEOUT_MS_MIN;
 use crate::reports::LogReports;
+use crate::session_timeout::SESSION_TIMEOUT_MS_MIN;
 
 /// Partitions whose preferred leaders are restored by one entry of the metadata log.
 const BALANCED_PARTITIONS_MAX: usize = 1_000;
@@ -154,7 +154,8 @@ fn awaits_report(
             && partition.elr.contains(id)
             && planner.broker_state(*id) > BrokerState::Unavailable
     });
-    is_missing && logs.iter().filter_map(|(_, log)| *log).all(|log| log.waited_ms < SESSION_TIMEOUT_MS_MIN)
+    is_missing
+        && logs.iter().filter_map(|(_, log)| *log).all(|log| log.waited_ms < SESSION_TIMEOUT_MS_MIN)
 }
 
 /// Plans new leader epochs if a replica has a higher one than the metadata, which is an old copy then.

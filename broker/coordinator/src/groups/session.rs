@@ -186,7 +186,10 @@ impl MemberSession {
         let mut found = OtherMembers::Silent;
         let Some(own) = self.outage.filter(|_| is_due) else { return found };
         for (other, is_waiting) in others {
-            if other.outage.is_some_and(|outage| outage.began_at.after(outage.return_ms) >= own.began_at) {
+            if other
+                .outage
+                .is_some_and(|outage| outage.began_at.after(outage.return_ms) >= own.began_at)
+            {
                 return OtherMembers::Disconnected;
             }
             if is_waiting || other.renewed_at > own.began_at {
@@ -263,11 +266,17 @@ mod tests {
             (&[0, 400], Some(400), 5_000, None),
             (&[], None, 0, None),
         ] {
-            let at =
-                session(heartbeats_ms, interval_ms).on_disconnected(MonotonicMs(closed_ms), nearby(OWN), false);
+            let at = session(heartbeats_ms, interval_ms).on_disconnected(
+                MonotonicMs(closed_ms),
+                nearby(OWN),
+                false,
+            );
             assert_eq!(at, expected.map(MonotonicMs), "{heartbeats_ms:?}");
         }
-        assert_eq!(session(&[0], None).on_disconnected(MonotonicMs(0), nearby(ConnectionId(2)), false), None);
+        assert_eq!(
+            session(&[0], None).on_disconnected(MonotonicMs(0), nearby(ConnectionId(2)), false),
+            None
+        );
     }
 
     #[test]
@@ -292,7 +301,10 @@ mod tests {
             SessionTimer::Rearm(MonotonicMs(45_000))
         );
         closed.extend(MonotonicMs(1_000), 45_000);
-        assert_eq!(closed.on_timer(at, at, OtherMembers::Alive), SessionTimer::Rearm(MonotonicMs(46_000)));
+        assert_eq!(
+            closed.on_timer(at, at, OtherMembers::Alive),
+            SessionTimer::Rearm(MonotonicMs(46_000))
+        );
     }
 
     /// Regression: a proxy that restarted cost every member its partitions.
@@ -325,7 +337,10 @@ mod tests {
     fn the_interval_follows_the_setup_and_grows_with_new_connections() {
         let mut session = session(&[0], Some(400));
         let now = MonotonicMs(0);
-        assert_eq!([1, 600, 2_400].map(|ms| session.interval_ms_min(now, OWN, ms)), [100, 2_400, 5_000]);
+        assert_eq!(
+            [1, 600, 2_400].map(|ms| session.interval_ms_min(now, OWN, ms)),
+            [100, 2_400, 5_000]
+        );
         for (connection, expected_ms) in [(2, 200), (2, 200), (3, 400)] {
             assert_eq!(session.interval_ms_min(now, ConnectionId(connection), 1), expected_ms);
             session.on_heartbeat(now, ConnectionId(connection), Some(400));

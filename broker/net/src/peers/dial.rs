@@ -110,12 +110,15 @@ impl Dialer {
         report: &(dyn Fn(FailedDial<'_>) + Sync),
     ) -> Result<Reached, ()> {
         let sockets = self.resolve(address).await;
-        let sockets = sockets.map_err(|error| report(FailedDial { address, socket: None, error: &error }))?;
+        let sockets =
+            sockets.map_err(|error| report(FailedDial { address, socket: None, error: &error }))?;
         let mut attempts = Vec::with_capacity(sockets.len());
         for socket in sockets {
             attempts.push(async move {
                 let dialed = self.dial_socket(peer, socket, lane).await;
-                let dialed = dialed.map_err(|error| report(FailedDial { address, socket: Some(socket), error: &error }));
+                let dialed = dialed.map_err(|error| {
+                    report(FailedDial { address, socket: Some(socket), error: &error })
+                });
                 dialed.map(|dialed| Reached { address: address.to_owned(), socket, dialed })
             });
         }

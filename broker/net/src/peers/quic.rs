@@ -122,7 +122,8 @@ impl QuicLinks {
         let name = trust.names.of(peer);
         let connecting = endpoint.connect_with(self.client.clone(), address, &name);
         let connecting = connecting.map_err(|error| DialError::Quic(error.to_string()))?;
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT + clock::since(began), connecting).await;
+        let connected =
+            tokio::time::timeout(CONNECT_TIMEOUT + clock::since(began), connecting).await;
         let connection = connected
             .map_err(|_| DialError::NoDatagrams(address))?
             .map_err(|error| explain(peer, &error))?;

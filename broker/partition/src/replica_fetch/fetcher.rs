@@ -16,9 +16,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 use varve_net::listener::{Frame, FrameError, FrameReader, Outgoing as _};
-use varve_net::peers::{
-    self, Dialed, Lane, PeerOutgoing, PeerVersions, Peers, Reconnect,
-};
+use varve_net::peers::{self, Dialed, Lane, PeerOutgoing, PeerVersions, Peers, Reconnect};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{ReplicaFetchRequest, ReplicaProgressRequest};
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};

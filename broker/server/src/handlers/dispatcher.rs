@@ -214,7 +214,8 @@ impl Dispatcher {
         login.on_request(api == ApiKey::ApiVersions, incoming.began)?;
         incoming.context.expires_at = login.expires_at();
         drop(login);
-        if let Some(connection) = session.connection.as_ref().filter(|_| api != ApiKey::ApiVersions) {
+        if let Some(connection) = session.connection.as_ref().filter(|_| api != ApiKey::ApiVersions)
+        {
             connection.note_work();
         }
         match (api, self.broker.forwarder.as_ref().filter(|_| self.must_forward(route))) {

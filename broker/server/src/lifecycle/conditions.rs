@@ -32,7 +32,8 @@ impl Broker {
         ];
         conditions.extend(risks.into_iter().flatten().map(|risk| Condition::RiskySetup { risk }));
         conditions.extend(self.only_replica());
-        let lookups = self.forwarder.iter().flat_map(|forwarder| forwarder.peers().lookup_failures());
+        let lookups =
+            self.forwarder.iter().flat_map(|forwarder| forwarder.peers().lookup_failures());
         conditions.extend(lookups.map(|(broker, error)| Condition::LookupFailure {
             broker: broker.0,
             error: Text::new(error),

@@ -12,7 +12,8 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval_at};
 use varve_controller::{
-    Ejections, EnsureClusterId, Heartbeat, HeartbeatOutcome, Liveness, LivenessChange, SessionTimeout,
+    Ejections, EnsureClusterId, Heartbeat, HeartbeatOutcome, Liveness, LivenessChange,
+    SessionTimeout,
 };
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, IncarnationId, MonotonicMs};
@@ -190,7 +191,8 @@ impl MetadataWriter {
             self.ejections.on_elected(now);
         }
         let timeout = SessionTimeout::of(image, &self.shared.fixed);
-        let changes = self.liveness.on_tick(now, image, timeout).into_iter().map(queued_by_controller);
+        let changes =
+            self.liveness.on_tick(now, image, timeout).into_iter().map(queued_by_controller);
         let ejections =
             self.ejections.on_tick(self.shared.broker_id, now, image, &self.shared.fixed);
         let is_new = image.cluster_id().is_empty();

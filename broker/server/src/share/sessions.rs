@@ -124,12 +124,16 @@ impl ShareLeader {
     ) -> Result<Vec<TopicIdPartition>, ErrorCode> {
         let table = &mut *self.table.lock();
         // Clients that are gone cannot take the room of others.
-        if table.sessions.len() >= self.sessions_max || table.partition_count >= PARTITIONS_MAX / 2 {
+        if table.sessions.len() >= self.sessions_max || table.partition_count >= PARTITIONS_MAX / 2
+        {
             while let Some(connection) = table.closed.first().copied() {
                 table.close_all(connection);
             }
         }
-        let has_lost_connection = table.sessions.get(id).is_some_and(|session| table.closed.contains(&session.connection));
+        let has_lost_connection = table
+            .sessions
+            .get(id)
+            .is_some_and(|session| table.closed.contains(&session.connection));
         if has_lost_connection && request.epoch == OPEN {
             // The member has given up its records, and may not have received the last ones.
             table.close(id);
@@ -293,7 +297,10 @@ impl ShareLeader {
 
     /// Ends the sessions of a connection, unless their members continue on another in time.
     pub(crate) fn on_disconnected(&self, Disconnect { connection, setup_ms }: Disconnect) {
-        let Table { by_connection, closed, tasks: Some(tasks), .. } = &mut *self.table.lock() else { return };
+        let Table { by_connection, closed, tasks: Some(tasks), .. } = &mut *self.table.lock()
+        else {
+            return;
+        };
         if !by_connection.contains_key(&connection) {
             return;
         }

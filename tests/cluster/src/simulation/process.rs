@@ -14,7 +14,9 @@ use varve_runtime::{
 };
 use varve_storage::{DataDir, DataDirError, SimDisk};
 
-use super::state::{lock_for_change, Exit, Process, SharedState, State, Thread, WALL_MS, drop_tasks};
+use super::state::{
+    Exit, Process, SharedState, State, Thread, WALL_MS, drop_tasks, lock_for_change,
+};
 use super::stream::{MemoryPort, connect, sleep};
 use crate::network::Node;
 use crate::scheduler::{Task, ThreadId};
@@ -159,7 +161,8 @@ impl Environment for SimThread {
         let state = Arc::clone(&self.state);
         let now_us = lock_for_change(&state).now_us;
         let (delay_us, ip) = state.lock().network.name_server.look_up(host, now_us);
-        let answer = ip.map(|ip| vec![SocketAddr::new(ip, 0)]).ok_or(io::ErrorKind::TimedOut.into());
+        let answer =
+            ip.map(|ip| vec![SocketAddr::new(ip, 0)]).ok_or(io::ErrorKind::TimedOut.into());
         if delay_us == 0 {
             return reply.send(answer);
         }

@@ -151,7 +151,7 @@ impl Dialer {
 impl Dial for Dialer {
     fn dial(&self, host: &str, port: u16) -> Dialing {
         let Self { state, new_tap, round_trip_us } = self.clone();
-let host = host.to_owned();
+        let host = host.to_owned();
         Box::pin(async move {
             let machine = state.lock().network.resolve(&host).ok_or(io::ErrorKind::NotFound)?;
             let machine = state.lock().index_at(machine);

@@ -57,12 +57,14 @@ fn without_a_fault_no_member_loses_a_partition_and_no_broker_is_removed() {
         let members = join_all([1, 100, 300, 600].map(|ms| read(&cluster, ms)));
         let ((), members) = tokio::join!(writing, members);
         let (values, partitions): (Vec<_>, Vec<_>) = members.into_iter().unzip();
-        let mut numbers: Vec<i32> = values.concat().iter().map(|text| text.parse().unwrap()).collect();
+        let mut numbers: Vec<i32> =
+            values.concat().iter().map(|text| text.parse().unwrap()).collect();
         numbers.sort_unstable();
         assert_eq!(numbers, Vec::from_iter(0..200));
         assert!(partitions.iter().all(|count| *count >= 2), "{partitions:?}");
         let events = client.admin().describe_events(None, began_ms, 1_000).await.unwrap();
-        let is_removal = |transition| matches!(transition, &Transition::Fenced | &Transition::Ejected);
+        let is_removal =
+            |transition| matches!(transition, &Transition::Fenced | &Transition::Ejected);
         assert!(!events.iter().any(|event| is_removal(&event.transition)), "{events:#?}");
         assert_eq!(cluster.controller(), controller);
     });
@@ -114,9 +116,16 @@ fn brokers_connect_over_a_link_that_needs_more_than_a_second() {
         let cluster = TestCluster::builder().brokers(4).start().await;
         let timeout_ms = varve_client::ConfigChange::set("broker.session.timeout.ms", "9000");
         let admin = cluster.client().await.admin();
-        admin.alter_config(&varve_client::ConfigResource::Cluster, &[timeout_ms], false).await.unwrap();
+        admin
+            .alter_config(&varve_client::ConfigResource::Cluster, &[timeout_ms], false)
+            .await
+            .unwrap();
         sleep(SECOND).await;
-        let far = cluster.brokers().into_iter().rfind(|broker| Some(*broker) != cluster.controller()).unwrap();
+        let far = cluster
+            .brokers()
+            .into_iter()
+            .rfind(|broker| Some(*broker) != cluster.controller())
+            .unwrap();
         cluster.isolate(far);
         sleep(4 * SECOND).await;
         cluster.heal();

@@ -90,10 +90,13 @@ fn a_new_connection_waits_only_for_the_quota_that_counts_its_request() {
     let tenant = Tenant::start(&[]);
     set(&tenant, &QuotaEntity::user("ann"), QuotaKey::ProducerByteRate, Some(100.0));
     let produce = |size| produce_request("open", 0, batch_of(vec![0; size]));
-    assert!(tenant.ann().call(PRODUCE_VERSION, &produce(100_000)).unwrap().throttle_time_ms > 900_000);
+    assert!(
+        tenant.ann().call(PRODUCE_VERSION, &produce(100_000)).unwrap().throttle_time_ms > 900_000
+    );
     let mut throttled = tenant.ann();
     throttled.send(PRODUCE_VERSION, &produce(1)).unwrap();
     // It waits for a second record, which the new connection must not append.
-    let fetched = tenant.ann().call(FETCH_VERSION, &fetch_request("open", &[(0, 1)], 1_000)).unwrap();
+    let fetched =
+        tenant.ann().call(FETCH_VERSION, &fetch_request("open", &[(0, 1)], 1_000)).unwrap();
     assert_eq!(fetched.responses[0].partitions[0].high_watermark, 1);
 }

@@ -46,7 +46,10 @@ fn silent_brokers_are_fenced_after_a_timeout_and_dead_ones_at_once() {
         receive_heartbeats(&mut liveness, &image, &[1, 2], now_ms);
     }
     assert_eq!(fences(&liveness.on_tick(MonotonicMs(1_000), &image, DEFAULT)), []);
-    assert_eq!(fences(&liveness.on_tick(MonotonicMs(1_050), &image, DEFAULT)), [(3, "missed heartbeats")]);
+    assert_eq!(
+        fences(&liveness.on_tick(MonotonicMs(1_050), &image, DEFAULT)),
+        [(3, "missed heartbeats")]
+    );
     let id = BrokerId(2);
     let epoch = epoch(&image, 2);
     // An earlier process of this broker has ended. The current one is alive.
@@ -87,7 +90,10 @@ fn a_controller_fences_nobody_because_of_its_own_pause() {
         receive_heartbeats(&mut liveness, &image, &[1, 3], now_ms);
         assert_eq!(fences(&liveness.on_tick(MonotonicMs(now_ms), &image, DEFAULT)), []);
     }
-    assert_eq!(fences(&liveness.on_tick(MonotonicMs(61_000), &image, DEFAULT)), [(2, "missed heartbeats")]);
+    assert_eq!(
+        fences(&liveness.on_tick(MonotonicMs(61_000), &image, DEFAULT)),
+        [(2, "missed heartbeats")]
+    );
 }
 
 #[test]

@@ -126,7 +126,8 @@ impl ClassicGroup {
     ) {
         let Some(member) = self.members.get_mut(id) else { return };
         let is_static = member.instance_id.is_some();
-        if let Some(at) = member.session.on_disconnected(step.now.monotonic, disconnect, is_static) {
+        if let Some(at) = member.session.on_disconnected(step.now.monotonic, disconnect, is_static)
+        {
             step.out.timers.arm(at, Timer::Session(self.id.clone(), member.id.clone()));
         }
     }
@@ -141,7 +142,10 @@ impl ClassicGroup {
         let now = step.now.monotonic;
         let others = self.members.values().filter(|other| other.id != *id);
         let others = others.map(|other| (&other.session, other.awaiting_join.is_some()));
-        let others = self.members.get(id).map_or(OtherMembers::Silent, |member| member.session.compare(now, others));
+        let others = self
+            .members
+            .get(id)
+            .map_or(OtherMembers::Silent, |member| member.session.compare(now, others));
         let session = match (self.members.get_mut(id), self.pending_members.get_mut(id)) {
             (Some(member), _) => &mut member.session,
             (None, Some(pending)) => &mut pending.session,

@@ -497,7 +497,8 @@ impl ModernGroup {
     ) {
         let Some(member) = self.members.get_mut(id) else { return };
         let is_static = member.metadata.instance_id.is_some();
-        if let Some(at) = member.session.on_disconnected(step.now.monotonic, disconnect, is_static) {
+        if let Some(at) = member.session.on_disconnected(step.now.monotonic, disconnect, is_static)
+        {
             step.out.timers.arm(at, Timer::Session(self.id.clone(), member.id.clone()));
         }
     }
@@ -512,7 +513,8 @@ impl ModernGroup {
             return;
         }
         let others = self.members().filter(|other| other.id != *id);
-        let others = member.session.compare(step.now.monotonic, others.map(|other| (&other.session, false)));
+        let others =
+            member.session.compare(step.now.monotonic, others.map(|other| (&other.session, false)));
         let member = self.members.get_mut(id).expect("found above");
         match member.session.on_timer(entry, step.now.monotonic, others) {
             SessionTimer::Stale => {}

@@ -147,7 +147,8 @@ impl ModernGroup {
         let is_repeated = is_late_join || (is_behind && known_epoch > 0);
         let is_reassigned = !is_repeated && self.reconcile(step, id, known_epoch, owned.as_ref());
         self.renew_session(step, id);
-        let least_ms = self.members[id].session.interval_ms_min(step.now.monotonic, connection, setup_ms);
+        let least_ms =
+            self.members[id].session.interval_ms_min(step.now.monotonic, connection, setup_ms);
         let idle_ms = self.idle_interval_ms(step, least_ms);
         let stale_regex = self.take_stale_regex(step, id);
         let member = self.members.get_mut(id).expect("it was checked");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use varve_config::BrokerConfig;
 use varve_coordinator::TransactionMarker;
 use varve_coordinator::groups::{
-    Commit, Disconnect, Coordinator, GroupSettings, HeartbeatResponse, Join, JoinResponse,
+    Commit, Coordinator, Disconnect, GroupSettings, HeartbeatResponse, Join, JoinResponse,
     MemberHeartbeat, Response, Sync, SyncResponse, TEXT_BYTES_MAX, TransactionalCommit,
 };
 use varve_partition::shard::Partitions;

@@ -51,7 +51,8 @@ impl World {
         let delay_us = [50_000, 300_000, 1_200_000, u64::MAX][self.random.index(4)];
         let lasting_us = self.random.skewed(3_000_000);
         self.trace.line(self.now_us, format_args!("FAULT lookups take {delay_us} us"));
-        self.simulation.delay_lookups(delay_us, (self.now_us + lasting_us).min(self.profile.faults_us));
+        self.simulation
+            .delay_lookups(delay_us, (self.now_us + lasting_us).min(self.profile.faults_us));
         self.after(2 * lasting_us, Event::FaultStep(FaultStep::DisturbLookups));
     }
 
