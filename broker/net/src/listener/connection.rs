@@ -406,7 +406,10 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                         return Ok(executor);
                     }
                 }
-                Event::Unmuted => self.muted_until = None,
+                Event::Unmuted => {
+                    self.muted_until = None;
+                    self.reader.on_unmuted();
+                }
                 Event::Quiet(time) => self.on_quiet(time)?,
                 Event::Stop => {
                     self.drain().await?;

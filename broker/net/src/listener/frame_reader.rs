@@ -173,6 +173,14 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
         std::future::pending().await
     }
 
+    /// The connection is read again. The time of a frame that has waited for that begins now.
+    pub(super) fn on_unmuted(&mut self) {
+        if self.arrival.is_none() {
+            self.transfer_progress = TransferProgress::begin(clock::monotonic());
+            self.check_timer = None;
+        }
+    }
+
     /// Whether a frame has begun to arrive.
     pub fn is_within_frame(&self) -> bool {
         !self.buffer.is_empty()
