@@ -4,9 +4,12 @@
 //! A closed connection can also mean that the network has failed. A member is therefore removed early
 //! only if it alone has lost its connection, and another member has been alive since.
 
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
 use varve_protocol::vocabulary::MonotonicMs;
 
-use super::ids::ConnectionId;
+use super::ids::{ConnectionId, MemberId};
 
 /// A member whose connection has closed gets two of its heartbeat intervals, and at least this long.
 const RECONNECT_MS_MIN: i64 = 2_000;
@@ -228,6 +231,16 @@ impl MemberSession {
         self.armed = Some(deadline).filter(|at| *at > now);
         self.armed.map_or(SessionTimer::Expired, SessionTimer::Rearm)
     }
+}
+
+/// The other members, beginning after `id`. If many are disconnected, each search then ends at the
+/// next of them, so all searches together visit each member once.
+pub(crate) fn members_after<'a, M>(
+    members: &'a BTreeMap<MemberId, M>,
+    id: &MemberId,
+) -> impl Iterator<Item = &'a M> + use<'a, M> {
+    let later = members.range::<MemberId, _>((Bound::Excluded(id), Bound::Unbounded));
+    later.chain(members.range::<MemberId, _>(..id)).map(|(_, member)| member)
 }
 
 /// How long a client may take to find its broker again, and to log in.

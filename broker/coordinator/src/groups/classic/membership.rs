@@ -6,7 +6,7 @@ use varve_protocol::vocabulary::MonotonicMs;
 use super::group::{ClassicGroup, State};
 use crate::groups::effect::{GroupEvent, RebalanceCause};
 use crate::groups::ids::{ConnectionId, MemberId};
-use crate::groups::session::{Disconnect, OtherMembers, SessionTimer};
+use crate::groups::session::{Disconnect, OtherMembers, SessionTimer, members_after};
 use crate::groups::step::Step;
 use crate::groups::timer::Timer;
 
@@ -140,7 +140,7 @@ impl ClassicGroup {
         entry: MonotonicMs,
     ) {
         let now = step.now.monotonic;
-        let others = self.members.values().filter(|other| other.id != *id);
+        let others = members_after(&self.members, id);
         let others = others.map(|other| (&other.session, other.awaiting_join.is_some()));
         let others = self
             .members

@@ -16,7 +16,7 @@ use crate::groups::commit::{Commit, CommitOffset};
 use crate::groups::effect::{GroupEvent, RebalanceCause};
 use crate::groups::ids::{GroupId, MemberId};
 use crate::groups::names::{GroupType, StateName};
-use crate::groups::session::{Disconnect, SessionTimer};
+use crate::groups::session::{Disconnect, SessionTimer, members_after};
 use crate::groups::step::Step;
 use crate::groups::timer::Timer;
 use crate::state_machine::Token;
@@ -512,9 +512,8 @@ impl ModernGroup {
             }
             return;
         }
-        let others = self.members().filter(|other| other.id != *id);
-        let others =
-            member.session.compare(step.now.monotonic, others.map(|other| (&other.session, false)));
+        let others = members_after(&self.members, id).map(|other| (&other.session, false));
+        let others = member.session.compare(step.now.monotonic, others);
         let member = self.members.get_mut(id).expect("found above");
         match member.session.on_timer(entry, step.now.monotonic, others) {
             SessionTimer::Stale => {}
