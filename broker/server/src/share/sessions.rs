@@ -124,8 +124,9 @@ impl ShareLeader {
     ) -> Result<Vec<TopicIdPartition>, ErrorCode> {
         let table = &mut *self.table.lock();
         // Clients that are gone cannot take the room of others.
-        if table.sessions.len() >= self.sessions_max || table.partition_count >= PARTITIONS_MAX / 2
-        {
+        let is_crowded = table.sessions.len() >= self.sessions_max
+            || table.partition_count >= PARTITIONS_MAX / 2;
+        if is_crowded && request.epoch == OPEN {
             while let Some(connection) = table.closed.first().copied() {
                 table.close_all(connection);
             }
