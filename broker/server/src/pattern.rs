@@ -28,6 +28,8 @@ const CACHE_BYTES_MAX: usize = 16 << 20;
 const WORK_MAX: Duration = Duration::from_secs(2);
 /// A state of the largest NFA takes about this long. If it takes longer, the thread was paused.
 const STATE_WORK_MAX: Duration = Duration::from_millis(2);
+/// The subscriptions that may wait to be matched again. Others try again after a second.
+pub(crate) const REFRESHES_MAX: usize = 256;
 
 /// The right to match one pattern. A broker matches one at a time, and users take turns.
 pub(crate) struct PatternTurn {

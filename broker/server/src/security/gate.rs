@@ -53,6 +53,11 @@ impl Gate {
         Self { caller, api, needs, denial_count: AtomicU32::new(0), first_code: AtomicI16::new(0) }
     }
 
+    /// The same rights, for work that outlasts the request.
+    pub(crate) fn fork(&self) -> Self {
+        Self::new(Arc::clone(&self.caller), self.api, self.needs)
+    }
+
     /// Checks an operation that the client has asked for. Denials and changes are audited.
     pub(crate) fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Denial> {
         self.assert_documented(operation, resource.kind);

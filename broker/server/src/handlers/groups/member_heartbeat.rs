@@ -2,7 +2,6 @@
 //! its group, and receives its partitions (KIP-848, KIP-932).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use varve_coordinator::groups::{GroupType, HeartbeatResponse, MatchedRegex, MemberHeartbeat};
 use varve_protocol::acl::{Operation, Resource};
@@ -21,10 +20,6 @@ use varve_runtime::spawn;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::pattern::PatternTurn;
-
-/// A heartbeat waits this long for the new topics of its expression. The patterns of other clients
-/// must not cost a member its session.
-const REFRESH_WAIT_MAX: Duration = Duration::from_secs(3);
 
 impl Handler for ConsumerGroupHeartbeatRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
@@ -112,7 +107,7 @@ impl Handler for ShareGroupHeartbeatRequest {
 }
 
 async fn send(
-    broker: &Broker,
+    broker: &Arc<Broker>,
     context: &RequestContext,
     mut beat: MemberHeartbeat,
 ) -> HeartbeatResponse {
@@ -134,17 +129,25 @@ async fn send(
     {
         return ErrorCode::NotCoordinator.into();
     }
-    if let Some(text) = response.stale_regex.take()
-        && let Ok(Ok(regex)) =
-            tokio::time::timeout(REFRESH_WAIT_MAX, match_topics(broker, context, text)).await
-    {
-        // The next coordinator asks again.
-        let _ = broker
-            .groups
-            .step(&group_id, |core, now| core.on_regex_matched(now, &group_id, regex))
-            .await;
+    if let Some(text) = response.stale_regex.take() {
+        start_refresh(broker, context, group_id, text);
     }
     response
+}
+
+/// Matches an expression again. The heartbeat does not wait, because its deadline can be 100 ms. If
+/// this fails, the coordinator asks again.
+fn start_refresh(broker: &Arc<Broker>, context: &RequestContext, group_id: String, text: String) {
+    let Ok(place) = Arc::clone(&broker.pattern_refreshes).try_acquire_owned() else { return };
+    let broker = Arc::clone(broker);
+    let context = RequestContext::new(context.api_version, None, context.gate.fork());
+    spawn::noncritical("pattern refresh", async move {
+        let _place = place;
+        let Ok(regex) = match_topics(&broker, &context, text).await else { return };
+        let matched =
+            broker.groups.step(&group_id, |core, now| core.on_regex_matched(now, &group_id, regex));
+        let _ = matched.await;
+    });
 }
 
 /// The topics that an expression matches, and that the client may describe.
