@@ -12,9 +12,11 @@ pub const SESSION_TIMEOUT_MS_MIN: i64 = 1_000;
 /// With the default, a heartbeat is sent every 200 ms and confirmed with a heartbeat of the quorum
 /// (100 ms). That leaves 150 ms for the network.
 const LEASE_PERCENT: i64 = 45;
-/// How long a broker gets no lease before it is ejected.
-const WITHHELD_PERCENT: i64 = 50;
-const _: () = assert!(LEASE_PERCENT < WITHHELD_PERCENT);
+/// A refused connection ends a broker's session at once, although a firewall can cause it too. So
+/// leases stay short, whatever the timeout.
+const LEASE_MS_MAX: i64 = 2_000;
+/// For the differences between clocks.
+const LEASE_MARGIN_MS: i64 = 50;
 
 /// The setting `broker.session.timeout.ms`, and the stored value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,14 +42,18 @@ impl SessionTimeout {
 
     /// All leases have ended after this time.
     pub(crate) fn withheld_ms(self) -> i64 {
-        self.stored_ms * WITHHELD_PERCENT / 100
+        lease_ms(self.stored_ms) + LEASE_MARGIN_MS
     }
 
     /// The duration of a new lease. The next controller may know only the `committed` metadata.
     #[must_use]
     pub fn lease_ms(self, committed: &MetadataImage) -> i64 {
-        self.setting_ms.min(self.stored_ms).min(stored_ms(committed)) * LEASE_PERCENT / 100
+        lease_ms(self.setting_ms.min(self.stored_ms).min(stored_ms(committed)))
     }
+}
+
+fn lease_ms(timeout_ms: i64) -> i64 {
+    (timeout_ms * LEASE_PERCENT / 100).min(LEASE_MS_MAX)
 }
 
 fn stored_ms(image: &MetadataImage) -> i64 {

@@ -16,8 +16,8 @@
 //!
 //! A leader that hands over one partition keeps the lease, but no longer uses it for that partition.
 //!
-//! Not covered: a voter that elects another controller at once because the controller's connections broke,
-//! although its process still runs.
+//! Not covered: a broker that is fenced at once although its process still runs, because its connections
+//! are refused or a copy of its disk registers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -54,6 +54,11 @@ impl Lease {
             *known = until.max(*known);
             is_later
         });
+    }
+
+    /// The controller has fenced this broker, so the lease is over.
+    pub(crate) fn on_fenced(&self, now: MonotonicMs) {
+        self.until.send_modify(|until| *until = until.map(|until| until.min(now)));
     }
 
     /// Ends the lease for the rest of this process.

@@ -70,6 +70,7 @@ pub(super) async fn send_heartbeats(
         is_clock_wrong = log_clock_change(metadata.clock(), is_clock_wrong);
         is_fenced = response.is_fenced;
         if is_fenced {
+            broker.lease.on_fenced(clock::monotonic());
             // The controller has already acted on the cause of late pings.
             broker.health_samples.lock().retain_peers(&[]);
         } else if !response.withholds_lease {
