@@ -15,6 +15,9 @@ use varve_runtime::clock;
 const MEMBER_BYTES_MAX: usize = 16 << 10;
 /// A client that takes longer was idle.
 const SETUP_MS_MAX: i64 = 4_000;
+/// The software of the clients whose heartbeats can wait for a login. In librdkafka, which has many
+/// names, a heartbeat that waits longer than its interval aborts the login.
+const PATIENT_SOFTWARE: [&str; 3] = ["apache-kafka-java", "kgo", "varve-client"];
 
 #[derive(Debug)]
 pub(crate) struct Connections {
@@ -35,6 +38,8 @@ pub(crate) struct ClientConnection {
     has_share_session: AtomicBool,
     /// Whether the client has named its software (KIP-511).
     has_software: AtomicBool,
+    is_patient: AtomicBool,
+    has_login: AtomicBool,
     closed: mpsc::UnboundedSender<ClosedConnection>,
 }
 
@@ -60,6 +65,8 @@ impl Connections {
             secured_at: clock::monotonic(),
             setup_ms: OnceLock::new(),
             has_software: AtomicBool::new(false),
+            is_patient: AtomicBool::new(false),
+            has_login: AtomicBool::new(false),
             members,
             has_share_session,
             closed: self.closed.clone(),
@@ -78,8 +85,21 @@ impl ClientConnection {
     }
 
     /// The time before its first work. It includes all round trips, even through a proxy.
-    pub(crate) fn setup_ms(&self) -> i64 {
+    fn setup_ms(&self) -> i64 {
         self.setup_ms.get().copied().unwrap_or(0)
+    }
+
+    /// The setup that a heartbeat interval must cover. If logins become slower than the interval, a
+    /// client that is not patient can never learn a longer one. So it gets that one from the start.
+    pub(crate) fn covered_setup_ms(&self) -> i64 {
+        let is_at_risk =
+            self.has_login.load(Ordering::Relaxed) && !self.is_patient.load(Ordering::Relaxed);
+        if is_at_risk { SETUP_MS_MAX } else { self.setup_ms() }
+    }
+
+    /// The client has begun a SASL login.
+    pub(crate) fn note_login(&self) {
+        self.has_login.store(true, Ordering::Relaxed);
     }
 
     /// A member has sent a heartbeat on this connection.
@@ -97,7 +117,8 @@ impl ClientConnection {
         }
     }
 
-    pub(crate) fn note_software(&self) {
+    pub(crate) fn note_software(&self, name: &str) {
+        self.is_patient.store(PATIENT_SOFTWARE.contains(&name), Ordering::Relaxed);
         self.has_software.store(true, Ordering::Relaxed);
     }
 
@@ -118,6 +139,28 @@ impl Drop for ClientConnection {
             let disconnect = Disconnect { connection: self.id, setup_ms: self.setup_ms() };
             // The receiver ends with the broker.
             let _ = self.closed.send(ClosedConnection { disconnect, members, has_share_session });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a member of librdkafka whose round trip rose to 600 ms never finished a login again.
+    #[test]
+    fn heartbeats_cover_a_slow_login_unless_the_client_is_known_to_wait() {
+        for (software, has_login, expected_ms) in [
+            ("confluent-kafka-python", true, SETUP_MS_MAX),
+            ("librdkafka", false, 0),
+            ("apache-kafka-java", true, 0),
+        ] {
+            let connection = Connections::new().0.open(AcceptOrder::default());
+            connection.note_software(software);
+            if has_login {
+                connection.note_login();
+            }
+            assert_eq!(connection.covered_setup_ms(), expected_ms, "{software}");
         }
     }
 }

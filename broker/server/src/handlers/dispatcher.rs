@@ -518,7 +518,7 @@ impl Dispatcher {
         if let Some((name, version)) = api_versions::software(&incoming.context, &request) {
             let software = &self.broker.metrics.connections.software;
             session.software = Some(software.connected(name, version));
-            session.connection.iter().for_each(|connection| connection.note_software());
+            session.connection.iter().for_each(|connection| connection.note_software(name));
         }
         self.respond_now(incoming, version, &response)
     }
@@ -526,6 +526,7 @@ impl Dispatcher {
     fn sasl(&self, session: &Session, mut incoming: IncomingRequest) -> Served {
         let version = incoming.context.api_version;
         if incoming.api == ApiKey::SaslHandshake {
+            session.connection.iter().for_each(|connection| connection.note_login());
             let response = session.on_handshake(&incoming.decode()?, version);
             incoming.context.note_codes([response.error_code]);
             return self.respond_now(incoming, version, &response);

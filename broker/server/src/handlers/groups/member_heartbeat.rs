@@ -118,7 +118,8 @@ async fn send(
         return error.into();
     }
     beat.connection = context.watch_member(&beat.group_id, &beat.member_id);
-    beat.setup_ms = context.connection.as_ref().map_or(0, |connection| connection.setup_ms());
+    beat.setup_ms =
+        context.connection.as_ref().map_or(0, |connection| connection.covered_setup_ms());
     beat.client_id = context.client_id.clone();
     beat.client_host = context.client_host();
     let group_id = beat.group_id.clone();
