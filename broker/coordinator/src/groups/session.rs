@@ -33,6 +33,8 @@ const STEADY_CONNECTION_MS: i64 = 60_000;
 /// A deadline that moves often, behind a timer that is armed seldom.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MemberSession {
+    /// When this coordinator has learned of the member.
+    began_at: Option<MonotonicMs>,
     renewed_at: MonotonicMs,
     deadline: MonotonicMs,
     /// Set while the member has no connection.
@@ -93,6 +95,7 @@ pub(crate) enum SessionTimer {
 impl MemberSession {
     /// Restarts the session. The caller arms a timer if one is returned.
     pub(crate) fn extend(&mut self, now: MonotonicMs, timeout_ms: i64) -> Option<MonotonicMs> {
+        self.began_at.get_or_insert(now);
         self.renewed_at = now;
         self.deadline = now.after(timeout_ms);
         self.early_deadline = None;
@@ -189,10 +192,12 @@ impl MemberSession {
         let mut found = OtherMembers::Silent;
         let Some(own) = self.outage.filter(|_| is_due) else { return found };
         for (other, is_waiting) in others {
-            if other
-                .outage
-                .is_some_and(|outage| outage.began_at.after(outage.return_ms) >= own.began_at)
-            {
+            // A member that has joined after an outage shows that the network worked.
+            let is_shared = |outage: Outage| {
+                outage.began_at.after(outage.return_ms) >= own.began_at
+                    && self.began_at.max(other.began_at) <= Some(outage.began_at.min(own.began_at))
+            };
+            if other.outage.is_some_and(is_shared) {
                 return OtherMembers::Disconnected;
             }
             if is_waiting || other.renewed_at > own.began_at {
@@ -324,13 +329,13 @@ mod tests {
     #[test]
     fn a_member_is_removed_early_only_if_it_alone_is_gone_and_another_is_alive() {
         let check = |others: &[MemberSession], expected| {
-            let mut closed = session(&[10_000], Some(400));
+            let mut closed = session(&[0, 9_200, 9_600, 10_000], Some(400));
             let at = closed.on_disconnected(MonotonicMs(10_000), nearby(OWN), false).unwrap();
             let others = closed.compare(at, others.iter().map(|other| (other, false)));
             assert_eq!(closed.on_timer(at, at, others), expected);
         };
         let closed_at = |ms, is_static| {
-            let mut other = session(&[ms], Some(400));
+            let mut other = session(&[0, ms - 800, ms - 400, ms], Some(400));
             other.on_disconnected(MonotonicMs(ms), nearby(OWN), is_static);
             other
         };
@@ -343,6 +348,9 @@ mod tests {
         check(&[alive, closed_at(5_000, false)], SessionTimer::Expired);
         check(&[alive, closed_at(9_000, false)], whole);
         check(&[alive, closed_at(11_000, true)], whole);
+        let mut successor = session(&[10_500], Some(400));
+        successor.on_disconnected(MonotonicMs(11_000), nearby(OWN), false);
+        check(&[alive, successor], SessionTimer::Expired);
     }
 
     /// Regression: librdkafka gave up each heartbeat at a round trip of 600 ms.
