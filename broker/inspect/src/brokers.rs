@@ -106,7 +106,7 @@ impl Facts {
                 format!("broker {id} advertises {address}, which does not respond"),
             )
             .evidence(
-                "the controller receives its heartbeats, but clients on this machine cannot use it"
+                "the controller has not fenced it, but clients on this machine cannot use it; a frozen broker looks the same until broker.session.timeout.ms has passed"
                     .to_owned(),
             );
             let advice =
@@ -136,7 +136,7 @@ impl Facts {
                 format!("the controller has fenced it ({})", event.reason)
             }));
         Some(finding.next(
-            format!("start broker {id}, whose log says why it has stopped; if it runs, check its machine and its network"),
+            format!("start broker {id}, whose log says why it has stopped; if it runs, check its machine, its network and DNS"),
             "varve cluster health --watch",
         ))
     }

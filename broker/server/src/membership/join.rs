@@ -165,6 +165,17 @@ impl Membership {
             );
             return;
         }
+        if absent.is_empty() {
+            tracing::warn!(
+                voters,
+                leader,
+                term,
+                "waiting to register with the controller: this broker reaches all voters. If this \
+                 lasts, they do not reach it or each other. Check that DNS returns the present \
+                 address of its advertised name, and check the firewall"
+            );
+            return;
+        }
         let tried = |id: &BrokerId| format!("{id}@{}", self.peers.addresses(*id).join("|"));
         let addresses = absent.iter().map(tried).collect::<Vec<_>>().join(",");
         tracing::warn!(

@@ -41,7 +41,7 @@ pub(super) enum TokenError {
     Malformed,
     #[error(
         "the broker has no key of security.oidc.issuer for this token; security.oidc.jwks_url must \
-         have its RSA, P-256, P-384 or Ed25519 key"
+         have its RSA, P-256, P-384 or Ed25519 key, and varve cluster health says if it cannot be fetched"
     )]
     UnknownKey,
     #[error("the signature of the token is wrong")]
