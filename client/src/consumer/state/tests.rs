@@ -179,7 +179,7 @@ fn an_old_message_format_is_not_called_corrupt() {
     let message =
         [&10_i64.to_be_bytes()[..], &22_i32.to_be_bytes(), &[0; 4], &[1], &[0; 17]].concat();
     let data = PartitionData { records: bytes::Bytes::from(message).into(), ..Default::default() };
-    let mut consumer = TestConsumer::begun_at(10, OffsetReset::Error);
+    let consumer = TestConsumer::begun_at(10, OffsetReset::Error);
     consumer.fetch(LEADER, data);
     let reported = consumer.state.lock().next_error().expect("the error is reported");
     assert!(matches!(reported, ConsumeError::OldFormat { format: 1, .. }), "{reported}");
