@@ -11,7 +11,7 @@ use varve_protocol::messages::txn_offset_commit::{
     TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
 use varve_protocol::vocabulary::{
-    Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicIdPartition,
+    Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicIdPartition,
 };
 use varve_storage::TransactionCheck;
 
@@ -46,10 +46,15 @@ impl Handler for TxnOffsetCommitRequest {
                 let partition_index = partition.partition_index;
                 let accepted = accept(known, partition, metadata_bytes_max);
                 let error = accepted.map(|offset| offsets.push(offset)).err();
-                partitions.push((partition_index, error));
+                let error_code = error.unwrap_or(ErrorCode::None).code();
+                partitions.push(TxnOffsetCommitResponsePartition { partition_index, error_code });
             }
             if !partitions.is_empty() {
-                topics.push((topic.name, topic.topic_id, partitions));
+                topics.push(TxnOffsetCommitResponseTopic {
+                    name: topic.name,
+                    topic_id: topic.topic_id,
+                    partitions,
+                });
             }
         }
         let committed = if offsets.is_empty() {
@@ -65,15 +70,10 @@ impl Handler for TxnOffsetCommitRequest {
             )
         };
         // All offsets that were accepted share the result of the commit.
-        let topic =
-            |(name, topic_id, partitions): (String, TopicId, Vec<(i32, Option<ErrorCode>)>)| {
-                let partitions = partitions.into_iter().map(|(partition_index, error)| {
-                    let error_code = error.unwrap_or(committed).code();
-                    TxnOffsetCommitResponsePartition { partition_index, error_code }
-                });
-                TxnOffsetCommitResponseTopic { name, topic_id, partitions: partitions.collect() }
-            };
-        let topics: Vec<_> = topics.into_iter().map(topic).collect();
+        let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+        for partition in partitions.filter(|partition| partition.error_code == 0) {
+            partition.error_code = committed.code();
+        }
         let partitions = topics.iter().flat_map(|topic| &topic.partitions);
         context.note_codes(partitions.map(|partition| partition.error_code));
         TxnOffsetCommitResponse { topics, ..TxnOffsetCommitResponse::default() }
