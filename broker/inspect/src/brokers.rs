@@ -170,7 +170,7 @@ impl Facts {
                 last.reason
             ));
         Some(finding.next(
-            "see its log, and check the memory, the processor limits and the network of its machine",
+            "see its log, and check the memory, the processor limits and the network of its machine; if its pauses are normal, raise broker.session.timeout.ms",
             "varve cluster events --since -10m",
         ))
     }

@@ -101,8 +101,8 @@ pub enum HelloError {
     InvalidVoter(BrokerId),
     /// An address belongs to another broker.
     #[error(
-        "the address of broker {expected} leads to broker {found}; correct cluster.voters or the \
-         advertised address"
+        "the address of broker {expected} leads to broker {found}; correct cluster.voters, the \
+         advertised address or its DNS record"
     )]
     OtherBroker {
         /// The broker that was expected.

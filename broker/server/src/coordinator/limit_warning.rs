@@ -27,7 +27,11 @@ impl LimitWarning {
         {
             let remedy = self.remedy;
             let id = &id[..id.floor_char_boundary(LOGGED_ID_BYTES_MAX)];
-            tracing::warn!(id, suppressed, "rejected a request at a limit; {remedy}");
+            tracing::warn!(
+                id,
+                suppressed,
+                "rejected a request because a limit is reached; {remedy}"
+            );
         }
     }
 }

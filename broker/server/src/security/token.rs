@@ -53,7 +53,10 @@ pub(super) enum TokenError {
          application, such as client_id"
     )]
     NoAudience,
-    #[error("the token is for another audience; to accept it, add that to security.oidc.audience")]
+    #[error(
+        "the token is for another application; request one for an audience in \
+         security.oidc.audience"
+    )]
     Audience,
     #[error("the token has expired, or has no claim exp")]
     Expired,
