@@ -36,6 +36,7 @@ pub mod metadata_log;
 pub mod overview;
 mod pattern;
 mod ports;
+mod re2;
 pub mod recovery;
 mod remote;
 mod response_cache;

@@ -20,6 +20,7 @@ use varve_runtime::{clock, spawn};
 
 use crate::broker::Broker;
 use crate::handlers::RequestContext;
+use crate::re2;
 
 /// About four states for each byte of the longest text.
 const NFA_BYTES_MAX: usize = 4 << 20;
@@ -90,8 +91,8 @@ impl Pattern {
     fn new(text: &str) -> Option<Self> {
         // librdkafka joins all patterns of a consumer. The only limit of Kafka is the same: the text
         // must fit the key of a record.
-        let text = &escape_quotes(Some(text).filter(|text| text.len() <= TEXT_BYTES_MAX)?);
-        let parsed = ast::parse::Parser::new().parse(text).ok()?;
+        let text = &re2::translate(Some(text).filter(|text| text.len() <= TEXT_BYTES_MAX)?)?;
+        let parsed = ast::parse::ParserBuilder::new().octal(true).build().parse(text).ok()?;
         ast::visit(&parsed, RejectUnicodeFlag).ok()?;
         let mut translator = TranslatorBuilder::new().unicode(false).utf8(false).build();
         let inner = translator.translate(text, &parsed).ok()?;
@@ -132,24 +133,6 @@ impl Pattern {
         self.work_left = self.work_left.checked_sub(clock::since(began).min(STATE_WORK_MAX))?;
         Some(state)
     }
-}
-
-/// In RE2, text between `\Q` and `\E` is literal. Java's `Pattern.quote` returns this form.
-fn escape_quotes(mut rest: &str) -> String {
-    let mut text = String::new();
-    while let Some((before, after)) = rest.split_once('\\') {
-        text.push_str(before);
-        if let Some(quoted) = after.strip_prefix('Q') {
-            let (literal, later) = quoted.split_once(r"\E").unwrap_or((quoted, ""));
-            regex_syntax::escape_into(literal, &mut text);
-            rest = later;
-        } else {
-            let (escaped, later) = after.split_at(after.chars().next().map_or(0, char::len_utf8));
-            text.extend(["\\", escaped]);
-            rest = later;
-        }
-    }
-    text + rest
 }
 
 /// Kafka's RE2/J does not have the flag `u` either.
@@ -216,6 +199,32 @@ mod tests {
         check(500, |index| format!("(^.*t{index}x.*)"));
         check(1_000, |index| format!(r"(^prod\.shop\.t{index}x\..*)"));
         check(10, |index| format!(r"(^[a-z0-9.-]{{1,64}}\.[a-z0-9.-]{{1,64}}\.v{index})"));
+    }
+
+    /// Regression: these were rejected, or had another meaning.
+    #[test]
+    fn the_syntax_is_that_of_re2() {
+        for (pattern, matched, other) in [
+            (r"[\w-.]+", "a-b_c.d", "a,b"),
+            (r"[\d-x]+", "1-x", "a"),
+            ("[a-z-_.]+", "a-b_c.d", "A"),
+            ("[+--]", ",", "."),
+            ("[]a-]+", "]a-", "b"),
+            ("[a&&b~~[]+", "a&b~[", "c"),
+            ("[[:^digit:]1]+", "a1", "a2"),
+            ("[a-zäöü]+", "orders", "Orders"),
+            ("[^é]+", "orders", ""),
+            (r"\p{Lu}[\pL\p{N}]+\PN", "Or1.", "Or11"),
+            (r"[\x41-\x{5a}]\141", "Ba", "ba"),
+            (r"\<a\>", "<a>", "a"),
+            ("{env}a{2,}b{,2}", "{env}aaab{,2}", "{env}aab"),
+        ] {
+            assert!(is_match(pattern, matched), "{pattern}");
+            assert!(!is_match(pattern, other), "{pattern}");
+        }
+        for pattern in ["[a", "[]", "[z-a]", r"\p{Alpha}", r"\x{", r"[a-\d]"] {
+            assert!(Pattern::new(pattern).is_none(), "{pattern}");
+        }
     }
 
     #[test]

@@ -169,8 +169,8 @@ async fn match_topics(
         shown.cloned().collect()
     });
     let Some(topics) = turn.select(text.clone(), shown, |name| name).await else {
-        let message = "SubscribedTopicRegex is not a valid regular expression of RE2, or is too long or too \
-             complex. Simplify it, or subscribe to topics by name.";
+        let message = "SubscribedTopicRegex is not a valid regular expression of RE2, is too long or too \
+             complex, or has a Unicode class other than letters and digits. Simplify it, or subscribe to topics by name.";
         return Err(HeartbeatResponse::rejected(ErrorCode::InvalidRegularExpression, message));
     };
     let mut topics: Vec<_> = topics.iter().map(ToString::to_string).collect();
