@@ -99,8 +99,6 @@ pub struct Broker {
     pub(crate) costly_requests: Turns,
     /// For regular expressions, so that complex ones delay only each other.
     pub(crate) patterns: PatternQueue,
-    /// The places of subscriptions that are matched again.
-    pub(crate) pattern_refreshes: Arc<tokio::sync::Semaphore>,
     /// Limits the threads that decompress large requests in addition to the network workers, because
     /// each of them needs memory.
     pub(crate) long_validations: Semaphore,

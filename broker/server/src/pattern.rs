@@ -29,8 +29,6 @@ const CACHE_BYTES_MAX: usize = 16 << 20;
 const WORK_MAX: Duration = Duration::from_secs(2);
 /// A state of the largest NFA takes about this long. If it takes longer, the thread was paused.
 const STATE_WORK_MAX: Duration = Duration::from_millis(2);
-/// The subscriptions that may wait to be matched again. Others try again after a second.
-pub(crate) const REFRESHES_MAX: usize = 256;
 
 /// The right to match one pattern. A broker matches one at a time, and users take turns.
 pub(crate) struct PatternTurn {
@@ -50,6 +48,18 @@ impl PatternTurn {
         };
         let of_broker = Arc::clone(&broker.patterns).lock_owned().await;
         Self { _of_user: of_user, _of_broker: of_broker }
+    }
+
+    /// Like [`Self::wait`], for work that can be left for later. `None` while the user has another
+    /// pattern in the queue.
+    pub(crate) fn unless_busy(
+        broker: &Broker,
+        context: &RequestContext,
+    ) -> Option<impl Future<Output = Self> + Send + use<>> {
+        let tenant = context.gate.caller.tenant.as_ref()?;
+        let of_user = Arc::clone(&tenant.patterns).try_lock_owned().ok()?;
+        let of_broker = Arc::clone(&broker.patterns).lock_owned();
+        Some(async { Self { _of_user: Some(of_user), _of_broker: of_broker.await } })
     }
 
     /// Returns the items whose whole name matches. `None` if the text is invalid, or exceeds a limit.
@@ -181,26 +191,6 @@ mod tests {
         assert!(Pattern::new("a\\").is_none());
     }
 
-    #[test]
-    fn long_patterns_are_accepted() {
-        let id = "123e4567-e89b-12d3-a456-426614174000";
-        assert!(is_match("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", id));
-        assert!(is_match(&"a".repeat(TEXT_BYTES_MAX), &"a".repeat(TEXT_BYTES_MAX)));
-        assert!(Pattern::new(&"a".repeat(TEXT_BYTES_MAX + 1)).is_none());
-    }
-
-    /// Regression: the full DFA of five words that may be anywhere in a name exceeded its limit.
-    #[test]
-    fn joined_subscriptions_are_accepted() {
-        let check = |count: usize, pattern: fn(usize) -> String| {
-            let text = (0..count).map(pattern).collect::<Vec<_>>().join("|");
-            assert!(is_match(&text, "prod.shop.t7x.v1") && !is_match(&text, "prod.shop.other"));
-        };
-        check(500, |index| format!("(^.*t{index}x.*)"));
-        check(1_000, |index| format!(r"(^prod\.shop\.t{index}x\..*)"));
-        check(10, |index| format!(r"(^[a-z0-9.-]{{1,64}}\.[a-z0-9.-]{{1,64}}\.v{index})"));
-    }
-
     /// Regression: these were rejected, or had another meaning.
     #[test]
     fn the_syntax_is_that_of_re2() {
@@ -225,6 +215,26 @@ mod tests {
         for pattern in ["[a", "[]", "[z-a]", r"\p{Alpha}", r"\x{", r"[a-\d]"] {
             assert!(Pattern::new(pattern).is_none(), "{pattern}");
         }
+    }
+
+    #[test]
+    fn long_patterns_are_accepted() {
+        let id = "123e4567-e89b-12d3-a456-426614174000";
+        assert!(is_match("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", id));
+        assert!(is_match(&"a".repeat(TEXT_BYTES_MAX), &"a".repeat(TEXT_BYTES_MAX)));
+        assert!(Pattern::new(&"a".repeat(TEXT_BYTES_MAX + 1)).is_none());
+    }
+
+    /// Regression: the full DFA of five words that may be anywhere in a name exceeded its limit.
+    #[test]
+    fn joined_subscriptions_are_accepted() {
+        let check = |count: usize, pattern: fn(usize) -> String| {
+            let text = (0..count).map(pattern).collect::<Vec<_>>().join("|");
+            assert!(is_match(&text, "prod.shop.t7x.v1") && !is_match(&text, "prod.shop.other"));
+        };
+        check(500, |index| format!("(^.*t{index}x.*)"));
+        check(1_000, |index| format!(r"(^prod\.shop\.t{index}x\..*)"));
+        check(10, |index| format!(r"(^[a-z0-9.-]{{1,64}}\.[a-z0-9.-]{{1,64}}\.v{index})"));
     }
 
     #[test]

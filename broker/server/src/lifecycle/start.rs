@@ -445,7 +445,6 @@ impl Joined {
             admission: Admission::new(descriptors.logins_max, descriptors.connections_max, turns()),
             costly_requests: turns(),
             patterns: Arc::default(),
-            pattern_refreshes: Arc::new(tokio::sync::Semaphore::new(crate::pattern::REFRESHES_MAX)),
             long_validations: Semaphore::new(processors.max(2)),
         });
         let weak = Arc::downgrade(&broker);

@@ -121,10 +121,19 @@ impl Coordinator {
         joins.into_iter().for_each(|(join, token)| self.on_join(now, join, token));
     }
 
-    /// The topics that an expression matches now, after [`HeartbeatResponse::stale_regex`].
-    pub fn on_regex_matched(&mut self, now: Now, group_id: &str, regex: MatchedRegex) {
+    /// The topics that an expression matches with the rights of this member, after
+    /// [`HeartbeatResponse::stale_regex`].
+    pub fn on_regex_matched(
+        &mut self,
+        now: Now,
+        group_id: &str,
+        member_id: &str,
+        regex: MatchedRegex,
+    ) {
         let group = self.groups.get(group_id).and_then(Group::modern);
-        let Some(known) = group.and_then(|group| group.matched_topics(&regex.text)) else { return };
+        let Some(known) = group.and_then(|group| group.replaced_topics(member_id, &regex)) else {
+            return;
+        };
         let added = regex.topics.iter().filter(|name| known.binary_search(name).is_err());
         let added: Vec<_> = added.cloned().collect();
         if self.reserve_for_matches(now, group_id, &added).is_ok() {

@@ -181,7 +181,7 @@ impl ModernGroup {
         loaded_ms.max(IDLE_INTERVAL_MS_MIN).max(least_ms).min(longest_ms)
     }
 
-    /// Returns a member's expression if it is due. Other members do not get it for a while.
+    /// Returns a member's expression if it is due. It is due again soon, until its topics arrive.
     fn take_stale_regex(&mut self, step: &Step<'_>, id: &MemberId) -> Option<String> {
         let text = self.members[id].metadata.regex.as_ref()?;
         let regex = self.regexes.get_mut(text)?;
@@ -189,8 +189,17 @@ impl ModernGroup {
         let wait_ms = if has_new_topics { MATCH_INTERVAL_MS.start } else { MATCH_INTERVAL_MS.end };
         ((step.now.wall.0 - regex.matched_at.0).abs() >= wait_ms).then(|| {
             regex.matched_at = step.now.wall;
+            regex.version = -1;
             text.clone()
         })
+    }
+
+    /// The topics that a result would replace. `None` if it is outdated: its member has left or has
+    /// another expression, or a newer result is stored.
+    pub(crate) fn replaced_topics(&self, member_id: &str, new: &MatchedRegex) -> Option<&[String]> {
+        let text = self.members.get(member_id)?.metadata.regex.as_ref()?;
+        let known = self.regexes.get(text)?;
+        (*text == new.text && known.version <= new.version).then_some(&known.topics)
     }
 
     pub(crate) fn on_regex_matched(&mut self, step: &mut Step<'_>, regex: MatchedRegex) {

@@ -54,12 +54,15 @@ impl Handler for ConsumerGroupHeartbeatRequest {
         };
         let response = match self.subscribed_topic_regex {
             None => send(broker, context, beat).await,
-            Some(text) => match match_topics(broker, context, text).await {
-                Ok(regex) => {
-                    send(broker, context, MemberHeartbeat { regex: Some(regex), ..beat }).await
+            Some(text) => {
+                match match_topics(broker, context, PatternTurn::wait(broker, context), text).await
+                {
+                    Ok(regex) => {
+                        send(broker, context, MemberHeartbeat { regex: Some(regex), ..beat }).await
+                    }
+                    Err(rejection) => rejection,
                 }
-                Err(rejection) => rejection,
-            },
+            }
         };
         context.note_error_or_none(response.error);
         let topic = |(topic_id, partitions)| ConsumerTopicPartitions { topic_id, partitions };
@@ -123,6 +126,7 @@ async fn send(
     beat.client_id = context.client_id.clone();
     beat.client_host = context.client_host();
     let group_id = beat.group_id.clone();
+    let member_id = beat.member_id.clone();
     let mut response = context.remotely(broker.groups.heartbeat(beat)).await;
     // A replaced coordinator would fence the member, or return partitions that have moved.
     if (response.error != ErrorCode::None || response.assignment.is_some())
@@ -131,22 +135,30 @@ async fn send(
         return ErrorCode::NotCoordinator.into();
     }
     if let Some(text) = response.stale_regex.take() {
-        start_refresh(broker, context, group_id, text);
+        start_refresh(broker, context, Refresh { group_id, member_id, text });
     }
     response
 }
 
+/// An expression that must be matched again, with the rights of a member.
+struct Refresh {
+    group_id: String,
+    member_id: String,
+    text: String,
+}
+
 /// Matches an expression again. The heartbeat does not wait, because its deadline can be 100 ms. If
 /// this fails, the coordinator asks again.
-fn start_refresh(broker: &Arc<Broker>, context: &RequestContext, group_id: String, text: String) {
-    let Ok(place) = Arc::clone(&broker.pattern_refreshes).try_acquire_owned() else { return };
+fn start_refresh(broker: &Arc<Broker>, context: &RequestContext, refresh: Refresh) {
+    let Refresh { group_id, member_id, text } = refresh;
+    let Some(turn) = PatternTurn::unless_busy(broker, context) else { return };
     let broker = Arc::clone(broker);
     let context = RequestContext::new(context.api_version, None, context.gate.fork());
     spawn::noncritical("pattern refresh", async move {
-        let _place = place;
-        let Ok(regex) = match_topics(&broker, &context, text).await else { return };
-        let matched =
-            broker.groups.step(&group_id, |core, now| core.on_regex_matched(now, &group_id, regex));
+        let Ok(regex) = match_topics(&broker, &context, turn, text).await else { return };
+        let matched = broker
+            .groups
+            .step(&group_id, |core, now| core.on_regex_matched(now, &group_id, &member_id, regex));
         let _ = matched.await;
     });
 }
@@ -155,12 +167,13 @@ fn start_refresh(broker: &Arc<Broker>, context: &RequestContext, group_id: Strin
 async fn match_topics(
     broker: &Broker,
     context: &RequestContext,
+    turn: impl Future<Output = PatternTurn>,
     text: String,
 ) -> Result<MatchedRegex, HeartbeatResponse> {
     if text.is_empty() {
         return Ok(MatchedRegex::default());
     }
-    let turn = PatternTurn::wait(broker, context).await;
+    let turn = turn.await;
     let image = broker.metadata.committed();
     let shown: Vec<Arc<str>> = spawn::long_work(|| {
         let names = image.topics().map(|topic| &topic.name);
