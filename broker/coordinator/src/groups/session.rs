@@ -200,7 +200,7 @@ impl MemberSession {
             if other.outage.is_some_and(is_shared) {
                 return OtherMembers::Disconnected;
             }
-            if is_waiting || other.renewed_at > own.began_at {
+            if is_waiting || (other.connection.is_some() && other.renewed_at > own.began_at) {
                 found = OtherMembers::Alive;
             }
         }
@@ -351,6 +351,7 @@ mod tests {
         let mut successor = session(&[10_500], Some(400));
         successor.on_disconnected(MonotonicMs(11_000), nearby(OWN), false);
         check(&[alive, successor], SessionTimer::Expired);
+        check(&[successor], again);
     }
 
     /// Regression: librdkafka gave up each heartbeat at a round trip of 600 ms.
