@@ -154,8 +154,8 @@ pub enum GroupEvent {
     },
     /// The last member went.
     GroupEmptied { group: GroupId, generation: i32 },
-    /// The session of a member expired.
-    MemberExpired { group: GroupId, member: MemberId },
+    /// The session of a member expired, or ended early because its connection had closed.
+    MemberExpired { group: GroupId, member: MemberId, is_early: bool },
     OffsetsCommitted {
         /// How many partitions.
         count: usize,

@@ -107,6 +107,11 @@ impl MemberSession {
         self.newest_connection > connection
     }
 
+    /// Whether the session is shortened, because its connection has closed.
+    pub(crate) fn is_shortened(&self) -> bool {
+        self.early_deadline.is_some()
+    }
+
     /// Whether the member's last heartbeat arrived on this connection.
     pub(crate) fn has_connection(&self, connection: ConnectionId) -> bool {
         self.connection == Some(connection)

@@ -159,6 +159,7 @@ impl ClassicGroup {
             }
             SessionTimer::Expired => {}
         }
+        let is_early = session.is_shortened();
         if self.members.get(id).is_some_and(|member| member.satisfies_session()) {
             return;
         }
@@ -166,7 +167,11 @@ impl ClassicGroup {
             self.after_pending_removal(step);
             return;
         }
-        step.event(GroupEvent::MemberExpired { group: self.id.clone(), member: id.clone() });
+        step.event(GroupEvent::MemberExpired {
+            group: self.id.clone(),
+            member: id.clone(),
+            is_early,
+        });
         let reason = format!("member {id} timed out");
         self.after_removal(step, RebalanceCause::Expired, &reason);
     }

@@ -522,6 +522,7 @@ impl ModernGroup {
                 step.event(GroupEvent::MemberExpired {
                     group: self.id.clone(),
                     member: id.clone(),
+                    is_early: member.session.is_shortened(),
                 });
                 self.remove_member(step, id, RebalanceCause::Expired);
             }

@@ -43,9 +43,13 @@ impl CoordinatorKind for ConsumerGroups {
             GroupEvent::GroupEmptied { group, generation } => {
                 tracing::info!(%group, generation, "group is now empty");
             }
-            GroupEvent::MemberExpired { group, member } => {
+            GroupEvent::MemberExpired { group, member, is_early } => {
                 counts.members_expired.increment();
-                tracing::info!(%group, %member, "group member timed out");
+                let reason = match is_early {
+                    true => "its connection closed; see groups.remove_disconnected_members",
+                    false => "no heartbeat within its session timeout",
+                };
+                tracing::info!(%group, %member, reason, "group member timed out");
             }
             GroupEvent::OffsetsCommitted { count } => {
                 counts.offsets_committed.add(count as u64);
