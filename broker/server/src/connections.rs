@@ -15,8 +15,8 @@ use varve_runtime::clock;
 const MEMBER_BYTES_MAX: usize = 16 << 10;
 /// A client that takes longer was idle.
 const SETUP_MS_MAX: i64 = 4_000;
-/// The software of the clients whose heartbeats can wait for a login. In librdkafka, which has many
-/// names, a heartbeat that waits longer than its interval aborts the login.
+/// The software of the clients whose heartbeats can wait for a handshake. In librdkafka, which has
+/// many names, a heartbeat that waits longer than its interval aborts the handshake.
 const PATIENT_SOFTWARE: [&str; 3] = ["apache-kafka-java", "kgo", "varve-client"];
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(crate) struct ClientConnection {
     /// Whether the client has named its software (KIP-511).
     has_software: AtomicBool,
     is_patient: AtomicBool,
-    has_login: AtomicBool,
+    has_handshake: AtomicBool,
     closed: mpsc::UnboundedSender<ClosedConnection>,
 }
 
@@ -66,7 +66,7 @@ impl Connections {
             setup_ms: OnceLock::new(),
             has_software: AtomicBool::new(false),
             is_patient: AtomicBool::new(false),
-            has_login: AtomicBool::new(false),
+            has_handshake: AtomicBool::new(false),
             members,
             has_share_session,
             closed: self.closed.clone(),
@@ -89,17 +89,17 @@ impl ClientConnection {
         self.setup_ms.get().copied().unwrap_or(0)
     }
 
-    /// The setup that a heartbeat interval must cover. If logins become slower than the interval, a
-    /// client that is not patient can never learn a longer one. So it gets that one from the start.
+    /// The setup that a heartbeat interval must cover. If handshakes become slower than the interval,
+    /// a client that is not patient can never learn a longer one. So it gets that from the start.
     pub(crate) fn covered_setup_ms(&self) -> i64 {
         let is_at_risk =
-            self.has_login.load(Ordering::Relaxed) && !self.is_patient.load(Ordering::Relaxed);
+            self.has_handshake.load(Ordering::Relaxed) && !self.is_patient.load(Ordering::Relaxed);
         if is_at_risk { SETUP_MS_MAX } else { self.setup_ms() }
     }
 
-    /// The client has begun a SASL login.
-    pub(crate) fn note_login(&self) {
-        self.has_login.store(true, Ordering::Relaxed);
+    /// The connection uses TLS, QUIC or SASL.
+    pub(crate) fn note_handshake(&self) {
+        self.has_handshake.store(true, Ordering::Relaxed);
     }
 
     /// A member has sent a heartbeat on this connection.
@@ -150,15 +150,15 @@ mod tests {
     /// Regression: a member of librdkafka whose round trip rose to 600 ms never finished a login again.
     #[test]
     fn heartbeats_cover_a_slow_login_unless_the_client_is_known_to_wait() {
-        for (software, has_login, expected_ms) in [
+        for (software, has_handshake, expected_ms) in [
             ("confluent-kafka-python", true, SETUP_MS_MAX),
             ("librdkafka", false, 0),
             ("apache-kafka-java", true, 0),
         ] {
             let connection = Connections::new().0.open(AcceptOrder::default());
             connection.note_software(software);
-            if has_login {
-                connection.note_login();
+            if has_handshake {
+                connection.note_handshake();
             }
             assert_eq!(connection.covered_setup_ms(), expected_ms, "{software}");
         }

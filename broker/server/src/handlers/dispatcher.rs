@@ -25,7 +25,7 @@ use varve_protocol::wire::{
 };
 use varve_runtime::clock;
 use varve_runtime::memory::{MemoryPermit, Share};
-use varve_runtime::metrics::{Phase, RejectReason, UserMetrics};
+use varve_runtime::metrics::{Phase, RejectReason, TransportKind, UserMetrics};
 use varve_runtime::turns::CallQueue;
 
 use super::cluster::api_versions;
@@ -99,7 +99,11 @@ impl Service for ClientService {
             Arc::clone(&self.name),
             peer.remote.ip(),
         );
-        let connection = Some(Arc::new(self.dispatcher.broker.connections.open(peer.order)));
+        let connection = self.dispatcher.broker.connections.open(peer.order);
+        if peer.transport != TransportKind::Tcp {
+            connection.note_handshake();
+        }
+        let connection = Some(Arc::new(connection));
         Session { connection, ..Session::new(Login::new(&self.listener, anonymous, certificate)) }
     }
 
@@ -526,7 +530,7 @@ impl Dispatcher {
     fn sasl(&self, session: &Session, mut incoming: IncomingRequest) -> Served {
         let version = incoming.context.api_version;
         if incoming.api == ApiKey::SaslHandshake {
-            session.connection.iter().for_each(|connection| connection.note_login());
+            session.connection.iter().for_each(|connection| connection.note_handshake());
             let response = session.on_handshake(&incoming.decode()?, version);
             incoming.context.note_codes([response.error_code]);
             return self.respond_now(incoming, version, &response);
