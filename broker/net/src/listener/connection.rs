@@ -25,7 +25,8 @@ use super::slots::{Admission, Revoked, Ticket};
 use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress, Transferred};
 use super::transport::{Incoming, Outgoing};
 use super::{
-    Handled, Peer, Response, ResponseFuture, ServerLimits, ServerMemory, Service, SessionEnd,
+    FrameStart, Handled, Peer, Response, ResponseFuture, ServerLimits, ServerMemory, Service,
+    SessionEnd,
 };
 
 /// Why a connection was closed.
@@ -296,7 +297,7 @@ struct Connection<'a, S: Service, R, W> {
 enum Event {
     Frame(Frame),
     /// The next request is the first one with this API key.
-    FirstUse(i16),
+    FirstUse(FrameStart),
     Place(Place),
     Response(Option<Response>),
     Unmuted,
@@ -315,9 +316,9 @@ async fn next_request(
     used_apis: u128,
     is_alone: bool,
 ) -> Result<Event, FrameError> {
-    let api_key = reader.peek_api_key().await?;
-    if api_bit(api_key) & !used_apis != 0 {
-        return Ok(Event::FirstUse(api_key));
+    let start = reader.peek().await?;
+    if api_bit(start.api_key) & !used_apis != 0 {
+        return Ok(Event::FirstUse(start));
     }
     reader.next_of(is_alone).await.map(Event::Frame)
 }
@@ -391,11 +392,11 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                     Some(place) => self.on_frame(frame, place).await?,
                     None => self.queued = Some(frame),
                 },
-                Event::FirstUse(api_key) => {
-                    self.used_apis |= api_bit(api_key);
-                    let until = self.shared.service.first_mute(self.session, api_key);
-                    self.muted_until = self.muted_until.max(until.map(Instant::from));
-                }
+                Event::FirstUse(start) => match self.shared.service.first_mute(self.session, start)
+                {
+                    Some(until) => self.muted_until = self.muted_until.max(Some(until.into())),
+                    None => self.used_apis |= api_bit(start.api_key),
+                },
                 Event::Place(place) => {
                     let frame = self.queued.take().expect("it has waited for the place");
                     self.on_frame(frame, place).await?;

@@ -26,6 +26,7 @@ use varve_runtime::memory::{
 };
 use varve_runtime::metrics::Counter;
 
+use super::FrameStart;
 use super::ServerLimits;
 use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress, Transferred};
 use super::transport::Incoming;
@@ -215,12 +216,13 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
         }
     }
 
-    /// Returns the API key of the next frame, and takes no memory of a budget for it.
-    pub(super) async fn peek_api_key(&mut self) -> Result<i16, FrameError> {
+    /// Returns the start of the next frame, and takes no memory of a budget for it.
+    pub(super) async fn peek(&mut self) -> Result<FrameStart, FrameError> {
         loop {
-            self.parse_size()?;
-            if let Some(key) = self.buffer.get(SIZE_BYTES..).and_then(<[u8]>::first_chunk) {
-                return Ok(i16::from_be_bytes(*key));
+            if let Some(size) = self.parse_size()?
+                && let Some(key) = self.buffer[SIZE_BYTES..].first_chunk()
+            {
+                return Ok(FrameStart { api_key: i16::from_be_bytes(*key), size });
             }
             self.receive_more(SIZE_BYTES + size_of::<i16>()).await?;
         }

@@ -79,6 +79,15 @@ pub struct Peer {
     pub order: AcceptOrder,
 }
 
+/// What the first bytes of a request show.
+#[derive(Clone, Copy, Debug)]
+pub struct FrameStart {
+    /// It may be unknown.
+    pub api_key: i16,
+    /// The bytes after the length prefix.
+    pub size: usize,
+}
+
 /// A response, and how long the connection is muted after it.
 #[derive(Debug)]
 pub struct Response {
@@ -165,8 +174,9 @@ pub trait Service: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Until when the first request of a connection with this API key is not read.
-    fn first_mute(&self, _: &Self::State, _api_key: i16) -> Option<Instant> {
+    /// Until when the first request of a connection with this API key is not read. The connection
+    /// then asks again.
+    fn first_mute(&self, _: &mut Self::State, _: FrameStart) -> Option<Instant> {
         None
     }
 

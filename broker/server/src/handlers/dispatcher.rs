@@ -13,7 +13,8 @@ use futures_util::future::BoxFuture;
 use varve_config::KafkaListenerConfig;
 use varve_controller::check_security_version;
 use varve_net::listener::{
-    Handled, Owner, Peer, PeerCertificate, Response, ResponseFuture, Service, SessionEnd,
+    FrameStart, Handled, Owner, Peer, PeerCertificate, Response, ResponseFuture, Service,
+    SessionEnd,
 };
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{
@@ -131,8 +132,8 @@ impl Service for ClientService {
         checked.map_err(|message| SessionEnd { reason: RejectReason::Authentication, message })
     }
 
-    fn first_mute(&self, session: &Session, api_key: i16) -> Option<Instant> {
-        session.first_mute(api_key)
+    fn first_mute(&self, session: &mut Session, frame: FrameStart) -> Option<Instant> {
+        session.first_mute(frame)
     }
 
     fn muted_until(&self, session: &Session) -> Option<Instant> {
@@ -160,7 +161,7 @@ pub(crate) async fn handle_forwarded(
         let mut session = Session::new(Login::of_console(caller));
         // Each page has new connections, so only this applies the quotas.
         let api_key = request.frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
-        if session.first_mute(api_key).is_some() {
+        if session.first_mute(FrameStart { api_key, size: 0 }).is_some() {
             let error_code = ErrorCode::ThrottlingQuotaExceeded.code();
             return ForwardResponse { error_code, ..ForwardResponse::default() };
         }
@@ -556,6 +557,7 @@ impl Dispatcher {
         let has_response = request.acks != 0;
         let decoded = self.hold_decoded(&incoming);
         let IncomingRequest { api, correlation_id, context, began, body } = incoming;
+        session.release_reserved_quota();
         let over = context.charge(QuotaKey::ProducerByteRate, body.position() as f64);
         let is_costly = body.item_bytes() > COSTLY_ITEM_BYTES;
         drop(body);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use varve_net::listener::{Handled, Response};
+use varve_net::listener::{FrameStart, Handled, Response};
 use varve_protocol::codec::Secret;
 use varve_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
@@ -33,6 +33,8 @@ pub(crate) struct Session {
     /// Of the last request before the login.
     pub(super) client_id: String,
     pub(super) muted_until: Option<Instant>,
+    /// The size of the first Produce request, which its quota counts while it arrives.
+    pub(super) reserved_bytes: usize,
     /// `None` for a request of the console.
     pub(super) connection: Option<Arc<ClientConnection>>,
 }
@@ -47,20 +49,41 @@ impl Session {
             metadata_requests,
             client_id: String::new(),
             muted_until: None,
+            reserved_bytes: 0,
             connection: None,
         }
     }
 
     /// Until when the first request of this kind waits for the quota that counts it. Otherwise a
     /// client could escape its quotas by sending each request on a new connection.
-    pub(super) fn first_mute(&self, api_key: i16) -> Option<Instant> {
-        let key = match ApiKey::from_code(api_key)? {
+    pub(super) fn first_mute(&mut self, frame: FrameStart) -> Option<Instant> {
+        let key = match ApiKey::from_code(frame.api_key)? {
             ApiKey::Produce => QuotaKey::ProducerByteRate,
             ApiKey::Fetch | ApiKey::ShareFetch => QuotaKey::ConsumerByteRate,
             _ => return None,
         };
-        let over = self.login.lock().caller().charge(&self.client_id, key, 0.0);
-        over.checked_sub(NEW_CONNECTION_CREDIT).map(|time| clock::now() + time)
+        let wait = self.charge(key, 0.0).saturating_sub(NEW_CONNECTION_CREDIT);
+        if !wait.is_zero() {
+            return Some(clock::now() + wait);
+        }
+        // Otherwise all connections that wait would pass together.
+        if key == QuotaKey::ProducerByteRate {
+            self.reserved_bytes = frame.size;
+            self.charge(key, frame.size as f64);
+        }
+        None
+    }
+
+    /// The request has arrived, and is counted with its own client ID instead.
+    pub(super) fn release_reserved_quota(&mut self) {
+        let bytes = std::mem::take(&mut self.reserved_bytes);
+        if bytes > 0 {
+            self.charge(QuotaKey::ProducerByteRate, -(bytes as f64));
+        }
+    }
+
+    fn charge(&self, key: QuotaKey, amount: f64) -> Duration {
+        self.login.lock().caller().charge(&self.client_id, key, amount)
     }
 
     pub(super) fn on_handshake(
