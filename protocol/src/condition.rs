@@ -36,7 +36,7 @@ variants! {
         14 => HiddenBucketDamage,
         /// The user may not describe some topic or its settings, so a client cannot check all partitions.
         15 => HiddenTopics,
-        /// `broker` is not connected, and the last lookup of its name has failed.
+        /// `broker` is fenced or not connected, and the last lookup of its name has failed.
         16 => LookupFailure { broker: i32, error: Text },
     }
 }

@@ -218,17 +218,23 @@ impl Peers {
         control.filter(|(_, link)| link.is_connected()).map(|((peer, _), _)| *peer).collect()
     }
 
-    /// The brokers that are not connected, and whose names have failed their last lookup.
+    /// The brokers that are fenced or not connected, and whose names have failed their last lookup.
     #[must_use]
     pub fn lookup_failures(&self) -> Vec<(BrokerId, varve_dns::LookupError)> {
         let connected = self.connected();
         let image = self.dialer.shared.host.image();
         let all = self.links.addresses.lock().all(&image);
-        let missing = all.into_iter().filter(|(peer, _)| !connected.contains(peer));
-        let failure = |(peer, addresses): (BrokerId, Vec<String>)| {
-            Some((peer, addresses.iter().find_map(|address| self.dialer.lookup_failure(address))?))
-        };
-        missing.filter_map(failure).collect()
+        // This broker can still have an address, while one that has restarted finds nobody.
+        let is_fenced = |peer| image.broker(peer).is_some_and(|broker| broker.is_fenced);
+        let mut failures = Vec::new();
+        for (peer, addresses) in all {
+            if is_fenced(peer) || !connected.contains(&peer) {
+                let error =
+                    addresses.iter().find_map(|address| self.dialer.lookup_failure(address));
+                failures.extend(error.map(|error| (peer, error)));
+            }
+        }
+        failures
     }
 
     /// The last rejections by and of other brokers.
