@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use varve_client::Transition::{Ejected, Fenced, ShuttingDown, Unfenced};
 use varve_client::acl::{Operation, Resource, USER_PREFIX};
 use varve_client::activity::{Incident, IncidentKind};
-use varve_client::condition::{BrokerFault, Condition};
+use varve_client::condition::{BrokerFault, Condition, SetupRisk};
 use varve_client::quota::QuotaKey;
 use varve_client::{AuditOutcome, DescribedDenial, Subject};
 use varve_server::overview::BrokerOverview;
@@ -47,6 +47,7 @@ impl Facts {
             .into_iter()
             .chain(self.lost_quorum())
             .chain(causes)
+            .chain(self.short_lease(&is_wanted))
             .map(with_effect)
             .chain(self.expired_certificates(&is_wanted))
             .chain(self.instabilities(&is_wanted).map(with_effect))
@@ -76,6 +77,19 @@ impl Facts {
         Some(finding.next(
             "check the name servers; in a container, a name may exist only while its broker runs",
             "varve cluster health --watch",
+        ))
+    }
+
+    fn short_lease(&self, is_wanted: impl Fn(i32) -> bool) -> Option<Finding> {
+        let condition = Condition::RiskySetup { risk: SetupRisk::ShortLease };
+        let mut brokers = self.overview.brokers.iter().filter(|broker| is_wanted(broker.id));
+        let id = brokers.find(|broker| broker.conditions.contains(&condition))?.id;
+        let finding =
+            Finding::new("short-lease", format!("broker {id} is far from the controller"))
+                .evidence("its lease ends before the next heartbeat returns".to_owned());
+        Some(finding.next(
+            "give brokers more time; a frozen broker is then replaced later",
+            "varve cluster config set broker.session.timeout.ms=9000",
         ))
     }
 

@@ -19,7 +19,7 @@
 //! Not covered: a broker that is fenced at once although its process still runs, because its connections
 //! are refused or a copy of its disk registers.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -31,17 +31,24 @@ use varve_runtime::clock;
 /// (librdkafka issue 5586). A broker that is partitioned for longer returns an error or closes the
 /// connection.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A lease is too short for the network after this many slow heartbeats in a row.
+const SLOW_HEARTBEATS_MIN: u32 = 10;
 
 #[derive(Debug)]
 pub(crate) struct Lease {
     /// The end of the lease. `None` until a heartbeat has succeeded.
     until: watch::Sender<Option<MonotonicMs>>,
     is_given_up: AtomicBool,
+    slow_heartbeats: AtomicU32,
 }
 
 impl Default for Lease {
     fn default() -> Self {
-        Self { until: watch::Sender::new(None), is_given_up: AtomicBool::new(false) }
+        Self {
+            until: watch::Sender::new(None),
+            is_given_up: AtomicBool::new(false),
+            slow_heartbeats: AtomicU32::new(0),
+        }
     }
 }
 
@@ -54,6 +61,18 @@ impl Lease {
             *known = until.max(*known);
             is_later
         });
+    }
+
+    /// A lease must last until the response to the next heartbeat, so for two of them.
+    pub(crate) fn note_round_trip(&self, took_ms: i64, lease_ms: i64) {
+        let before = self.slow_heartbeats.load(Ordering::Relaxed);
+        let count = if 2 * took_ms > lease_ms { before.saturating_add(1) } else { 0 };
+        self.slow_heartbeats.store(count, Ordering::Relaxed);
+    }
+
+    /// Whether the lease keeps ending before it is renewed.
+    pub(crate) fn is_too_short(&self) -> bool {
+        self.slow_heartbeats.load(Ordering::Relaxed) >= SLOW_HEARTBEATS_MIN
     }
 
     /// The controller has fenced this broker, so the lease is over.

@@ -29,6 +29,7 @@ impl Broker {
             self.is_cleanup_paused.then_some(SetupRisk::RestoredSettings),
             is_paused.then_some(SetupRisk::CleanupPaused),
             self.voter_risk(),
+            self.lease.is_too_short().then_some(SetupRisk::ShortLease),
         ];
         conditions.extend(risks.into_iter().flatten().map(|risk| Condition::RiskySetup { risk }));
         conditions.extend(self.only_replica());

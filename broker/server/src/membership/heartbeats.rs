@@ -75,9 +75,24 @@ pub(super) async fn send_heartbeats(
             broker.health_samples.lock().retain_peers(&[]);
         } else if !response.withholds_lease {
             broker.lease.on_heartbeat_response(sent_at, response.lease_ms);
+            check_round_trip(&broker, clock::monotonic() - sent_at, response.lease_ms);
             metadata.lease().on_granted(response.commit_index, sent_at);
             metadata.lease().on_applied(metadata.applied_index());
         }
+    }
+}
+
+/// Warns when the lease becomes too short for the network.
+fn check_round_trip(broker: &Broker, took_ms: i64, lease_ms: i64) {
+    let was_too_short = broker.lease.is_too_short();
+    broker.lease.note_round_trip(took_ms, lease_ms);
+    if broker.lease.is_too_short() && !was_too_short {
+        tracing::warn!(
+            took_ms,
+            lease_ms,
+            "failed to renew the lease in time, so consumers wait for offsets. If the network is \
+             always this slow, raise broker.session.timeout.ms"
+        );
     }
 }
 

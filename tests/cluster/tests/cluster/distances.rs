@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
-use varve_client::{CommitPolicy, NewTopic, OffsetReset, ProducerRecord, Transition};
+use varve_client::{
+    CommitPolicy, ConfigChange, ConfigResource, NewTopic, OffsetReset, ProducerRecord, Transition,
+};
+use varve_inspect::{Facts, why_slow};
 use varve_test::{BrokerId, TestCluster};
 
 use crate::{for_each_seed, send};
@@ -114,12 +117,9 @@ fn the_last_answer_serves_while_lookups_fail() {
 fn brokers_connect_over_a_link_that_needs_more_than_a_second() {
     varve_test::run(async {
         let cluster = TestCluster::builder().brokers(4).start().await;
-        let timeout_ms = varve_client::ConfigChange::set("broker.session.timeout.ms", "9000");
+        let timeout_ms = ConfigChange::set("broker.session.timeout.ms", "9000");
         let admin = cluster.client().await.admin();
-        admin
-            .alter_config(&varve_client::ConfigResource::Cluster, &[timeout_ms], false)
-            .await
-            .unwrap();
+        admin.alter_config(&ConfigResource::Cluster, &[timeout_ms], false).await.unwrap();
         sleep(SECOND).await;
         let far = cluster
             .brokers()
@@ -132,5 +132,26 @@ fn brokers_connect_over_a_link_that_needs_more_than_a_second() {
         cluster.delay_links(far, 6 * SECOND / 5, 60 * SECOND);
         sleep(30 * SECOND).await;
         assert!(!cluster.newest_image().unwrap().broker(far).unwrap().is_fenced);
+    });
+}
+
+/// Regression: consumers got no offsets, and nothing named the cause.
+#[test]
+fn why_names_the_setting_that_very_distant_brokers_need() {
+    for_each_seed(async |cluster| {
+        let client = cluster.client().await;
+        let is_named = async || {
+            let facts =
+                Facts::gather(&client.admin(), cluster.wall_ms(), 60 * SECOND).await.unwrap();
+            why_slow(&facts).iter().any(|finding| finding.kind == "short-lease")
+        };
+        assert!(!is_named().await);
+        spread(&cluster, [250; 3]);
+        sleep(20 * SECOND).await;
+        assert!(is_named().await);
+        let change = [ConfigChange::set("broker.session.timeout.ms", "9000")];
+        client.admin().alter_config(&ConfigResource::Cluster, &change, false).await.unwrap();
+        sleep(10 * SECOND).await;
+        assert!(!is_named().await);
     });
 }
