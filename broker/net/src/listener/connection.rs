@@ -392,11 +392,11 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                     Some(place) => self.on_frame(frame, place).await?,
                     None => self.queued = Some(frame),
                 },
-                Event::FirstUse(start) => match self.shared.service.first_mute(self.session, start)
-                {
-                    Some(until) => self.muted_until = self.muted_until.max(Some(until.into())),
-                    None => self.used_apis |= api_bit(start.api_key),
-                },
+                Event::FirstUse(start) => {
+                    self.used_apis |= api_bit(start.api_key);
+                    let until = self.shared.service.first_mute(self.session, start);
+                    self.muted_until = self.muted_until.max(until.map(Instant::from));
+                }
                 Event::Place(place) => {
                     let frame = self.queued.take().expect("it has waited for the place");
                     self.on_frame(frame, place).await?;

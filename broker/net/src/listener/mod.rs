@@ -174,8 +174,7 @@ pub trait Service: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Until when the first request of a connection with this API key is not read. The connection
-    /// then asks again.
+    /// Until when the first request of a connection with this API key is not read.
     fn first_mute(&self, _: &mut Self::State, _: FrameStart) -> Option<Instant> {
         None
     }

@@ -557,7 +557,7 @@ impl Dispatcher {
         let has_response = request.acks != 0;
         let decoded = self.hold_decoded(&incoming);
         let IncomingRequest { api, correlation_id, context, began, body } = incoming;
-        session.release_reserved_quota();
+        session.reservation = None;
         let over = context.charge(QuotaKey::ProducerByteRate, body.position() as f64);
         let is_costly = body.item_bytes() > COSTLY_ITEM_BYTES;
         drop(body);

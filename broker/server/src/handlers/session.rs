@@ -18,7 +18,7 @@ use varve_runtime::metrics::NamedConnection;
 use super::leader_wait::Repetitions;
 use crate::connections::ClientConnection;
 use crate::forward::framed;
-use crate::security::{Login, SaslReply};
+use crate::security::{Login, QuotaReservation, SaslReply};
 
 /// A new connection waits only if its user is further above a quota than this.
 const NEW_CONNECTION_CREDIT: Duration = Duration::from_secs(10);
@@ -33,8 +33,8 @@ pub(crate) struct Session {
     /// Of the last request before the login.
     pub(super) client_id: String,
     pub(super) muted_until: Option<Instant>,
-    /// The size of the first Produce request, which its quota counts while it arrives.
-    pub(super) reserved_bytes: usize,
+    /// For the first Produce request, until it has arrived.
+    pub(super) reservation: Option<QuotaReservation>,
     /// `None` for a request of the console.
     pub(super) connection: Option<Arc<ClientConnection>>,
 }
@@ -49,7 +49,7 @@ impl Session {
             metadata_requests,
             client_id: String::new(),
             muted_until: None,
-            reserved_bytes: 0,
+            reservation: None,
             connection: None,
         }
     }
@@ -62,28 +62,14 @@ impl Session {
             ApiKey::Fetch | ApiKey::ShareFetch => QuotaKey::ConsumerByteRate,
             _ => return None,
         };
-        let wait = self.charge(key, 0.0).saturating_sub(NEW_CONNECTION_CREDIT);
-        if !wait.is_zero() {
-            return Some(clock::now() + wait);
+        let login = self.login.lock();
+        let caller = login.caller();
+        let mut over = caller.charge(&self.client_id, key, 0.0);
+        if key == QuotaKey::ProducerByteRate && login.is_admitted() {
+            self.reservation = QuotaReservation::take(caller, &self.client_id, frame.size);
+            over = over.max(self.reservation.as_ref().map_or(over, |reserved| reserved.ahead));
         }
-        // Otherwise all connections that wait would pass together.
-        if key == QuotaKey::ProducerByteRate {
-            self.reserved_bytes = frame.size;
-            self.charge(key, frame.size as f64);
-        }
-        None
-    }
-
-    /// The request has arrived, and is counted with its own client ID instead.
-    pub(super) fn release_reserved_quota(&mut self) {
-        let bytes = std::mem::take(&mut self.reserved_bytes);
-        if bytes > 0 {
-            self.charge(QuotaKey::ProducerByteRate, -(bytes as f64));
-        }
-    }
-
-    fn charge(&self, key: QuotaKey, amount: f64) -> Duration {
-        self.login.lock().caller().charge(&self.client_id, key, amount)
+        over.checked_sub(NEW_CONNECTION_CREDIT).map(|time| clock::now() + time)
     }
 
     pub(super) fn on_handshake(

@@ -226,3 +226,36 @@ impl Caller {
         }
     }
 }
+
+/// Counts a Produce request against its user's quota before it is read, until this is dropped. So
+/// new connections wait behind each other, and do not all pass at the same moment.
+#[derive(Debug)]
+pub(crate) struct QuotaReservation {
+    caller: Arc<Caller>,
+    client_id: String,
+    bytes: f64,
+    /// How long the user was over its quota without this request.
+    pub(crate) ahead: Duration,
+}
+
+impl QuotaReservation {
+    const KEY: QuotaKey = QuotaKey::ProducerByteRate;
+
+    /// `None` unless the quota is for the whole user. The request may have another client ID.
+    pub(crate) fn take(caller: &Arc<Caller>, client_id: &str, bytes: usize) -> Option<Self> {
+        let image = caller.security.metadata.load();
+        let (rate, entity) = image.security().quota(Self::KEY, &caller.quota_entity(client_id))?;
+        (entity.client_id == EntityName::Absent).then(|| {
+            let bytes = bytes as f64;
+            let own = Duration::try_from_secs_f64(bytes / rate).unwrap_or(Duration::MAX);
+            let ahead = caller.charge(client_id, Self::KEY, bytes).saturating_sub(own);
+            Self { caller: Arc::clone(caller), client_id: client_id.to_owned(), bytes, ahead }
+        })
+    }
+}
+
+impl Drop for QuotaReservation {
+    fn drop(&mut self) {
+        self.caller.charge(&self.client_id, Self::KEY, -self.bytes);
+    }
+}

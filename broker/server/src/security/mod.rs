@@ -22,7 +22,7 @@ mod token;
 
 pub(crate) use audit::Audit;
 pub(crate) use authority::{AclMode, Proof, Refusal, Security, SecurityFiles};
-pub(crate) use caller::{CONSOLE_LISTENER, Caller, Principal};
+pub(crate) use caller::{CONSOLE_LISTENER, Caller, Principal, QuotaReservation};
 pub(crate) use gate::{Denial, Gate};
 pub(crate) use login::{Login, SaslReply};
 pub(crate) use provider::Provider;

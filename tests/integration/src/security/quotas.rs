@@ -1,6 +1,7 @@
 //! Quotas of a real broker. `just tenants` measures how exact they are.
 
-use std::io::Write;
+use std::io::{Read, Write};
+use std::net::Shutdown;
 
 use varve_client::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_harness::batches::batch_of;
@@ -119,4 +120,17 @@ fn new_connections_that_wait_for_a_quota_pass_one_at_a_time() {
     };
     assert_eq!(log_end_after(1, 10_000), 2);
     assert_eq!(log_end_after(2, 1_000), 2);
+}
+
+#[test]
+fn a_request_that_never_arrives_uses_no_quota() {
+    let tenant = Tenant::start(&[]);
+    set(&tenant, &QuotaEntity::user("ann"), QuotaKey::ProducerByteRate, Some(1_000.0));
+    let mut abandoned = tenant.ann();
+    // The size and the API key of a Produce request.
+    abandoned.stream().write_all(&[0, 0x10, 0, 0, 0, 0]).unwrap();
+    abandoned.stream().shutdown(Shutdown::Write).unwrap();
+    assert_eq!(abandoned.stream().read(&mut [0]).unwrap(), 0);
+    let produce = produce_request("open", 0, batch_of("record"));
+    assert_eq!(tenant.ann().call(PRODUCE_VERSION, &produce).unwrap().throttle_time_ms, 0);
 }
