@@ -102,7 +102,7 @@ impl Pattern {
         // librdkafka joins all patterns of a consumer. The only limit of Kafka is the same: the text
         // must fit the key of a record.
         let text = &re2::translate(Some(text).filter(|text| text.len() <= TEXT_BYTES_MAX)?)?;
-        let parsed = ast::parse::ParserBuilder::new().octal(true).build().parse(text).ok()?;
+        let parsed = ast::parse::Parser::new().parse(text).ok()?;
         ast::visit(&parsed, RejectUnicodeFlag).ok()?;
         let mut translator = TranslatorBuilder::new().unicode(false).utf8(false).build();
         let inner = translator.translate(text, &parsed).ok()?;
@@ -204,6 +204,7 @@ mod tests {
             ("[[:^digit:]1]+", "a1", "a2"),
             ("[a-zäöü]+", "orders", "Orders"),
             ("[^é]+", "orders", ""),
+            (r"[\x00-\x{10ffff}][^\x80-\xff]\p{^L}", "ab1", "abc"),
             (r"\p{Lu}[\pL\p{N}]+\PN", "Or1.", "Or11"),
             (r"[\x41-\x{5a}]\141", "Ba", "ba"),
             (r"\<a\>", "<a>", "a"),
@@ -212,7 +213,7 @@ mod tests {
             assert!(is_match(pattern, matched), "{pattern}");
             assert!(!is_match(pattern, other), "{pattern}");
         }
-        for pattern in ["[a", "[]", "[z-a]", r"\p{Alpha}", r"\x{", r"[a-\d]"] {
+        for pattern in ["[a", "[]", "[z-a]", r"\p{Alpha}", r"\x{", r"[a-\d]", r"(a)\1"] {
             assert!(Pattern::new(pattern).is_none(), "{pattern}");
         }
     }
@@ -249,8 +250,7 @@ mod tests {
     /// Without the limits, other users could wait for seconds.
     #[test]
     fn expensive_patterns_are_rejected() {
-        let all = r"[\x00-\x{10ffff}]";
-        for text in [r"(?iu)[\D]", r"(?iu:[\D])", all, "((a{99}){99}){99}"] {
+        for text in [r"(?iu)[\D]", r"(?iu:[\D])", r"(?iu)[\x00-\x{10ffff}]", "((a{99}){99}){99}"] {
             assert!(Pattern::new(text).is_none(), "{text}");
         }
     }

@@ -16,7 +16,7 @@ pub(crate) fn translate(mut rest: &str) -> Option<String> {
                 regex_syntax::escape_into(literal, &mut text);
                 rest = later;
             }
-            '\\' => text += take_escape(&mut rest)?.text(),
+            '\\' => text += &take_escape(&mut rest)?.into_text(),
             '[' => text += &take_class(&mut rest)?,
             '{' if !is_repetition(rest) => text += r"\{",
             _ => text.push(next),
@@ -25,21 +25,27 @@ pub(crate) fn translate(mut rest: &str) -> Option<String> {
     Some(text)
 }
 
-/// A translated part of a class.
+/// A character or an escape.
 enum Item {
     /// It can begin or end a range.
-    Char(String),
-    Class(String),
+    Literal(char),
+    /// A class or an assertion, translated.
+    Other(String),
 }
 
 impl Item {
-    fn literal(char: char) -> Self {
-        Self::Char(regex_syntax::escape(char.encode_utf8(&mut [0; 4])))
+    fn into_text(self) -> String {
+        match self {
+            Self::Literal(char) => regex_syntax::escape(char.encode_utf8(&mut [0; 4])),
+            Self::Other(text) => text,
+        }
     }
 
-    fn text(&self) -> &str {
-        let (Self::Char(text) | Self::Class(text)) = self;
-        text
+    fn into_text_of_class(self) -> String {
+        match self {
+            Self::Literal(char) if !char.is_ascii() => NOT_ASCII.to_owned(),
+            item => item.into_text(),
+        }
     }
 }
 
@@ -48,9 +54,10 @@ fn take_class(rest: &mut &str) -> Option<String> {
     let mut text = String::from(if take_prefix(rest, "^") { "[^" } else { "[" });
     loop {
         let item = take_item(rest)?;
-        text += item.text();
-        if matches!(item, Item::Char(_)) && !rest.starts_with("-]") && take_prefix(rest, "-") {
-            text.extend(["-", take_item(rest)?.text()]);
+        let can_begin_range = matches!(item, Item::Literal(_));
+        text += &item.into_text_of_class();
+        if can_begin_range && !rest.starts_with("-]") && take_prefix(rest, "-") {
+            text.extend(["-", &take_item(rest)?.into_text_of_class()]);
         }
         if take_prefix(rest, "]") {
             return Some(text + "]");
@@ -64,33 +71,42 @@ fn take_item(rest: &mut &str) -> Option<Item> {
         let name = take_while(&mut later, |char| char == '^' || char.is_ascii_lowercase());
         if take_prefix(&mut later, ":]") {
             *rest = later;
-            return Some(Item::Class(format!("[:{name}:]")));
+            return Some(Item::Other(format!("[:{name}:]")));
         }
     }
     match take_char(rest)? {
         '\\' => take_escape(rest),
-        char if char.is_ascii() => Some(Item::literal(char)),
-        _ => Some(Item::Char(NOT_ASCII.to_owned())),
+        char => Some(Item::Literal(char)),
     }
 }
 
 /// Reads what follows a backslash.
 fn take_escape(rest: &mut &str) -> Option<Item> {
+    let by_code = |digits, radix| char::from_u32(u32::from_str_radix(digits, radix).ok()?);
+    let octal_count = rest.bytes().take(3).take_while(|byte| (b'0'..b'8').contains(byte)).count();
+    // Another single digit is a backreference, which the parser rejects.
+    if octal_count > 1 || rest.starts_with('0') {
+        return by_code(take_argument(rest, octal_count)?, 8).map(Item::Literal);
+    }
     Some(match take_char(rest)? {
-        letter @ ('d' | 'D' | 's' | 'S' | 'w' | 'W') => Item::Class(format!(r"\{letter}")),
         letter @ ('p' | 'P') => {
-            let name = match take_argument(rest, 1)? {
+            let mut name = take_argument(rest, 1)?;
+            let is_negated = take_prefix(&mut name, "^") != (letter == 'P');
+            let name = match name {
                 "L" | "Latin" => "alpha",
                 "Lu" => "upper",
                 "Ll" => "lower",
                 "N" | "Nd" => "digit",
                 _ => return None,
             };
-            Item::Class(format!("[[:{}{name}:]]", if letter == 'P' { "^" } else { "" }))
+            Item::Other(format!("[[:{}{name}:]]", if is_negated { "^" } else { "" }))
         }
-        'x' => Item::Char(format!(r"\x{{{}}}", take_argument(rest, 2)?)),
-        char if char.is_ascii_alphanumeric() => Item::Char(format!(r"\{char}")),
-        char => Item::literal(char),
+        'x' => Item::Literal(by_code(take_argument(rest, 2)?, 16)?),
+        't' => Item::Literal('\t'),
+        'n' => Item::Literal('\n'),
+        'r' => Item::Literal('\r'),
+        char if char.is_ascii_alphanumeric() => Item::Other(format!(r"\{char}")),
+        char => Item::Literal(char),
     })
 }
 
