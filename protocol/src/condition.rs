@@ -91,7 +91,7 @@ coded! {
         AclsOnlyReported = 8 => "allows its clients everything, because security.mode is \"report\"",
         ResetsAdmin = 9 => "resets the password of admin at each start; remove security.reset_admin",
         NoAdministrator = 10 => "has no administrator; set security.admin_password_file or security.super_users",
-        ShortLease = 11 => "is too far from the controller to keep its lease, so its consumers wait for \
+        ShortLease = 11 => "is too far from the other brokers to keep its lease, so its consumers wait for \
             offsets; raise broker.session.timeout.ms with `varve cluster config set`",
     }
 }

@@ -85,7 +85,7 @@ impl Facts {
         let mut brokers = self.overview.brokers.iter().filter(|broker| is_wanted(broker.id));
         let id = brokers.find(|broker| broker.conditions.contains(&condition))?.id;
         let finding =
-            Finding::new("short-lease", format!("broker {id} is far from the controller"))
+            Finding::new("short-lease", format!("broker {id} is far from the other brokers"))
                 .evidence("its lease ends before the next heartbeat returns".to_owned());
         Some(finding.next(
             "give brokers more time; a frozen broker is then replaced later",

@@ -77,6 +77,7 @@ impl Lease {
 
     /// The controller has fenced this broker, so the lease is over.
     pub(crate) fn on_fenced(&self, now: MonotonicMs) {
+        self.slow_heartbeats.store(0, Ordering::Relaxed);
         self.until.send_modify(|until| *until = until.map(|until| until.min(now)));
     }
 
