@@ -25,6 +25,7 @@ use varve_runtime::{Executor, clock};
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{AnyDisk, AppendOrigin, Disk};
 
+use crate::budgets::StateBudgets;
 use crate::connections::{ClosedConnection, Connections};
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::TransactionCoordinator;
@@ -65,6 +66,7 @@ pub struct Broker {
     pub(crate) vitals: Arc<Vitals>,
     /// The memory budgets for requests and responses.
     pub memory: Memory,
+    pub budgets: StateBudgets,
     pub(crate) disk: AnyDisk,
     pub(crate) fetch_sessions: SessionCache,
     pub(crate) shares: ShareLeader,

@@ -20,6 +20,7 @@
 
 mod balancing;
 pub mod broker;
+pub mod budgets;
 mod connections;
 pub mod coordinator;
 mod forward;

@@ -44,6 +44,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use varve_budget::Owner;
 use varve_protocol::wire::EncodedFrame;
 use varve_runtime::Executor;
 
@@ -57,7 +58,7 @@ pub use frame_reader::{Frame, FrameError, FrameReader};
 pub use quic::QuicError;
 pub(crate) use quic::{DATAGRAM_BYTES_MAX, widen};
 pub use response_writer::OnSent;
-pub use slots::{AcceptOrder, Admission, Owner, Ticket};
+pub use slots::{AcceptOrder, Admission, Ticket};
 pub use tls::{ListenerKind, PeerCertificate, Tls};
 pub use transport::{Incoming, Outgoing};
 

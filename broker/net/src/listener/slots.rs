@@ -7,12 +7,13 @@
 //! loses one. So neither a stranger nor a user can lock others out.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use varve_budget::Owner;
 use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::clock;
 use varve_runtime::turns::Turns;
@@ -20,24 +21,6 @@ use varve_runtime::turns::Turns;
 /// A connection must have logged in this long after it was accepted. The slots protect the broker, so
 /// this only cleans up. Kafka allows ten minutes, and librdkafka gives up after 30 s.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Whom a connection is counted for.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Owner {
-    Address(IpAddr),
-    Principal(Arc<str>),
-}
-
-impl Owner {
-    /// One machine can have all IPv6 addresses of a /64 network.
-    #[must_use]
-    pub fn of_address(address: IpAddr) -> Self {
-        Self::Address(match address.to_canonical() {
-            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-            address => address,
-        })
-    }
-}
 
 /// When a connection was accepted. Coordinators detect late requests by this order.
 #[derive(Clone, Copy, Debug, Default)]

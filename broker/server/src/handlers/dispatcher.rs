@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use varve_budget::Owner;
 use varve_config::KafkaListenerConfig;
 use varve_controller::check_security_version;
 use varve_net::listener::{
-    FrameStart, Handled, Owner, Peer, PeerCertificate, Response, ResponseFuture, Service,
-    SessionEnd,
+    FrameStart, Handled, Peer, PeerCertificate, Response, ResponseFuture, Service, SessionEnd,
 };
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{
@@ -108,12 +108,9 @@ impl Service for ClientService {
         Session { connection, ..Session::new(Login::new(&self.listener, anonymous, certificate)) }
     }
 
-    fn owner(&self, peer: &Peer, session: &Session) -> Option<Owner> {
+    fn owner(&self, _: &Peer, session: &Session) -> Option<Owner> {
         let login = session.login.lock();
-        login.is_admitted().then(|| match &login.caller().principal {
-            Principal::User(principal) => Owner::Principal(Arc::clone(principal)),
-            _ => Owner::of_address(peer.remote.ip()),
-        })
+        login.is_admitted().then(|| login.caller().owner())
     }
 
     fn share(&self, session: &Session) -> Share {

@@ -40,6 +40,7 @@ use super::observer::BrokerMonitor;
 use super::page_cache;
 use super::serving::Serving;
 use crate::broker::Broker;
+use crate::budgets::StateBudgets;
 use crate::connections::Connections;
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::marker_writer::MarkerWriter;
@@ -363,6 +364,7 @@ impl Joined {
         let metrics = Arc::clone(&bound.monitor.metrics);
         let forwarder =
             cluster.membership.as_ref().map(|membership| Arc::clone(&membership.forwarder));
+        let budgets = StateBudgets::new(config);
         let groups =
             GroupCoordinator::start(config, metadata.clone(), partitions.clone(), metrics.clone());
         let marker_writer = MarkerWriter {
@@ -427,6 +429,7 @@ impl Joined {
             metrics,
             vitals: Arc::clone(&bound.monitor.vitals),
             memory,
+            budgets,
             forwarder,
             throttle: cluster
                 .membership

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use varve_budget::Owner;
 use varve_metadata::{Decision, MetadataImage, Requester};
 use varve_protocol::acl::{ADMINISTRATORS, ANONYMOUS, Operation, Resource, USER_PREFIX};
 use varve_protocol::messages::ForwardRequest;
@@ -108,6 +109,15 @@ impl Caller {
             .find(|mode| *mode as i8 == request.acl_mode);
         let mode_min = theirs.unwrap_or(AclMode::Enforce);
         Self { principal, roles: request.roles.clone(), mode_min, tenant: None, ..own }
+    }
+
+    /// Whom the state and the work of its requests are charged to.
+    pub(crate) fn owner(&self) -> Owner {
+        match &self.principal {
+            Principal::Broker => Owner::Unknown,
+            Principal::Anonymous => Owner::of_address(self.host),
+            Principal::User(principal) => Owner::Principal(Arc::clone(principal)),
+        }
     }
 
     pub(crate) fn mode(&self) -> AclMode {

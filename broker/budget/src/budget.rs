@@ -1,0 +1,229 @@
+//! A limit that owners share.
+//!
+//! An owner may grow while it holds at most three times what stays free. So a user who is alone gets
+//! three quarters, the next one three quarters of the rest, and the largest owner is always the first
+//! to be rejected. Source: Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory
+//! packet switches", 1998.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::owner::Owner;
+
+/// An owner may hold this many times what is free.
+const FREE_FACTOR: u64 = 3;
+/// A budget is nearly full when its largest owner holds this much of what it may hold.
+const NEARLY_FULL_PERCENT: u128 = 80;
+/// How many owners [`BudgetUsage`] lists.
+const LISTED_OWNERS_MAX: usize = 5;
+
+/// The limit for one kind of state, in bytes or in entries. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Budget {
+    limit: u64,
+    /// Held while one amount changes, or while the amounts are listed.
+    accounts: Arc<Mutex<Accounts>>,
+}
+
+#[derive(Debug, Default)]
+struct Accounts {
+    /// Invariant: the sum of `by_owner`.
+    held: u64,
+    /// Invariant: no amount is 0.
+    by_owner: BTreeMap<Owner, u64>,
+}
+
+/// The owner may hold no more of a [`Budget`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OverBudget;
+
+impl Budget {
+    #[must_use]
+    pub fn new(limit: u64) -> Self {
+        Self { limit, accounts: Arc::default() }
+    }
+
+    #[must_use]
+    pub fn limit(&self) -> u64 {
+        self.limit
+    }
+
+    /// Charges state that exists already, even above the limit.
+    #[must_use]
+    pub fn hold(&self, owner: &Owner, amount: u64) -> Charge {
+        let mut charge = Charge { budget: self.clone(), owner: owner.clone(), amount: 0 };
+        charge.set(amount);
+        charge
+    }
+
+    /// Charges state that is about to be created. An amount of 0 always succeeds.
+    ///
+    /// # Errors
+    /// If the owner would leave too little for others.
+    pub fn take(&self, owner: &Owner, amount: u64) -> Result<Charge, OverBudget> {
+        let mut charge = self.hold(owner, 0);
+        charge.grow(amount).map(|()| charge)
+    }
+
+    /// Whether [`Self::take`] would succeed now.
+    #[must_use]
+    pub fn admits(&self, owner: &Owner, amount: u64) -> bool {
+        self.accounts.lock().admits(self.limit, owner, amount)
+    }
+
+    #[must_use]
+    pub fn held_by(&self, owner: &Owner) -> u64 {
+        self.accounts.lock().held_by(owner)
+    }
+
+    /// Visits all owners.
+    #[must_use]
+    pub fn usage(&self) -> BudgetUsage {
+        let accounts = self.accounts.lock();
+        let mut owners: Vec<_> = accounts.by_owner.iter().collect();
+        owners.sort_by_key(|(_, amount)| Reverse(**amount));
+        let largest = owners.into_iter().take(LISTED_OWNERS_MAX);
+        let largest = largest.map(|(owner, amount)| (owner.clone(), *amount)).collect();
+        BudgetUsage { held: accounts.held, limit: self.limit, largest }
+    }
+}
+
+impl Accounts {
+    fn held_by(&self, owner: &Owner) -> u64 {
+        self.by_owner.get(owner).copied().unwrap_or(0)
+    }
+
+    fn admits(&self, limit: u64, owner: &Owner, amount: u64) -> bool {
+        let free = limit.saturating_sub(self.held.saturating_add(amount));
+        let own = self.held_by(owner).saturating_add(amount);
+        amount == 0 || own <= free.saturating_mul(FREE_FACTOR)
+    }
+
+    fn replace(&mut self, owner: &Owner, old: u64, new: u64) {
+        self.held = self.held - old + new;
+        match self.held_by(owner) - old + new {
+            0 => self.by_owner.remove(owner),
+            own => self.by_owner.insert(owner.clone(), own),
+        };
+    }
+}
+
+/// What one piece of state holds of a [`Budget`], until it is dropped.
+#[derive(Debug)]
+pub struct Charge {
+    budget: Budget,
+    owner: Owner,
+    amount: u64,
+}
+
+impl Charge {
+    #[must_use]
+    pub fn owner(&self) -> &Owner {
+        &self.owner
+    }
+
+    #[must_use]
+    pub fn amount(&self) -> u64 {
+        self.amount
+    }
+
+    /// The state is about to grow. An amount of 0 always succeeds.
+    ///
+    /// # Errors
+    /// If the owner would leave too little for others. The charge stays as it is.
+    pub fn grow(&mut self, amount: u64) -> Result<(), OverBudget> {
+        if amount == 0 {
+            return Ok(());
+        }
+        let mut accounts = self.budget.accounts.lock();
+        if !accounts.admits(self.budget.limit, &self.owner, amount) {
+            return Err(OverBudget);
+        }
+        accounts.replace(&self.owner, 0, amount);
+        self.amount += amount;
+        Ok(())
+    }
+
+    /// The state has this size now, even above the limit.
+    pub fn set(&mut self, amount: u64) {
+        let old = std::mem::replace(&mut self.amount, amount);
+        if old != amount {
+            self.budget.accounts.lock().replace(&self.owner, old, amount);
+        }
+    }
+
+    /// Charges the same amount to another owner, even above the limit.
+    pub fn transfer(&mut self, owner: &Owner) {
+        *self = self.budget.hold(owner, self.amount);
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// How much of a [`Budget`] is in use.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BudgetUsage {
+    pub held: u64,
+    pub limit: u64,
+    /// The first few owners with their amounts, the largest first.
+    pub largest: Vec<(Owner, u64)>,
+}
+
+impl BudgetUsage {
+    /// Whether the largest owner will soon be rejected, or is already.
+    #[must_use]
+    pub fn is_nearly_full(&self) -> bool {
+        let Some((_, own)) = self.largest.first() else { return false };
+        let available = u128::from(self.limit.saturating_sub(self.held - own));
+        let own_max = available * u128::from(FREE_FACTOR) / u128::from(FREE_FACTOR + 1);
+        100 * u128::from(*own) >= NEARLY_FULL_PERCENT * own_max
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn user(name: &str) -> Owner {
+        Owner::Principal(format!("User:{name}").into())
+    }
+
+    #[test]
+    fn each_owner_leaves_a_reserve_for_others() {
+        let budget = Budget::new(1_600);
+        let mut first = budget.take(&user("first"), 1_200).unwrap();
+        assert_eq!(first.grow(1), Err(OverBudget));
+        assert!(!budget.admits(&user("second"), 301));
+        let _second = budget.take(&user("second"), 300).unwrap();
+        assert!(budget.admits(&user("third"), 75));
+        assert_eq!(first.grow(0), Ok(()));
+    }
+
+    #[test]
+    fn a_dropped_charge_leaves_nothing() {
+        let budget = Budget::new(100);
+        let mut charge = budget.hold(&Owner::Unknown, 500);
+        charge.transfer(&user("ann"));
+        charge.set(200);
+        assert_eq!(budget.usage().largest, [(user("ann"), 200)]);
+        drop(charge);
+        assert_eq!(budget.usage(), BudgetUsage { held: 0, limit: 100, largest: Vec::new() });
+    }
+
+    #[test]
+    fn a_budget_is_nearly_full_before_it_rejects() {
+        let budget = Budget::new(1_000);
+        let mut charge = budget.hold(&user("ann"), 599);
+        assert!(!budget.usage().is_nearly_full());
+        charge.set(600);
+        assert!(budget.usage().is_nearly_full());
+        assert!(budget.admits(&user("ann"), 150));
+    }
+}
