@@ -97,9 +97,18 @@ impl Accounts {
     }
 
     fn admits(&self, limit: u64, owner: &Owner, amount: u64) -> bool {
-        let free = limit.saturating_sub(self.held.saturating_add(amount));
         let own = self.held_by(owner).saturating_add(amount);
-        amount == 0 || own <= free.saturating_mul(FREE_FACTOR)
+        let fits = |held: u64| {
+            own <= limit.saturating_sub(held.saturating_add(amount)).saturating_mul(FREE_FACTOR)
+        };
+        amount == 0 || fits(self.held) || fits(self.held - self.excess(limit))
+    }
+
+    /// What the largest owner holds beyond its share, such as the state of a failed broker. It does not
+    /// take the reserve from others.
+    fn excess(&self, limit: u64) -> u64 {
+        let largest = self.by_owner.values().copied().max().unwrap_or(0);
+        largest.saturating_sub(limit - limit / (FREE_FACTOR + 1))
     }
 
     fn replace(&mut self, owner: &Owner, old: u64, new: u64) {
@@ -204,6 +213,15 @@ mod tests {
         let _second = budget.take(&user("second"), 300).unwrap();
         assert!(budget.admits(&user("third"), 75));
         assert_eq!(first.grow(0), Ok(()));
+    }
+
+    #[test]
+    fn an_owner_above_the_limit_leaves_the_same_reserve() {
+        let budget = Budget::new(1_600);
+        let _loaded = budget.hold(&user("first"), 2_400);
+        assert!(!budget.admits(&user("first"), 1));
+        assert!(budget.admits(&user("second"), 300));
+        assert!(!budget.admits(&user("second"), 301));
     }
 
     #[test]

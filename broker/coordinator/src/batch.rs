@@ -61,6 +61,15 @@ impl Operation {
         Self { id, kind: OperationKind::Marker(marker), records: Vec::new(), size: MARKER_BYTES }
     }
 
+    pub(crate) fn id(&self) -> AppendId {
+        self.id
+    }
+
+    /// The size of its records in the log, rounded up.
+    pub(crate) fn size(&self) -> usize {
+        self.size
+    }
+
     /// The origin that the append must have, if it matters.
     fn origin(&self) -> Option<AppendOrigin> {
         match self.kind {

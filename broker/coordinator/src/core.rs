@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{LeaderEpoch, Now, TopicId};
 
@@ -34,6 +35,8 @@ pub enum Output<M: StateMachine, R> {
     Response(R, M::Response),
     /// Handle an event of the state machine.
     Event(M::Event),
+    /// Count an append of this many bytes for an owner.
+    Written(Owner, usize),
 }
 
 impl<M: StateMachine, R> CoordinatorCore<M, R> {
@@ -140,22 +143,23 @@ impl<M: StateMachine, R> CoordinatorCore<M, R> {
     /// queues the appends of the state machine.
     pub fn poll_output(&mut self) -> Option<Output<M, R>> {
         while let Some(effect) = self.machine.poll_effect() {
-            match effect {
-                Effect::Response { token, response } => {
-                    if let Some(request) = self.requests.remove(&token) {
-                        return Some(Output::Response(request, response));
-                    }
-                }
-                Effect::Append { id, records } => {
-                    self.queue.push_back(Operation::encode(id, None, &records));
-                }
-                Effect::AppendInTransaction { id, transaction, records } => {
-                    self.queue.push_back(Operation::encode(id, Some(transaction), &records));
-                }
-                Effect::AppendMarker { id, marker } => {
-                    self.queue.push_back(Operation::marker(id, marker));
-                }
+            let operation = match effect {
+                Effect::Response { token, response } => match self.requests.remove(&token) {
+                    Some(request) => return Some(Output::Response(request, response)),
+                    None => continue,
+                },
                 Effect::Event(event) => return Some(Output::Event(event)),
+                Effect::Append { id, records } => Operation::encode(id, None, &records),
+                Effect::AppendInTransaction { id, transaction, records } => {
+                    Operation::encode(id, Some(transaction), &records)
+                }
+                Effect::AppendMarker { id, marker } => Operation::marker(id, marker),
+            };
+            let owner = self.machine.owner_of(operation.id());
+            let written = owner.map(|owner| Output::Written(owner.clone(), operation.size()));
+            self.queue.push_back(operation);
+            if written.is_some() {
+                return written;
             }
         }
         None

@@ -14,6 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use varve_budget::Owner;
 use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::ConfigLayers;
 use varve_protocol::error_code::ErrorCode;
@@ -88,6 +89,11 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     /// more often.
     fn expiration_ms(&self) -> i64 {
         i64::MAX
+    }
+
+    /// Whom the records of a pending append are charged to. `None` if they need no limit.
+    fn owner_of(&self, _id: AppendId) -> Option<&Owner> {
+        None
     }
 
     /// What its state occupies. All coordinators of one kind on a broker share the limits.

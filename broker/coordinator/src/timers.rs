@@ -37,6 +37,10 @@ impl<T: Ord> Timers<T> {
         self.entries.pop_first()
     }
 
+    pub fn retain(&mut self, mut is_kept: impl FnMut(MonotonicMs, &T) -> bool) {
+        self.entries.retain(|(at, timer)| is_kept(*at, timer));
+    }
+
     pub fn clear(&mut self) {
         self.entries.clear();
     }

@@ -1,5 +1,6 @@
 //! The requests that commit offsets.
 
+use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Now, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
 
@@ -15,6 +16,8 @@ const OFFSET_BYTES: usize = 64;
 /// long.
 #[derive(Clone, Debug)]
 pub struct Commit {
+    /// The sender. A new group is charged to it.
+    pub owner: Owner,
     pub group_id: String,
     /// The member's id, or empty.
     pub member_id: String,

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
+use varve_budget::Owner;
 use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::ConfigLayers;
 use varve_protocol::error_code::ErrorCode;
@@ -22,9 +23,9 @@ use super::records::CoordinatorRecord;
 use super::replay::Replay;
 use super::settings::GroupSettings;
 use super::step::{Context, Outbox, Step};
-use super::timer::Timer;
+use super::timer::{GroupTimers, Timer};
 use crate::state_machine::{AppendId, Phase, StateMachine};
-use crate::usage::{ByteEstimate, Usage};
+use crate::usage::Usage;
 
 mod members;
 mod modern;
@@ -43,7 +44,6 @@ pub struct Coordinator {
     /// offsets until the producer's transaction ends.
     transactions: BTreeSet<(ProducerId, GroupId)>,
     producer_connections: ProducerConnections,
-    size: ByteEstimate,
     out: Outbox,
 }
 
@@ -57,7 +57,6 @@ impl Coordinator {
             groups: BTreeMap::new(),
             transactions: BTreeSet::new(),
             producer_connections: ProducerConnections::default(),
-            size: ByteEstimate::default(),
             out: Outbox::default(),
         }
     }
@@ -86,7 +85,8 @@ impl Coordinator {
             };
             let offsets = replayed.offsets;
             let pending_offsets = replayed.pending_offsets;
-            let group = Group { kind, offsets, pending_offsets, ..Group::new(id, now) };
+            let new = Group::new(id, &Owner::Unknown, &self.context.settings, now);
+            let group = Group { kind, offsets, pending_offsets, ..new };
             self.context.members_here += group.modern().map_or(0, |modern| modern.members().len());
             for producer_id in group.pending_offsets.producers() {
                 self.transactions.insert((producer_id, group.id.clone()));
@@ -95,8 +95,17 @@ impl Coordinator {
         }
     }
 
-    fn is_full(&self) -> bool {
-        self.groups.len() + self.size.elsewhere.entries >= self.context.settings.groups_max
+    /// The group with this ID. A new one is charged to `owner`.
+    fn group_or_new(&mut self, id: &GroupId, owner: &Owner, now: Now) -> &mut Group {
+        let new = || Group::new(id.clone(), owner, &self.context.settings, now);
+        self.groups.entry(id.clone()).or_insert_with(new)
+    }
+
+    /// Removes a group from memory.
+    fn take_group(&mut self, id: &str) -> Option<Group> {
+        let group = self.groups.remove(id)?;
+        self.on_released(group.bytes.amount());
+        Some(group)
     }
 
     /// The group, if it exists.
@@ -115,7 +124,7 @@ impl Coordinator {
 
     fn drop_if_unused(&mut self, id: &str) {
         if self.groups.get(id).is_some_and(Group::is_unused) {
-            self.groups.remove(id);
+            self.take_group(id);
         }
     }
 
@@ -127,7 +136,14 @@ impl Coordinator {
         input: impl FnOnce(&mut ClassicGroup, &mut Step<'_>) -> T,
     ) -> Option<T> {
         let group = self.groups.get_mut(id)?.classic_mut()?;
+        let outline = |group: &ClassicGroup| {
+            (group.state(), group.generation, group.members.len(), group.pending_members.len())
+        };
+        let before = outline(group);
         let result = input(group, &mut step(&self.context, &mut self.out, now));
+        if outline(group) != before {
+            self.recount(id);
+        }
         self.drop_if_unused(id);
         Some(result)
     }
@@ -143,6 +159,7 @@ impl Coordinator {
         let is_dead = group.is_dead;
         let group = group.modern_mut()?;
         let count_before = group.members().len();
+        let partitions_before = group.partition_count();
         let mut step = step(&self.context, &mut self.out, now);
         let result = input(group, &mut step);
         if !is_dead {
@@ -150,6 +167,9 @@ impl Coordinator {
         }
         self.context.members_here =
             self.context.members_here + group.members().len() - count_before;
+        if group.members().len() != count_before || group.partition_count() != partitions_before {
+            self.recount(id);
+        }
         Some(result)
     }
 
@@ -200,7 +220,7 @@ impl StateMachine for Coordinator {
     fn on_loaded(&mut self, now: Now, replay: Replay, is_live: impl Fn(&str, TopicId) -> bool) {
         assert_eq!(self.phase, Phase::Loading, "a coordinator loads once for each election");
         self.activate(now, replay);
-        self.count_bytes(now);
+        self.recount_all();
         self.forget_deleted_topics(now, is_live);
     }
 
@@ -224,8 +244,7 @@ impl StateMachine for Coordinator {
         }
         self.context.members_here = 0;
         self.transactions.clear();
-        self.size.clear();
-        self.out.timers.clear();
+        self.out.timers = GroupTimers::default();
     }
 
     fn on_appended(&mut self, now: Now, id: AppendId, result: Result<(), ErrorCode>) {
@@ -234,16 +253,18 @@ impl StateMachine for Coordinator {
         assert_eq!(first, id, "appends complete in their order");
         let mut step = step(&self.context, &mut self.out, now);
         match pending {
-            Pending::Commit { group, producer_id, offsets, token } => {
+            Pending::Commit { group, producer_id, offsets, token, reserved } => {
                 let error = result.map_or_else(commit_error, |()| ErrorCode::None);
                 step.respond(token, Response::Commit(error));
-                match (result, producer_id) {
-                    (Ok(()), None) => self.on_committed(now, group, offsets),
-                    (Ok(()), Some(producer_id)) => {
-                        self.on_committed_in_transaction(now, producer_id, group, offsets);
-                    }
-                    (Err(_), _) => {}
+                if result.is_err() {
+                    return;
                 }
+                self.group_or_new(&group, reserved.bytes.owner(), now);
+                match producer_id {
+                    None => self.on_committed(&group, offsets),
+                    Some(id) => self.on_committed_in_transaction(id, &group, offsets),
+                }
+                self.on_added(&group, reserved);
             }
             Pending::Marker { marker, token } => {
                 let error = result.map_or_else(commit_error, |()| ErrorCode::None);
@@ -287,14 +308,14 @@ impl StateMachine for Coordinator {
                         step.out.timers.arm(now.monotonic, Timer::Write(id));
                     }
                     _ => {
-                        if let Some(group) = self.groups.remove(&id) {
-                            group.end(step.out, ErrorCode::CoordinatorNotAvailable);
+                        if let Some(group) = self.take_group(&id) {
+                            group.end(&mut self.out, ErrorCode::CoordinatorNotAvailable);
                         }
                     }
                 }
                 if let Some(token) = token {
                     let error = result.map_or_else(metadata_error, |()| ErrorCode::None);
-                    step.respond(token, Response::Delete(error));
+                    self.out.respond(token, Response::Delete(error));
                 }
             }
             Pending::RemoveOffsets { group, offsets, token } => {
@@ -308,6 +329,7 @@ impl StateMachine for Coordinator {
                     let error = result.map_or_else(metadata_error, |()| ErrorCode::None);
                     step.respond(token, Response::Delete(error));
                 }
+                self.recount(&group);
             }
         }
     }
@@ -352,20 +374,22 @@ impl StateMachine for Coordinator {
         if self.phase == Phase::Active {
             self.forget_deleted_topics(now, is_live);
             self.expire_offsets(now);
-            self.count_bytes(now);
+            self.recount_all();
+        }
+    }
+
+    fn owner_of(&self, id: AppendId) -> Option<&Owner> {
+        match self.out.appends.get(&id)? {
+            Pending::Commit { reserved, .. } => Some(reserved.bytes.owner()),
+            pending => self.groups.get(pending.group()?).map(Group::owner),
         }
     }
 
     fn usage(&self) -> Usage {
-        Usage {
-            entries: self.groups.len(),
-            bytes: self.size.bytes(),
-            members: self.context.members_here,
-        }
+        Usage { entries: self.groups.len(), bytes: 0, members: self.context.members_here }
     }
 
     fn on_usage_elsewhere(&mut self, usage: Usage) {
-        self.size.elsewhere = usage;
         self.context.members_elsewhere = usage.members;
     }
 

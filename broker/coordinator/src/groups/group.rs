@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use varve_budget::{Charge, Owner};
 use varve_protocol::consumer_protocol::PROTOCOL_TYPE;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Now, TimestampMs};
@@ -17,7 +18,9 @@ use super::modern::group::ModernGroup;
 use super::names::{GroupType, StateName};
 use super::offsets::{Committed, Offsets, Positions};
 use super::pending_offsets::PendingOffsets;
+use super::settings::GroupSettings;
 use super::step::Outbox;
+use super::timer::Timer;
 
 /// A member that was removed fails for good if its group is gone too. So an empty group stays this long.
 const EMPTY_MS_MIN: i64 = 600_000;
@@ -32,6 +35,10 @@ pub struct Group {
     pub(super) is_dead: bool,
     /// Whether this coordinator has converted it to a classic group.
     pub(super) was_modern: bool,
+    /// Its size when it was last counted.
+    pub(super) bytes: Charge,
+    /// Its place among the groups of the broker. It has the same owner.
+    pub(super) count: Charge,
 }
 
 /// The members of a group.
@@ -44,10 +51,24 @@ pub enum GroupKind {
 
 impl Group {
     /// A group without members and offsets.
-    pub(super) fn new(id: GroupId, now: Now) -> Self {
+    pub(super) fn new(id: GroupId, owner: &Owner, settings: &GroupSettings, now: Now) -> Self {
         let kind = GroupKind::Classic(Box::new(ClassicGroup::new(id.clone(), now)));
-        let (offsets, pending_offsets) = Default::default();
-        Self { id, kind, offsets, pending_offsets, is_dead: false, was_modern: false }
+        Self {
+            id,
+            kind,
+            offsets: Offsets::default(),
+            pending_offsets: PendingOffsets::default(),
+            is_dead: false,
+            was_modern: false,
+            bytes: settings.bytes.hold(owner, 0),
+            count: settings.count.hold(owner, 1),
+        }
+    }
+
+    /// Whom the group is charged to: the user that has created it.
+    #[must_use]
+    pub fn owner(&self) -> &Owner {
+        self.bytes.owner()
     }
 
     #[must_use]
@@ -196,6 +217,14 @@ impl Group {
                         && now.wall.0 - group.assigned_at().0 >= EMPTY_MS_MIN
                 }
             }
+    }
+
+    /// Whether the group still waits for this entry of a timer.
+    pub(super) fn awaits(&self, timer: &Timer, entry: MonotonicMs) -> bool {
+        match &self.kind {
+            GroupKind::Classic(group) => group.awaits(timer, entry),
+            GroupKind::Modern(group) => group.awaits(timer, entry),
+        }
     }
 
     /// Fails the requests that wait for the group.

@@ -61,6 +61,10 @@ impl<T> Offsets<T> {
         self.topics.values().map(BTreeMap::len).sum()
     }
 
+    pub(super) fn topic_count(&self) -> usize {
+        self.topics.len()
+    }
+
     /// Whether there is none.
     #[must_use]
     pub fn is_empty(&self) -> bool {

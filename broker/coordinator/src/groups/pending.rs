@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use varve_budget::Charge;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::ProducerId;
 
@@ -23,6 +24,7 @@ pub(crate) enum Pending {
         producer_id: Option<ProducerId>,
         offsets: Vec<(String, i32, Committed)>,
         token: Token,
+        reserved: Reservation,
     },
     /// The offsets of a transaction become visible if it was committed. Otherwise they are dropped.
     Marker { marker: TransactionMarker, token: Token },
@@ -42,6 +44,32 @@ pub(crate) enum Pending {
     DeleteGroup { group: GroupId, token: Option<Token> },
     /// These offsets are removed.
     RemoveOffsets { group: GroupId, offsets: Positions, token: Option<Token> },
+}
+
+impl Pending {
+    /// The group whose records are appended.
+    pub(super) fn group(&self) -> Option<&GroupId> {
+        match self {
+            Self::Commit { group, .. }
+            | Self::Reserve { group, .. }
+            | Self::Assignment { group, .. }
+            | Self::Emptied { group, .. }
+            | Self::Changes { group }
+            | Self::Conversion { group, .. }
+            | Self::DeleteGroup { group, .. }
+            | Self::RemoveOffsets { group, .. } => Some(group),
+            Self::Replacement(replacement) => Some(&replacement.group),
+            Self::Marker { .. } => None,
+        }
+    }
+}
+
+/// What a request is about to add to a group. It is charged until the group has been counted.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    pub(super) bytes: Charge,
+    /// 1 for a new group, otherwise 0.
+    pub(super) count: Charge,
 }
 
 /// A static member that came back under a new member id.

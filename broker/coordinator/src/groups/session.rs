@@ -107,6 +107,11 @@ impl MemberSession {
         self.newest_connection > connection
     }
 
+    /// Whether this entry of the timer counts.
+    pub(crate) fn awaits(&self, entry: MonotonicMs) -> bool {
+        self.armed == Some(entry)
+    }
+
     /// Whether the session is shortened, because its connection has closed.
     pub(crate) fn is_shortened(&self) -> bool {
         self.early_deadline.is_some()

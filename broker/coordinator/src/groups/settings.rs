@@ -1,11 +1,13 @@
 //! What the operator decides about groups, as plain numbers.
 
+use varve_budget::Budget;
+
 /// Bytes of an id, a name or a text that goes into a record, whose length field has 15 bits; what is
 /// left is room for the suffix of a member id.
 pub const TEXT_BYTES_MAX: usize = i16::MAX as usize - 64;
 
 /// Bounds and delays of the group protocol.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct GroupSettings {
     /// How long the first rebalance of an empty group waits for more members.
     pub initial_rebalance_delay_ms: i64,
@@ -18,9 +20,9 @@ pub struct GroupSettings {
     /// Members of one group.
     pub members_max: usize,
     /// Groups of all coordinators of a broker.
-    pub groups_max: usize,
+    pub count: Budget,
     /// Bytes of these groups, with their members and offsets.
-    pub bytes_max: usize,
+    pub bytes: Budget,
     /// Open transactions with offsets in one partition of the offsets topic, counted once for each
     /// of their groups.
     pub transactions_max: usize,
@@ -39,8 +41,8 @@ impl Default for GroupSettings {
             session_timeout_ms_max: 1_800_000,
             new_member_timeout_ms: 300_000,
             members_max: 10_000,
-            groups_max: 100_000,
-            bytes_max: 256 << 20,
+            count: Budget::new(100_000),
+            bytes: Budget::new(256 << 20),
             transactions_max: 100_000,
             member_metadata_bytes_max: 4 << 20,
             offsets_retention_ms: 7 * 24 * 3_600_000,

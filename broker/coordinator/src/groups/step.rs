@@ -10,16 +10,15 @@ use super::effect::{Effect, GroupEvent, JoinResponse, Response, SyncResponse};
 use super::pending::Pending;
 use super::records::CoordinatorRecord;
 use super::settings::GroupSettings;
-use super::timer::Timer;
+use super::timer::GroupTimers;
 use crate::marker::TransactionMarker;
 use crate::state_machine::{AppendId, Token, VerifiedTransaction};
-use crate::timers::Timers;
 
 /// The effects, deadlines and pending appends of a coordinator.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub(super) effects: VecDeque<Effect>,
-    pub(super) timers: Timers<Timer>,
+    pub(super) timers: GroupTimers,
     /// Invariant: keys are below `next_append`; they leave in order.
     pub(super) appends: BTreeMap<AppendId, Pending>,
     next_append: u64,

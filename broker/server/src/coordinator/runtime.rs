@@ -7,16 +7,19 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
+use varve_budget::Owner;
 use varve_coordinator::{StateMachine, Token, partition_of};
 use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
     BrokerId, LeaderEpoch, Now, PartitionIndex, TopicId, TopicIdPartition,
 };
+use varve_runtime::clock;
 use varve_runtime::spawn::Tasks;
 
 use super::kind::CoordinatorKind;
@@ -51,7 +54,13 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
     /// Starts the coordinators of the partitions that this broker leads, and follows the metadata
     /// until [`CoordinatorRuntime::close`].
     pub(crate) fn start(kind: K, metadata: MetadataHandle, partitions: Partitions) -> Self {
-        let context = CoordinatorContext { kind, metadata, partitions, usage: Mutex::default() };
+        let context = CoordinatorContext {
+            kind,
+            metadata,
+            partitions,
+            usage: Mutex::default(),
+            writes: Mutex::default(),
+        };
         let runtime = Self {
             shared: Arc::new(RuntimeState {
                 context: Arc::new(context),
@@ -265,6 +274,19 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
         input: impl FnOnce(&mut K::Machine, Now, Token),
     ) -> Result<<K::Machine as StateMachine>::Response, ErrorCode> {
         self.coordinator(id).await?.ask(input).await
+    }
+
+    /// Waits while too much has been written for the owner of an ID. `owner_of` finds that owner.
+    pub(crate) async fn wait_to_write(&self, id: &str, owner_of: impl Fn(&K::Machine) -> Owner) {
+        let writes = &self.shared.context.writes;
+        while writes.lock().is_blocking(clock::monotonic()) {
+            let Ok(owner) = self.step(id, |machine, _| owner_of(machine)).await else { return };
+            let wait_ms = writes.lock().wait_ms(&owner, clock::monotonic());
+            if wait_ms == 0 {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(wait_ms.cast_unsigned())).await;
+        }
     }
 
     /// Calls the state machine of a partition with a request whose response follows later.

@@ -28,6 +28,7 @@ use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::kind::{CoordinatorKind, LogEvent};
 use super::load::{LoadError, LoadedLog, load};
+use super::write_rates::{WriteRates, rate_of};
 use crate::metadata_log::MetadataHandle;
 
 /// Entries expire late by at most this fraction of their expiration time.
@@ -51,6 +52,8 @@ pub(super) struct CoordinatorContext<K> {
     pub(super) partitions: Partitions,
     /// Of all their state machines. Guarded for a sum.
     pub(super) usage: Mutex<Usage>,
+    /// Held for one owner's figure.
+    pub(super) writes: Mutex<WriteRates>,
 }
 
 /// The coordinator of one partition.
@@ -253,6 +256,10 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
                     let _ = request.send(response);
                 }
                 Output::Event(event) => self.context.kind.on_event(event),
+                Output::Written(owner, bytes) => {
+                    let rate = rate_of(&owner, &self.context.metadata.load());
+                    self.context.writes.lock().on_written(owner, bytes, rate, clock::monotonic());
+                }
             }
         }
         let usage = inner.core.machine().usage();

@@ -365,8 +365,13 @@ impl Joined {
         let forwarder =
             cluster.membership.as_ref().map(|membership| Arc::clone(&membership.forwarder));
         let budgets = StateBudgets::new(config);
-        let groups =
-            GroupCoordinator::start(config, metadata.clone(), partitions.clone(), metrics.clone());
+        let groups = GroupCoordinator::start(
+            config,
+            &budgets,
+            metadata.clone(),
+            partitions.clone(),
+            metrics.clone(),
+        );
         let marker_writer = MarkerWriter {
             metadata: metadata.clone(),
             partitions: partitions.clone(),

@@ -232,7 +232,7 @@ static EFFECTS: &[Effect] = &[
     effect(&[("groups.session_timeout_min_ms", "\"1s\"")], short_session, ("26", "0")),
     effect(&[("groups.session_timeout_max_ms", "\"10s\"")], long_session, ("0", "26")),
     effect(&[("groups.members_max", "1")], second_member, ("waits", "81")),
-    effect(&[("groups.groups_max", "1")], second_group, ("0", "44")),
+    effect(&[("groups.groups_max", "2")], second_group, ("0", "44")),
     effect(
         &[("groups.remove_disconnected_members", "false")],
         disconnected_member,

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use varve_metadata::MetadataImage;
 use varve_protocol::consumer_protocol::PROTOCOL_TYPE;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Now, TimestampMs};
@@ -261,6 +262,31 @@ impl ClassicGroup {
             && self.pending_members.is_empty()
     }
 
+    pub(crate) fn awaits(&self, timer: &Timer, entry: MonotonicMs) -> bool {
+        match (timer, &self.state) {
+            (Timer::Session(_, id), _) => {
+                let member = self.members.get(id).map(|member| &member.session);
+                let pending = self.pending_members.get(id).map(|pending| &pending.session);
+                member.or(pending).is_some_and(|session| session.awaits(entry))
+            }
+            (Timer::Join(_), State::PreparingRebalance(phase)) => phase.deadline == Some(entry),
+            (Timer::Sync(_), State::CompletingRebalance { sync, .. } | State::Stable(sync)) => {
+                sync.deadline == Some(entry)
+            }
+            _ => false,
+        }
+    }
+
+    /// An emptied map keeps a node of up to several kilobytes.
+    pub(crate) fn free_empty_maps(&mut self) {
+        if self.members.is_empty() && self.pending_members.is_empty() {
+            self.members = BTreeMap::new();
+            self.pending_members = BTreeMap::new();
+            self.static_members = BTreeMap::new();
+            self.supported = BTreeMap::new();
+        }
+    }
+
     /// Responds to all requests that wait for a rebalance.
     pub(crate) fn fail_waiting(&mut self, out: &mut Outbox, error: ErrorCode) {
         for member in self.members.values_mut() {
@@ -473,8 +499,8 @@ impl ClassicGroup {
     }
 
     /// The union of the members' subscriptions; `None` if this is not a group of consumers, or if
-    /// the metadata of a member cannot be decoded.
-    pub(crate) fn compute_subscribed(&self) -> Option<BTreeSet<String>> {
+    /// the metadata of a member cannot be decoded or has too many names.
+    pub(crate) fn compute_subscribed(&self, image: &MetadataImage) -> Option<BTreeSet<String>> {
         if self.protocol_type.as_deref() != Some(PROTOCOL_TYPE) {
             return None;
         }
@@ -482,11 +508,9 @@ impl ClassicGroup {
             return Some(BTreeSet::new());
         }
         let protocol = self.protocol_name.as_deref()?;
-        let mut topics = BTreeSet::new();
-        for member in self.members.values() {
-            topics.extend(subscription::subscribed_topics(&member.metadata(protocol))?);
-        }
-        Some(topics)
+        let metadata: Vec<Bytes> = self.members().map(|member| member.metadata(protocol)).collect();
+        let topics = subscription::subscribed_topics(&metadata, image)?;
+        Some(topics.into_iter().map(str::to_owned).collect())
     }
 
     pub(crate) fn is_subscribed(&self, topic: &str) -> bool {

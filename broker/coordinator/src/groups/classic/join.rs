@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use varve_budget::Owner;
+use varve_metadata::MetadataImage;
 use varve_protocol::consumer_protocol::PROTOCOL_TYPE;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::MonotonicMs;
@@ -20,6 +22,8 @@ use crate::state_machine::Token;
 
 #[derive(Clone, Debug)]
 pub struct Join {
+    /// The sender. A new group is charged to it.
+    pub owner: Owner,
     pub group_id: String,
     /// The member's id, or empty.
     pub member_id: String,
@@ -221,6 +225,12 @@ impl ClassicGroup {
         }
     }
 
+    /// Waits for the members once more. This repeats without any request, so the timeout has a floor.
+    fn repeat_join_phase(&mut self, step: &mut Step<'_>) {
+        let floor_ms = step.settings.session_timeout_ms_min.max(1);
+        self.arm_join(step, self.rebalance_timeout_ms().max(floor_ms.into()));
+    }
+
     /// Ends the join phase if all members have joined. Does not shorten the initial delay.
     pub(crate) fn maybe_complete_join(&mut self, step: &mut Step<'_>) {
         if let State::PreparingRebalance(JoinPhase { initial: None, .. }) = self.state
@@ -265,7 +275,7 @@ impl ClassicGroup {
         if !self.elect_joined_leader() {
             // Only static members are left, and none has joined. They stay until their sessions
             // expire.
-            self.arm_join(step, self.rebalance_timeout_ms().max(1));
+            self.repeat_join_phase(step);
             return;
         }
         let next = self.next_generation();
@@ -276,7 +286,7 @@ impl ClassicGroup {
         self.generation = next;
         self.protocol_name = self.choose_protocol();
         assert!(self.protocol_name.is_some(), "members that were let in share a protocol");
-        self.subscribed = self.compute_subscribed();
+        self.subscribed = self.compute_subscribed(&step.context.image);
         let deadline = step.now.monotonic.after(self.rebalance_timeout_ms());
         let unsynced = self.members.keys().cloned().collect();
         let sync = SyncPhase { unsynced, deadline: Some(deadline) };
@@ -311,7 +321,7 @@ impl ClassicGroup {
     fn become_empty(&mut self, step: &mut Step<'_>) {
         self.generation = self.next_generation();
         self.protocol_name = None;
-        self.subscribed = self.compute_subscribed();
+        self.subscribed = self.compute_subscribed(&step.context.image);
         self.transition(State::Empty, step.now);
         let group = self.id.clone();
         let generation = self.generation;
@@ -393,10 +403,10 @@ impl ClassicGroup {
         }
         if self.members.is_empty() {
             self.protocol_name = None;
-            self.subscribed = self.compute_subscribed();
+            self.subscribed = self.compute_subscribed(&step.context.image);
             self.transition(State::Empty, step.now);
         } else {
-            self.arm_join(step, self.rebalance_timeout_ms().max(1));
+            self.repeat_join_phase(step);
         }
     }
 
@@ -413,7 +423,7 @@ impl ClassicGroup {
         let old_leader = self.leader.as_deref().unwrap_or_default().to_owned();
         let old_protocol = self.protocol_name.clone();
         let old = self.rename_static(step, old_id, &new_id);
-        let topics_change = self.topics_change(&old, &join.protocols);
+        let topics_change = self.topics_change(&old, &join.protocols, &step.context.image);
         let reason = format!(
             "static member {new_id} replaced {old_id}{}",
             reason_suffix(join.reason.as_deref())
@@ -456,7 +466,7 @@ impl ClassicGroup {
 
     /// Whether a returning static member subscribes to other topics than before. Kafka looks only
     /// at the protocol's name and leaves such a member with its old partitions.
-    fn topics_change(&self, old: &Member, protocols: &[Protocol]) -> bool {
+    fn topics_change(&self, old: &Member, protocols: &[Protocol], image: &MetadataImage) -> bool {
         if self.protocol_type.as_deref() != Some(PROTOCOL_TYPE) {
             return false;
         }
@@ -464,8 +474,9 @@ impl ClassicGroup {
         let Some(new) = protocols.iter().find(|protocol| protocol.name == name) else {
             return true;
         };
-        let before = subscription::subscribed_topics(&old.metadata(name));
-        let after = subscription::subscribed_topics(&new.metadata);
+        let old = [old.metadata(name)];
+        let before = subscription::subscribed_topics(&old, image);
+        let after = subscription::subscribed_topics(std::slice::from_ref(&new.metadata), image);
         before.is_some() && after.is_some() && before != after
     }
 

@@ -7,5 +7,5 @@ pub(crate) mod join;
 pub(crate) mod member;
 pub(crate) mod membership;
 mod restored;
-mod subscription;
+pub(super) mod subscription;
 pub(crate) mod sync;

@@ -31,7 +31,7 @@ impl ClassicGroup {
         group.protocol_type = (!protocol_type.is_empty()).then_some(protocol_type);
         group.state_since = Some(state_since).filter(|since| since.0 >= 0);
         let Some(name) = protocol else {
-            group.subscribed = group.compute_subscribed();
+            group.subscribed = group.compute_subscribed(&step.context.image);
             return group;
         };
         for member in members {
@@ -63,7 +63,7 @@ impl ClassicGroup {
             }
             group.state = State::Stable(SyncPhase::default());
         }
-        group.subscribed = group.compute_subscribed();
+        group.subscribed = group.compute_subscribed(&step.context.image);
         group
     }
 }

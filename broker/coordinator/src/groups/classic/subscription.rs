@@ -5,24 +5,48 @@
 
 use std::collections::BTreeSet;
 
-/// The topics that a member subscribes to, or `None` when the bytes are no subscription.
-pub(super) fn subscribed_topics(metadata: &[u8]) -> Option<BTreeSet<String>> {
-    let mut rest = metadata;
-    let version = i16::from_be_bytes(take(&mut rest)?);
-    if version < 0 {
-        return None;
-    }
-    let count = usize::try_from(i32::from_be_bytes(take(&mut rest)?)).ok()?;
-    // Each topic takes at least its two length bytes.
-    if count > rest.len() / 2 {
-        return None;
-    }
+use bytes::Bytes;
+use varve_metadata::MetadataImage;
+
+/// A subscription may have this many more names than the cluster has topics.
+const MISSING_TOPICS_MAX: usize = 1_000;
+/// The names that are read for one group, which takes some milliseconds. A member whose list equals
+/// that of the one before adds none.
+const READ_NAMES_MAX: usize = 200_000;
+
+/// The number of names that a subscription may have.
+pub(crate) fn names_max(image: &MetadataImage) -> usize {
+    image.topic_count() + MISSING_TOPICS_MAX
+}
+
+/// The topics that these members subscribe to. `None` if one has no subscription, or if they have
+/// too many names.
+pub(crate) fn subscribed_topics<'a>(
+    members: &'a [Bytes],
+    image: &MetadataImage,
+) -> Option<BTreeSet<&'a str>> {
     let mut topics = BTreeSet::new();
-    for _ in 0..count {
-        let length = usize::try_from(i16::from_be_bytes(take(&mut rest)?)).ok()?;
-        let (name, after) = rest.split_at_checked(length)?;
-        topics.insert(std::str::from_utf8(name).ok()?.to_owned());
-        rest = after;
+    let mut names_left = READ_NAMES_MAX;
+    let mut previous: Option<&[u8]> = None;
+    for metadata in members {
+        let mut rest = &metadata[..];
+        if i16::from_be_bytes(take(&mut rest)?) < 0 {
+            return None;
+        }
+        let list = rest;
+        if previous.is_some_and(|previous| list.starts_with(previous)) {
+            continue;
+        }
+        let count = usize::try_from(i32::from_be_bytes(take(&mut rest)?)).ok()?;
+        names_left = names_left.checked_sub(count)?;
+        for _ in 0..count {
+            let length = usize::try_from(i16::from_be_bytes(take(&mut rest)?)).ok()?;
+            topics.insert(std::str::from_utf8(rest.split_off(..length)?).ok()?);
+            if topics.len() > names_max(image) {
+                return None;
+            }
+        }
+        previous = Some(&list[..list.len() - rest.len()]);
     }
     Some(topics)
 }
@@ -39,8 +63,29 @@ mod tests {
 
     #[track_caller]
     fn check(bytes: &[u8], expected: Option<&[&str]>) {
-        let expected = expected.map(|names| names.iter().map(|&name| name.to_owned()).collect());
-        assert_eq!(subscribed_topics(bytes), expected);
+        let expected = expected.map(|names| names.iter().copied().collect());
+        let members = [Bytes::copy_from_slice(bytes)];
+        assert_eq!(subscribed_topics(&members, &MetadataImage::default()), expected);
+    }
+
+    fn subscription(numbers: std::ops::Range<usize>) -> Bytes {
+        let mut bytes = vec![0, 0];
+        bytes.extend(u32::try_from(numbers.len()).unwrap().to_be_bytes());
+        numbers.for_each(|number| bytes.extend(format!("\0\x04{number:04}").bytes()));
+        bytes.into()
+    }
+
+    /// Regression: ten members with 830,000 names each delayed the broker's heartbeats for seconds.
+    #[test]
+    fn the_work_for_a_group_is_bounded() {
+        let count = |members: &[Bytes]| {
+            subscribed_topics(members, &MetadataImage::default()).map(|topics| topics.len())
+        };
+        assert_eq!(count(&vec![subscription(0..1_000); 1_000]), Some(1_000));
+        assert_eq!(count(&[subscription(0..2), subscription(1..4)]), Some(4));
+        assert_eq!(count(&[subscription(0..1_000), subscription(1..1_001)]), None);
+        let pair = [subscription(0..999), subscription(1..1_000)];
+        assert_eq!(count(&pair.into_iter().cycle().take(202).collect::<Vec<_>>()), None);
     }
 
     #[test]

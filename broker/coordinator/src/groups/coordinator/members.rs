@@ -21,18 +21,20 @@ use crate::state_machine::{Phase, Token};
 impl Coordinator {
     pub fn on_join(&mut self, now: Now, mut join: Join, token: Token) {
         let accepted = self.require_usable(&join.group_id).and_then(|()| self.validate_join(&join));
-        if let Err(error) = accepted.and_then(|()| self.reserve_for_join(now, &join)) {
-            return self
-                .out
-                .respond(token, Response::Join(JoinResponse::error(error, &join.member_id)));
-        }
+        let reserved = match accepted.and_then(|()| self.reserve_for_join(&join)) {
+            Ok(reserved) => reserved,
+            Err(error) => {
+                let response = JoinResponse::error(error, &join.member_id);
+                return self.out.respond(token, Response::Join(response));
+            }
+        };
         own_protocols(&mut join.protocols);
         let id: GroupId = join.group_id.as_str().into();
-        let group = self.groups.entry(id.clone()).or_insert_with(|| Group::new(id.clone(), now));
-        match group.modern() {
+        match self.group_or_new(&id, &join.owner, now).modern() {
             Some(_) => self.with_modern(now, &id, |group, step| group.on_join(step, join, token)),
             None => self.with_classic(now, &id, |group, step| group.on_join(step, join, token)),
         };
+        self.on_added(&id, reserved);
     }
 
     fn is_modern(&self, id: &str) -> bool {
@@ -58,20 +60,15 @@ impl Coordinator {
         if bytes > self.context.settings.member_metadata_bytes_max {
             return Err(ErrorCode::InvalidRequest);
         }
-        match self.groups.contains_key(join.group_id.as_str()) {
-            false if !join.member_id.is_empty() => Err(ErrorCode::UnknownMemberId),
-            false if self.is_full() => Err(ErrorCode::PolicyViolation),
-            _ => Ok(()),
-        }
+        let may_exist = join.member_id.is_empty() || self.groups.contains_key(&*join.group_id);
+        if may_exist { Ok(()) } else { Err(ErrorCode::UnknownMemberId) }
     }
 
     pub fn on_sync(&mut self, now: Now, sync: Sync, token: Token) {
         let rejection = if sync.group_id.is_empty() {
             Some(ErrorCode::InvalidGroupId)
         } else {
-            self.require_usable(&sync.group_id)
-                .and_then(|()| self.reserve_for_sync(now, &sync))
-                .err()
+            self.require_usable(&sync.group_id).and_then(|()| self.check_sync(&sync)).err()
         };
         let id = sync.group_id.clone();
         let handled = match rejection {

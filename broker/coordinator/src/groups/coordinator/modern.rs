@@ -1,5 +1,6 @@
 //! The requests of consumer groups and share groups, and the change between protocols.
 
+use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::store_windows::WindowUpdate;
 use varve_protocol::release::ClusterVersion;
@@ -12,24 +13,34 @@ use super::super::ids::GroupId;
 use super::super::modern::group::ModernGroup;
 use super::super::modern::request::{MatchedRegex, MemberHeartbeat};
 use super::super::names::GroupType;
+use super::super::pending::Reservation;
 use super::super::records::GroupMetadata;
 use super::super::settings::TEXT_BYTES_MAX;
 use super::{Coordinator, step};
 use crate::state_machine::Token;
 
+const OVER_BUDGET: &str = "The groups of this user have reached their share of \
+    memory.group_bytes_max or groups.groups_max. Delete unused groups, or raise the limit.";
+
 impl Coordinator {
     /// ConsumerGroupHeartbeat and ShareGroupHeartbeat. The response shows only what is durable.
     pub fn on_member_heartbeat(&mut self, now: Now, beat: MemberHeartbeat, token: Token) {
-        if let Err(rejection) = self.admit(now, &beat) {
-            return self.out.respond(token, Response::Heartbeat(rejection));
-        }
+        let reserved = match self.admit(now, &beat) {
+            Ok(reserved) => reserved,
+            Err(rejection) => return self.out.respond(token, Response::Heartbeat(rejection)),
+        };
         let id = beat.group_id.clone();
         self.with_modern(now, &id, |group, step| group.on_heartbeat(step, beat, token))
             .expect("an admitted heartbeat has its group");
+        reserved.into_iter().for_each(|reserved| self.on_added(&id, reserved));
     }
 
     /// Checks a heartbeat. A join creates or converts its group.
-    fn admit(&mut self, now: Now, beat: &MemberHeartbeat) -> Result<(), HeartbeatResponse> {
+    fn admit(
+        &mut self,
+        now: Now,
+        beat: &MemberHeartbeat,
+    ) -> Result<Option<Reservation>, HeartbeatResponse> {
         beat.validate(self.context.settings.member_metadata_bytes_max, &self.context.image)?;
         self.require_usable(&beat.group_id)?;
         self.require_version()?;
@@ -42,7 +53,6 @@ impl Coordinator {
         let converted = match self.groups.get(id) {
             Some(group) if group.group_type() == beat.group_type => None,
             None if beat.epoch != 0 => return Err(not_found("not found")),
-            None if self.is_full() => return Err(too_large("groups.groups_max")),
             None => Some(ModernGroup::new(id.into(), beat.group_type, now)),
             Some(Group { kind: GroupKind::Classic(group), .. })
                 if may_convert && beat.epoch == 0 =>
@@ -61,9 +71,14 @@ impl Coordinator {
             }
             Some(_) => return Err(not_found(&format!("is not a {kind} group"))),
         };
-        self.reserve_for_heartbeat(now, beat).map_err(|_| too_large("memory.group_bytes_max"))?;
-        converted.into_iter().for_each(|group| self.install(now, group));
-        Ok(())
+        if beat.adds_nothing() {
+            return Ok(None);
+        }
+        let reserved = self
+            .reserve_for_heartbeat(beat)
+            .map_err(|error| HeartbeatResponse::rejected(error, OVER_BUDGET))?;
+        converted.into_iter().for_each(|group| self.install(now, &beat.owner, group));
+        Ok(Some(reserved))
     }
 
     fn require_version(&self) -> Result<(), HeartbeatResponse> {
@@ -78,9 +93,10 @@ impl Coordinator {
     }
 
     /// Creates a modern group, or replaces the classic one.
-    fn install(&mut self, now: Now, mut modern: ModernGroup) {
+    fn install(&mut self, now: Now, owner: &Owner, mut modern: ModernGroup) {
         let id = modern.id().clone();
-        let group = self.groups.entry(id.clone()).or_insert_with(|| Group::new(id, now));
+        let new = || Group::new(id.clone(), owner, &self.context.settings, now);
+        let group = self.groups.entry(id.clone()).or_insert_with(new);
         if let Some(classic) = group.classic_mut() {
             classic.fail_waiting(&mut self.out, ErrorCode::RebalanceInProgress);
         }
@@ -136,8 +152,9 @@ impl Coordinator {
         };
         let added = regex.topics.iter().filter(|name| known.binary_search(name).is_err());
         let added: Vec<_> = added.cloned().collect();
-        if self.reserve_for_matches(now, group_id, &added).is_ok() {
+        if let Ok(reserved) = self.reserve_for_matches(group_id, &added) {
             self.with_modern(now, group_id, |group, step| group.on_regex_matched(step, regex));
+            self.on_added(group_id, reserved);
         }
     }
 
@@ -179,6 +196,7 @@ impl Coordinator {
     pub fn on_reset_windows(
         &mut self,
         now: Now,
+        owner: &Owner,
         group_id: &str,
         starts: &[(TopicIdPartition, i64)],
         token: Token,
@@ -186,18 +204,20 @@ impl Coordinator {
         if starts.is_empty() && self.group(group_id).is_ok_and(|group| group.is_none()) {
             return self.out.respond(token, Response::Commit(ErrorCode::None));
         }
-        if let Err(error) = self.admit_reset(now, group_id, starts) {
+        if let Err(error) = self.admit_reset(now, owner, group_id, starts) {
             return self.out.respond(token, Response::Commit(error));
         }
         self.with_modern(now, group_id, |group, step| {
             group.reset_windows(&step.context.image, starts);
             group.respond_when_stored(step, token, Response::Commit(ErrorCode::None));
         });
+        self.recount(group_id);
     }
 
     fn admit_reset(
         &mut self,
         now: Now,
+        owner: &Owner,
         group_id: &str,
         starts: &[(TopicIdPartition, i64)],
     ) -> Result<(), ErrorCode> {
@@ -206,10 +226,8 @@ impl Coordinator {
         }
         let is_new = self.group(group_id)?.is_none();
         self.require_version().map_err(|rejection| rejection.error)?;
-        match is_new {
-            true if self.is_full() => return Err(ErrorCode::PolicyViolation),
-            true => {}
-            false => self.require_empty_share_group(group_id)?,
+        if !is_new {
+            self.require_empty_share_group(group_id)?;
         }
         let known = self.share_group(group_id).ok();
         let topics: std::collections::BTreeSet<_> =
@@ -220,9 +238,9 @@ impl Coordinator {
             .filter_map(|id| self.context.image.topic_by_id(id))
             .map(|topic| topic.partitions.len())
             .sum();
-        self.reserve_for_windows(now, group_id, count)?;
+        self.reserve_for_windows(owner, group_id, count)?;
         if is_new {
-            self.install(now, ModernGroup::new(group_id.into(), GroupType::Share, now));
+            self.install(now, owner, ModernGroup::new(group_id.into(), GroupType::Share, now));
         }
         Ok(())
     }
@@ -242,6 +260,7 @@ impl Coordinator {
             group.forget_topics(&step.context.image, topics);
             group.respond_when_stored(step, token, Response::Delete(ErrorCode::None));
         });
+        self.recount(group_id);
     }
 
     fn require_empty_share_group(&self, group_id: &str) -> Result<(), ErrorCode> {
@@ -257,11 +276,4 @@ impl Coordinator {
             });
         }
     }
-}
-
-fn too_large(limit: &str) -> HeartbeatResponse {
-    HeartbeatResponse::rejected(
-        ErrorCode::PolicyViolation,
-        format!("The groups of this broker have reached {limit}."),
-    )
 }

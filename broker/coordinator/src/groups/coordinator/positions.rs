@@ -8,11 +8,10 @@ use varve_protocol::vocabulary::{Now, ProducerId, TopicId};
 
 use super::super::commit::Commit;
 use super::super::effect::{Effect, GroupEvent, Response};
-use super::super::group::Group;
 use super::super::ids::GroupId;
 use super::super::names::{GroupType, StateName};
 use super::super::offsets::{Committed, Positions};
-use super::super::pending::Pending;
+use super::super::pending::{Pending, Reservation};
 use super::super::records::CoordinatorRecord;
 use super::super::settings::TEXT_BYTES_MAX;
 use super::removal::tombstone;
@@ -25,14 +24,15 @@ impl Coordinator {
         assert!(!commit.offsets.is_empty(), "a commit has positions");
         self.drop_deleted(&mut commit);
         let accepted = self.accept_commit(now, &commit);
-        let accepted = accepted.and_then(|()| self.reserve_for_commit(now, &commit, false));
-        if accepted.is_err() || commit.offsets.is_empty() {
-            return self
-                .out
-                .respond(token, Response::Commit(accepted.err().unwrap_or(ErrorCode::None)));
+        match accepted.and_then(|()| self.reserve_for_commit(&commit, false)) {
+            Ok(reserved) if !commit.offsets.is_empty() => {
+                let (pending, records) = commit_append(commit, None, reserved, now, token);
+                step(&self.context, &mut self.out, now).append(pending, records);
+            }
+            other => {
+                self.out.respond(token, Response::Commit(other.err().unwrap_or(ErrorCode::None)));
+            }
         }
-        let (pending, records) = commit_append(commit, None, now, token);
-        step(&self.context, &mut self.out, now).append(pending, records);
     }
 
     pub(super) fn drop_deleted(&self, commit: &mut Commit) {
@@ -42,15 +42,10 @@ impl Coordinator {
     }
 
     /// Offsets outside of a transaction are durable.
-    pub(super) fn on_committed(
-        &mut self,
-        now: Now,
-        id: GroupId,
-        offsets: Vec<(String, i32, Committed)>,
-    ) {
+    pub(super) fn on_committed(&mut self, id: &str, offsets: Vec<(String, i32, Committed)>) {
         let event = GroupEvent::OffsetsCommitted { count: offsets.len() };
         self.out.effects.push_back(Effect::Event(event));
-        let group = self.groups.entry(id.clone()).or_insert_with(|| Group::new(id, now));
+        let group = self.groups.get_mut(id).expect("the caller has created it");
         for (topic, partition, committed) in offsets {
             group.offsets.insert(&topic, partition, committed);
             group.pending_offsets.on_replaced(&topic, partition);
@@ -74,12 +69,7 @@ impl Coordinator {
                 }
                 Ok(())
             }
-            None if commit.generation < 0 => {
-                if self.is_full() {
-                    return Err(ErrorCode::PolicyViolation);
-                }
-                Ok(())
-            }
+            None if commit.generation < 0 => Ok(()),
             None if commit.knows_member_epochs => Err(ErrorCode::GroupIdNotFound),
             None => Err(ErrorCode::IllegalGeneration),
         }
@@ -224,6 +214,7 @@ impl Coordinator {
 pub(super) fn commit_append(
     commit: Commit,
     producer_id: Option<ProducerId>,
+    reserved: Reservation,
     now: Now,
     token: Token,
 ) -> (Pending, Vec<CoordinatorRecord>) {
@@ -243,5 +234,5 @@ pub(super) fn commit_append(
             value: Some(committed.clone()),
         });
     let records = records.collect();
-    (Pending::Commit { group: group_id.into(), producer_id, offsets, token }, records)
+    (Pending::Commit { group: group_id.into(), producer_id, offsets, token, reserved }, records)
 }

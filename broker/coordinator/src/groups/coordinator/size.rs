@@ -1,7 +1,10 @@
-//! The limit for the bytes of all groups. At the limit, groups keep working, but cannot grow.
+//! Charges each group to its owner. At the owner's limit, its groups keep working, but cannot grow.
+//!
+//! A request first reserves about what it adds. Afterwards the group is counted again, so a rejected
+//! request leaves no charge.
 
+use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::Now;
 
 use super::super::classic::group::ClassicGroup;
 use super::super::classic::join::Join;
@@ -11,11 +14,15 @@ use super::super::commit::Commit;
 use super::super::group::{Group, GroupKind};
 use super::super::modern::member::ModernMember;
 use super::super::modern::request::MemberHeartbeat;
-use super::super::pending::Pending;
+use super::super::pending::{Pending, Reservation};
 use super::Coordinator;
 
+/// The first node of a map has room for eleven entries. These are the maps of members, and the map of
+/// the offsets in one topic.
+const MEMBER_MAPS_BYTES: usize = 6 << 10;
+const TOPIC_BYTES: usize = 1_024;
 /// The memory of a group, a member, a protocol and an offset, without their texts.
-const GROUP_BYTES: usize = 1_024;
+const GROUP_BYTES: usize = 1_536;
 const MEMBER_BYTES: usize = 1_024;
 const PROTOCOL_BYTES: usize = 128;
 const OFFSET_BYTES: usize = 128;
@@ -29,7 +36,7 @@ const RANGE_BYTES: usize = 16;
 const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
 
 impl Coordinator {
-    pub(super) fn reserve_for_join(&mut self, now: Now, join: &Join) -> Result<(), ErrorCode> {
+    pub(super) fn reserve_for_join(&mut self, join: &Join) -> Result<Reservation, ErrorCode> {
         let group = self.groups.get(join.group_id.as_str());
         let modern = group.and_then(Group::modern).and_then(|group| group.member(&join.member_id));
         let group = group.and_then(Group::classic);
@@ -41,18 +48,14 @@ impl Coordinator {
         let names = join.client_id.len() + join.instance_id.as_ref().map_or(0, String::len);
         let known = known.map(size_of_member).or(modern.map(size_of_modern)).unwrap_or(0);
         let growth = member_bytes(names, &join.protocols).saturating_sub(known);
-        self.reserve(now, &join.group_id, growth)
+        self.reserve(&join.owner, &join.group_id, growth)
     }
 
     /// Covers the member's subscription, and the partitions that it adds to the group.
     pub(super) fn reserve_for_heartbeat(
         &mut self,
-        now: Now,
         beat: &MemberHeartbeat,
-    ) -> Result<(), ErrorCode> {
-        if beat.epoch < 0 || (beat.epoch > 0 && beat.text_bytes() == 0 && beat.topics.is_none()) {
-            return Ok(());
-        }
+    ) -> Result<Reservation, ErrorCode> {
         let group = self.groups.get(beat.group_id.as_str()).and_then(Group::modern);
         let known =
             group.and_then(|group| group.find(&beat.member_id, beat.instance_id.as_deref()));
@@ -69,28 +72,27 @@ impl Coordinator {
         let growth = bytes.saturating_sub(known.map_or(0, size_of_modern))
             + regex.map_or(0, |regex| names_bytes(&regex.topics))
             + added * PARTITION_BYTES;
-        self.reserve(now, &beat.group_id, growth)
+        self.reserve(&beat.owner, &beat.group_id, growth)
     }
 
     /// Covers topics that an expression did not match before.
     pub(super) fn reserve_for_matches(
         &mut self,
-        now: Now,
         group_id: &str,
         added: &[String],
-    ) -> Result<(), ErrorCode> {
+    ) -> Result<Reservation, ErrorCode> {
         let topics = added.iter().filter_map(|name| self.context.image.topic(name));
         let partitions: usize = topics.map(|topic| topic.partitions.len()).sum();
-        self.reserve(now, group_id, names_bytes(added) + partitions * PARTITION_BYTES)
+        self.reserve(&Owner::Unknown, group_id, names_bytes(added) + partitions * PARTITION_BYTES)
     }
 
     pub(super) fn reserve_for_windows(
         &mut self,
-        now: Now,
+        sender: &Owner,
         group_id: &str,
         count: usize,
-    ) -> Result<(), ErrorCode> {
-        self.reserve(now, group_id, count * WINDOW_BYTES)
+    ) -> Result<Reservation, ErrorCode> {
+        self.reserve(sender, group_id, count * WINDOW_BYTES)
     }
 
     /// A small join can cause a record with all members. Clients repeat a rejected one.
@@ -106,7 +108,7 @@ impl Coordinator {
     }
 
     /// An assignment may be as large as the members that it is for, whatever the limit.
-    pub(super) fn reserve_for_sync(&mut self, now: Now, sync: &Sync) -> Result<(), ErrorCode> {
+    pub(super) fn check_sync(&mut self, sync: &Sync) -> Result<(), ErrorCode> {
         let group = self
             .groups
             .get(sync.group_id.as_str())
@@ -115,16 +117,15 @@ impl Coordinator {
         let Some(group) = group else { return Ok(()) };
         let assigned: usize = sync.assignments.iter().map(|(_, bytes)| bytes.len()).sum();
         let members: usize = group.members.values().map(size_of_member).sum();
-        self.reserve(now, &sync.group_id, assigned.saturating_sub(members))
+        self.reserve(&Owner::Unknown, &sync.group_id, assigned.saturating_sub(members)).map(drop)
     }
 
     /// The offsets of a transaction are kept beside the committed ones until it ends.
     pub(super) fn reserve_for_commit(
         &mut self,
-        now: Now,
         commit: &Commit,
         is_transactional: bool,
-    ) -> Result<(), ErrorCode> {
+    ) -> Result<Reservation, ErrorCode> {
         let id = &commit.group_id;
         let group = self.groups.get(commit.group_id.as_str());
         let growth = commit.offsets.iter().map(|new| {
@@ -139,20 +140,60 @@ impl Coordinator {
             }
         });
         let growth = growth.sum();
-        self.reserve(now, id, growth)
+        self.reserve(&commit.owner, id, growth)
     }
 
-    fn reserve(&mut self, now: Now, group_id: &str, mut growth: usize) -> Result<(), ErrorCode> {
-        if !self.groups.contains_key(group_id) {
-            growth += GROUP_BYTES + group_id.len();
+    /// The sender becomes the owner of a new group, and of one that has none.
+    fn reserve(
+        &mut self,
+        sender: &Owner,
+        group_id: &str,
+        growth: usize,
+    ) -> Result<Reservation, ErrorCode> {
+        let settings = &self.context.settings;
+        let take = |owner: &Owner, bytes: usize, count: u64| {
+            let bytes = settings.bytes.take(owner, bytes as u64).ok()?;
+            Some(Reservation { bytes, count: settings.count.take(owner, count).ok()? })
+        };
+        let reserved = match self.groups.get_mut(group_id) {
+            None => take(sender, growth + GROUP_BYTES + group_id.len(), 1),
+            Some(group) => {
+                if *group.owner() == Owner::Unknown && *sender != Owner::Unknown {
+                    group.bytes.transfer(sender);
+                    group.count.transfer(sender);
+                }
+                take(group.owner(), growth, 0)
+            }
+        };
+        reserved.ok_or(ErrorCode::PolicyViolation)
+    }
+
+    /// The request with this reservation has been applied or rejected.
+    pub(super) fn on_added(&mut self, group_id: &str, reserved: Reservation) {
+        if reserved.bytes.amount() > 0 || reserved.count.amount() > 0 {
+            self.recount(group_id);
+        } else {
+            self.on_released(0);
         }
-        let count = || self.groups.values().map(Group::bytes).sum();
-        let fits = self.size.try_add(growth, self.context.settings.bytes_max, now.monotonic, count);
-        if fits { Ok(()) } else { Err(ErrorCode::PolicyViolation) }
     }
 
-    pub(super) fn count_bytes(&mut self, now: Now) {
-        self.size.set(now.monotonic, self.groups.values().map(Group::bytes).sum());
+    /// Charges a group with its size. It takes time in proportion to that size.
+    pub(super) fn recount(&mut self, group_id: &str) {
+        let released = self.groups.get_mut(group_id).map_or(0, Group::recount);
+        self.on_released(released);
+    }
+
+    pub(super) fn recount_all(&mut self) {
+        let released = self.groups.values_mut().map(Group::recount).sum();
+        self.on_released(released);
+    }
+
+    /// Keeps the timers from holding state that has ended.
+    pub(super) fn on_released(&mut self, bytes: u64) {
+        self.out.timers.on_released(bytes as usize);
+        self.out.timers.remove_stale(|timer, entry| {
+            self.groups.get(timer.group()).is_some_and(|group| group.awaits(timer, entry))
+        });
     }
 }
 
@@ -165,12 +206,25 @@ impl ClassicGroup {
 }
 
 impl Group {
-    fn bytes(&self) -> usize {
+    /// Returns by how much the charge has fallen.
+    fn recount(&mut self) -> u64 {
+        match &mut self.kind {
+            GroupKind::Classic(group) => group.free_empty_maps(),
+            GroupKind::Modern(group) => group.free_empty_maps(),
+        }
+        let before = self.bytes.amount();
+        let bytes = self.size() as u64;
+        self.bytes.set(bytes);
+        before.saturating_sub(bytes)
+    }
+
+    fn size(&self) -> usize {
         let members = match &self.kind {
             GroupKind::Classic(group) => {
                 let pending: usize =
                     group.pending_members.keys().map(|id| MEMBER_BYTES + id.len()).sum();
-                group.members_bytes() + pending
+                let names = group.subscribed.iter().flatten().map(|name| NAME_BYTES + name.len());
+                group.members_bytes() + pending + names.sum::<usize>()
             }
             GroupKind::Modern(group) => {
                 let members: usize = group.members().map(size_of_modern).sum();
@@ -188,7 +242,15 @@ impl Group {
         let offsets = self.offsets.iter().chain(self.pending_offsets.iter());
         let offsets: usize =
             offsets.map(|(topic, _, offset)| offset_bytes(&self.id, topic, &offset.metadata)).sum();
-        GROUP_BYTES + self.id.len() + self.protocol_type().map_or(0, str::len) + members + offsets
+        let pending = self.classic().map_or(0, |group| group.pending_members.len());
+        // The timers and the records of a member have the ID of the group.
+        let maps = match self.member_count() + pending {
+            0 => 0,
+            count => MEMBER_MAPS_BYTES + count * self.id.len(),
+        };
+        let topics = self.offsets.topic_count() + 2 * self.pending_offsets.producers().count();
+        let names = self.id.len() + self.protocol_type().map_or(0, str::len);
+        GROUP_BYTES + names + maps + members + topics * TOPIC_BYTES + offsets
     }
 }
 

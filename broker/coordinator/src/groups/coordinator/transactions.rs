@@ -15,7 +15,6 @@ use varve_storage::TransactionCheck;
 
 use super::super::commit::{Commit, TransactionalCommit};
 use super::super::effect::{Effect, GroupEvent, Response};
-use super::super::group::Group;
 use super::super::ids::GroupId;
 use super::super::offsets::Committed;
 use super::super::settings::TEXT_BYTES_MAX;
@@ -39,13 +38,16 @@ impl Coordinator {
         let TransactionalCommit { mut commit, producer_id, producer_epoch, .. } = request;
         self.drop_deleted(&mut commit);
         let accepted = self.accept_transactional_commit(&commit, producer_id).and(noted);
-        let accepted = accepted.and_then(|()| self.reserve_for_commit(now, &commit, true));
+        let accepted = accepted.and_then(|()| self.reserve_for_commit(&commit, true));
         let mut step = step(&self.context, &mut self.out, now);
-        if accepted.is_err() || commit.offsets.is_empty() {
-            return step
-                .respond(token, Response::Commit(accepted.err().unwrap_or(ErrorCode::None)));
-        }
-        let (pending, records) = commit_append(commit, Some(producer_id), now, token);
+        let reserved = match accepted {
+            Ok(reserved) if !commit.offsets.is_empty() => reserved,
+            other => {
+                return step
+                    .respond(token, Response::Commit(other.err().unwrap_or(ErrorCode::None)));
+            }
+        };
+        let (pending, records) = commit_append(commit, Some(producer_id), reserved, now, token);
         let transaction = VerifiedTransaction { producer_id, producer_epoch, check };
         step.append_in_transaction(pending, transaction, records);
     }
@@ -83,7 +85,6 @@ impl Coordinator {
                 return Err(ErrorCode::GroupIdNotFound);
             }
             None if commit.generation >= 0 => return Err(ErrorCode::IllegalGeneration),
-            None if self.is_full() => return Err(ErrorCode::PolicyViolation),
             None => {}
         }
         if self.transactions.len() < self.context.settings.transactions_max {
@@ -97,19 +98,18 @@ impl Coordinator {
     /// Offsets of a transaction are durable.
     pub(super) fn on_committed_in_transaction(
         &mut self,
-        now: Now,
         producer_id: ProducerId,
-        id: GroupId,
+        id: &GroupId,
         offsets: Vec<(String, i32, Committed)>,
     ) {
-        let group = self.groups.entry(id.clone()).or_insert_with(|| Group::new(id.clone(), now));
+        let group = self.groups.get_mut(id).expect("the caller has created it");
         for (topic, partition, committed) in offsets {
             if sabotage::is_on(Sabotage::ApplyPendingOffsets) {
                 group.offsets.insert(&topic, partition, committed.clone());
             }
             group.pending_offsets.insert(producer_id, &topic, partition, committed);
         }
-        self.transactions.insert((producer_id, id));
+        self.transactions.insert((producer_id, id.clone()));
     }
 
     /// WriteTxnMarkers: commits or drops the pending offsets of a producer in all groups. Responds with

@@ -16,11 +16,11 @@ use varve_protocol::vocabulary::{Now, PartitionIndex, TopicIdPartition};
 use super::group::ModernGroup;
 use super::member::{MemberState, ModernMember, Partitions};
 use super::records::{ClassicProtocol, ClassicValue, MemberValue, ModernKey};
-use super::request::fits_cluster;
 use crate::groups::classic::group::ClassicGroup;
 use crate::groups::classic::join::Join;
 use crate::groups::classic::member::Protocol;
 use crate::groups::classic::membership::{Heartbeat, LeavingMember};
+use crate::groups::classic::subscription::subscribed_topics;
 use crate::groups::classic::sync::Sync;
 use crate::groups::effect::{JoinResponse, RebalanceCause, Response, SyncResponse};
 use crate::groups::ids::MemberId;
@@ -334,11 +334,12 @@ fn describe(
     image: &MetadataImage,
 ) -> Option<(MemberValue, Partitions)> {
     let first = protocols.first().filter(|_| protocol_type == Some(PROTOCOL_TYPE))?;
+    // This limits the names before they are copied.
+    subscribed_topics(std::slice::from_ref(&first.metadata), image)?;
     let Subscription { mut topics, owned, rack, .. } =
         Subscription::decode(first.metadata.clone()).ok()?;
     topics.sort_unstable();
     topics.dedup();
-    fits_cluster(&topics, image).then_some(())?;
     let protocols = protocols.iter().map(|protocol| ClassicProtocol {
         name: protocol.name.clone(),
         metadata: protocol.metadata.clone(),

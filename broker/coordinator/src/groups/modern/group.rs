@@ -503,6 +503,28 @@ impl ModernGroup {
         }
     }
 
+    pub(crate) fn awaits(&self, timer: &Timer, entry: MonotonicMs) -> bool {
+        match timer {
+            Timer::Session(_, id) => {
+                self.member(id).is_some_and(|member| member.session.awaits(entry))
+            }
+            Timer::Revocation(_, id) => {
+                self.member(id).is_some_and(|member| member.due_at == Some(entry))
+            }
+            Timer::Write(_) => true,
+            Timer::Join(_) | Timer::Sync(_) => false,
+        }
+    }
+
+    /// An emptied collection keeps its memory.
+    pub(crate) fn free_empty_maps(&mut self) {
+        if self.members.is_empty() {
+            self.members = BTreeMap::new();
+            self.instances = BTreeMap::new();
+            self.held.shrink_to_fit();
+        }
+    }
+
     pub(crate) fn on_timer(&mut self, step: &mut Step<'_>, timer: &Timer, entry: MonotonicMs) {
         let (Timer::Session(_, id) | Timer::Revocation(_, id)) = timer else { return };
         let Some(member) = self.members.get(id).filter(|_| !self.is_converting) else { return };

@@ -1,9 +1,11 @@
 //! The heartbeat of a member, and the checks that need no group.
 
+use varve_budget::Owner;
 use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
 
 use super::member::Partitions;
+use crate::groups::classic::subscription::names_max;
 use crate::groups::effect::HeartbeatResponse;
 use crate::groups::ids::ConnectionId;
 use crate::groups::names::GroupType;
@@ -16,16 +18,11 @@ pub(super) const LEAVE: i32 = -1;
 /// The epoch with which a static member leaves for a restart.
 pub(super) const RESTART: i32 = -2;
 
-/// A subscription may have this many more names than the cluster has topics.
-const MISSING_TOPICS_MAX: usize = 1_000;
-
-pub(crate) fn fits_cluster(topics: &[String], image: &MetadataImage) -> bool {
-    topics.len() <= image.topic_count() + MISSING_TOPICS_MAX
-}
-
 /// ConsumerGroupHeartbeat or ShareGroupHeartbeat. `None` means that a field has not changed.
 #[derive(Clone, Debug)]
 pub struct MemberHeartbeat {
+    /// The sender. A new group is charged to it.
+    pub owner: Owner,
     pub group_type: GroupType,
     pub group_id: String,
     pub member_id: String,
@@ -68,6 +65,7 @@ impl MemberHeartbeat {
     #[must_use]
     pub fn new(group_type: GroupType, group_id: String, member_id: String, epoch: i32) -> Self {
         Self {
+            owner: Owner::Unknown,
             group_type,
             group_id,
             member_id,
@@ -128,7 +126,7 @@ impl MemberHeartbeat {
             ),
             (self.text_bytes() > bytes_max, "The subscription is too large."),
             (
-                !self.topics.as_deref().is_none_or(|topics| fits_cluster(topics, image)),
+                self.topics.as_ref().is_some_and(|topics| topics.len() > names_max(image)),
                 "The subscription has too many missing topics. Create them, or use a pattern.",
             ),
         ];
@@ -152,6 +150,12 @@ impl MemberHeartbeat {
         let has_subscription = self.topics.is_some() || self.regex.is_some();
         let has_rest = self.rebalance_timeout_ms.is_some() && self.owned.is_some();
         has_subscription && (has_rest || self.group_type == GroupType::Share)
+    }
+
+    /// Whether it only keeps a member in its group, or removes it.
+    #[must_use]
+    pub fn adds_nothing(&self) -> bool {
+        self.epoch < 0 || (self.epoch > 0 && self.text_bytes() == 0 && self.topics.is_none())
     }
 
     /// The named and the matched topics.

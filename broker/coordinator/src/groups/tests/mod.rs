@@ -1,6 +1,7 @@
 //! The core under test: message traces of scripts, and random interleavings.
 
 mod log;
+mod owners;
 mod patterns;
 mod random;
 mod script;

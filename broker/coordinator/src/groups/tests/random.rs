@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Now, Offset, TimestampMs, TopicId};
 
@@ -228,6 +229,7 @@ impl GroupModel {
         state.is_synced = false;
         state.wants_join = false;
         let join = Join {
+            owner: Owner::Unknown,
             group_id: GROUPS[Self::group_of(client)].to_owned(),
             member_id: state.member_id.clone(),
             new_member_id: format!("m{client}-{}", token.0),
@@ -499,6 +501,7 @@ fn commit_request(
     offset: i64,
 ) -> Commit {
     Commit {
+        owner: Owner::Unknown,
         group_id: GROUPS[group].to_owned(),
         member_id,
         instance_id,

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use varve_budget::{Budget, Owner};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
     MonotonicMs, Now, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId,
@@ -204,8 +205,8 @@ impl Script {
             words.number("delay", settings.initial_rebalance_delay_ms);
         let members = i64::try_from(settings.members_max).unwrap();
         settings.members_max = usize::try_from(words.number("members", members)).unwrap();
-        let groups = i64::try_from(settings.groups_max).unwrap();
-        settings.groups_max = usize::try_from(words.number("groups", groups)).unwrap();
+        let groups = words.number("groups", settings.count.limit().cast_signed());
+        settings.count = Budget::new(groups.cast_unsigned());
         let transactions = i64::try_from(settings.transactions_max).unwrap();
         settings.transactions_max =
             usize::try_from(words.number("transactions", transactions)).unwrap();
@@ -233,6 +234,7 @@ impl Script {
         let session = words.number("session", 10_000);
         let protocols = words.text("protocols", "range:t");
         let join = Join {
+            owner: Owner::Unknown,
             group_id,
             member_id: words.text("member", ""),
             new_member_id: format!("{prefix}-{}", token.0),
@@ -465,6 +467,7 @@ fn commit_request(mut words: Words<'_>) -> Commit {
         }
     });
     Commit {
+        owner: Owner::Unknown,
         group_id,
         member_id: if member_id == "-" { String::new() } else { member_id },
         instance_id: words.option("instance"),

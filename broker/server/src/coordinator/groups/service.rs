@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use varve_budget::Owner;
 use varve_config::BrokerConfig;
 use varve_coordinator::TransactionMarker;
 use varve_coordinator::groups::{
-    Commit, Coordinator, Disconnect, GroupSettings, HeartbeatResponse, Join, JoinResponse,
+    Commit, Coordinator, Disconnect, Group, GroupSettings, HeartbeatResponse, Join, JoinResponse,
     MemberHeartbeat, Response, Sync, SyncResponse, TEXT_BYTES_MAX, TransactionalCommit,
 };
 use varve_partition::shard::Partitions;
@@ -18,6 +19,7 @@ use varve_runtime::metrics::Metrics;
 use varve_storage::TransactionCheck;
 
 use super::kind::ConsumerGroups;
+use crate::budgets::StateBudgets;
 use crate::coordinator::limit_warning::LimitWarning;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::coordinator::shard::is_live;
@@ -32,7 +34,7 @@ pub struct GroupCoordinator {
     limit_warning: LimitWarning,
 }
 
-fn settings_of(config: &BrokerConfig) -> GroupSettings {
+fn settings_of(config: &BrokerConfig, budgets: &StateBudgets) -> GroupSettings {
     let groups = &config.groups;
     let ms = |duration: varve_config::DurationMs| i32::try_from(duration.0).unwrap_or(i32::MAX);
     GroupSettings {
@@ -40,8 +42,8 @@ fn settings_of(config: &BrokerConfig) -> GroupSettings {
         session_timeout_ms_min: ms(groups.session_timeout_min_ms),
         session_timeout_ms_max: ms(groups.session_timeout_max_ms),
         members_max: usize::try_from(groups.members_max).unwrap_or(usize::MAX).max(1),
-        groups_max: usize::try_from(groups.groups_max).unwrap_or(usize::MAX),
-        bytes_max: config.memory.group_bytes_max.as_usize(),
+        count: budgets.group_count.clone(),
+        bytes: budgets.groups.clone(),
         ..GroupSettings::default()
     }
 }
@@ -60,11 +62,12 @@ impl GroupCoordinator {
     #[must_use]
     pub fn start(
         config: &BrokerConfig,
+        budgets: &StateBudgets,
         metadata: MetadataHandle,
         partitions: Partitions,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let groups = ConsumerGroups::new(settings_of(config), metrics);
+        let groups = ConsumerGroups::new(settings_of(config, budgets), metrics);
         let offset_metadata_bytes_max =
             config.groups.offset_metadata_bytes_max.as_usize().min(TEXT_BYTES_MAX);
         let runtime = CoordinatorRuntime::start(groups, metadata, partitions);
@@ -100,12 +103,21 @@ impl GroupCoordinator {
         self.runtime.step(group_id, input).await
     }
 
+    /// Waits while too much has been written for the group's owner, or for the sender if it has none.
+    async fn wait_to_write(&self, group_id: &str, sender: &Owner) {
+        let owner_of = |core: &Coordinator| {
+            core.group(group_id).ok().flatten().map_or(sender, Group::owner).clone()
+        };
+        self.runtime.wait_to_write(group_id, owner_of).await;
+    }
+
     /// JoinGroup: returns when the join phase ends, or when the group rejects the member.
     ///
     /// # Errors
     /// When this broker does not coordinate the group, or stops doing so.
     pub(crate) async fn join(&self, join: Join) -> Result<JoinResponse, ErrorCode> {
         let group_id = join.group_id.clone();
+        self.wait_to_write(&group_id, &join.owner).await;
         let asked = self.runtime.ask(&group_id, |core, now, token| core.on_join(now, join, token));
         match asked.await? {
             Response::Join(response) => {
@@ -122,6 +134,7 @@ impl GroupCoordinator {
     /// When this broker does not coordinate the group, or stops doing so.
     pub(crate) async fn sync(&self, sync: Sync) -> Result<SyncResponse, ErrorCode> {
         let group_id = sync.group_id.clone();
+        self.wait_to_write(&group_id, &Owner::Unknown).await;
         let asked = self.runtime.ask(&group_id, |core, now, token| core.on_sync(now, sync, token));
         match asked.await? {
             Response::Sync(response) => Ok(response),
@@ -132,6 +145,9 @@ impl GroupCoordinator {
     /// ConsumerGroupHeartbeat and ShareGroupHeartbeat: returns when the member's state is durable.
     pub(crate) async fn heartbeat(&self, beat: MemberHeartbeat) -> HeartbeatResponse {
         let group_id = beat.group_id.clone();
+        if !beat.adds_nothing() {
+            self.wait_to_write(&group_id, &beat.owner).await;
+        }
         match self
             .runtime
             .ask(&group_id, |core, now, token| core.on_member_heartbeat(now, beat, token))
@@ -210,12 +226,14 @@ impl GroupCoordinator {
     /// Those of the request.
     pub(crate) async fn reset_windows(
         &self,
+        sender: &Owner,
         group_id: &str,
         starts: &[(TopicIdPartition, i64)],
     ) -> Result<(), ErrorCode> {
-        let asked = self
-            .runtime
-            .ask(group_id, |core, now, token| core.on_reset_windows(now, group_id, starts, token));
+        self.wait_to_write(group_id, sender).await;
+        let asked = self.runtime.ask(group_id, |core, now, token| {
+            core.on_reset_windows(now, sender, group_id, starts, token)
+        });
         into_result(error_of(asked.await?))
     }
 
@@ -240,6 +258,7 @@ impl GroupCoordinator {
     /// Those of OffsetCommit.
     pub(crate) async fn commit(&self, commit: Commit) -> Result<(), ErrorCode> {
         let group_id = commit.group_id.clone();
+        self.wait_to_write(&group_id, &commit.owner).await;
         let asked =
             self.runtime.ask(&group_id, |core, now, token| core.on_commit(now, commit, token));
         let error = error_of(asked.await?);
@@ -285,6 +304,7 @@ impl GroupCoordinator {
         check: TransactionCheck,
     ) -> Result<(), ErrorCode> {
         let group_id = commit.commit.group_id.clone();
+        self.wait_to_write(&group_id, &commit.commit.owner).await;
         let asked = self.runtime.ask(&group_id, |core, now, token| {
             core.on_transactional_commit(now, commit, check, token);
         });

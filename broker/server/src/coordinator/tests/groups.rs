@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use varve_budget::Owner;
 use varve_coordinator::groups::{
     AppendId, Commit, CommitOffset, Coordinator, Effect, GroupSettings, Join, Protocol, Response,
     StateName, Sync, Token, TransactionalCommit,
@@ -225,6 +226,7 @@ impl GroupsOnDisk {
         }
         let token = self.ask(Asked::Join(group));
         let join = Join {
+            owner: Owner::Unknown,
             group_id: name(group),
             member_id: String::new(),
             new_member_id: format!("i-{}", token.0),
@@ -435,6 +437,7 @@ fn at(now_ms: i64) -> Now {
 
 fn commit_request(group: u64, offset: i64) -> Commit {
     Commit {
+        owner: Owner::Unknown,
         group_id: name(group),
         member_id: String::new(),
         instance_id: None,

@@ -47,6 +47,7 @@ fn join(context: &RequestContext, request: JoinGroupRequest) -> Join {
     let new_member_id = format!("{prefix}-{}", super::random_uuid());
     let protocols = request.protocols.into_iter();
     Join {
+        owner: context.gate.caller.owner(),
         group_id: request.group_id,
         member_id: request.member_id,
         new_member_id,

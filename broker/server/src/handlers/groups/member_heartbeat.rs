@@ -123,6 +123,7 @@ async fn send(
     beat.connection = context.watch_member(&beat.group_id, &beat.member_id);
     beat.setup_ms =
         context.connection.as_ref().map_or(0, |connection| connection.covered_setup_ms());
+    beat.owner = context.gate.caller.owner();
     beat.client_id = context.client_id.clone();
     beat.client_host = context.client_host();
     let group_id = beat.group_id.clone();

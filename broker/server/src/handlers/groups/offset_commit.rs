@@ -27,7 +27,7 @@ impl Handler for OffsetCommitRequest {
         let error = if offsets.is_empty() {
             ErrorCode::None
         } else {
-            context.remotely(commit(broker, context.api_version, &self, offsets)).await
+            context.remotely(commit(broker, context, &self, offsets)).await
         };
         context.note_error_or_none(error);
         context.note_codes(rejections.iter().flatten().map(|error| error.code()));
@@ -112,7 +112,7 @@ fn accept<'a>(
 
 async fn commit(
     broker: &Arc<Broker>,
-    version: i16,
+    context: &RequestContext,
     request: &OffsetCommitRequest,
     offsets: Vec<CommitOffset>,
 ) -> ErrorCode {
@@ -120,13 +120,14 @@ async fn commit(
         return error;
     }
     let commit = Commit {
+        owner: context.gate.caller.owner(),
         group_id: request.group_id.clone(),
         member_id: request.member_id.clone(),
         instance_id: request.group_instance_id.clone(),
         generation: request.generation_id_or_member_epoch,
         offsets,
         retention_ms: (request.retention_time_ms >= 0).then_some(request.retention_time_ms),
-        knows_member_epochs: version >= NOT_FOUND_VERSION_MIN,
+        knows_member_epochs: context.api_version >= NOT_FOUND_VERSION_MIN,
     };
     broker.groups.commit(commit).await.err().unwrap_or(ErrorCode::None)
 }

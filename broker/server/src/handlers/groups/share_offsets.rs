@@ -163,7 +163,7 @@ impl Handler for AlterShareGroupOffsetsRequest {
         starts.sort_by_key(|(partition, _)| *partition);
         let resetting = async {
             broker.groups.ensure().await?;
-            broker.groups.reset_windows(&self.group_id, &starts).await
+            broker.groups.reset_windows(&context.gate.caller.owner(), &self.group_id, &starts).await
         };
         match context.remotely(resetting).await {
             Ok(()) => AlterShareGroupOffsetsResponse { responses, ..Default::default() },

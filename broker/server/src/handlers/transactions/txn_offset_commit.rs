@@ -121,6 +121,7 @@ async fn commit(
         producer: (producer_id, producer_epoch),
     };
     let commit = Commit {
+        owner: context.gate.caller.owner(),
         group_id: request.group_id,
         member_id: request.member_id,
         instance_id: request.group_instance_id,

@@ -1,0 +1,137 @@
+//! Groups are charged to their owners.
+
+use std::sync::{Arc, Weak};
+
+use varve_budget::{Budget, Owner};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::{MonotonicMs, Now, Offset, TimestampMs, TopicId};
+
+use crate::groups::{
+    Commit, CommitOffset, Coordinator, Effect, GroupSettings, Join, LeavingMember, Protocol,
+    Replay, Response, Token,
+};
+use crate::state_machine::StateMachine;
+
+const NOW: Now = Now { monotonic: MonotonicMs(0), wall: TimestampMs(0) };
+
+fn user(name: &str) -> Owner {
+    Owner::Principal(format!("User:{name}").into())
+}
+
+fn start(bytes: &Budget) -> Coordinator {
+    let settings = GroupSettings {
+        bytes: bytes.clone(),
+        initial_rebalance_delay_ms: 0,
+        ..GroupSettings::default()
+    };
+    let mut core = Coordinator::new(Arc::new(settings));
+    core.on_elected();
+    core.on_loaded(NOW, Replay::default(), |_, _| true);
+    core
+}
+
+/// Completes all appends, and returns the last response.
+fn finish(core: &mut Coordinator) -> Option<Response> {
+    let mut last = None;
+    while let Some(effect) = core.poll_effect() {
+        match effect {
+            Effect::Append { id, .. } => core.on_appended(NOW, id, Ok(())),
+            Effect::Response { response, .. } => last = Some(response),
+            _ => {}
+        }
+    }
+    last
+}
+
+fn can_commit(core: &mut Coordinator, owner: &str, group_id: &str) -> bool {
+    let offset = CommitOffset {
+        topic: "orders".to_owned(),
+        topic_id: TopicId(1),
+        partition: 0,
+        offset: Offset(1),
+        leader_epoch: -1,
+        metadata: String::new(),
+    };
+    let commit = Commit {
+        owner: user(owner),
+        group_id: group_id.to_owned(),
+        member_id: String::new(),
+        instance_id: None,
+        generation: -1,
+        offsets: vec![offset],
+        retention_ms: None,
+        knows_member_epochs: false,
+    };
+    core.on_commit(NOW, commit, Token(0));
+    finish(core) == Some(Response::Commit(ErrorCode::None))
+}
+
+fn join(member: &str) -> Join {
+    Join {
+        owner: user("guest"),
+        group_id: "guest".to_owned(),
+        member_id: String::new(),
+        new_member_id: member.to_owned(),
+        instance_id: None,
+        protocol_type: "consumer".to_owned(),
+        protocols: vec![Protocol { name: "range".to_owned(), metadata: Default::default() }],
+        session_timeout_ms: 1_800_000,
+        rebalance_timeout_ms: 0,
+        client_id: String::new(),
+        client_host: String::new(),
+        requires_known_member_id: true,
+        supports_skipping_assignment: false,
+        reason: None,
+    }
+}
+
+/// Regression: one user filled the limit of all groups.
+#[test]
+fn a_user_at_its_limit_keeps_no_other_user_out() {
+    let bytes = Budget::new(100_000);
+    let mut core = start(&bytes);
+    let count = (0..100).take_while(|n| can_commit(&mut core, "guest", &format!("g{n}"))).count();
+    assert!((10..50).contains(&count), "{count} groups");
+    assert!(can_commit(&mut core, "guest", "g0"));
+    assert!(can_commit(&mut core, "billing", "billing"));
+
+    core.on_delete_group(NOW, "billing", Token(0));
+    finish(&mut core);
+    assert_eq!(bytes.held_by(&user("billing")), 0);
+    core.on_resigned();
+    assert_eq!(bytes.usage().held, 0);
+}
+
+/// Regression: the timer of each departed member kept its names for half an hour.
+#[test]
+fn departed_members_leave_few_names_and_no_charge() {
+    let bytes = Budget::new(1 << 20);
+    let mut core = start(&bytes);
+    let mut names = Vec::new();
+    for number in 0..100 {
+        let member_id = format!("{number:030000}");
+        core.on_join(NOW, join(&member_id), Token(0));
+        let group = core.group("guest").unwrap().unwrap().classic().unwrap();
+        names.extend(group.pending_members.keys().map(Arc::downgrade));
+        let leaving = LeavingMember { member_id, instance_id: None, reason: None };
+        assert_eq!(core.on_leave(NOW, "guest", &[leaving]), Ok(vec![ErrorCode::None]));
+    }
+    assert_eq!(names.len(), 100);
+    assert!(names.iter().filter_map(Weak::upgrade).count() < 12);
+    assert_eq!(bytes.usage().held, 0);
+}
+
+/// Regression: the join phase was repeated each millisecond.
+#[test]
+fn a_group_without_clients_wakes_its_coordinator_seldom() {
+    let mut core = start(&Budget::new(1 << 20));
+    for instance in ["a", "b"] {
+        let join = Join { instance_id: Some(instance.to_owned()), ..join(instance) };
+        core.on_join(NOW, join, Token(0));
+        finish(&mut core);
+    }
+    let leaving = LeavingMember { member_id: "b".to_owned(), instance_id: None, reason: None };
+    core.on_leave(NOW, "guest", &[leaving]).unwrap();
+    core.on_tick(NOW);
+    assert_eq!(core.next_deadline(), Some(MonotonicMs(6_000)));
+}
