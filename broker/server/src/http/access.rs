@@ -10,7 +10,7 @@ use varve_net::listener::PeerCertificate;
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::codec::Secret;
 
-use crate::security::{Caller, Gate, Principal, Proof, Refusal, Security};
+use crate::security::{Caller, Entrance, Evidence, Gate, Principal, Proof, Refusal, Security};
 
 const NEEDS: &str = "Describe Cluster. Shows the names with Describe Topic and Describe Group";
 
@@ -20,6 +20,55 @@ pub struct Visitor {
     pub(super) address: IpAddr,
     pub(super) certificate: PeerCertificate,
     pub(super) authorization: Option<Secret>,
+}
+
+/// A visitor that may enter. The proof is empty without a login.
+pub(super) struct Admitted {
+    pub(super) caller: Caller,
+    pub(super) proof: Proof,
+}
+
+impl Visitor {
+    pub(super) fn entrance(&self, config: &BrokerConfig) -> Entrance {
+        Entrance::of_http(config, self.address, self.certificate.is_some())
+    }
+
+    /// Admits this visitor by the credentials of a form, by its header `Authorization`, by its
+    /// certificate, or as the anonymous `client`. `None` if it has to log in.
+    pub(super) async fn enter(
+        &self,
+        entrance: Entrance,
+        client: &Caller,
+        form: Option<Credentials>,
+    ) -> Result<Option<Admitted>, Refusal> {
+        let security = &client.security;
+        let admit = |evidence: Evidence<'_>, proof: &Proof| {
+            let caller = entrance.admit(client, "HTTP", evidence)?;
+            Some(Admitted { caller, proof: proof.clone() })
+        };
+        let header = || self.authorization.as_ref().map(Credentials::parse);
+        let chain = self.certificate.as_ref().filter(|_| entrance.accepts_certificates);
+        let admitted = match form.map(Ok).or_else(header) {
+            Some(Ok(Credentials::Password { user, password })) if entrance.accepts_passwords => {
+                let checked = security.check_password(&user, password).await;
+                checked.map(|proof| admit(Evidence::Password(&proof), &proof))
+            }
+            Some(Ok(Credentials::Token(token))) if entrance.accepts_tokens => {
+                let checked = security.check_token(&String::from_utf8_lossy(token.expose())).await;
+                checked.map(|proof| admit(Evidence::Token(&proof), &proof))
+            }
+            Some(Ok(_)) => Err(Refusal::new("", "no listener accepts such a login")),
+            Some(Err(refusal)) => Err(refusal),
+            None => match chain {
+                Some(chain) => {
+                    let checked = security.check_certificate(chain);
+                    checked.map(|proof| admit(Evidence::Certificate(&proof), &proof))
+                }
+                None => Ok(admit(Evidence::None, &Proof::default())),
+            },
+        };
+        admitted.inspect_err(|refusal| client.on_refused("HTTP", refusal))
+    }
 }
 
 /// A client that may describe the cluster. The default may see everything.
@@ -34,21 +83,15 @@ impl Viewer {
         security: Arc<Security>,
         visitor: Visitor,
     ) -> Result<Self, Rejection> {
-        let mut caller = Caller::anonymous(&security, "http".into(), visitor.address);
-        let proof = match (&visitor.authorization, &visitor.certificate) {
-            (Some(header), _) => Some(check_header(&security, header).await),
-            (None, Some(chain)) => Some(security.check_certificate(chain)),
-            (None, None) => None,
-        };
-        match proof {
-            Some(Ok(proof)) => caller = caller.log_in("HTTP", &proof),
-            Some(Err(refusal)) => {
-                caller.on_refused("HTTP", &refusal);
-                return Err((StatusCode::UNAUTHORIZED, refusal.reason));
-            }
-            None => {}
+        let client = Caller::anonymous(&security, "http".into(), visitor.address);
+        // `http.tls.client_ca` lets monitoring use certificates, also if no listener accepts them.
+        let entrance =
+            Entrance { accepts_certificates: true, ..visitor.entrance(&security.config) };
+        match visitor.enter(entrance, &client, None).await {
+            Ok(Some(admitted)) => Self::of(Arc::new(admitted.caller)),
+            Ok(None) => Err(login_required()),
+            Err(refusal) => Err((StatusCode::UNAUTHORIZED, refusal.reason)),
         }
-        Self::of(Arc::new(caller))
     }
 
     pub(super) fn of(caller: Arc<Caller>) -> Result<Self, Rejection> {
@@ -56,10 +99,7 @@ impl Viewer {
         let gate = Gate::new(caller, "HTTP", NEEDS);
         match gate.check(Operation::Describe, Resource::CLUSTER) {
             Ok(()) => Ok(Self((!gate.allows_everything()).then(|| Arc::new(gate)))),
-            Err(_) if is_anonymous => Err((
-                StatusCode::UNAUTHORIZED,
-                "log in with a password, a token or a certificate".to_owned(),
-            )),
+            Err(_) if is_anonymous => Err(login_required()),
             Err(denial) => Err((StatusCode::FORBIDDEN, denial.message.unwrap_or_default())),
         }
     }
@@ -78,7 +118,7 @@ pub enum Credentials {
 
 impl Credentials {
     /// Reads the header `Authorization`.
-    pub(super) fn parse(header: &Secret) -> Result<Self, Refusal> {
+    fn parse(header: &Secret) -> Result<Self, Refusal> {
         let parse = || {
             let (scheme, value) = std::str::from_utf8(header.expose()).ok()?.split_once(' ')?;
             if scheme.eq_ignore_ascii_case("bearer") {
@@ -93,27 +133,10 @@ impl Credentials {
         let reason = "the header Authorization must have the scheme Basic or Bearer";
         parse().ok_or_else(|| Refusal::new("", reason))
     }
-
-    pub(super) async fn check(self, security: &Security) -> Result<Proof, Refusal> {
-        let accepts_passwords = security
-            .config
-            .listeners
-            .for_clients()
-            .any(|(_, listener)| listener.accepts_passwords());
-        match self {
-            Self::Token(token) => {
-                security.check_token(&String::from_utf8_lossy(token.expose())).await
-            }
-            Self::Password { user, password } if accepts_passwords => {
-                security.check_password(&user, password).await
-            }
-            Self::Password { .. } => Err(Refusal::new("", "the broker accepts no passwords")),
-        }
-    }
 }
 
-async fn check_header(security: &Security, header: &Secret) -> Result<Proof, Refusal> {
-    Credentials::parse(header)?.check(security).await
+fn login_required() -> Rejection {
+    (StatusCode::UNAUTHORIZED, "log in with a password, a token or a certificate".to_owned())
 }
 
 /// The names at which the port may be reached. A web page cannot read it through a name of its own

@@ -8,18 +8,18 @@ use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use tokio::io::DuplexStream;
-use varve_config::{KAFKA_LISTENER, KafkaListenerConfig};
+use varve_config::KAFKA_LISTENER;
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::scram::Credential;
 use varve_runtime::clock;
 
-use super::access::{Credentials, Viewer, Visitor};
+use super::access::{Admitted, Credentials, Viewer, Visitor};
 use super::cluster::overview_with_reports;
 use super::monitored_broker::MonitoredBroker;
 use super::tunnel;
 use crate::broker::Broker;
 use crate::overview::ClusterOverview;
-use crate::security::{CONSOLE_LISTENER, Caller, Gate, Principal, Proof, Refusal};
+use crate::security::{CONSOLE_LISTENER, Caller, Entrance, Gate, Principal, Proof};
 
 /// The broker, for one request to the console.
 #[derive(Clone)]
@@ -67,23 +67,15 @@ impl ConsoleAccess {
     /// The console accepts what a listener would accept from this visitor.
     #[must_use]
     pub fn methods(&self) -> LoginMethods {
-        LoginMethods {
-            password: self.has_listener(KafkaListenerConfig::accepts_passwords),
-            token: self.has_listener(KafkaListenerConfig::accepts_tokens),
-        }
+        let entrance = self.entrance();
+        LoginMethods { password: entrance.accepts_passwords, token: entrance.accepts_tokens }
     }
 
     /// # Errors
     /// The reason, which contains nothing that the visitor has sent.
     pub async fn log_in(&self, credentials: Credentials) -> Result<ConsoleUser, String> {
-        let is_accepted = match credentials {
-            Credentials::Password { .. } => self.methods().password,
-            Credentials::Token(_) => self.methods().token,
-        };
-        self.on_checked(match is_accepted {
-            true => credentials.check(&self.broker.security).await,
-            false => Err(Refusal::new("", "no listener accepts such a login")),
-        })
+        let user = self.enter(Some(credentials)).await?;
+        user.ok_or_else(|| "no listener accepts such a login".to_owned())
     }
 
     /// The user of a request without a session: by its header `Authorization`, by its certificate,
@@ -92,44 +84,27 @@ impl ConsoleAccess {
     /// # Errors
     /// As for [`Self::log_in`].
     pub async fn user(&self) -> Result<Option<ConsoleUser>, String> {
-        if let Some(header) = &self.visitor.authorization {
-            let credentials = Credentials::parse(header).map_err(|refusal| refusal.reason)?;
-            return self.log_in(credentials).await.map(Some);
-        }
-        if let Some(chain) = &self.visitor.certificate
-            && self.has_listener(KafkaListenerConfig::accepts_certificates)
-        {
-            return self.on_checked(self.broker.security.check_certificate(chain)).map(Some);
-        }
+        self.enter(None).await
+    }
+
+    fn entrance(&self) -> Entrance {
         let http = &self.broker.config.http;
         let is_wanted =
             http.console != "auto" || http.bind.is_some_and(|address| address.ip().is_loopback());
-        let is_admitted = is_wanted && self.has_listener(|listener| !listener.authenticates());
-        Ok(is_admitted.then(|| self.user_of(self.anonymous(), Proof::default())))
+        let entrance = self.visitor.entrance(&self.broker.config);
+        Entrance { accepts_anonymous: entrance.accepts_anonymous && is_wanted, ..entrance }
     }
 
-    fn has_listener(&self, accepts: impl Fn(&KafkaListenerConfig) -> bool) -> bool {
-        self.broker.config.listeners.for_clients().any(|(_, listener)| {
-            accepts(listener)
-                && (self.visitor.certificate.is_some() || !listener.requires_certificates())
-        })
-    }
-
-    fn anonymous(&self) -> Caller {
-        Caller::anonymous(&self.broker.security, CONSOLE_LISTENER.into(), self.visitor.address)
-    }
-
-    fn on_checked(&self, checked: Result<Proof, Refusal>) -> Result<ConsoleUser, String> {
-        match checked {
-            Ok(proof) => Ok(self.user_of(self.anonymous().log_in("HTTP", &proof), proof)),
-            Err(refusal) => {
-                self.anonymous().on_refused("HTTP", &refusal);
-                Err(refusal.reason)
-            }
+    async fn enter(&self, form: Option<Credentials>) -> Result<Option<ConsoleUser>, String> {
+        let client =
+            Caller::anonymous(&self.broker.security, CONSOLE_LISTENER.into(), self.visitor.address);
+        match self.visitor.enter(self.entrance(), &client, form).await {
+            Ok(admitted) => Ok(admitted.map(|admitted| self.user_of(admitted))),
+            Err(refusal) => Err(refusal.reason),
         }
     }
 
-    fn user_of(&self, caller: Caller, proof: Proof) -> ConsoleUser {
+    fn user_of(&self, Admitted { caller, proof }: Admitted) -> ConsoleUser {
         let expires_at = self.broker.security.lifetime(&proof).map(|time| clock::now() + time);
         let observed = Arc::clone(&self.observed);
         let broker = Arc::clone(&self.broker);

@@ -75,7 +75,7 @@ impl Caller {
     }
 
     /// The same client after a login with `method`. Adds the login to the audit log.
-    pub(crate) fn log_in(&self, method: &'static str, proof: &Proof) -> Self {
+    pub(super) fn log_in(&self, method: &'static str, proof: &Proof) -> Self {
         let principal = Principal::User(format!("{USER_PREFIX}{}", proof.user).into());
         let anonymous = Self::anonymous(&self.security, Arc::clone(&self.listener), self.host);
         let tenant = Some(self.security.tenants.of(&proof.user));

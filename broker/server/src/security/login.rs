@@ -13,6 +13,7 @@ use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::authority::{Proof, Refusal};
 use super::caller::Caller;
+use super::entrance::{Entrance, Evidence};
 use super::mechanism::{Mechanism, Progress, Step};
 
 /// A failure is reported after this time, as in Kafka. That slows down guessing.
@@ -22,6 +23,7 @@ const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Login {
+    entrance: Entrance,
     mechanisms: Vec<Mechanism>,
     certificate: PeerCertificate,
     /// Anonymous until the client has proven a name.
@@ -75,27 +77,27 @@ impl Login {
         anonymous: Caller,
         certificate: PeerCertificate,
     ) -> Self {
-        let mut caller = anonymous;
-        let mut is_admitted = !listener.authenticates();
+        let entrance = Entrance::of_listener(listener);
+        let chain = certificate.as_ref().filter(|_| entrance.accepts_certificates);
         let mut stage = Stage::Start;
-        if let Some(chain) = certificate.as_ref().filter(|_| listener.accepts_certificates()) {
-            match caller.security.check_certificate(chain) {
+        let admitted =
+            match chain.map(|chain| anonymous.security.check_certificate(chain)).transpose() {
                 Ok(proof) => {
-                    caller = caller.log_in("certificate", &proof);
-                    is_admitted = true;
+                    let evidence = proof.as_ref().map_or(Evidence::None, Evidence::Certificate);
+                    entrance.admit(&anonymous, "certificate", evidence)
                 }
                 Err(refusal) => {
-                    caller.on_refused("certificate", &refusal);
+                    anonymous.on_refused("certificate", &refusal);
                     stage = Stage::Failed(refusal.reason);
+                    None
                 }
-            }
-        }
-        let mechanisms = Mechanism::of_listener(listener);
+            };
         Self {
-            mechanisms,
+            entrance,
+            mechanisms: Mechanism::of_listener(listener),
             certificate,
-            caller: Arc::new(caller),
-            is_admitted,
+            is_admitted: admitted.is_some(),
+            caller: Arc::new(admitted.unwrap_or(anonymous)),
             session: None,
             stage,
         }
@@ -103,9 +105,15 @@ impl Login {
 
     /// The login of a console user, which another broker may have checked.
     pub(crate) fn of_console(caller: Arc<Caller>) -> Self {
-        let mechanisms = Vec::new();
-        let stage = Stage::Ready;
-        Self { mechanisms, certificate: None, caller, is_admitted: true, session: None, stage }
+        Self {
+            entrance: Entrance::default(),
+            mechanisms: Vec::new(),
+            certificate: None,
+            caller,
+            is_admitted: true,
+            session: None,
+            stage: Stage::Ready,
+        }
     }
 
     pub(crate) fn caller(&self) -> &Arc<Caller> {
@@ -254,7 +262,13 @@ impl Login {
             return Err(Refusal::new(&proof.user, "a connection cannot change its user"));
         }
         let lifetime = self.caller.security.lifetime(&proof);
-        self.caller = Arc::new(self.caller.log_in(mechanism.name(), &proof));
+        let evidence = match mechanism {
+            Mechanism::Plain | Mechanism::Scram(_) => Evidence::Password(&proof),
+            Mechanism::OAuthBearer => Evidence::Token(&proof),
+        };
+        let admitted = self.entrance.admit(&self.caller, mechanism.name(), evidence);
+        let refuse = || Refusal::new(&proof.user, "the listener does not accept such a login");
+        self.caller = Arc::new(admitted.ok_or_else(refuse)?);
         let renewed_at = self.session.take().and_then(|old| old.renewed_at);
         let expires_at = lifetime.map(|lifetime| clock::now() + lifetime);
         self.session = Some(SaslSession { mechanism, proof, expires_at, renewed_at });

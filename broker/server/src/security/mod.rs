@@ -1,6 +1,6 @@
 //! Who a client is, and what it may do.
 //!
-//! - `authority`: what all connections share.
+//! - `authority`: what all connections share. `entrance`: who is admitted.
 //! - `login`: the SASL states of one connection. `mechanism`: the steps of PLAIN, SCRAM and
 //!   OAUTHBEARER. `token`: verifies JWTs. `provider`: fetches their keys. `subject`: maps
 //!   certificates to users.
@@ -11,6 +11,7 @@
 mod audit;
 mod authority;
 mod caller;
+mod entrance;
 mod gate;
 mod login;
 mod mechanism;
@@ -23,6 +24,7 @@ mod token;
 pub(crate) use audit::Audit;
 pub(crate) use authority::{AclMode, Proof, Refusal, Security, SecurityFiles};
 pub(crate) use caller::{CONSOLE_LISTENER, Caller, Principal, QuotaReservation};
+pub(crate) use entrance::{Entrance, Evidence};
 pub(crate) use gate::{Denial, Gate};
 pub(crate) use login::{Login, SaslReply};
 pub(crate) use provider::Provider;

@@ -88,6 +88,16 @@ fn a_user_without_acls_is_denied_everywhere() {
     );
 }
 
+/// Regression: the HTTP port gave the rights of `User:*` to clients that no listener would admit.
+#[test]
+fn the_rights_of_all_users_need_a_login() {
+    let mut tenant = Tenant::start(&[]);
+    let everybody = Acl::allow("User:*", Operation::Describe, Resource::CLUSTER);
+    secured::create_acls(&mut tenant.admin, [everybody]);
+    assert_eq!(tenant.get("ann", "/metrics").0, 200);
+    assert_eq!(ROUTES.map(|route| get(tenant.broker.http(), route).0), [401; 6]);
+}
+
 /// Pulsar CVE-2022-34321, CVE-2026-105931.
 #[test]
 fn http_hides_the_names_that_a_user_may_not_describe() {

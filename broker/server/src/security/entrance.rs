@@ -1,0 +1,108 @@
+//! Who may enter a broker: through a listener, the HTTP port or the console.
+//!
+//! [`Entrance::admit`] is the only function that logs a client in, or serves one without a login.
+//! ACLs apply after it. So `User:*` includes no client that the listeners would reject.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use varve_config::{BrokerConfig, KafkaListenerConfig};
+
+use super::authority::Proof;
+use super::caller::Caller;
+
+/// The logins that one entrance accepts. The default admits nobody.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Entrance {
+    pub(crate) accepts_passwords: bool,
+    pub(crate) accepts_tokens: bool,
+    pub(crate) accepts_certificates: bool,
+    pub(crate) accepts_anonymous: bool,
+}
+
+/// How a client has proven its name.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Evidence<'a> {
+    None,
+    Password(&'a Proof),
+    Token(&'a Proof),
+    Certificate(&'a Proof),
+}
+
+impl Entrance {
+    pub(super) fn of_listener(listener: &KafkaListenerConfig) -> Self {
+        Self {
+            accepts_passwords: listener.accepts_passwords(),
+            accepts_tokens: listener.accepts_tokens(),
+            accepts_certificates: listener.accepts_certificates(),
+            accepts_anonymous: !listener.authenticates(),
+        }
+    }
+
+    /// The HTTP port accepts what some listener would accept from this client.
+    pub(crate) fn of_http(config: &BrokerConfig, address: IpAddr, has_certificate: bool) -> Self {
+        let is_local = address.to_canonical().is_loopback();
+        let mut all = Self::default();
+        for (_, listener) in config.listeners.for_clients() {
+            if listener.requires_certificates() && !has_certificate {
+                continue;
+            }
+            // In a cluster with logins, an open listener on loopback is for local tools only.
+            let is_reachable =
+                is_local || !listener.bind.ip().is_loopback() || !config.listeners.authenticate();
+            let one = Self::of_listener(listener);
+            all.accepts_passwords |= one.accepts_passwords;
+            all.accepts_tokens |= one.accepts_tokens;
+            all.accepts_certificates |= one.accepts_certificates;
+            all.accepts_anonymous |= one.accepts_anonymous && is_reachable;
+        }
+        all
+    }
+
+    /// Who `client` is from now on. `None` if this entrance does not accept the evidence. `method`
+    /// names the login in the audit log.
+    pub(crate) fn admit(
+        self,
+        client: &Caller,
+        method: &'static str,
+        evidence: Evidence<'_>,
+    ) -> Option<Caller> {
+        let proof = match evidence {
+            Evidence::None if self.accepts_anonymous => {
+                let listener = Arc::clone(&client.listener);
+                return Some(Caller::anonymous(&client.security, listener, client.host));
+            }
+            Evidence::Password(proof) if self.accepts_passwords => proof,
+            Evidence::Token(proof) if self.accepts_tokens => proof,
+            Evidence::Certificate(proof) if self.accepts_certificates => proof,
+            _ => return None,
+        };
+        Some(client.log_in(method, proof))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn http_accepts_only_what_a_listener_accepts() {
+        let local = IpAddr::from([127, 0, 0, 1]);
+        let remote = IpAddr::from([10, 0, 0, 1]);
+        let is_open = |config: &BrokerConfig| {
+            [local, remote].map(|host| Entrance::of_http(config, host, false).accepts_anonymous)
+        };
+        let mut config = BrokerConfig::default();
+        config.listeners.kafka.bind.set_ip(local);
+        let open = config.listeners.kafka.clone();
+        assert_eq!(is_open(&config), [true, true]);
+        config.listeners.kafka.auth = vec!["password".to_owned()];
+        assert_eq!(is_open(&config), [false, false]);
+        config.listeners.others.insert("tools".to_owned(), open);
+        assert_eq!(is_open(&config), [true, false]);
+
+        config.listeners.kafka.tls.client_ca = Some("ca.pem".into());
+        assert!(!Entrance::of_http(&config, remote, false).accepts_passwords);
+        assert!(Entrance::of_http(&config, remote, true).accepts_passwords);
+    }
+}
