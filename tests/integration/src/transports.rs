@@ -275,6 +275,27 @@ fn malicious_quic_clients_are_limited() {
     broker.assert_running();
 }
 
+/// Regression: a datagram with a forged source counted against the limits of that address.
+#[test]
+fn a_quic_client_must_prove_its_address_first() {
+    let (_folder, certificates, broker) = start(&[]);
+    let mut datagram = [0; 2_000];
+    // Only the first packet of a client is needed.
+    let length = block_on(async {
+        let relay = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let alpn: &[&[u8]] = &[b"varve-kafka/1"];
+        tokio::select! {
+            _ = raw(relay.local_addr().unwrap(), &certificates, alpn) => panic!("nobody responds"),
+            received = relay.recv(&mut datagram) => received.unwrap(),
+        }
+    });
+    let forger = UdpSocket::bind("127.0.0.1:0").unwrap();
+    forger.set_read_timeout(Some(LIMIT)).unwrap();
+    forger.send_to(&datagram[..length], broker.address()).unwrap();
+    forger.recv(&mut datagram).unwrap();
+    assert_eq!(datagram[0] & 0xb0, 0xb0, "the response is a Retry packet (RFC 9000, 17.2.5)");
+}
+
 #[test]
 fn malicious_tls_clients_are_limited() {
     let (_folder, certificates, mut broker) = start(&[]);

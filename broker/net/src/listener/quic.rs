@@ -1,14 +1,16 @@
 //! The QUIC port: an endpoint, its limits, and the connections with their streams.
 //!
 //! Each bidirectional stream that a client opens is one ordered Kafka connection. Unidirectional
-//! streams and datagrams are not used. Before the handshake, the broker limits the number of open
-//! handshakes and the bytes buffered for them, and validates addresses when there are many. After
-//! it, the broker limits streams, flow control windows and idle time.
+//! streams and datagrams are not used. Before the handshake, the broker validates the client's
+//! address, and limits the waiting clients and the bytes buffered for them. After it, the broker
+//! limits streams, flow control windows and idle time.
+//!
+//! Anybody can forge the source of a datagram. So limits, ACLs and logs use only the address that
+//! was validated before the handshake, also after the connection has migrated to another one.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quinn::crypto::rustls::QuicServerConfig;
@@ -31,9 +33,6 @@ use super::slots::Ticket;
 use super::tls::Tls;
 use super::{LOGIN_FRAME_BYTES_MAX, Peer, PeerCertificate, Service};
 
-/// Open handshakes above which a client must validate its address. That costs the client a round
-/// trip.
-const HANDSHAKES_UNPROVEN_MAX: usize = 64;
 /// The maximum number of clients whose first packet waits to be accepted.
 const INCOMING_MAX: usize = 1_024;
 /// Bytes buffered for one client that is not accepted yet, and for all of them together.
@@ -85,7 +84,6 @@ pub(crate) fn widen(socket: &UdpSocket) {
 #[derive(Debug)]
 pub(super) struct QuicPort {
     endpoint: Endpoint,
-    handshakes: Arc<AtomicUsize>,
     certificate: Arc<Certificate>,
 }
 
@@ -117,30 +115,24 @@ impl QuicPort {
         config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("within QUIC's bounds");
         widen(&socket);
         let endpoint = Endpoint::new(config, Some(server), socket, Arc::new(TokioRuntime))?;
-        Ok(QuicPort {
-            endpoint,
-            handshakes: Arc::default(),
-            certificate: Arc::clone(&tls.certificate),
-        })
+        Ok(QuicPort { endpoint, certificate: Arc::clone(&tls.certificate) })
     }
 
     pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
         self.endpoint.local_addr()
     }
 
-    /// Returns the next client. `None` if the socket has failed.
+    /// Returns the next client with a validated address. `None` if the socket has failed.
     pub(super) async fn accept(&self) -> Option<IncomingConnection> {
         loop {
             let incoming = self.endpoint.accept().await?;
-            let is_crowded = self.handshakes.load(Ordering::Relaxed) >= HANDSHAKES_UNPROVEN_MAX;
-            if is_crowded && !incoming.remote_address_validated() && incoming.may_retry() {
-                // `retry` fails only if it is not allowed, which was checked above.
+            if !incoming.remote_address_validated() {
+                // It costs the client a round trip (RFC 9000, 8.1.2). A failure refuses the client.
                 let _ = incoming.retry();
                 continue;
             }
             return Some(IncomingConnection {
                 incoming,
-                handshake: Handshake::begin(&self.handshakes),
                 certificate: Arc::clone(&self.certificate),
             });
         }
@@ -158,7 +150,6 @@ impl QuicPort {
 /// A client that has sent its first packet and waits for the handshake.
 pub(super) struct IncomingConnection {
     incoming: quinn::Incoming,
-    handshake: Handshake,
     certificate: Arc<Certificate>,
 }
 
@@ -218,8 +209,8 @@ impl IncomingConnection {
                 }
             };
             let order = shared.admission.next_order();
-            // The client's address may have changed since the handshake.
-            let peer = Peer { remote: connection.remote_address(), order, ..peer };
+            // Not `connection.remote_address()`: it changes before the new path is validated.
+            let peer = Peer { order, ..peer };
             let session = shared.service.open(&peer, certificate.clone());
             let context = Arc::clone(&shared);
             let stop = stop.clone();
@@ -242,7 +233,7 @@ impl IncomingConnection {
     async fn accept_handshake(
         self,
     ) -> Result<(quinn::Connection, PeerCertificate), ConnectionError> {
-        let IncomingConnection { incoming, handshake: _handshake, certificate } = self;
+        let IncomingConnection { incoming, certificate } = self;
         let files = certificate.before_handshake();
         let connection = incoming.accept()?.await?;
         let chain = connection
@@ -258,22 +249,6 @@ fn explain(error: ConnectionError) -> String {
             format!("closed by the client: {}", tls::explain(&close))
         }
         error => tls::explain(&error),
-    }
-}
-
-/// Counts one open handshake until it is dropped.
-struct Handshake(Arc<AtomicUsize>);
-
-impl Handshake {
-    fn begin(count: &Arc<AtomicUsize>) -> Handshake {
-        count.fetch_add(1, Ordering::Relaxed);
-        Handshake(Arc::clone(count))
-    }
-}
-
-impl Drop for Handshake {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
