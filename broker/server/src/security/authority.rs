@@ -1,7 +1,7 @@
 //! What all connections of a broker share to authenticate and authorize their clients.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +9,9 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use varve_config::BrokerConfig;
 use varve_controller::is_user_name;
+use varve_metadata::Requester;
 use varve_net::listener::{Certificate, PeerChain};
-use varve_protocol::acl::ADMINISTRATORS;
+use varve_protocol::acl::USER_PREFIX;
 use varve_protocol::codec::{Secret, Text};
 use varve_protocol::condition::{Condition, SetupRisk};
 pub(crate) use varve_protocol::messages::describe_security::AclMode;
@@ -255,11 +256,17 @@ impl Security {
         }
         // Users of a provider can often choose their names.
         let security = image.security();
-        let is_taken =
-            security.users.contains_key(&user) && security.has_role(&user, ADMINISTRATORS);
+        let principal = format!("{USER_PREFIX}{user}");
+        let namesake = Requester {
+            principal: &principal,
+            token_roles: &[],
+            host: Ipv4Addr::UNSPECIFIED.into(),
+            super_users: &self.config.security.super_users,
+        };
+        let is_taken = security.users.contains_key(&user) && security.is_super_user(&namesake);
         if !is_user_name(&user) || is_subject(&user) || is_taken {
             let reason =
-                "the name in the token is reserved, or that of a certificate or an administrator";
+                "the name in the token is reserved, or that of a certificate or a super user";
             return Err(Refusal::new(&user, reason));
         }
         Ok(Proof { user, user_id: None, roles: verified.roles, lifetime: Some(verified.lifetime) })

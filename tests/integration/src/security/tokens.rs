@@ -102,6 +102,7 @@ fn roles_come_only_from_tokens_whose_keys_came_over_verified_tls() {
         ("security.oidc.jwks_url", &format!("{url:?}")),
         ("security.oidc.ca", &format!("{:?}", authority.path("ca"))),
         ("security.oidc.user_claim", "\"name\""),
+        ("security.super_users", r#"["User:ann"]"#),
         ("security.oidc.roles_claim", "\"realm.roles\""),
     ]);
     secured::create_acls(
@@ -123,7 +124,9 @@ fn roles_come_only_from_tokens_whose_keys_came_over_verified_tls() {
         .unwrap()
         .is_empty()
     );
-    for invalid in [token("admin", "readers"), token("app", "readers") + "A"] {
+    for invalid in
+        [token("admin", "readers"), token("ann", "readers"), token("app", "readers") + "A"]
+    {
         assert!(matches!(topics(with(invalid)), Err(ConnectError::Authentication { .. })));
     }
     let fetching = |authority: &Authority| {
