@@ -11,10 +11,12 @@ use varve_harness::process::binary;
 use varve_harness::runtime::block_on;
 use varve_harness::secured::{self, ADMIN, PASSWORD};
 use varve_protocol::acl::{Acl, Operation, Permission, Resource};
+use varve_protocol::consumer_protocol::Subscription;
 use varve_protocol::messages::incremental_alter_configs::{AlterConfigsResource, AlterableConfig};
+use varve_protocol::messages::join_group::JoinGroupRequestProtocol;
 use varve_protocol::messages::{
     ConsumerGroupHeartbeatRequest, DescribeGroupsRequest, FetchRequest, FindCoordinatorRequest,
-    IncrementalAlterConfigsRequest, InitProducerIdRequest, MetadataRequest,
+    IncrementalAlterConfigsRequest, InitProducerIdRequest, JoinGroupRequest, MetadataRequest,
 };
 use varve_protocol::wire::ApiKey;
 
@@ -314,6 +316,28 @@ fn a_configuration_without_a_login_opens_nothing() {
         varve_protocol::error_code::ErrorCode::TopicAuthorizationFailed.code()
     );
     assert_eq!(varve_harness::http::get(tenant.broker.http(), "/metrics").0, 401);
+}
+
+/// Regression: in a consumer group, a classic member was assigned the partitions of hidden topics.
+#[test]
+fn a_classic_member_subscribes_to_no_hidden_topic() {
+    let tenant = Tenant::start(&[("groups.initial_rebalance_delay_ms", "0")]);
+    let topics = NAMES.map(str::to_owned).to_vec();
+    let metadata = Subscription { topics, ..Default::default() }.encode();
+    let join = JoinGroupRequest {
+        group_id: "open".to_owned(),
+        session_timeout_ms: 30_000,
+        rebalance_timeout_ms: 30_000,
+        protocol_type: "consumer".to_owned(),
+        protocols: vec![JoinGroupRequestProtocol { name: "range".to_owned(), metadata }],
+        ..Default::default()
+    };
+    let mut ann = tenant.ann();
+    let joined = wait_for("the join", PATIENCE, || {
+        ann.call(3, &join).ok().filter(|joined| joined.error_code == 0)
+    });
+    let stored = Subscription::decode(joined.members[0].metadata.clone()).unwrap();
+    assert_eq!(stored.topics, ["open"]);
 }
 
 #[test]

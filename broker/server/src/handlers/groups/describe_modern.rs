@@ -115,11 +115,16 @@ async fn describe_all(
     groups
 }
 
-/// As in Kafka, a group is hidden from clients that may not describe all its assigned topics.
+/// As in Kafka, a group is hidden from clients that may not describe all its assigned topics. Other
+/// hidden topics are left out of the subscriptions.
 fn check_topics(
     context: &RequestContext,
-    group: DescribedConsumerGroup,
+    mut group: DescribedConsumerGroup,
 ) -> Result<DescribedConsumerGroup, ErrorCode> {
+    for member in &mut group.members {
+        let names = &mut member.subscribed_topic_names;
+        names.retain(|name| context.gate.shows(Operation::Describe, Resource::topic(name)));
+    }
     let assignments =
         group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
     let mut topics = assignments.flat_map(|assignment| &assignment.topic_partitions);

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use varve_protocol::acl::Operation::{self, Delete, Describe, Read};
 use varve_protocol::acl::{Resource, ResourceType};
+use varve_protocol::consumer_protocol::PROTOCOL_TYPE;
 use varve_protocol::messages::offset_fetch::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
@@ -11,12 +12,12 @@ use varve_protocol::messages::offset_fetch::{
 };
 use varve_protocol::messages::*;
 
+use super::hidden_topics::{Layout, UserData, hide_topics};
 use super::verdict::{Permissions, Verdict, take_denied, whole_requests};
 use crate::handlers::context::RequestContext;
 use crate::security::{Denial, Gate};
 
 whole_requests! {
-    SyncGroupRequest: "Read Group", Read, |request| Resource::group(&request.group_id);
     HeartbeatRequest: "Read Group", Read, |request| Resource::group(&request.group_id);
     LeaveGroupRequest: "Read Group", Read, |request| Resource::group(&request.group_id);
     ShareFetchRequest: "Read Group, Read Topic", Read, |request| Resource::group(request.group_id.as_deref().unwrap_or_default()), error_message;
@@ -101,16 +102,40 @@ impl Permissions for DescribeShareGroupOffsetsRequest {
 }
 
 impl Permissions for JoinGroupRequest {
-    const NEEDS: &'static str = "Read Group";
+    const NEEDS: &'static str =
+        "Read Group. Ignores the topics of a consumer without Describe Topic";
 
     fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
-        Verdict::of(context.gate.check(Read, Resource::group(&self.group_id)), |error_code, _| {
-            JoinGroupResponse {
-                error_code,
-                protocol_name: Some(String::new()),
-                ..Default::default()
-            }
+        let gate = &context.gate;
+        let checked = gate.check(Read, Resource::group(&self.group_id));
+        if checked.is_ok() && self.protocol_type == PROTOCOL_TYPE && !gate.allows_everything() {
+            let protocols = self.protocols.iter_mut();
+            let items = protocols.map(|protocol| (Layout::Subscription, &mut protocol.metadata));
+            hide_topics(gate, items.collect(), UserData::Keep);
+        }
+        Verdict::of(checked, |error_code, _| JoinGroupResponse {
+            error_code,
+            protocol_name: Some(String::new()),
+            ..Default::default()
         })
+    }
+}
+
+impl Permissions for SyncGroupRequest {
+    const NEEDS: &'static str =
+        "Read Group. Ignores the topics of a consumer without Describe Topic";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        let gate = &context.gate;
+        let checked = gate.check(Read, Resource::group(&self.group_id));
+        // Old versions name no type. The assignments of Kafka Connect have another layout.
+        let is_consumer = self.protocol_type.as_deref().is_none_or(|name| name == PROTOCOL_TYPE);
+        if checked.is_ok() && is_consumer && !gate.allows_everything() {
+            let members = self.assignments.iter_mut();
+            let items = members.map(|member| (Layout::Assignment, &mut member.assignment));
+            hide_topics(gate, items.collect(), UserData::Keep);
+        }
+        Verdict::of(checked, |error_code, _| SyncGroupResponse { error_code, ..Default::default() })
     }
 }
 
@@ -155,8 +180,7 @@ impl Permissions for FindCoordinatorRequest {
 }
 
 impl Permissions for DescribeGroupsRequest {
-    const NEEDS: &'static str =
-        "Describe Group. Lists the topics of newer groups with Describe Topic";
+    const NEEDS: &'static str = "Describe Group. Lists the topics of consumers with Describe Topic";
 
     fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
         let check = |id: &String| context.gate.check(Describe, Resource::group(id));
@@ -168,7 +192,19 @@ impl Permissions for DescribeGroupsRequest {
                 ..Default::default()
             }
         });
-        Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.groups)
+        let verdict =
+            Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.groups);
+        verdict.filtered(&context.gate, |response: &mut Self::Response, gate| {
+            let groups = response.groups.iter_mut();
+            let consumers = groups.filter(|group| group.protocol_type == PROTOCOL_TYPE);
+            let items = consumers.flat_map(|group| &mut group.members).flat_map(|member| {
+                [
+                    (Layout::Subscription, &mut member.member_metadata),
+                    (Layout::Assignment, &mut member.member_assignment),
+                ]
+            });
+            hide_topics(gate, items.collect(), UserData::Remove);
+        })
     }
 }
 

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod groups;
+mod hidden_topics;
 mod topics;
 mod transactions;
 mod verdict;
