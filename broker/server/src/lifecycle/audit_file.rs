@@ -1,4 +1,7 @@
 //! Writes the audit log on a thread of its own, so that a slow disk delays no request.
+//!
+//! Anybody can fill the log with logins and denials. So a second file has only the administrative
+//! operations, and only they can make it rotate.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
@@ -29,20 +32,16 @@ impl AuditFile {
             .audit_file
             .clone()
             .unwrap_or_else(|| config.data_dir.join("audit/audit.log"));
+        let changes_path = config.data_dir.join("audit/changes.log");
         let bytes_max = config.security.audit_bytes_max.0;
         let (stop, stopped) = channel();
         let (ending, ended) = channel();
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || {
             let _ending = ending;
             loop {
-                let is_last = stopped.recv_timeout(WRITE_INTERVAL) != Err(RecvTimeoutError::Timeout);
-                let lines = audit.take_lines();
-                if !lines.is_empty() {
-                    let error = append(&path, &lines, bytes_max).err().map(|error| error.to_string());
-                    if let Some(error) = audit.on_written(lines.len(), error) {
-                        tracing::error!(file = %path.display(), %error, "failed to write the audit log");
-                    }
-                }
+                let is_last =
+                    stopped.recv_timeout(WRITE_INTERVAL) != Err(RecvTimeoutError::Timeout);
+                write_waiting(&audit, &Files { all: &path, changes: &changes_path, bytes_max });
                 if is_last {
                     return;
                 }
@@ -58,15 +57,44 @@ impl AuditFile {
     }
 }
 
+struct Files<'a> {
+    all: &'a Path,
+    changes: &'a Path,
+    /// Of each file.
+    bytes_max: u64,
+}
+
+fn write_waiting(audit: &Audit, files: &Files<'_>) {
+    let lines = audit.take_lines();
+    if lines.all.is_empty() {
+        return;
+    }
+    let write = |path: &Path, lines: &[String]| {
+        if lines.is_empty() {
+            return None;
+        }
+        let error = append(audit, path, lines, files.bytes_max).err()?;
+        Some(format!("{}: {error}", path.display()))
+    };
+    let changes_error = write(files.changes, &lines.changes);
+    let error = write(files.all, &lines.all).or(changes_error);
+    if let Some(error) = audit.on_written(&lines, error) {
+        tracing::error!(%error, "failed to write the audit log");
+    }
+}
+
 /// Opens the file each time, so that another program may move it away.
-fn append(path: &Path, lines: &[String], bytes_max: u64) -> io::Result<()> {
+fn append(audit: &Audit, path: &Path, lines: &[String], bytes_max: u64) -> io::Result<()> {
     let len = std::fs::metadata(path)
         .ok()
         .filter(|metadata| metadata.is_file())
         .map_or(0, |metadata| metadata.len());
     let mut last = [b'\n'];
     if len >= bytes_max.max(1) {
-        std::fs::rename(path, PathBuf::from(format!("{}.1", path.display())))?;
+        let older = PathBuf::from(format!("{}.1", path.display()));
+        let overwritten = std::fs::metadata(&older).map_or(0, |metadata| metadata.len());
+        std::fs::rename(path, older)?;
+        audit.on_overwritten(overwritten);
     } else if len > 0 {
         // A crash or a full disk can leave half a line. Writing works without the right to read.
         let _ = File::open(path).and_then(|file| file.read_exact_at(&mut last, len - 1));
@@ -87,7 +115,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "to").unwrap();
         for line in ["first", "second"] {
-            append(file.path(), &[line.to_owned()], 100).unwrap();
+            append(&Audit::default(), file.path(), &[line.to_owned()], 100).unwrap();
         }
         assert_eq!(std::fs::read_to_string(file.path()).unwrap(), "to\nfirst\nsecond\n");
     }

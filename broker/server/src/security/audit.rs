@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use serde_json::json;
@@ -42,6 +43,10 @@ impl Event {
         text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
     }
 
+    fn is_change(&self) -> bool {
+        matches!(self.outcome, Outcome::Allowed | Outcome::Changed)
+    }
+
     fn is_denial(&self) -> bool {
         matches!(self.outcome, Outcome::Failed | Outcome::Denied | Outcome::Reported)
     }
@@ -59,6 +64,20 @@ struct Tally {
 pub(crate) struct Audit {
     /// Held while an event is counted, or the events are taken.
     state: Mutex<State>,
+    /// The events that the log lacks.
+    dropped: AtomicU64,
+    /// The size of the old files that newer ones have replaced.
+    overwritten_bytes: AtomicU64,
+}
+
+/// Events to write, as lines of JSON.
+#[derive(Debug)]
+pub(crate) struct Lines {
+    pub(crate) all: Vec<String>,
+    /// Those of `all` that are administrative operations.
+    pub(crate) changes: Vec<String>,
+    /// A line can stand for many events.
+    event_count: u64,
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +86,6 @@ struct State {
     pending: [BTreeMap<Event, Tally>; Outcome::ALL.len()],
     totals: [u64; Outcome::ALL.len()],
     recent: Vec<(Event, Tally)>,
-    dropped: u64,
     /// How many of the dropped events the log has reported.
     reported: u64,
     /// Why the last write has failed.
@@ -83,18 +101,25 @@ impl Audit {
         let number = state.totals.iter().sum();
         let pending = &mut state.pending[index];
         if pending.len() >= PENDING_MAX && !pending.contains_key(&event) {
-            state.dropped += 1;
-            return;
+            return self.on_dropped(1);
         }
         let tally = pending.entry(event).or_insert(Tally { number, time, count: 0 });
         *tally = Tally { number, time, count: tally.count + 1 };
     }
 
-    /// Takes the waiting events, as lines of JSON.
-    pub(crate) fn take_lines(&self) -> Vec<String> {
+    pub(super) fn on_dropped(&self, count: u64) {
+        self.dropped.fetch_add(count, Ordering::Relaxed);
+    }
+
+    pub(crate) fn on_overwritten(&self, bytes: u64) {
+        self.overwritten_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Takes the waiting events.
+    pub(crate) fn take_lines(&self) -> Lines {
         let mut state = self.state.lock();
         let pending = std::mem::take(&mut state.pending);
-        let dropped = state.dropped;
+        let dropped = self.dropped.load(Ordering::Relaxed);
         let dropped = dropped - std::mem::replace(&mut state.reported, dropped);
         drop(state);
         let mut events: Vec<_> = pending.into_iter().flatten().collect();
@@ -106,17 +131,22 @@ impl Audit {
                     .to_string(),
             );
         }
+        let changes = events.iter().filter(|(event, _)| event.is_change());
+        let changes = changes.map(|(event, tally)| line(event, tally)).collect();
+        let event_count = events.iter().map(|(_, tally)| tally.count.unsigned_abs()).sum();
         events.retain(|(event, _)| event.is_denial());
         let recent = &mut self.state.lock().recent;
         recent.extend(events);
         trim_fairly(recent);
-        lines
+        Lines { all: lines, changes, event_count }
     }
 
-    /// Notes the result of writing `count` lines. Returns the error if it is a new one.
-    pub(crate) fn on_written(&self, count: usize, error: Option<String>) -> Option<String> {
+    /// Notes the result of writing `lines`. Returns the error if it is a new one.
+    pub(crate) fn on_written(&self, lines: &Lines, error: Option<String>) -> Option<String> {
+        if error.is_some() {
+            self.on_dropped(lines.event_count);
+        }
         let mut state = self.state.lock();
-        state.dropped += error.as_ref().map_or(0, |_| count as u64);
         let previous = std::mem::replace(&mut state.error, error.clone());
         error.filter(|_| previous.is_none())
     }
@@ -160,7 +190,10 @@ impl Audit {
             Kind::Counter,
             "Events that the audit log lacks, because there were too many or its file failed.",
         );
-        out.count(name, &[], state.dropped);
+        out.count(name, &[], self.dropped.load(Ordering::Relaxed));
+        let name = "varve_audit_overwritten_bytes_total";
+        out.family(name, Kind::Counter, "Bytes of old audit files that newer ones have replaced.");
+        out.count(name, &[], self.overwritten_bytes.load(Ordering::Relaxed));
     }
 }
 
@@ -243,7 +276,7 @@ mod tests {
         record(Outcome::Denied, "0\n".to_owned());
         record(Outcome::Changed, "user".to_owned());
         let lines = audit.take_lines();
-        let [.., repeated, change, dropped] = &lines[..] else { panic!("too few lines") };
+        let [.., repeated, change, dropped] = &lines.all[..] else { panic!("too few lines") };
         assert!(
             repeated.contains(r#""action":"0\n""#) && repeated.contains(r#""count":2"#),
             "{repeated}"
@@ -252,6 +285,9 @@ mod tests {
             change.contains("changed") && dropped.contains(r#""count":5"#),
             "{change} {dropped}"
         );
-        assert_eq!((audit.denials().len(), audit.take_lines().len()), (RECENT_MAX, 0));
+        assert_eq!(lines.changes, std::slice::from_ref(change));
+        assert_eq!((audit.denials().len(), audit.take_lines().all.len()), (RECENT_MAX, 0));
+        audit.on_written(&lines, Some("the disk is full".to_owned()));
+        assert_eq!(audit.dropped.load(Ordering::Relaxed), PENDING_MAX as u64 + 7);
     }
 }

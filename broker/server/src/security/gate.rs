@@ -15,7 +15,8 @@ use super::audit::{Event, Outcome};
 use super::authority::AclMode;
 use super::caller::Caller;
 
-/// Further denials of one request have no message and no line in the audit log.
+/// Further denials of one request have no message and no line in the audit log. They count as
+/// dropped.
 const EXPLAINED_MAX: u32 = 32;
 
 /// Otherwise any client could grant itself rights that outlast the mode `report`.
@@ -245,6 +246,9 @@ impl Gate {
                 self.caller.security.audit.record(Event { denied, ..event });
                 format!("{} lacks {action}", self.caller.principal.as_str())
             });
+        if message.is_none() {
+            self.caller.security.audit.on_dropped(1);
+        }
         if !is_enforced {
             return Ok(());
         }

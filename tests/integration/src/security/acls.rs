@@ -302,6 +302,9 @@ fn report_mode_serves_denied_requests_and_the_audit_log_has_them() {
             .for_each(|_| drop(ann.produce(&rand::random::<u64>().to_string(), 0, batch_of("a"))));
         file.with_extension("1").exists().then_some(())
     });
+    // Denials do not push changes out.
+    let changes = tenant.read("data/audit/changes.log");
+    assert!(changes.contains("Create on Topic:open") && !changes.contains("reported"), "{changes}");
 }
 
 #[test]
