@@ -57,7 +57,7 @@ impl Admin {
     /// Waits until the bucket has all records of tiered topics and all group offsets that were acknowledged before
     /// this call. Then writes a backup, and describes it. Topics with `remote.log.copy.disable` do not count.
     /// The controller first looks for missing objects, so check [`RemoteLog::lost`] of each partition in the result.
-    /// It needs `Alter` on the cluster, and `Describe` on all topics.
+    /// It needs `AlterConfigs` on the cluster, and `Describe` on all topics.
     ///
     /// # Errors
     /// - `REQUEST_TIMED_OUT`, with a partition that is not uploaded within `timeout`. The backup is then written

@@ -14,9 +14,11 @@ use varve_protocol::acl::{Acl, Operation, Permission, Resource};
 use varve_protocol::consumer_protocol::Subscription;
 use varve_protocol::messages::incremental_alter_configs::{AlterConfigsResource, AlterableConfig};
 use varve_protocol::messages::join_group::JoinGroupRequestProtocol;
+use varve_protocol::messages::manage_backups::action;
 use varve_protocol::messages::{
     ConsumerGroupHeartbeatRequest, DescribeGroupsRequest, FetchRequest, FindCoordinatorRequest,
-    IncrementalAlterConfigsRequest, InitProducerIdRequest, JoinGroupRequest, MetadataRequest,
+    IncrementalAlterConfigsRequest, InitProducerIdRequest, JoinGroupRequest, ManageBackupsRequest,
+    MetadataRequest,
 };
 use varve_protocol::wire::ApiKey;
 
@@ -128,6 +130,27 @@ fn http_hides_the_names_that_a_user_may_not_describe() {
     assert_eq!(shown("ann"), [true, false, false, false]);
     let status = |host| get_with(tenant.broker.http(), "/metrics", &format!("Host: {host}:9644")).0;
     assert_eq!((status("known.example"), status("evil.example")), (401, 421));
+}
+
+/// Regression: a backup needed Alter on the cluster, which can also create administrators.
+#[test]
+fn a_backup_needs_no_right_that_creates_administrators() {
+    let bucket = tempfile::tempdir().unwrap();
+    let url = format!("\"file://{}\"", bucket.path().display());
+    let mut tenant = Tenant::start(&[("remote_storage_url", &url)]);
+    let mut ann = tenant.ann();
+    let mut ask = |action, url: Option<&str>| {
+        let url = url.map(str::to_owned);
+        ann.call(0, &ManageBackupsRequest { action, url, ..Default::default() }).unwrap().error_code
+    };
+    assert_eq!(ask(action::WRITE, None), 31);
+    tenant.allow(Operation::AlterConfigs, Resource::CLUSTER);
+    wait_for("a hidden topic", PATIENCE, || (ask(action::PREVIEW, None) == 29).then_some(()));
+    tenant.allow(Operation::Describe, Resource::topic("*"));
+    wait_for("a backup", PATIENCE, || (ask(action::WRITE, None) == 0).then_some(()));
+    assert_eq!(ask(action::DESCRIBE, Some(url.trim_matches('"'))), 0);
+    assert_eq!(ask(action::DESCRIBE, Some("file:///other")), 31);
+    assert_eq!(ask(action::RESTORE, None), 31);
 }
 
 /// Regression: the filter hid only warnings that recommended `varve topic`, and only on the HTTP

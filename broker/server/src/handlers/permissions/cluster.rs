@@ -1,5 +1,6 @@
 //! The permissions for configurations, brokers and security.
 
+use varve_metadata::topic_config::REMOTE_URL;
 use varve_protocol::acl::Operation::{self, Alter, AlterConfigs, Describe, DescribeConfigs};
 use varve_protocol::acl::Resource;
 use varve_protocol::messages::*;
@@ -29,7 +30,6 @@ whole_requests! {
     DescribeClientQuotasRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER, error_message;
     ListConfigResourcesRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER;
     DescribeTieringRequest: "DescribeConfigs Cluster. Lists those with Describe Topic", DescribeConfigs, |_| Resource::CLUSTER, error_message;
-    ManageBackupsRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
     UpdateFeaturesRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
     UnregisterBrokerRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
     AddRaftVoterRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
@@ -160,6 +160,45 @@ impl Permissions for DescribeLagRequest {
                 group.missing_topics.retain(|topic| shows(topic));
             }
         })
+    }
+}
+
+/// Alter on the cluster can create administrators, so a job that makes backups must not need it.
+/// AlterConfigs already decides where backups go, and how often.
+impl Permissions for ManageBackupsRequest {
+    const NEEDS: &'static str = "AlterConfigs Cluster and Describe Topic for all topics, or Alter Cluster. To restore, to accept an empty bucket, or for another bucket: Alter Cluster";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        use manage_backups::action::{DESCRIBE, PREVIEW, UPLOAD, VERIFY, WRITE};
+        let deny = |error_code, error_message| ManageBackupsResponse {
+            error_code,
+            error_message,
+            ..Default::default()
+        };
+        let gate = &context.gate;
+        let metadata = &gate.caller.security.metadata;
+        let image = metadata.committed();
+        let is_own_bucket = self.url.as_deref().is_none_or(|url| {
+            let layers = metadata.layers(&image);
+            layers.broker_value(REMOTE_URL).is_some_and(|(own, _)| own.trim() == url.trim())
+        });
+        let is_routine = [DESCRIBE, PREVIEW, UPLOAD, WRITE, VERIFY].contains(&self.action);
+        if !is_routine || !is_own_bucket || gate.would_allow(Alter, Resource::CLUSTER) {
+            return Verdict::of(on_cluster(context, Alter), deny);
+        }
+        // A shorter list would let the client take a part of the backup for the whole.
+        Verdict::of(on_cluster(context, AlterConfigs), deny).filtered(
+            gate,
+            move |response: &mut Self::Response, gate| {
+                let mut topics = response.backup.topics.iter();
+                let denial = topics
+                    .find_map(|topic| gate.check(Describe, Resource::topic(&topic.name)).err());
+                if let Some(denial) = denial {
+                    let message = "A backup names all topics, so it needs Describe on all of them.";
+                    *response = deny(denial.code.code(), Some(message.to_owned()));
+                }
+            },
+        )
     }
 }
 
