@@ -102,6 +102,15 @@ impl Acls {
         })
     }
 
+    /// The ACLs of all principals that cover a resource, and that allow or deny Read on it.
+    pub(crate) fn on_reading<'a>(
+        &'a self,
+        resource: Resource<'a>,
+    ) -> impl Iterator<Item = &'a Acl> {
+        let all = self.by_principal.values().flat_map(move |acls| covering(acls, resource));
+        all.filter(|acl| matches!(acl.operation, Operation::Read | Operation::All))
+    }
+
     fn of(&self, principal: &str) -> &[Arc<Acl>] {
         self.by_principal.get(principal).map_or(&[], |acls| acls)
     }

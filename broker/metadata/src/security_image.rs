@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use varve_protocol::acl::{
     ADMINISTRATORS, ANY_USER, Acl, Operation, Permission, ROLE_PREFIX, Resource, ResourceType,
-    USER_PREFIX,
+    USER_PREFIX, WILDCARD,
 };
 use varve_protocol::codec::{Float64, NEVER, Secret, message};
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
@@ -118,6 +118,44 @@ impl SecurityImage {
             || self.acls.allow_any(principals, requester.host, operation, kind)
     }
 
+    /// Whether everybody whom the ACLs allow to read the topic `target` may read `source` too.
+    ///
+    /// A token can have any role, so the members of a role are unknown. In doubt, this is false.
+    #[must_use]
+    pub fn readers_may_read(&self, target: &str, source: &str) -> bool {
+        let [on_target, on_source] = [target, source]
+            .map(|topic| self.acls.on_reading(Resource::topic(topic)).collect::<Vec<_>>());
+        let has = |acls: &[&Acl], permission: Permission, clients: &Acl| {
+            acls.iter().any(|acl| acl.permission == permission && self.includes(acl, clients))
+        };
+        let is_one_user =
+            |acl: &Acl| acl.principal.starts_with(USER_PREFIX) && acl.principal != ANY_USER;
+        let may_overlap = |left: &Acl, right: &Acl| {
+            left.principal == right.principal || !is_one_user(left) || !is_one_user(right)
+        };
+        let only_on_source: Vec<_> = on_source
+            .iter()
+            .filter(|acl| acl.permission == Permission::Deny)
+            .filter(|acl| !has(&on_target, Permission::Deny, acl))
+            .collect();
+        on_target.iter().filter(|acl| acl.permission == Permission::Allow).all(|reader| {
+            let user = reader.principal.strip_prefix(USER_PREFIX).unwrap_or_default();
+            let is_allowed = reader.covers(source) || has(&on_source, Permission::Allow, reader);
+            (is_allowed && !only_on_source.iter().any(|denied| may_overlap(denied, reader)))
+                || self.has_role(user, ADMINISTRATORS)
+                || has(&on_target, Permission::Deny, reader)
+        })
+    }
+
+    /// Whether `outer` applies to every client that `inner` applies to.
+    fn includes(&self, outer: &Acl, inner: &Acl) -> bool {
+        let user = inner.principal.strip_prefix(USER_PREFIX);
+        let role = outer.principal.strip_prefix(ROLE_PREFIX);
+        let is_member = user.zip(role).is_some_and(|(user, role)| self.has_role(user, role));
+        (outer.host == WILDCARD || outer.host == inner.host)
+            && (outer.principal == ANY_USER || outer.principal == inner.principal || is_member)
+    }
+
     /// No ACL applies to a super user, not even one that denies.
     #[must_use]
     pub fn is_super_user(&self, requester: &Requester<'_>) -> bool {
@@ -194,6 +232,30 @@ impl SecurityImage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn records_are_copied_only_for_those_who_may_read_them() {
+        let allow = |who, topic| Acl::allow(who, Operation::Read, Resource::topic(topic));
+        let deny = |who, topic| Acl { permission: Permission::Deny, ..allow(who, topic) };
+        let local = Acl { host: "127.0.0.1".to_owned(), ..allow("User:a", "source") };
+        for (acls, expected) in [
+            (vec![], true),
+            (vec![allow("User:a", "*")], true),
+            (vec![allow("User:a", "copy"), allow("User:*", "source")], true),
+            (vec![allow("User:a", "copy"), allow("Group:r", "source")], true),
+            (vec![allow("User:a", "*"), deny("User:b", "source")], true),
+            (vec![allow("User:*", "*"), deny("User:b", "*")], true),
+            (vec![allow("User:a", "copy"), allow("User:b", "source")], false),
+            (vec![allow("User:a", "copy"), local], false),
+            (vec![allow("Group:r", "copy"), allow("User:a", "source")], false),
+            (vec![allow("User:*", "*"), deny("User:b", "source")], false),
+        ] {
+            let mut image = SecurityImage::default();
+            Arc::make_mut(&mut image.roles).insert("a".to_owned(), ["r".to_owned()].into());
+            acls.iter().for_each(|acl| Arc::make_mut(&mut image.acls).set(acl, true));
+            assert_eq!(image.readers_may_read("copy", "source"), expected, "{acls:?}");
+        }
+    }
 
     #[test]
     fn the_most_specific_quota_applies() {

@@ -496,7 +496,18 @@ impl SharePartition {
                 );
                 continue;
             }
-            let Err(error) = self.write_letters(&image, topic, failed, &mut from).await else {
+            let copies =
+                image.group_values(group).boolean("errors.deadletterqueue.copy.record.enable");
+            // Whoever may change the settings of the group need not be allowed to read its topics.
+            let is_withheld = copies
+                && image
+                    .topic_by_id(partition.topic_id)
+                    .is_some_and(|source| !image.security().readers_may_read(topic, &source.name));
+            if is_withheld && may_warn() {
+                tracing::warn!(%group, %partition, topic, "left records out of dead letters, because a reader of the dead-letter topic may not read their topic");
+            }
+            let target = Target { topic, copies_records: copies && !is_withheld };
+            let Err(error) = self.write_letters(&image, target, failed, &mut from).await else {
                 backoff.reset();
                 continue;
             };
@@ -547,7 +558,7 @@ impl SharePartition {
     async fn write_letters(
         &self,
         image: &MetadataImage,
-        topic: &str,
+        Target { topic, copies_records }: Target<'_>,
         failed: Vec<FailedRecords>,
         from: &mut i64,
     ) -> Result<(), String> {
@@ -564,8 +575,6 @@ impl SharePartition {
         if !is_enabled {
             return Err("the topic lacks errors.deadletterqueue.group.enable=true".to_owned());
         }
-        let copies_records =
-            image.group_values(&self.group).boolean("errors.deadletterqueue.copy.record.enable");
         let first = Offset(failed[0].offsets.start).max(self.log.first_offset());
         *from = failed[0].offsets.start + 1;
         let originals = match copies_records {
@@ -598,4 +607,10 @@ impl SharePartition {
         self.finish(covered.into_iter(), &self.context.metrics.groups.dead_letters);
         Ok(())
     }
+}
+
+/// Where dead letters go, and whether they contain their records.
+struct Target<'a> {
+    topic: &'a str,
+    copies_records: bool,
 }
