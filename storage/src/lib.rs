@@ -95,8 +95,8 @@ pub use shard::{
     TrackedMap,
 };
 pub use tools::{
-    CheckProgress, CheckReport, CheckedLog, DumpLine, Problem, Remedy, Severity, check, dump,
-    dump_records,
+    CheckProgress, CheckReport, CheckedLog, DUMPED_HEADERS_MAX, DumpLine, Problem, Remedy,
+    Severity, check, dump, dump_records,
 };
 
 /// The shard of a partition's log. The partitions of one topic are distributed evenly.

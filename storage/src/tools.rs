@@ -4,4 +4,4 @@ mod check;
 mod dump;
 
 pub use check::{CheckProgress, CheckReport, CheckedLog, Problem, Remedy, Severity, check};
-pub use dump::{DumpLine, dump, dump_records};
+pub use dump::{DUMPED_HEADERS_MAX, DumpLine, dump, dump_records};

@@ -36,7 +36,7 @@ pub trait ReadResources: std::fmt::Debug + Send + Sync {
     /// `None` if the cluster has no bucket, or if this broker cannot open it.
     fn bucket(&self) -> Option<Arc<RemoteReader>>;
 
-    /// Limits the searches by time that read the disk at once.
+    /// Limits the searches by time and the builds of dead letters that read the disk at once.
     fn searches(&self) -> Arc<Semaphore>;
 }
 

@@ -54,9 +54,9 @@ pub use varve_net::listener::certificate_hosts;
 /// Checks and prints the files of a data directory; does not change them.
 pub mod data_dir {
     pub use varve_storage::{
-        CheckProgress, CheckReport, DataDir, DataDirError, DumpLine, FORMAT_FILE, Problem,
-        RealDisk, SET_ASIDE_DIR, SetAsideItem, Severity, check, dump, dump_records, inspect,
-        is_in_use, list_set_aside, mark_restored,
+        CheckProgress, CheckReport, DUMPED_HEADERS_MAX, DataDir, DataDirError, DumpLine,
+        FORMAT_FILE, Problem, RealDisk, SET_ASIDE_DIR, SetAsideItem, Severity, check, dump,
+        dump_records, inspect, is_in_use, list_set_aside, mark_restored,
     };
 
     pub use crate::metadata_log::METADATA_DIRECTORY;

@@ -101,6 +101,13 @@ fn print_records(
         let dumped = data_dir::dump_records(disk, path, |batch, record| {
             let header = batch.header();
             let headers = record.headers.iter();
+            if headers.len() == data_dir::DUMPED_HEADERS_MAX {
+                let offset = batch.offset_of(record);
+                eprintln!(
+                    "{path}: printing only the first {} headers at offset {offset}",
+                    headers.len()
+                );
+            }
             number += 1;
             let view = RecordView {
                 topic: &topic,

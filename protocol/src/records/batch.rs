@@ -6,7 +6,7 @@ use super::codec::{DecompressLimits, decompress};
 use super::compression::Compression;
 use super::error::{BatchError, RecordError};
 use super::header::{BatchHeader, HEADER_BYTES, TimestampType, computed_crc};
-use super::record::Record;
+use super::record::{RawRecord, Record};
 use crate::vocabulary::{Offset, TimestampMs};
 
 /// One complete batch. Cloning is cheap. Only the header has been checked.
@@ -126,12 +126,17 @@ impl Records {
     pub fn size_bytes(&self) -> usize {
         self.records.len()
     }
-}
 
-impl Iterator for Records {
-    type Item = Result<Record, BatchError>;
+    /// Returns the records with all their headers, but does not decode those.
+    pub fn raw(mut self) -> impl Iterator<Item = Result<RawRecord, BatchError>> {
+        std::iter::from_fn(move || self.read_next(RawRecord::read))
+    }
 
-    fn next(&mut self) -> Option<Self::Item> {
+    #[inline]
+    fn read_next<T>(
+        &mut self,
+        read: impl FnOnce(&Bytes, &mut usize) -> Result<T, RecordError>,
+    ) -> Option<Result<T, BatchError>> {
         if self.index >= self.count {
             let left = self.records.len() - self.position;
             self.position = self.records.len();
@@ -140,7 +145,7 @@ impl Iterator for Records {
         }
         let index = self.index;
         self.index += 1;
-        Some(Record::read(&self.records, &mut self.position, self.headers_max).map_err(|source| {
+        Some(read(&self.records, &mut self.position).map_err(|source| {
             self.index = self.count;
             let is_at_end = self.position == self.records.len();
             self.position = self.records.len();
@@ -149,6 +154,15 @@ impl Iterator for Records {
             }
             BatchError::Record { index, source }
         }))
+    }
+}
+
+impl Iterator for Records {
+    type Item = Result<Record, BatchError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let headers_max = self.headers_max;
+        self.read_next(|records, position| Record::read(records, position, headers_max))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {

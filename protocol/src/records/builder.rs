@@ -8,7 +8,7 @@ use super::compression::Compression;
 use super::header::{
     Attributes, BatchHeader, HEADER_BYTES, LOG_OVERHEAD_BYTES, MAGIC, TimestampType, computed_crc,
 };
-use super::record::Header;
+use super::record::{Header, RawRecord};
 use super::varint;
 use crate::vocabulary::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
 
@@ -178,6 +178,35 @@ impl BatchBuilder {
     /// # Errors
     /// [`BuildError::TooLarge`] and [`BuildError::OffsetDelta`]. The batch is then unchanged.
     pub fn push_at(&mut self, offset_delta: i32, record: NewRecord<'_>) -> Result<(), BuildError> {
+        self.push_parts(offset_delta, &record, headers_size(record.headers))?;
+        write_headers(&mut self.bytes, record.headers.len(), header_parts(record.headers));
+        Ok(())
+    }
+
+    /// Adds a record of another batch, with its offset delta. The result is the same as that of
+    /// [`Self::push_at`], but the headers need no memory apart from their bytes.
+    ///
+    /// # Errors
+    /// Those of [`Self::push_at`].
+    pub fn push_raw(&mut self, raw: &RawRecord, timestamp: TimestampMs) -> Result<(), BuildError> {
+        let parts = raw.without_headers();
+        let key = parts.key.as_deref();
+        let value = parts.value.as_deref();
+        let record = NewRecord { timestamp, key, value, headers: &[] };
+        let headers_size = encoded_size(raw.header_count(), raw.headers());
+        self.push_parts(parts.offset_delta, &record, headers_size)?;
+        write_headers(&mut self.bytes, raw.header_count(), raw.headers());
+        Ok(())
+    }
+
+    /// Writes a record up to its header count. The caller must add `headers_size` bytes.
+    #[inline]
+    fn push_parts(
+        &mut self,
+        offset_delta: i32,
+        record: &NewRecord<'_>,
+        headers_size: usize,
+    ) -> Result<(), BuildError> {
         let last = self.header.last_offset_delta;
         if offset_delta <= last {
             return Err(BuildError::OffsetDelta { last, next: offset_delta });
@@ -188,7 +217,7 @@ impl BatchBuilder {
             base => base,
         };
         let timestamp_delta = record.timestamp.0.wrapping_sub(base.0);
-        let size = body_size(timestamp_delta, offset_delta, &record);
+        let size = parts_size(timestamp_delta, offset_delta, record) + headers_size;
         let length = i32::try_from(size).map_err(|_| BuildError::TooLarge)?;
         if self.bytes.len() + size + 5 > i32::MAX as usize {
             return Err(BuildError::TooLarge);
@@ -202,7 +231,7 @@ impl BatchBuilder {
             self.header.max_timestamp = record.timestamp;
         }
         varint::write_i32(&mut self.bytes, length);
-        write_body(&mut self.bytes, timestamp_delta, offset_delta, &record);
+        write_parts(&mut self.bytes, timestamp_delta, offset_delta, record);
         Ok(())
     }
 
@@ -247,21 +276,32 @@ impl BatchBuilder {
 /// uses it before it adds the record.
 pub fn record_size_max(key: Option<&[u8]>, value: Option<&[u8]>, headers: &[Header]) -> usize {
     let record = NewRecord { timestamp: TimestampMs(0), key, value, headers };
-    5 + body_size(i64::MIN, i32::MAX, &record)
+    5 + parts_size(i64::MIN, i32::MAX, &record) + headers_size(headers)
 }
 
-fn body_size(timestamp_delta: i64, offset_delta: i32, record: &NewRecord<'_>) -> usize {
-    let headers: usize = record
-        .headers
-        .iter()
-        .map(|header| nullable_size(Some(&header.key)) + nullable_size(header.value.as_deref()))
-        .sum();
+/// The size of a record without its length and its headers.
+fn parts_size(timestamp_delta: i64, offset_delta: i32, record: &NewRecord<'_>) -> usize {
     1 + varint::size_i64(timestamp_delta)
         + varint::size_i32(offset_delta)
         + nullable_size(record.key)
         + nullable_size(record.value)
-        + varint::size_i64(record.headers.len() as i64)
-        + headers
+}
+
+/// The key and the value of a header.
+type HeaderParts<'a> = (&'a [u8], Option<&'a [u8]>);
+
+fn header_parts(headers: &[Header]) -> impl Iterator<Item = HeaderParts<'_>> {
+    headers.iter().map(|header| (&header.key[..], header.value.as_deref()))
+}
+
+fn headers_size(headers: &[Header]) -> usize {
+    encoded_size(headers.len(), header_parts(headers))
+}
+
+/// The number of bytes that [`write_headers`] writes.
+fn encoded_size<'a>(count: usize, headers: impl Iterator<Item = HeaderParts<'a>>) -> usize {
+    let sizes = headers.map(|(key, value)| nullable_size(Some(key)) + nullable_size(value));
+    varint::size_i64(count as i64) + sizes.sum::<usize>()
 }
 
 fn nullable_size(bytes: Option<&[u8]>) -> usize {
@@ -273,16 +313,23 @@ fn nullable_size(bytes: Option<&[u8]>) -> usize {
     }
 }
 
-fn write_body(out: &mut Vec<u8>, timestamp_delta: i64, offset_delta: i32, record: &NewRecord<'_>) {
+fn write_parts(out: &mut Vec<u8>, timestamp_delta: i64, offset_delta: i32, record: &NewRecord<'_>) {
     out.push(0);
     varint::write_i64(out, timestamp_delta);
     varint::write_i32(out, offset_delta);
     write_nullable(out, record.key);
     write_nullable(out, record.value);
-    varint::write_i64(out, record.headers.len() as i64);
-    for header in record.headers {
-        write_nullable(out, Some(&header.key));
-        write_nullable(out, header.value.as_deref());
+}
+
+fn write_headers<'a>(
+    out: &mut Vec<u8>,
+    count: usize,
+    headers: impl Iterator<Item = HeaderParts<'a>>,
+) {
+    varint::write_i64(out, count as i64);
+    for (key, value) in headers {
+        write_nullable(out, Some(key));
+        write_nullable(out, value);
     }
 }
 

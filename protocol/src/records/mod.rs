@@ -54,5 +54,5 @@ pub use header::{
     Attributes, BatchHeader, HEADER_BYTES, LOG_OVERHEAD_BYTES, MAGIC, PatchError, TimestampType,
     patch_append_time, patch_base_offset_and_epoch, patch_create_time, patch_producer,
 };
-pub use record::{Header, Record};
+pub use record::{Header, RawRecord, Record};
 pub use validate::{BatchOrigin, ValidatedBatch, ValidationLimits, validate_batch};

@@ -74,3 +74,53 @@ impl Record {
         })
     }
 }
+
+/// A record whose headers stay encoded. A decoded header can need 32 times its size, and a client
+/// chooses the number of headers.
+#[derive(Clone, Debug)]
+pub struct RawRecord {
+    record: Record,
+    /// Invariant: a sequence of valid headers, and nothing else.
+    headers: Bytes,
+    header_count: usize,
+}
+
+impl RawRecord {
+    /// Like [`Record::read`].
+    pub(super) fn read(records: &Bytes, position: &mut usize) -> Result<Self, RecordError> {
+        let mut span = skim_record(records, *position)?;
+        *position = span.end;
+        let headers = records.slice(span.headers..span.end);
+        let header_count = std::mem::take(&mut span.header_count);
+        Ok(Self { record: Record::from_span(records, span)?, headers, header_count })
+    }
+
+    /// All other parts of the record.
+    pub const fn without_headers(&self) -> &Record {
+        &self.record
+    }
+
+    /// The number of headers.
+    pub const fn header_count(&self) -> usize {
+        self.header_count
+    }
+
+    /// The key and the value of each header, in order.
+    pub fn headers(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        let bytes: &[u8] = &self.headers;
+        let mut position = 0;
+        (0..self.header_count).map(move |_| {
+            let (key, value) = skim_header(bytes, &mut position).expect("the headers are valid");
+            (&bytes[key], value.map(|value| &bytes[value]))
+        })
+    }
+
+    /// The record with its first headers.
+    pub fn decode(&self, headers_max: usize) -> Record {
+        let headers = self.headers().take(headers_max).map(|(key, value)| Header {
+            key: self.headers.slice_ref(key),
+            value: value.map(|value| self.headers.slice_ref(value)),
+        });
+        Record { headers: headers.collect(), ..self.record.clone() }
+    }
+}

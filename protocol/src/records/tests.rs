@@ -36,6 +36,25 @@ fn validate(bytes: &Bytes) -> Result<ValidatedBatch, BatchError> {
     validate_batch(bytes.clone(), &ValidationLimits::default())
 }
 
+/// Regression: compaction decoded all headers to copy a record, and ran out of memory.
+#[test]
+fn raw_records_are_copied_and_decoded_like_other_records() {
+    for compression in Compression::ALL {
+        let batch = RecordBatch::parse(&sample(compression, 40)).unwrap();
+        let records = batch.records(&DecompressLimits::STORED).unwrap();
+        let mut copy = BatchBuilder::new(compression);
+        for (raw, record) in records.clone().raw().zip(records) {
+            let raw = raw.unwrap();
+            let record = record.unwrap();
+            assert!(raw.without_headers().headers.is_empty());
+            assert_eq!(raw.decode(usize::MAX), record);
+            assert_eq!(raw.decode(1).headers.len(), record.headers.len().min(1));
+            copy.push_raw(&raw, batch.timestamp_of(&record)).unwrap();
+        }
+        assert_eq!(&copy.build().unwrap(), batch.bytes(), "{compression}");
+    }
+}
+
 #[test]
 fn a_built_batch_is_valid_with_every_codec() {
     for compression in Compression::ALL {

@@ -18,6 +18,9 @@ use super::header::{BatchHeader, HEADER_BYTES, LOG_OVERHEAD_BYTES, computed_crc}
 use super::skim::{RecordFacts, skim_common_record, skim_length, skim_record};
 use crate::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 
+/// The indexes of invalid records in the response for one batch.
+const RECORD_ERRORS_MAX: usize = 1_000;
+
 /// The origin of a batch, which decides what it may contain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum BatchOrigin {
@@ -117,13 +120,13 @@ impl ValidatedBatch {
         Ok(Self { bytes: bytes.into(), header, ..self.clone() })
     }
 
-    /// The indexes of records without a key, for the `record_errors` of a produce response.
+    /// The first indexes of records without a key, for the `record_errors` of a produce response.
     pub fn keyless_indexes(&self, limits: &DecompressLimits) -> Vec<i32> {
         self.indexes_where(limits, |_, is_keyless| is_keyless)
     }
 
-    /// The indexes of records whose timestamp is outside `least..=most`, for the `record_errors` of
-    /// a produce response. The value −1 (no timestamp) is always allowed.
+    /// The first indexes of records whose timestamp is outside `least..=most`, for the
+    /// `record_errors` of a produce response. The value −1 (no timestamp) is always allowed.
     pub fn indexes_outside(
         &self,
         limits: &DecompressLimits,
@@ -144,12 +147,13 @@ impl ValidatedBatch {
         let Ok(records) = batch.records(limits) else { return Vec::new() };
         let base = self.header.base_timestamp.0;
         (0..)
-            .zip(records.map_while(Result::ok))
+            .zip(records.headers_max(0).map_while(Result::ok))
             .filter(|(_, record)| {
                 let timestamp = TimestampMs(base.wrapping_add(record.timestamp_delta));
                 is_wanted(timestamp, record.key.is_none())
             })
             .map(|(index, _)| index)
+            .take(RECORD_ERRORS_MAX)
             .collect()
     }
 }

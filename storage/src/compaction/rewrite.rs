@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_protocol::records::{
-    BatchBuilder, BatchError, BatchHeader, DecompressLimits, HEADER_BYTES, NewRecord, Record,
-    RecordBatch, TimestampType,
+    BatchBuilder, BatchHeader, DecompressLimits, HEADER_BYTES, Record, RecordBatch, Records,
+    TimestampType,
 };
 use varve_protocol::vocabulary::TimestampMs;
 use varve_sabotage::{self as sabotage, Sabotage};
@@ -196,7 +196,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
             // Compaction must not displace pages that other readers use.
             source.file()?.uncache(0, source.end_position())?;
         }
-        self.flush()?;
+        self.flush(&[])?;
         let seal = self.seal.encode(&sources[0].tp, sources[0].base_offset);
         self.file.write_at(SEAL_POSITION, &[&seal])?;
         self.file.sync()?;
@@ -242,8 +242,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
             return self.put_emptied(header);
         }
         self.has_changed = true;
-        let kept = records.zip(&stays).filter_map(|(record, stays)| stays.then_some(record));
-        let rebuilt = self.rebuild(batch, kept, wants_horizon)?;
+        let rebuilt = self.rebuild(batch, records, |index| stays[index], wants_horizon)?;
         self.put(&rebuilt)
     }
 
@@ -252,7 +251,8 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         let header = batch.header();
         if !header.attributes.has_delete_horizon() {
             self.has_changed = true;
-            let rebuilt = self.rebuild(batch, batch.records(&DecompressLimits::STORED)?, true)?;
+            let records = batch.records(&DecompressLimits::STORED)?;
+            let rebuilt = self.rebuild(batch, records, |_| true, true)?;
             return self.put(&rebuilt);
         }
         if self.rules.is_expired(header) && !self.retains_empty_batch(header) {
@@ -288,14 +288,17 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         record.value.is_some() || !is_expired
     }
 
+    /// Builds a batch from the records whose index `stays`.
     fn rebuild(
         &self,
         batch: &RecordBatch,
-        kept: impl Iterator<Item = Result<Record, BatchError>>,
+        records: Records,
+        stays: impl Fn(usize) -> bool,
         wants_horizon: bool,
     ) -> Result<Bytes, CompactionError> {
         let header = batch.header();
-        let mut builder = BatchBuilder::new(batch.compression()?);
+        let mut builder =
+            BatchBuilder::new(batch.compression()?).with_capacity(records.size_bytes());
         builder
             .set_base_offset(header.base_offset)
             .set_leader_epoch(header.partition_leader_epoch)
@@ -313,15 +316,12 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         if header.attributes.timestamp_type() == TimestampType::LogAppendTime {
             builder.set_append_time(header.max_timestamp);
         }
-        for record in kept {
+        // The loop frees the decompressed records before the builder compresses their copy.
+        for (index, record) in records.raw().enumerate() {
             let record = record?;
-            let new = NewRecord {
-                timestamp: batch.timestamp_of(&record),
-                key: record.key.as_deref(),
-                value: record.value.as_deref(),
-                headers: &record.headers,
-            };
-            builder.push_at(record.offset_delta, new)?;
+            if stays(index) {
+                builder.push_raw(&record, batch.timestamp_of(record.without_headers()))?;
+            }
         }
         Ok(builder.build()?)
     }
@@ -345,14 +345,19 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         seal.newest_ms = seal.newest_ms.max(Some(written_ms));
         seal.first_append_ms.get_or_insert(written_ms);
         self.buffer.extend_from_slice(&head);
-        self.buffer.extend_from_slice(&batch[HEADER_BYTES..]);
-        if self.buffer.len() >= WRITE_BYTES { self.flush() } else { Ok(()) }
+        let records = &batch[HEADER_BYTES..];
+        if self.buffer.len() + records.len() >= WRITE_BYTES {
+            return self.flush(records);
+        }
+        self.buffer.extend_from_slice(records);
+        Ok(())
     }
 
-    fn flush(&mut self) -> Result<(), CompactionError> {
-        let end = self.position + self.buffer.len() as u64;
+    /// Writes the buffer and then `rest`, so that the buffer never holds a copy of a large batch.
+    fn flush(&mut self, rest: &[u8]) -> Result<(), CompactionError> {
+        let end = self.position + (self.buffer.len() + rest.len()) as u64;
         self.file.allocate(end)?;
-        self.file.write_at(self.position, &[&self.buffer])?;
+        self.file.write_at(self.position, &[self.buffer.as_slice(), rest])?;
         self.position = end;
         self.buffer.clear();
         self.write_back.on_written(&self.file, self.position)?;

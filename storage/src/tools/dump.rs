@@ -77,6 +77,9 @@ pub fn dump<D: Disk>(disk: &D, path: &str, mut visit: impl FnMut(DumpLine)) -> i
     }
 }
 
+/// [`dump_records`] leaves out the further headers of a record, because they could fill the memory.
+pub const DUMPED_HEADERS_MAX: usize = 100_000;
+
 /// Passes the records of a segment file to `visit`, except for transaction markers. Skips corrupt
 /// bytes, and continues with the next intact batch. Stops when `visit` returns false.
 ///
@@ -103,7 +106,8 @@ pub fn dump_records<D: Disk>(
         if batch.header().attributes.is_control() {
             continue;
         }
-        for record in batch.records(&DecompressLimits::default()).map_err(invalid)? {
+        let records = batch.records(&DecompressLimits::STORED).map_err(invalid)?;
+        for record in records.headers_max(DUMPED_HEADERS_MAX) {
             if !visit(&batch, &record.map_err(invalid)?) {
                 return Ok(());
             }

@@ -77,7 +77,7 @@ impl<R: LogReplay> LoadedLog<R> {
         let header = batch.header();
         let offset = header.base_offset;
         let failed = |source| LoadError::Batch { offset, source };
-        for record in batch.records(&DecompressLimits::STORED).map_err(failed)? {
+        for record in batch.records(&DecompressLimits::STORED).map_err(failed)?.headers_max(0) {
             let record = record.map_err(failed)?;
             if header.attributes.is_control() {
                 // Other control records do not change the state.

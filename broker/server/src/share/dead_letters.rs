@@ -7,7 +7,7 @@ use bytes::Bytes;
 use varve_coordinator::window::{FailedRecords, Failure};
 use varve_partition::reader::Records;
 use varve_protocol::records::{
-    BatchBuilder, Batches, Compression, DecompressLimits, Header, NewRecord, Record,
+    BatchBuilder, Batches, Compression, DecompressLimits, Header, NewRecord, RawRecord, Record,
 };
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 use varve_storage::ReadError;
@@ -54,7 +54,7 @@ pub(super) fn build(
 fn build_batch(
     source: &Source,
     failed: &[FailedRecords],
-    mut originals: BTreeMap<i64, Record>,
+    mut originals: BTreeMap<i64, RawRecord>,
     read_end: i64,
     now: TimestampMs,
 ) -> (Bytes, Vec<Range<i64>>) {
@@ -69,7 +69,8 @@ fn build_batch(
         if !covered.is_empty() && offset >= read_end {
             break;
         }
-        let Record { key, value, mut headers, .. } = originals.remove(&offset).unwrap_or_default();
+        let original = originals.remove(&offset).map(|record| record.decode(HEADERS_MAX));
+        let Record { key, value, mut headers, .. } = original.unwrap_or_default();
         // A letter of a letter does not grow.
         headers.retain(|header| !header.key.starts_with(HEADER_PREFIX.as_bytes()));
         let message = match records.failure {
@@ -109,14 +110,14 @@ fn find_originals(
     read: &Records,
     partition: TopicIdPartition,
     failed: &[FailedRecords],
-) -> Result<BTreeMap<i64, Record>, ReadError> {
+) -> Result<BTreeMap<i64, RawRecord>, ReadError> {
     let mut originals = BTreeMap::new();
     read.visit(partition, |bytes| {
         for batch in Batches::new(bytes) {
             let batch = batch?;
-            for record in batch.records(&DecompressLimits::STORED)?.headers_max(HEADERS_MAX) {
+            for record in batch.records(&DecompressLimits::STORED)?.raw() {
                 let record = record?;
-                let offset = batch.offset_of(&record).0;
+                let offset = batch.offset_of(record.without_headers()).0;
                 let run = failed.get(failed.partition_point(|run| run.offsets.end <= offset));
                 originals.extend(
                     run.is_some_and(|run| run.offsets.contains(&offset))

@@ -13,7 +13,7 @@ use varve_coordinator::window::{
 };
 use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::OffsetReset;
-use varve_partition::reader::{PartitionReader, ReadFailure, ReadRequest};
+use varve_partition::reader::{PartitionReader, ReadFailure, ReadRequest, ReadResources};
 use varve_partition::shard::{PartitionHandle, Waiter, Watch, WatchGuard};
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
@@ -593,7 +593,17 @@ impl SharePartition {
             batch_bytes_max: batch_bytes_max.try_into().unwrap_or(0),
         };
         let now = self.context.metadata.now().wall;
-        let built = spawn::blocking(move || dead_letters::build(&source, &failed, now)).await;
+        // A build decompresses a batch, like a search by time.
+        let turns = self.context.remote.searches();
+        let turn = match Arc::clone(&turns).try_acquire_owned() {
+            Ok(turn) => Some(turn),
+            Err(_) => turns.acquire_owned().await.ok(),
+        };
+        let built = spawn::blocking(move || {
+            let _turn = turn;
+            dead_letters::build(&source, &failed, now)
+        })
+        .await;
         let (batch, covered) = built.map_err(|error| error.to_string())?;
         let request = AppendDeadLettersRequest {
             topic_id: target.id,

@@ -235,3 +235,14 @@ fn which_records_are_at_fault() {
     assert_eq!(valid.keyless_indexes(&limits), [1, 2]);
     assert_eq!(valid.indexes_outside(&limits, TimestampMs(6), TimestampMs(100)), [0, 1]);
 }
+
+/// Regression: the list had an entry for each of millions of records.
+#[test]
+fn only_the_first_records_at_fault_are_listed() {
+    let mut builder = BatchBuilder::new(Compression::None);
+    for _ in 0..1_500 {
+        builder.push(NewRecord::default()).unwrap();
+    }
+    let valid = validate(&builder.build().unwrap()).unwrap();
+    assert_eq!(valid.keyless_indexes(&DecompressLimits::default()), Vec::from_iter(0..1_000));
+}

@@ -57,8 +57,6 @@ const QUICK_FREE_BYTES: usize = 1 << 20;
 /// to at most this size. The batches share the bytes that they may have beyond the ratio.
 const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
 const FREE_BYTES: usize = 32 << 20;
-/// The indexes of invalid records in the response for one batch.
-const RECORD_ERRORS_MAX: usize = 1_000;
 
 /// Why a batch is rejected before it is appended.
 #[derive(Clone)]
@@ -383,13 +381,7 @@ fn rejected(index: i32, rejection: PartitionError) -> PartitionProduceResponse {
         index,
         error_code: rejection.code.code(),
         base_offset: -1,
-        record_errors: rejection
-            .records
-            .iter()
-            .copied()
-            .take(RECORD_ERRORS_MAX)
-            .map(per_record)
-            .collect(),
+        record_errors: rejection.records.iter().copied().map(per_record).collect(),
         error_message: Some(rejection.message),
         ..PartitionProduceResponse::default()
     }
