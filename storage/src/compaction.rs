@@ -25,8 +25,9 @@
 //! offset at which the next round continues. As in Kafka's `Cleaner`, records after that offset are
 //! not removed, and do not make others obsolete yet.
 //!
-//! A batch is always read, even if it exceeds the limit. If it were skipped, the values that its
-//! tombstones delete would stay in the compacted part for ever.
+//! A batch that decompresses to more than the limit allows fails the round. If it were skipped, the
+//! values that its tombstones delete would stay in the compacted part for ever. A batch without
+//! compression is always read.
 
 mod aborted;
 mod key_map;
@@ -38,7 +39,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
-use varve_protocol::records::DecompressLimits;
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use crate::config::{LogConfig, Reservation};
@@ -52,7 +52,7 @@ use aborted::AbortedBatches;
 use key_map::{KeyMap, table_bytes};
 pub(crate) use pacing::Pacing;
 use rewrite::{Rewriter, Rules};
-use source::{CompactionError, each_batch, load};
+use source::{CompactionError, each_batch, load, records_of};
 
 /// The backoff after a failed round of a log.
 const BACKOFF_MS: i64 = 60_000;
@@ -242,7 +242,7 @@ impl<D: Disk> CompactionJob<D> {
                 return Ok(());
             }
             let batch = load(file, scanned)?;
-            for record in batch.records(&DecompressLimits::STORED)?.headers_max(0) {
+            for record in records_of(&self.context, &batch)?.headers_max(0) {
                 let record = record?;
                 let offset = batch.offset_of(&record).0;
                 let Some(key) = record.key.filter(|_| offset >= from) else { continue };

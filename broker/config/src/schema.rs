@@ -424,7 +424,7 @@ settings! {
         /// Time between two such scans. One also runs at each start.
         scrub_interval_ms: DurationMs = DurationMs::days(7);
         /// Memory for compaction on this broker. Logs with more keys than fit need several passes.
-        /// A batch that decompresses to more than a sixteenth of this memory exceeds it for a moment.
+        /// A compressed batch of any topic may expand to a quarter of it, or to 16 MiB if that is more.
         compaction_bytes_max: ByteSize = ByteSize::mib(128);
         /// How often the broker looks for segments to delete or to compact. After DeleteRecords, or
         /// a change of a topic's configuration, retention runs at once.

@@ -26,11 +26,6 @@ const KEPT_CONTEXT_BYTES_MAX: usize = 16 << 20;
 pub struct DecompressLimits {
     /// The maximum size of the output.
     pub output_max: usize,
-    /// The maximum ratio of output to input. It applies once the output exceeds `ratio_free_bytes`.
-    pub ratio_max: usize,
-    /// The ratio does not apply to output up to this size, because small batches of equal records
-    /// compress very well.
-    pub ratio_free_bytes: usize,
     /// The largest zstd window, as a power of two. The highest level of zstd and Kafka's own
     /// clients use 27 (128 MiB). Memory of the window is used only as output is produced, so
     /// `output_max` limits it.
@@ -39,32 +34,15 @@ pub struct DecompressLimits {
 
 impl Default for DecompressLimits {
     fn default() -> Self {
-        Self {
-            output_max: 128 << 20,
-            ratio_max: 512,
-            ratio_free_bytes: 4 << 20,
-            zstd_window_log_max: 27,
-        }
+        Self { output_max: 128 << 20, zstd_window_log_max: 27 }
     }
 }
 
 impl DecompressLimits {
-    /// Limits for batches that are stored in a log. They were checked on arrival, but
-    /// `compression.type` may have compressed them better than a client is allowed to. Every stored
-    /// batch must be readable. The size of the records is limited only by what the batch length can
-    /// express.
-    pub const STORED: Self = Self {
-        output_max: i32::MAX as usize,
-        ratio_max: usize::MAX,
-        ratio_free_bytes: i32::MAX as usize,
-        zstd_window_log_max: 27,
-    };
-
-    /// The allowed output for an input of this size.
-    fn output_for(&self, input_bytes: usize) -> usize {
-        let by_ratio = input_bytes.saturating_mul(self.ratio_max).max(self.ratio_free_bytes);
-        self.output_max.min(by_ratio)
-    }
+    /// Limits for batches that are stored in a log. They were checked on arrival, maybe with other
+    /// settings, and must stay readable. The size of the records is limited only by what the batch
+    /// length can express.
+    pub const STORED: Self = Self { output_max: i32::MAX as usize, zstd_window_log_max: 27 };
 }
 
 /// Compresses `input`. `level` is the level of the codec (gzip 1–9, zstd −7–22) and is clamped to
@@ -100,8 +78,7 @@ pub fn decompress(
 /// A stream of decompressed chunks that stops at its limits.
 pub(super) struct Decompressor<'a> {
     codec: Codec<'a>,
-    input_bytes: usize,
-    limits: DecompressLimits,
+    output_max: usize,
     /// The remaining output that is allowed.
     room: usize,
 }
@@ -127,8 +104,12 @@ impl<'a> Decompressor<'a> {
             Compression::Lz4 => Codec::Lz4(Lz4Stream::new(input)?),
             Compression::Zstd => Codec::Zstd(ZstdStream::new(input, limits)?),
         };
-        let room = limits.output_for(input.len());
-        Ok(Self { codec, input_bytes: input.len(), limits: *limits, room })
+        Ok(Self { codec, output_max: limits.output_max, room: limits.output_max })
+    }
+
+    /// The size of all chunks so far.
+    pub(super) fn output_bytes(&self) -> usize {
+        self.output_max - self.room
     }
 
     /// Appends the next chunk to `out`. Returns `Ok(false)` at the end.
@@ -159,10 +140,7 @@ impl<'a> Decompressor<'a> {
     }
 
     fn over_limit(&self) -> DecompressError {
-        if self.limits.output_for(self.input_bytes) == self.limits.output_max {
-            return DecompressError::TooLarge { output_max: self.limits.output_max };
-        }
-        DecompressError::Ratio { input: self.input_bytes, ratio_max: self.limits.ratio_max }
+        DecompressError::TooLarge { output_max: self.output_max }
     }
 }
 

@@ -148,15 +148,6 @@ pub enum DecompressError {
         /// The maximum size after decompression, in bytes.
         output_max: usize,
     },
-    /// The ratio of output to input exceeds
-    /// [`DecompressLimits::ratio_max`](super::DecompressLimits::ratio_max).
-    #[error("decompresses to more than {ratio_max} times its {input} bytes")]
-    Ratio {
-        /// The size of the compressed data, in bytes.
-        input: usize,
-        /// The maximum ratio of decompressed to compressed size.
-        ratio_max: usize,
-    },
 }
 
 impl DecompressError {

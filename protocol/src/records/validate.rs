@@ -60,6 +60,8 @@ pub struct ValidatedBatch {
     pub offset_of_max_timestamp: Offset,
     /// Whether a record has no key. Compacted topics reject such records.
     pub has_keyless: bool,
+    /// The size of the records without compression.
+    pub expanded_bytes: usize,
 }
 
 impl ValidatedBatch {
@@ -188,12 +190,12 @@ pub fn validate_batch(
         Compression::from_code(code).ok_or(BatchError::UnknownCompression { code })?;
     let mut seen = Seen::new(&header, limits.origin);
     let records = &bytes[HEADER_BYTES..];
-    match compression {
-        Compression::None => check_plain(records, &mut seen)?,
+    let expanded_bytes = match compression {
+        Compression::None => check_plain(records, &mut seen).map(|()| records.len())?,
         // After compaction has removed all records, there is no compressed stream.
-        _ if records.is_empty() && header.record_count == 0 => {}
+        _ if records.is_empty() && header.record_count == 0 => 0,
         _ => check_compressed(compression, records, &mut seen, &limits.decompress)?,
-    }
+    };
     let Seen { min_timestamp, max_timestamp, offset_delta_of_max, has_keyless, .. } = seen;
     let is_empty = header.record_count == 0;
     let timestamp = |found| if is_empty { header.max_timestamp } else { TimestampMs(found) };
@@ -204,6 +206,7 @@ pub fn validate_batch(
             header.base_offset.0.saturating_add(i64::from(offset_delta_of_max)),
         ),
         has_keyless,
+        expanded_bytes,
         bytes,
         header,
     })
@@ -314,12 +317,13 @@ fn check_plain(records: &[u8], seen: &mut Seen) -> Result<(), BatchError> {
     Ok(())
 }
 
+/// Returns the size of the decompressed records.
 fn check_compressed(
     compression: Compression,
     records: &[u8],
     seen: &mut Seen,
     limits: &DecompressLimits,
-) -> Result<(), BatchError> {
+) -> Result<usize, BatchError> {
     let mut stream = Decompressor::new(compression, records, limits)?;
     let mut window = Vec::new();
     let mut position = 0;
@@ -353,7 +357,7 @@ fn check_compressed(
             return Err(BatchError::TrailingBytes { left: window.len() - position });
         }
         if !stream.read_chunk(&mut window)? {
-            return Ok(());
+            return Ok(stream.output_bytes());
         }
     }
 }

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_protocol::records::{
-    BatchBuilder, BatchHeader, DecompressLimits, HEADER_BYTES, Record, RecordBatch, Records,
-    TimestampType,
+    BatchBuilder, BatchHeader, HEADER_BYTES, Record, RecordBatch, Records, TimestampType,
 };
 use varve_protocol::vocabulary::TimestampMs;
 use varve_sabotage::{self as sabotage, Sabotage};
@@ -14,7 +13,7 @@ use varve_sabotage::{self as sabotage, Sabotage};
 use super::aborted::AbortedBatches;
 use super::key_map::KeyMap;
 use super::pacing::Pacing;
-use super::source::{CompactionError, each_batch, load};
+use super::source::{CompactionError, each_batch, load, records_of};
 use crate::config::LogConfig;
 use crate::disk::{Disk, DiskFile, PacedWriteBack};
 use crate::format::scan::headers_crc_append;
@@ -222,7 +221,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
             self.has_changed |= !stays;
             return if stays { self.put(batch.bytes()) } else { Ok(()) };
         }
-        let records = batch.records(&DecompressLimits::STORED)?;
+        let records = records_of(self.context, batch)?;
         // One byte for each record. A list of the records would need several times the memory of
         // the batch.
         let mut stays = Vec::new();
@@ -251,7 +250,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         let header = batch.header();
         if !header.attributes.has_delete_horizon() {
             self.has_changed = true;
-            let records = batch.records(&DecompressLimits::STORED)?;
+            let records = records_of(self.context, batch)?;
             let rebuilt = self.rebuild(batch, records, |_| true, true)?;
             return self.put(&rebuilt);
         }

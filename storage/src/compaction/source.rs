@@ -4,7 +4,9 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use varve_protocol::records::{BatchError, RecordBatch};
+use varve_protocol::records::{
+    BatchError, DecompressError, DecompressLimits, RecordBatch, Records,
+};
 use varve_protocol::vocabulary::Offset;
 
 use super::pacing::Pacing;
@@ -28,6 +30,11 @@ pub(crate) enum CompactionError {
     Io(#[from] io::Error),
     #[error("failed to load the aborted transactions: {0}")]
     Aborted(#[from] ReadError),
+    #[error(
+        "the batch at offset {offset} decompresses to more than {bytes_max} bytes; raise \
+         storage.compaction_bytes_max"
+    )]
+    TooLarge { offset: Offset, bytes_max: usize },
     #[error("the shard is closing")]
     Stopped,
     #[error("a segment has no header")]
@@ -77,4 +84,19 @@ pub(super) fn load<F: DiskFile>(
     let batch = RecordBatch::parse(&Bytes::from(bytes))?;
     batch.check_crc()?;
     Ok(batch)
+}
+
+/// Decompresses the records of a batch, if they fit into the memory of compaction.
+pub(super) fn records_of<D: Disk>(
+    context: &ShardContext<D>,
+    batch: &RecordBatch,
+) -> Result<Records, CompactionError> {
+    let bytes_max = context.options().compaction_memory.stored_bytes_max();
+    let limits = DecompressLimits { output_max: bytes_max, ..DecompressLimits::STORED };
+    batch.records(&limits).map_err(|error| match error {
+        BatchError::Decompress(DecompressError::TooLarge { .. }) => {
+            CompactionError::TooLarge { offset: batch.header().base_offset, bytes_max }
+        }
+        error => CompactionError::Batch(error),
+    })
 }

@@ -19,10 +19,9 @@ pub fn batch_error(error: &BatchError) -> ErrorCode {
         BatchError::Decompress(DecompressError::Malformed { .. })
         | BatchError::UnknownCompression { .. } => ErrorCode::UnknownServerError,
         // A client that splits batches after this code may get below the limits.
-        BatchError::Decompress(
-            DecompressError::TooLarge { .. } | DecompressError::Ratio { .. },
-        )
-        | BatchError::TooLarge => ErrorCode::MessageTooLarge,
+        BatchError::Decompress(DecompressError::TooLarge { .. }) | BatchError::TooLarge => {
+            ErrorCode::MessageTooLarge
+        }
         BatchError::Incomplete { .. }
         | BatchError::OldMagic { .. }
         | BatchError::SecondBatch

@@ -50,11 +50,7 @@ impl Batch {
             return Err("the batch is not built".to_owned());
         };
         let batch = RecordBatch::parse(bytes).map_err(|error| error.to_string())?;
-        let limits = DecompressLimits {
-            output_max: usize::MAX,
-            ratio_max: usize::MAX,
-            ..DecompressLimits::default()
-        };
+        let limits = DecompressLimits { output_max: usize::MAX, ..DecompressLimits::default() };
         let records = batch.records(&limits).map_err(|error| error.to_string())?;
         let records: Vec<_> =
             records.collect::<Result<_, _>>().map_err(|error| error.to_string())?;

@@ -11,8 +11,8 @@ use crate::vocabulary::TimestampMs;
 const COMPRESSED: [Compression; 4] =
     [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
 
-fn limits(output_max: usize, ratio_max: usize, ratio_free_bytes: usize) -> DecompressLimits {
-    DecompressLimits { output_max, ratio_max, ratio_free_bytes, ..DecompressLimits::default() }
+fn limits(output_max: usize) -> DecompressLimits {
+    DecompressLimits { output_max, ..DecompressLimits::default() }
 }
 
 #[test]
@@ -20,31 +20,27 @@ fn output_is_stopped_at_the_absolute_limit() {
     let zeros = vec![0; 1 << 20];
     for codec in COMPRESSED {
         let packed = Bytes::from(compress(codec, None, &zeros));
-        let most = limits(zeros.len(), usize::MAX, 0);
+        let most = limits(zeros.len());
         assert_eq!(decompress(codec, &packed, &most).unwrap().len(), zeros.len(), "{codec}");
-        let less = limits(zeros.len() - 1, usize::MAX, 0);
+        let less = limits(zeros.len() - 1);
         let error = decompress(codec, &packed, &less).unwrap_err();
         assert_eq!(error, DecompressError::TooLarge { output_max: zeros.len() - 1 }, "{codec}");
     }
 }
 
+/// Regression: a record of 10 MB was rejected because it compressed too well.
 #[test]
-fn output_is_stopped_at_the_ratio() {
-    let zeros = vec![0; 1 << 20];
-    for codec in COMPRESSED {
-        let packed = Bytes::from(compress(codec, None, &zeros));
-        let ratio = zeros.len() / packed.len();
-        let ok = limits(usize::MAX, ratio + 1, 0);
-        assert!(decompress(codec, &packed, &ok).is_ok(), "{codec}");
-        let error = decompress(codec, &packed, &limits(usize::MAX, ratio / 2, 0)).unwrap_err();
-        assert!(matches!(error, DecompressError::Ratio { .. }), "{codec}: {error}");
-        // The ratio does not apply to small outputs.
-        assert!(decompress(codec, &packed, &limits(usize::MAX, 1, 1 << 20)).is_ok(), "{codec}");
-    }
+fn the_ratio_is_not_limited() {
+    let value = vec![b'x'; 10_000_000];
+    let mut builder = BatchBuilder::new(Compression::Zstd);
+    builder.push(NewRecord { value: Some(&value), ..NewRecord::default() }).unwrap();
+    let expanded_bytes = builder.size() - HEADER_BYTES;
+    let batch = validate_batch(builder.build().unwrap(), &ValidationLimits::default()).unwrap();
+    assert_eq!(batch.expanded_bytes, expanded_bytes);
 }
 
-/// 1 GiB of zeros in every codec that can compress it well. It is rejected soon after the free
-/// bytes, with little more memory than that (well under a second in a debug build).
+/// 1 GiB of zeros in every codec that can compress it well. It is rejected soon after the limit,
+/// with little more memory than that (well under a second in a debug build).
 #[test]
 fn a_gigabyte_in_a_megabyte_is_rejected_early() {
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -58,7 +54,7 @@ fn a_gigabyte_in_a_megabyte_is_rejected_early() {
     ];
     for (codec, bomb) in bombs {
         assert!(bomb.len() < 5 << 20, "{codec} bomb of {}", bomb.len());
-        let limits = limits(8 << 20, 100, 1 << 20);
+        let limits = limits(8 << 20);
         let error = decompress(codec, &Bytes::from(bomb), &limits).unwrap_err();
         assert!(!matches!(error, DecompressError::Malformed { .. }), "{codec}: {error}");
     }
@@ -93,7 +89,7 @@ fn lz4_zeros(blocks: usize) -> Vec<u8> {
 
 #[test]
 fn the_hand_made_frames_are_right() {
-    let all = limits(usize::MAX, usize::MAX, 0);
+    let all = limits(usize::MAX);
     let zeros = decompress(Compression::Zstd, &Bytes::from(zstd_zeros(1 << 20)), &all).unwrap();
     assert_eq!(zeros.len(), 1 << 20);
     let zeros = decompress(Compression::Lz4, &Bytes::from(lz4_zeros(2)), &all).unwrap();
@@ -167,9 +163,9 @@ fn a_decompression_bomb_is_rejected() {
         }
         let bytes = builder.build().unwrap();
         let all = ValidationLimits::default();
-        let most = ValidationLimits { decompress: limits(13 << 20, usize::MAX, 0), ..all };
+        let most = ValidationLimits { decompress: limits(13 << 20), ..all };
         assert!(validate_batch(bytes.clone(), &most).is_ok(), "{codec}");
-        let less = ValidationLimits { decompress: limits(12 << 20, usize::MAX, 0), ..all };
+        let less = ValidationLimits { decompress: limits(12 << 20), ..all };
         let error = validate_batch(bytes, &less).unwrap_err();
         let expected = BatchError::Decompress(DecompressError::TooLarge { output_max: 12 << 20 });
         assert_eq!(error, expected, "{codec}");

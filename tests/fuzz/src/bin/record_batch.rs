@@ -11,8 +11,6 @@ use varve_protocol::records::{
 
 const LIMITS: DecompressLimits = DecompressLimits {
     output_max: 4 << 20,
-    ratio_max: 512,
-    ratio_free_bytes: 1 << 20,
     zstd_window_log_max: 20,
 };
 

@@ -93,6 +93,29 @@ fn decompression_is_limited_for_the_whole_request() {
     );
 }
 
+/// Regression: the ratio was limited. That rejected honest records, and accepted batches that
+/// expanded to 128 MiB.
+#[test]
+fn a_batch_expands_to_what_its_topic_and_the_broker_allow() {
+    let mut tenant = Tenant::start(&[("storage.compaction_bytes_max", "\"128MiB\"")]);
+    tenant.admin.create_topic("large", 1, &[("max.message.bytes", "90000000")]).unwrap();
+    tenant.admin.create_topic("packed", 1, &[("compression.type", "zstd")]).unwrap();
+    let cases = [
+        ("open", Compression::Zstd, 15, 0),
+        ("open", Compression::Zstd, 17, 10),
+        ("large", Compression::Zstd, 17, 0),
+        ("large", Compression::Zstd, 33, 10),
+        ("packed", Compression::None, 17, 10),
+    ];
+    for (topic, compression, mib, code) in cases {
+        let value = vec![0; mib << 20];
+        let mut builder = BatchBuilder::new(compression);
+        builder.push(NewRecord { value: Some(&value), ..NewRecord::default() }).unwrap();
+        let codes = produce_to(&mut tenant.admin, topic, [0], &builder.build().unwrap());
+        assert_eq!(codes, [code], "{mib} MiB to {topic}");
+    }
+}
+
 /// Regression: with thousands of batches in each request, a shard was busy for so long that its broker was ejected.
 #[test]
 fn a_request_has_one_batch_for_each_partition() {

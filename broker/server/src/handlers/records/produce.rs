@@ -6,6 +6,7 @@
 //! slice of the request's frame until the log has written it. `produced_batches` verifies
 //! transactional batches first.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -34,7 +35,7 @@ use varve_runtime::metrics::CrcSource;
 use varve_runtime::{clock, spawn};
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::AppendError;
-use varve_storage::config::LogConfig;
+use varve_storage::config::{CompactionMemory, LogConfig};
 
 use crate::broker::Broker;
 use crate::handlers::RequestContext;
@@ -50,13 +51,14 @@ const ADMIN_CLIENT_ID: &str = "__admin_client";
 /// A request with at least this many bytes of records can keep a network worker busy for long, if
 /// they are compressed. Smaller ones are faster without a change of threads.
 const LARGE_REQUEST_BYTES: usize = 128 << 10;
-/// A smaller request may decompress to this many times its size, plus these bytes, without a turn.
-const QUICK_RATIO_MAX: usize = 32;
+/// All batches of a request together may decompress to this many times its size, plus free bytes.
+const BYTES_PER_REQUEST_BYTE: usize = 32;
+/// The free bytes of a smaller request without a turn.
 const QUICK_FREE_BYTES: usize = 1 << 20;
-/// With a turn, each batch may decompress by the ratio of [`DecompressLimits`], but the whole request
-/// to at most this size. The batches share the bytes that they may have beyond the ratio.
+/// The free bytes of a request with a turn.
+const FREE_BYTES: usize = 256 << 20;
+/// No request decompresses to more. Kafka has no limit.
 const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
-const FREE_BYTES: usize = 32 << 20;
 
 /// Why a batch is rejected before it is appended.
 #[derive(Clone)]
@@ -84,14 +86,14 @@ impl From<Denial> for PartitionError {
 
 impl From<BatchError> for PartitionError {
     fn from(error: BatchError) -> Self {
-        let is_too_costly = matches!(error, BatchError::Decompress(DecompressError::Ratio { .. }));
-        let message = match &error {
-            BatchError::Decompress(
-                DecompressError::Ratio { .. } | DecompressError::TooLarge { .. },
-            ) => {
-                format!("{error}; send smaller batches, or compress them with lz4")
-            }
-            _ => error.to_string(),
+        let is_too_costly =
+            matches!(error, BatchError::Decompress(DecompressError::TooLarge { .. }));
+        let message = match is_too_costly {
+            true => format!(
+                "{error}; send smaller batches and requests, or raise max.message.bytes and \
+                 storage.compaction_bytes_max"
+            ),
+            false => error.to_string(),
         };
         Self { is_too_costly, ..Self::new(batch_error(&error), message) }
     }
@@ -140,10 +142,7 @@ pub(crate) fn try_start(
 ) -> Result<StartedProduce, ProduceRequest> {
     let is_large =
         batches(&request).map(|records| records.len()).sum::<usize>() >= LARGE_REQUEST_BYTES;
-    let limits = DecompressLimits {
-        ratio_max: QUICK_RATIO_MAX,
-        ..shared_limits(&request, QUICK_FREE_BYTES)
-    };
+    let limits = shared_limits(&request, QUICK_FREE_BYTES);
     let quick = ProduceValidator {
         broker,
         context,
@@ -190,15 +189,20 @@ fn batches(request: &ProduceRequest) -> impl Iterator<Item = &Bytes> {
     partitions.filter_map(|partition| partition.records.as_ref())
 }
 
-/// The limits for each batch that keep the work for the whole request linear in its size.
-fn shared_limits(request: &ProduceRequest, free_bytes: usize) -> DecompressLimits {
-    let (count, size) =
-        batches(request).fold((0, 0), |(count, size), batch| (count + 1, size + batch.len()));
-    let own = DecompressLimits::default();
-    DecompressLimits {
-        ratio_max: own.ratio_max.min(DECOMPRESSED_BYTES_MAX / size.max(1)),
-        ratio_free_bytes: own.ratio_free_bytes.min(free_bytes / count.max(1)),
-        ..own
+/// The limits that the batches of one request share.
+struct SharedLimits {
+    /// Limits the work.
+    decompressed_left: Cell<usize>,
+    /// The size of the batches that got another codec. They stay in memory until they are written.
+    recompressed: Cell<usize>,
+}
+
+fn shared_limits(request: &ProduceRequest, free_bytes: usize) -> SharedLimits {
+    let size: usize = batches(request).map(Bytes::len).sum();
+    let allowed = size.saturating_mul(BYTES_PER_REQUEST_BYTE).saturating_add(free_bytes);
+    SharedLimits {
+        decompressed_left: Cell::new(allowed.min(DECOMPRESSED_BYTES_MAX)),
+        recompressed: Cell::new(0),
     }
 }
 
@@ -416,8 +420,7 @@ fn partition_response(
 struct ProduceValidator<'a> {
     broker: &'a Broker,
     context: &'a RequestContext,
-    /// For each batch.
-    limits: DecompressLimits,
+    limits: SharedLimits,
     effort: Effort,
 }
 
@@ -508,12 +511,7 @@ impl ProduceValidator<'_> {
             let message = "a partition needs exactly one record batch, found none";
             return Err(PartitionError::new(ErrorCode::InvalidRecord, message));
         }
-        let limits = ValidationLimits { decompress: self.limits, origin: BatchOrigin::Client };
-        let batch = validate_batch(records, &limits).inspect_err(|error| {
-            if matches!(error, BatchError::Crc { .. }) {
-                self.broker.metrics.storage.crc_failed(CrcSource::Produce, 1);
-            }
-        })?;
+        let batch = self.decode(records, is_compressed, config)?;
         let is_old = self.context.api_version < ZSTD_VERSION_MIN;
         if is_old && batch.compression() == Compression::Zstd {
             let message = "zstd needs version 7 of Produce";
@@ -525,13 +523,7 @@ impl ProduceValidator<'_> {
         check_records(&batch, config, self.broker)?;
         let batch = match config.compression {
             Some(compression) if compression != batch.compression() => {
-                let mut batch = batch.recompressed(
-                    compression,
-                    config.compression_level,
-                    &limits.decompress,
-                )?;
-                batch.bytes = self.broker.memory.requests.hold_bytes(batch.bytes);
-                batch
+                self.recompress(&batch, compression, config)?
             }
             _ => batch,
         };
@@ -543,6 +535,64 @@ impl ProduceValidator<'_> {
                 format!("the batch has {size} bytes, more than max.message.bytes of {size_max}");
             return Err(PartitionError::new(ErrorCode::MessageTooLarge, message));
         }
+        Ok(batch)
+    }
+
+    /// The size to which a stored batch may expand. Every reader of the batch needs this memory, so
+    /// the owner of a topic cannot raise it beyond what the broker allows.
+    fn expanded_bytes_max(&self, config: &LogConfig) -> usize {
+        let compaction_bytes_max = self.broker.config.storage.compaction_bytes_max.0;
+        (config.max_message_bytes as usize)
+            .max(CompactionMemory::EXPANDED_BYTES_MIN)
+            .min(CompactionMemory::expanded_bytes_max(compaction_bytes_max))
+    }
+
+    /// Validates the format of a batch, and charges its decompression to the request.
+    fn decode(
+        &self,
+        records: Bytes,
+        is_compressed: bool,
+        config: &LogConfig,
+    ) -> Result<ValidatedBatch, BatchError> {
+        let left = self.limits.decompressed_left.get();
+        let output_max = self.expanded_bytes_max(config).min(left);
+        let decompress = DecompressLimits { output_max, ..DecompressLimits::STORED };
+        let limits = ValidationLimits { decompress, origin: BatchOrigin::Client };
+        let validated = validate_batch(records, &limits);
+        let used = match &validated {
+            Err(BatchError::Crc { .. }) => {
+                self.broker.metrics.storage.crc_failed(CrcSource::Produce, 1);
+                0
+            }
+            _ if !is_compressed => 0,
+            Ok(batch) => batch.expanded_bytes,
+            // The fault may be in the last byte.
+            Err(_) => output_max,
+        };
+        self.limits.decompressed_left.set(left.saturating_sub(used));
+        validated
+    }
+
+    fn recompress(
+        &self,
+        batch: &ValidatedBatch,
+        compression: Compression,
+        config: &LogConfig,
+    ) -> Result<ValidatedBatch, PartitionError> {
+        // A batch that arrives without compression has not met this limit yet.
+        let output_max = self.expanded_bytes_max(config);
+        if batch.expanded_bytes > output_max {
+            return Err(BatchError::Decompress(DecompressError::TooLarge { output_max }).into());
+        }
+        let held = self.limits.recompressed.get();
+        if held >= self.broker.config.limits.request_bytes_max.as_usize() {
+            let message = "with the compression.type of its topics, the request exceeds \
+                           limits.request_bytes_max; send smaller requests";
+            return Err(PartitionError::new(ErrorCode::MessageTooLarge, message));
+        }
+        let mut batch = batch.recompressed(compression, config.compression_level, &limits())?;
+        self.limits.recompressed.set(held + batch.bytes.len());
+        batch.bytes = self.broker.memory.requests.hold_bytes(batch.bytes);
         Ok(batch)
     }
 }
@@ -602,6 +652,7 @@ fn check_records(
     Ok(())
 }
 
+/// The limits for a batch that has passed validation.
 fn limits() -> DecompressLimits {
-    DecompressLimits::default()
+    DecompressLimits::STORED
 }
