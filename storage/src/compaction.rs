@@ -47,6 +47,7 @@ use crate::format::segment_header::HEADER_PAGE_BYTES;
 use crate::log::{InstalledSegment, Log, Rewritten, ShardContext};
 use crate::reader::LogReader;
 use crate::segment::Segment;
+use crate::unwind::catch_panic;
 
 use aborted::AbortedBatches;
 use key_map::{KeyMap, table_bytes};
@@ -184,7 +185,10 @@ impl<D: Disk> CompactionJob<D> {
         let mut rewritten = VecDeque::new();
         let tp = self.tp;
         let generation = self.generation;
-        let (rest, failure) = match self.work(&mut rewritten, pacing) {
+        // A round writes only scratch files. A failed write or sync fails the directory by itself.
+        let worked = catch_panic(|| self.work(&mut rewritten, pacing))
+            .unwrap_or_else(|panic| Err(CompactionError::Io(panic)));
+        let (rest, failure) = match worked {
             Ok(true) => (None, None),
             Ok(false) => (Some(Box::new(self)), None),
             Err(error) => (None, Some(error.to_string())),

@@ -51,6 +51,7 @@ mod set_aside;
 mod shard;
 mod spawn;
 mod tools;
+mod unwind;
 
 pub use varve_protocol::vocabulary::SetAsideReason;
 use varve_protocol::vocabulary::TopicIdPartition;
@@ -98,6 +99,7 @@ pub use tools::{
     CheckProgress, CheckReport, CheckedLog, DUMPED_HEADERS_MAX, DumpLine, Problem, Remedy,
     Severity, check, dump, dump_records,
 };
+pub use unwind::catch_panic;
 
 /// The shard of a partition's log. The partitions of one topic are distributed evenly.
 #[must_use]

@@ -113,6 +113,17 @@ pub enum ReadError {
 }
 
 impl ReadError {
+    /// Runs a job that reads a log, and returns its panic as [`Self::Io`]; see [`crate::catch_panic`].
+    ///
+    /// # Errors
+    /// Also those of the job.
+    pub fn catch_panic<T>(
+        partition: TopicIdPartition,
+        job: impl FnOnce() -> Result<T, Self>,
+    ) -> Result<T, Self> {
+        crate::catch_panic(job).map_err(|source| Self::Io { partition, source })?
+    }
+
     /// Whether the reader must log the error. The shard logs corruption, and a file that is not
     /// found was deleted or replaced during the read.
     #[must_use]

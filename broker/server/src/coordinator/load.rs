@@ -33,6 +33,9 @@ pub(crate) enum LoadError {
     /// A batch cannot be decoded.
     #[error("failed to decode the batch at offset {offset}: {source}")]
     Batch { offset: Offset, source: BatchError },
+    /// A record has caused a panic.
+    #[error(transparent)]
+    Panic(io::Error),
 }
 
 /// What a log contains.

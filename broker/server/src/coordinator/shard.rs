@@ -336,7 +336,10 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         let reader = handle.reader().clone();
         let end = handle.high_watermark();
         let began = clock::monotonic();
-        let read = move || reader.read_consistently(|| load(&reader, end));
+        let read = move || {
+            varve_storage::catch_panic(|| reader.read_consistently(|| load(&reader, end)))
+                .unwrap_or_else(|panic| Err(LoadError::Panic(panic)))
+        };
         let loaded = varve_runtime::spawn::blocking(read).await;
         if self.on_read(epoch, &handle, loaded, began) {
             return;

@@ -49,7 +49,9 @@ async fn scrub_one(partition: &PartitionHandle, rate: u64) {
     let end = partition.log_end();
     while from < end {
         let reader = partition.reader().clone();
-        let len = match spawn::blocking(move || reader.scrub(from, PIECE_BYTES)).await {
+        let name = partition.partition();
+        let job = move || reader.scrub(from, PIECE_BYTES);
+        let len = match spawn::blocking(move || ReadError::catch_panic(name, job)).await {
             Ok(Some((next, len))) => {
                 from = next;
                 len
@@ -57,6 +59,9 @@ async fn scrub_one(partition: &PartitionHandle, rate: u64) {
             Ok(None) => return,
             Err(error) => {
                 partition.report(&error);
+                if error.is_unexpected() {
+                    tracing::warn!(partition = %name, %error, "failed to scrub a log, skipping it");
+                }
                 let ReadError::Corrupt(corruption) = error else { return };
                 from = partition.reader().segment_end(from.max(corruption.segment)).max(from + 1);
                 PIECE_BYTES

@@ -601,7 +601,7 @@ impl SharePartition {
         };
         let built = spawn::blocking(move || {
             let _turn = turn;
-            dead_letters::build(&source, &failed, now)
+            ReadError::catch_panic(name, || dead_letters::build(&source, &failed, now))
         })
         .await;
         let (batch, covered) = built.map_err(|error| error.to_string())?;

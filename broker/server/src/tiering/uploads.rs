@@ -529,8 +529,9 @@ impl Uploader {
             let reader = handle.reader().clone();
             let limits = varve_tier::TierLimits { segment_bytes_max: size, ..limits };
             let now = self.broker.metadata.now().wall;
-            let read =
-                spawn::blocking(move || NewSegment::read(&reader, from..end, &limits, now)).await;
+            let partition = handle.partition();
+            let job = move || NewSegment::read(&reader, from..end, &limits, now);
+            let read = spawn::blocking(move || ReadError::catch_panic(partition, job)).await;
             let segment = match read.inspect_err(|error| handle.report(error)) {
                 Ok(Some(segment)) => segment,
                 Err(error) if segments.is_empty() => return Err(error),
