@@ -38,6 +38,8 @@ variants! {
         15 => HiddenTopics,
         /// `broker` is fenced or not connected, and the last lookup of its name has failed.
         16 => LookupFailure { broker: i32, error: Text },
+        /// The last round of compaction has failed for this many partitions.
+        17 => FailedCompactions { count: u64 },
     }
 }
 
@@ -107,6 +109,7 @@ impl Condition {
             Self::DiskFault { .. }
             | Self::SetAside { .. }
             | Self::UnreadableLogs { .. }
+            | Self::FailedCompactions { .. }
             | Self::RiskySetup { .. }
             | Self::CertificateExpired { .. }
             | Self::CertificateExpires { .. }
@@ -162,6 +165,11 @@ impl fmt::Display for Condition {
                 f,
                 "has unreadable records in {count} partition{}; if other replicas do not repair \
                  them, see \"Recover from corrupt data\" in docs/operations.md",
+                plural(count)
+            ),
+            Self::FailedCompactions { count } => write!(
+                f,
+                "cannot compact {count} partition{}; see \"failed to compact a log\" in its log",
                 plural(count)
             ),
             Self::RiskySetup { risk } => risk.fmt(f),

@@ -96,7 +96,7 @@ pub(crate) struct CompactedLog<D: Disk> {
     /// The remaining part of the round.
     rest: Option<Box<CompactionJob<D>>>,
     /// Why the round has failed. The log is not compacted for a while then.
-    failure: Option<String>,
+    failure: Option<CompactionError>,
 }
 
 /// The share of a compacted log's bytes that were never compacted, plus 1 if the log has exceeded
@@ -191,7 +191,7 @@ impl<D: Disk> CompactionJob<D> {
         let (rest, failure) = match worked {
             Ok(true) => (None, None),
             Ok(false) => (Some(Box::new(self)), None),
-            Err(error) => (None, Some(error.to_string())),
+            Err(error) => (None, Some(error)),
         };
         CompactedLog { tp, generation, rewritten, rest, failure }
     }
@@ -290,6 +290,11 @@ impl<D: Disk> CompactionJob<D> {
 impl<D: Disk> CompactedLog<D> {
     pub(crate) fn partition(&self) -> TopicIdPartition {
         self.tp
+    }
+
+    /// Why the round has failed, if an operator must know.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.failure.as_ref().filter(|error| error.is_unexpected()).map(ToString::to_string)
     }
 
     /// Takes the job that continues the round.

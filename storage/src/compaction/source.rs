@@ -43,6 +43,18 @@ pub(crate) enum CompactionError {
     Seal(Offset),
 }
 
+impl CompactionError {
+    /// Whether an operator must know. A file that is not found was deleted during the round.
+    pub(super) fn is_unexpected(&self) -> bool {
+        match self {
+            Self::Stopped => false,
+            Self::Io(error) => error.kind() != io::ErrorKind::NotFound,
+            Self::Aborted(error) => error.is_unexpected(),
+            _ => true,
+        }
+    }
+}
+
 /// Calls `visit` for every batch of a segment. Fails at the end if the batches are not those that
 /// were appended. Only the segment's checksum covers all header fields, and a misplaced write can
 /// bring valid batches from elsewhere.

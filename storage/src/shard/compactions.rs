@@ -19,6 +19,8 @@ pub(super) struct Compactions<D: Disk> {
     compacted: BTreeSet<TopicIdPartition>,
     /// The logs that have got a rewritten segment since the owner of the shard took this set.
     rewritten: BTreeSet<TopicIdPartition>,
+    /// The logs whose last round has failed, and that still need one.
+    failed: BTreeSet<TopicIdPartition>,
     is_in_flight: bool,
     /// A round that the next maintenance continues.
     paused: Option<Box<CompactionJob<D>>>,
@@ -36,6 +38,7 @@ impl<D: Disk> Compactions<D> {
         Self {
             compacted: BTreeSet::new(),
             rewritten: BTreeSet::new(),
+            failed: BTreeSet::new(),
             is_in_flight: false,
             paused: None,
             installing: None,
@@ -46,6 +49,10 @@ impl<D: Disk> Compactions<D> {
 
     pub(super) fn take_rewritten(&mut self) -> BTreeSet<TopicIdPartition> {
         std::mem::take(&mut self.rewritten)
+    }
+
+    pub(super) fn failed(&self) -> &BTreeSet<TopicIdPartition> {
+        &self.failed
     }
 
     #[cfg(test)]
@@ -97,6 +104,7 @@ impl<D: Disk> Compactions<D> {
             return None;
         }
         self.compacted.retain(|tp| logs.contains_key(tp));
+        self.failed.retain(|tp| self.compacted.contains(tp));
         let compacted = self.compacted.iter().filter_map(|tp| logs.get(tp));
         let candidates = compacted.filter_map(|log| {
             let config = log.config().filter(|config| config.cleanup.compact)?;
@@ -107,7 +115,10 @@ impl<D: Disk> Compactions<D> {
         let mut backoff_ms = 0;
         for (log, config) in candidates {
             backoff_ms = backoff_ms.max(config.compaction_backoff_ms);
-            let Some(found) = priority(log, config, now_ms) else { continue };
+            let Some(found) = priority(log, config, now_ms) else {
+                self.failed.remove(&log.partition());
+                continue;
+            };
             if best.is_none_or(|(highest, ..)| found > highest) {
                 best = Some((found, log, config));
             }
@@ -132,6 +143,11 @@ impl<D: Disk> Compactions<D> {
         elapsed_ms: i64,
     ) -> Result<(), DirectoryFailed> {
         self.paused = compacted.take_rest();
+        if compacted.failure().is_some() {
+            self.failed.insert(compacted.partition());
+        } else if self.paused.is_none() {
+            self.failed.remove(&compacted.partition());
+        }
         self.installing = Some(compacted);
         self.install_next(logs, elapsed_ms)
     }

@@ -7,6 +7,8 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use varve_protocol::vocabulary::TopicIdPartition;
+
 pub(super) use self::checkpoint::{CheckpointJob, RecordedLog, SealWork};
 use self::segments::Retained;
 pub(super) use self::segments::{ReplaceSegmentsJob, RetainJob};
@@ -248,6 +250,13 @@ impl<D: Disk> MaintenanceDone<D> {
     #[must_use]
     pub fn tally(&self) -> MaintenanceTally {
         self.tally
+    }
+
+    /// The log whose compaction has failed, and the reason. The shard tries again later.
+    #[must_use]
+    pub fn compaction_failure(&self) -> Option<(TopicIdPartition, String)> {
+        let Ok(Outcome::Compacted(compacted)) = &self.result else { return None };
+        Some((compacted.partition(), compacted.failure()?))
     }
 
     pub(super) fn kind(&self) -> JobKind {

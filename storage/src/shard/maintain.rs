@@ -152,6 +152,12 @@ impl<D: Disk> LogShard<D> {
         self.repairs.damaged().iter()
     }
 
+    /// The number of logs whose last round of compaction has failed.
+    #[must_use]
+    pub fn failed_compaction_count(&self) -> usize {
+        self.compactions.failed().len()
+    }
+
     /// The logs whose start or expired end the last call of [`Self::maintain`] has moved.
     #[must_use]
     pub fn logs_with_new_start(&self) -> &[TopicIdPartition] {

@@ -280,6 +280,11 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.logs.damaged_logs().count()
     }
 
+    /// The number of logs whose last round of compaction has failed.
+    pub(crate) fn failed_compaction_count(&self) -> usize {
+        self.logs.failed_compaction_count()
+    }
+
     /// Returns maintenance jobs, which run outside the append path. Call this about once a second.
     pub fn poll_maintenance(&mut self, now: Now) -> Vec<MaintenanceJob<D>> {
         self.now = now;

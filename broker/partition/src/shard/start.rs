@@ -113,6 +113,7 @@ impl Shards {
                 handles: HashMap::new(),
                 maintenance_jobs: 0,
                 unreadable_logs: 0,
+                failed_compactions: 0,
                 maintained_at: clock::monotonic(),
                 has_failed: false,
             };

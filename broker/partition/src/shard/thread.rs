@@ -13,7 +13,7 @@
 //! thread that all shards share.
 //!
 //! A panic in either thread ends the process, because the state of the logs is unknown after it.
-//! Recovery at the next start determines that state.
+//! Recovery at the next start determines that state. A panic in compaction only fails its round.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -81,6 +81,7 @@ pub(super) struct ShardThread {
     pub(super) maintenance_jobs: usize,
     /// What this shard has reported to `vitals`.
     pub(super) unreadable_logs: u64,
+    pub(super) failed_compactions: u64,
     pub(super) maintained_at: MonotonicMs,
     pub(super) has_failed: bool,
 }
@@ -230,6 +231,9 @@ impl ShardThread {
         storage.segments_deleted.add(segments_deleted);
         storage.compaction_runs.add(compaction_runs);
         storage.compaction_bytes_reclaimed.add(bytes_reclaimed);
+        if let Some((partition, error)) = done.compaction_failure() {
+            tracing::warn!(%partition, %error, "failed to compact a log, trying again in a minute");
+        }
         if let Err(failed) = self.core.on_maintained(done, self.now()) {
             self.note_failure(&failed);
         }
@@ -270,6 +274,8 @@ impl ShardThread {
         }
         let count = self.core.unreadable_log_count() as u64;
         self.vitals.on_unreadable_logs(&mut self.unreadable_logs, count);
+        let count = self.core.failed_compaction_count() as u64;
+        self.vitals.on_failed_compactions(&mut self.failed_compactions, count);
     }
 
     fn start(&mut self, job: MaintenanceJob<AnyDisk>) {

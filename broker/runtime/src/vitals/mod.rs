@@ -35,6 +35,8 @@ pub struct DiskState {
     pub space: SpaceLevel,
     /// The number of logs with an unreadable range.
     pub unreadable_logs: u64,
+    /// The number of logs whose last round of compaction has failed.
+    pub failed_compactions: u64,
     pub set_aside: SetAsideSize,
 }
 
@@ -86,6 +88,12 @@ impl Vitals {
     /// Replaces the number that one shard has `reported` with `count`.
     pub fn on_unreadable_logs(&self, reported: &mut u64, count: u64) {
         let total = &mut self.disk.lock().unreadable_logs;
+        *total = *total + count - std::mem::replace(reported, count);
+    }
+
+    /// Like [`Self::on_unreadable_logs`].
+    pub fn on_failed_compactions(&self, reported: &mut u64, count: u64) {
+        let total = &mut self.disk.lock().failed_compactions;
         *total = *total + count - std::mem::replace(reported, count);
     }
 

@@ -23,6 +23,9 @@ impl Broker {
         if disk.unreadable_logs > 0 {
             conditions.push(Condition::UnreadableLogs { count: disk.unreadable_logs });
         }
+        if disk.failed_compactions > 0 {
+            conditions.push(Condition::FailedCompactions { count: disk.failed_compactions });
+        }
         let is_paused = self.metadata.layers(&self.metadata.image()).broker_boolean(CLEANUP_PAUSED);
         let risks = [
             self.metadata.clock().is_wrong(clock::both()).then_some(SetupRisk::WrongClock),

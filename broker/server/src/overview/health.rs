@@ -62,6 +62,7 @@ impl Problem {
             }
             Condition::SetAside { .. }
             | Condition::UnreadableLogs { .. }
+            | Condition::FailedCompactions { .. }
             | Condition::RiskySetup { .. }
             | Condition::OnlyReplica { .. }
             | Condition::CertificateExpired { .. }

@@ -115,6 +115,36 @@ fn a_round_pauses_after_every_64_kib() {
     assert_eq!(pauses, 2 * SEGMENT_RECORDS * RECORD_BYTES / (64 << 10));
 }
 
+/// Regression: a panic in a round ended the process, and nothing reported a failed round.
+#[test]
+fn a_round_that_panics_is_reported_and_repeated_later() {
+    let options = ShardOptions {
+        journal_file_bytes: 1 << 20,
+        compaction_slice_bytes_max: 32 << 20,
+        ..tiny_options()
+    };
+    let config = LogConfig { segment_bytes: 128 << 10, ..config() };
+    let mut run = Run::with(SimDisk::new(1), options, config).unwrap();
+    for _ in 0..10 {
+        run.put("key", ".".repeat(16 << 10));
+    }
+    let mut failures = Vec::new();
+    for job in until_compaction(&mut run) {
+        let done = job.run_paced(&mut || panic!("a bug"));
+        failures.extend(done.compaction_failure());
+        run.shard().finish_maintenance(done).unwrap();
+    }
+    assert_eq!(failures, [(tp(), "the job panicked, which is a bug: a bug".to_owned())]);
+    run.maintain(30_000).unwrap();
+    assert_eq!(run.shard().failed_compaction_count(), 1);
+    assert_eq!(run.records().len(), 10, "no round during the backoff");
+    for _ in 0..10 {
+        run.maintain(10_000).unwrap();
+    }
+    assert_eq!(run.shard().failed_compaction_count(), 0);
+    assert!(run.records().len() < 10);
+}
+
 /// Regression: `max.compaction.lag.ms` passed once until the segment was closed, and once more from
 /// its newest record. It counts from the oldest record, also across a restart.
 #[test]
