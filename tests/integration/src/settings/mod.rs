@@ -288,7 +288,7 @@ static UNSEEN: &[(&str, &str, &str)] = &[
     ),
     (
         "storage.compaction_bytes_max",
-        "it changes only the number of passes; the tests of the storage crate measure the memory",
+        "`security::limits` tests the size of batches, and the storage crate measures the memory",
         "broker/server/src/lifecycle/start.rs",
     ),
     (
