@@ -8,7 +8,9 @@
 #![forbid(unsafe_code)]
 
 mod budget;
+mod eviction;
 mod owner;
 
 pub use budget::{Budget, BudgetUsage, Charge, OverBudget};
+pub use eviction::{Evictable, choose_evicted};
 pub use owner::Owner;
