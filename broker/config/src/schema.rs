@@ -362,8 +362,9 @@ settings! {
         /// Memory for the members and the offsets of consumer groups. When it is used up, groups keep
         /// working, but cannot grow.
         group_bytes_max: ByteSize = ByteSize::mib(256);
-        /// Memory for transactional ids and their partitions. When half of it is used, new ids are
-        /// rejected. The last commits of evicted ids take up to as much again.
+        /// Memory for transactional ids and their partitions. One user gets three quarters of what
+        /// others leave, and half of that for ids. The last commits of evicted ids take up to as
+        /// much again.
         transaction_bytes_max: ByteSize = ByteSize::mib(128);
         /// Memory for the requests of one connection. One request is always accepted.
         connection_bytes_max: ByteSize = ByteSize::mib(16);
@@ -467,8 +468,8 @@ settings! {
         timeout_max_ms: DurationMs = DurationMs::seconds(3_600);
         /// How long an unused transactional id is kept.
         id_expiration_ms: DurationMs = DurationMs::days(7);
-        /// Maximum number of transactional ids on this broker. Those that were not used for the
-        /// longest time make room for new ones of a user who may write them.
+        /// Maximum number of transactional ids on this broker. One user gets three quarters of what
+        /// others leave. Its least recently used ids then make room for its new ones.
         ids_max: u32 = 100_000;
         /// Number of partitions of the internal topic for the state of transactions. It cannot
         /// change after the topic was created.

@@ -156,7 +156,7 @@ fn a_second_producer_fences_the_first() {
 /// Clients that choose a new transactional ID at each start do not lock out others.
 #[test]
 fn unused_transactional_ids_make_room_for_new_ones() {
-    let settings = [("transactions.ids_max", "3"), ("transactions.state_partitions", "3")];
+    let settings = [("transactions.ids_max", "4"), ("transactions.state_partitions", "3")];
     let broker = BrokerProcess::temporary(&settings);
     block_on(async {
         let client = connect(&broker.address().to_string()).await;

@@ -2,10 +2,12 @@
 
 use std::collections::VecDeque;
 
+use varve_budget::{Charge, Owner};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, TimestampMs};
 use varve_sabotage::{self as sabotage, Sabotage};
 
+use super::budgets::{TransactionBudgets, id_bytes, transaction_bytes};
 use super::request::{ConnectionOrder, Request, Response};
 use super::state::TransactionState;
 use super::transaction::Transaction;
@@ -14,8 +16,11 @@ use crate::state_machine::Token;
 /// Requests of one transactional ID that wait for its running append.
 const WAITING_REQUESTS_MAX: usize = 256;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Entry {
+    /// Invariant: `bytes` and `count` have the same owner.
+    bytes: Charge,
+    count: Charge,
     /// The durable state. `None` while the first one is being appended.
     pub(super) transaction: Option<Transaction>,
     /// The running append. There is at most one.
@@ -56,6 +61,47 @@ impl Pending {
 }
 
 impl Entry {
+    /// An entry without a state. It holds nothing until [`Self::recharge`].
+    pub(super) fn new(budgets: &TransactionBudgets, owner: &Owner) -> Self {
+        Self {
+            bytes: budgets.bytes.hold(owner, 0),
+            count: budgets.id_count.hold(owner, 0),
+            transaction: None,
+            pending: None,
+            waiting: VecDeque::new(),
+            deadline: None,
+            timer: None,
+            are_markers_written: false,
+            connection: None,
+            adding_connection: None,
+            loaded_at: None,
+        }
+    }
+
+    pub(super) fn owner(&self) -> &Owner {
+        self.bytes.owner()
+    }
+
+    pub(super) fn charged_bytes(&self) -> u64 {
+        self.bytes.amount()
+    }
+
+    pub(super) fn transfer(&mut self, owner: &Owner) {
+        self.bytes.transfer(owner);
+        self.count.transfer(owner);
+    }
+
+    /// Charges the larger one of the durable and the pending state. An entry that is being removed
+    /// holds nothing, so that another one can take its place at once.
+    pub(super) fn recharge(&mut self, id: &str) {
+        let is_kept = self.state() != TransactionState::Dead;
+        let next = self.pending.as_ref().and_then(|pending| pending.next.as_ref());
+        let largest = self.transaction.iter().chain(next).map(transaction_bytes).max();
+        let bytes = id_bytes(id, self.owner()) + largest.unwrap_or(0);
+        self.bytes.set(if is_kept { bytes } else { 0 });
+        self.count.set(u64::from(is_kept));
+    }
+
     pub(super) fn state(&self) -> TransactionState {
         if self.pending.as_ref().is_some_and(Pending::is_removal) {
             return TransactionState::Dead;

@@ -3,16 +3,21 @@
 //! Each transactional ID has at most one running append. Later requests wait for it, so the state in
 //! memory is always the durable one. While markers are being written, requests fail with
 //! CONCURRENT_TRANSACTIONS, and clients repeat them.
+//!
+//! An ID and its transactions are charged to the user that created the ID. Only a request that changes
+//! the state is charged, and only after all other checks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use varve_budget::{Charge, OverBudget, Owner};
 use varve_metadata::topic_config::ConfigLayers;
 use varve_metadata::{MetadataImage, TRANSACTION_STATE};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Now, TimestampMs, TopicId};
 use varve_sabotage::{self as sabotage, Sabotage};
 
+use super::budgets::{TransactionBudgets, id_bytes, transaction_bytes};
 use super::entry::{Entry, Pending};
 use super::event::{MarkerWork, TransactionEvent, TransactionalId};
 use super::last_commits::LastCommits;
@@ -24,7 +29,7 @@ use super::state::TransactionState;
 use super::transaction::{Decision, Transaction};
 use crate::state_machine::{self, AppendId, Phase, StateMachine, Token};
 use crate::timers::Timers;
-use crate::usage::{ByteEstimate, Usage};
+use crate::usage::Usage;
 
 mod queries;
 
@@ -37,6 +42,7 @@ pub(super) type Effect = state_machine::Effect<Response, TransactionRecord, Tran
 #[derive(Debug)]
 pub struct TransactionMachine {
     settings: Arc<TransactionSettings>,
+    budgets: TransactionBudgets,
     phase: Phase,
     /// The leader epoch of the last election.
     leader_epoch: LeaderEpoch,
@@ -47,7 +53,8 @@ pub struct TransactionMachine {
     partition_count: usize,
     /// The entries whose removal is being appended.
     removing: usize,
-    size: ByteEstimate,
+    /// Invariant: the sum of the bytes that `entries` are charged.
+    bytes: u64,
     effects: VecDeque<Effect>,
     timers: Timers<TransactionalId>,
     /// The running appends. Each belongs to an entry.
@@ -57,16 +64,17 @@ pub struct TransactionMachine {
 
 impl TransactionMachine {
     /// A coordinator of a partition that another broker leads.
-    pub fn new(settings: Arc<TransactionSettings>) -> Self {
+    pub fn new(settings: Arc<TransactionSettings>, budgets: TransactionBudgets) -> Self {
         Self {
             settings,
+            budgets,
             phase: Phase::Resigned,
             leader_epoch: LeaderEpoch(-1),
             entries: BTreeMap::new(),
             last_commits: LastCommits::default(),
             partition_count: 1,
             removing: 0,
-            size: ByteEstimate::default(),
+            bytes: 0,
             effects: VecDeque::new(),
             timers: Timers::default(),
             appends: BTreeMap::new(),
@@ -78,8 +86,7 @@ impl TransactionMachine {
     pub fn on_request(&mut self, now: Now, id: &str, request: Request, token: Token) {
         let noted =
             self.entries.get_mut(id).map_or(Ok(()), |entry| entry.note_connection(&request));
-        match self.validate(id, &request).and(noted).and_then(|()| self.reserve(now, id, &request))
-        {
+        match self.validate(id, &request).and(noted) {
             Ok(()) => self.handle(now, &id.into(), request, vec![token]),
             Err(error) => self.respond([token], Response::Failed(error)),
         }
@@ -96,21 +103,6 @@ impl TransactionMachine {
             }
             _ => Ok(()),
         }
-    }
-
-    /// New IDs get only half of the bytes, so that the known ones can still begin transactions.
-    fn reserve(&mut self, now: Now, id: &str, request: &Request) -> Result<(), ErrorCode> {
-        let bytes_max = self.settings.bytes_max;
-        let (growth, bytes_max) = match request {
-            Request::Init(_) if !self.entries.contains_key(id) => {
-                (ID_BYTES + id.len(), bytes_max / 2)
-            }
-            Request::AddPartitions(add) => (partitions_bytes(&add.partitions), bytes_max),
-            _ => return Ok(()),
-        };
-        let fits =
-            self.size.try_add(growth, bytes_max, now.monotonic, || count_bytes(&self.entries));
-        if fits { Ok(()) } else { Err(ErrorCode::PolicyViolation) }
     }
 
     fn handle(&mut self, now: Now, id: &TransactionalId, request: Request, mut tokens: Vec<Token>) {
@@ -132,6 +124,9 @@ impl TransactionMachine {
         };
         match decision {
             Ok(Decision::Change(next)) => {
+                let Ok(_reserved) = self.reserve(id, &request.owner(), &next) else {
+                    return self.respond(tokens, Response::Failed(ErrorCode::PolicyViolation));
+                };
                 let response = Response::Done(next.current_producer());
                 self.change(id, Pending { next: Some(next), tokens, response });
             }
@@ -153,10 +148,48 @@ impl TransactionMachine {
             return Ok(Decision::Done(producer));
         }
         let Request::Init(init) = request else { return Err(ErrorCode::InvalidProducerIdMapping) };
-        if self.usage().entries + self.size.elsewhere.entries >= self.settings.ids_max {
-            return Err(ErrorCode::PolicyViolation);
-        }
         Ok(Decision::Change(Transaction::new(init, now.wall)))
+    }
+
+    /// Admits the change that `user` has requested. Creates the entry if there is none, and gives an
+    /// entry without an owner to `user`. The result holds the growth until the entry is charged.
+    fn reserve(
+        &mut self,
+        id: &TransactionalId,
+        user: &Owner,
+        next: &Transaction,
+    ) -> Result<Charge, OverBudget> {
+        let Some(entry) = self.entries.get_mut(id) else {
+            if !self.budgets.admits_id(id, user) {
+                return Err(OverBudget);
+            }
+            let reserved = self.budgets.bytes.take(user, id_bytes(id, user))?;
+            self.entries.insert(Arc::clone(id), Entry::new(&self.budgets, user));
+            return Ok(reserved);
+        };
+        let present = entry.transaction.as_ref().map_or(0, transaction_bytes);
+        let growth = transaction_bytes(next).saturating_sub(present);
+        if *entry.owner() != Owner::Unknown {
+            return self.budgets.bytes.take(entry.owner(), growth);
+        }
+        let reserved = self.budgets.bytes.take(user, growth)?;
+        entry.transfer(user);
+        Ok(reserved)
+    }
+
+    /// Must follow each change of the durable or the pending state of an entry.
+    fn recharge(&mut self, id: &str) {
+        let Some(entry) = self.entries.get_mut(id) else { return };
+        self.bytes -= entry.charged_bytes();
+        entry.recharge(id);
+        self.bytes += entry.charged_bytes();
+    }
+
+    /// Removes an entry from memory. Returns its owner.
+    fn remove(&mut self, id: &TransactionalId) -> Owner {
+        let entry = self.entries.remove(id).expect("an entry stays while its append runs");
+        self.bytes -= entry.charged_bytes();
+        entry.owner().clone()
     }
 
     /// All markers of a transaction are durable.
@@ -222,10 +255,11 @@ impl TransactionMachine {
     fn change(&mut self, id: &TransactionalId, pending: Pending) {
         self.removing += usize::from(pending.is_removal());
         let append = self.append(id, pending.next.clone());
-        let entry = self.entries.entry(Arc::clone(id)).or_default();
+        let entry = self.entries.get_mut(id).expect("only an entry can change");
         assert!(entry.pending.is_none(), "a transactional ID has one running append");
         entry.pending = Some(pending);
         self.appends.insert(append, Arc::clone(id));
+        self.recharge(id);
     }
 
     /// The record replaces all that the log has of this ID, also its last commit.
@@ -240,7 +274,7 @@ impl TransactionMachine {
 
     /// A state is durable. Starts what has to follow.
     fn enter(&mut self, now: Now, id: &TransactionalId, next: Transaction) {
-        let entry = self.entries.entry(Arc::clone(id)).or_default();
+        let entry = self.entries.get_mut(id).expect("only an entry has a state");
         let was_ongoing = entry.state() == TransactionState::Ongoing;
         let state = next.state;
         match state {
@@ -276,6 +310,7 @@ impl TransactionMachine {
             entry.loaded_at = None;
         }
         entry.transaction = Some(next);
+        self.recharge(id);
         self.arm(id);
     }
 
@@ -318,14 +353,14 @@ impl TransactionMachine {
     ) {
         let event = match next {
             None => {
-                self.entries.remove(id);
+                self.remove(id);
                 TransactionEvent::Expired { id: Arc::clone(id) }
             }
             Some(evicted) if evicted.state == TransactionState::Dead => {
-                self.entries.remove(id);
-                self.last_commits.insert(Arc::clone(id), &evicted);
-                let excess =
-                    self.last_commits.excess(self.settings.bytes_max / self.partition_count);
+                let owner = self.remove(id);
+                self.last_commits.insert(Arc::clone(id), &evicted, owner);
+                let bytes_max = self.budgets.bytes.limit() / self.partition_count as u64;
+                let excess = self.last_commits.excess(bytes_max);
                 self.forget_commits(excess);
                 TransactionEvent::Expired { id: Arc::clone(id) }
             }
@@ -348,11 +383,12 @@ impl TransactionMachine {
     fn on_change_failed(&mut self, now: Now, id: &TransactionalId, is_unasked: bool) {
         let Some(entry) = self.entries.get_mut(id) else { return };
         if entry.transaction.is_none() {
-            self.entries.remove(id);
+            self.remove(id);
         } else if is_unasked {
             entry.deadline = Some(now.monotonic.after(RETRY_MS));
             self.arm(id);
         }
+        self.recharge(id);
     }
 
     fn respond(&mut self, tokens: impl IntoIterator<Item = Token>, response: Response) {
@@ -384,16 +420,19 @@ impl StateMachine for TransactionMachine {
         assert_eq!(self.phase, Phase::Loading, "a coordinator loads once for each election");
         self.phase = Phase::Active;
         for (id, transaction) in replay.transactions {
-            match transaction.state {
-                TransactionState::Dead => self.last_commits.insert(id.into(), &transaction),
-                _ => self.enter(now, &id.into(), transaction),
+            let id = TransactionalId::from(id);
+            let owner = Owner::Unknown;
+            if transaction.state == TransactionState::Dead {
+                self.last_commits.insert(id, &transaction, owner);
+            } else {
+                self.entries.insert(Arc::clone(&id), Entry::new(&self.budgets, &owner));
+                self.enter(now, &id, transaction);
             }
         }
 
         for entry in self.entries.values_mut() {
             entry.loaded_at = Some(now.monotonic);
         }
-        self.size.set(now.monotonic, count_bytes(&self.entries));
         if sabotage::is_on(Sabotage::ForgetMarkers) {
             self.effects.retain(|effect| !matches!(effect, Effect::Event(_)));
         }
@@ -403,7 +442,7 @@ impl StateMachine for TransactionMachine {
         self.phase = Phase::Resigned;
         self.last_commits = LastCommits::default();
         self.removing = 0;
-        self.size.clear();
+        self.bytes = 0;
         self.appends.clear();
         self.timers.clear();
         for entry in std::mem::take(&mut self.entries).into_values() {
@@ -453,7 +492,6 @@ impl StateMachine for TransactionMachine {
     }
 
     fn on_expiry_check(&mut self, now: Now, _is_live: impl Fn(&str, TopicId) -> bool) {
-        self.size.set(now.monotonic, count_bytes(&self.entries));
         let expiration_ms = self.settings.id_expiration_ms;
         let is_expired = |entry: &Entry| {
             let unused_since = entry.unused_since();
@@ -484,35 +522,15 @@ impl StateMachine for TransactionMachine {
     }
 
     fn usage(&self) -> Usage {
-        Usage { entries: self.entries.len() - self.removing, bytes: self.size.bytes(), members: 0 }
+        let bytes = usize::try_from(self.bytes).unwrap_or(usize::MAX);
+        Usage { entries: self.entries.len() - self.removing, bytes, members: 0 }
     }
 
-    fn on_usage_elsewhere(&mut self, usage: Usage) {
-        self.size.elsewhere = usage;
-    }
+    fn on_usage_elsewhere(&mut self, _usage: Usage) {}
 
     fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
-}
-
-/// The memory of an ID and of a partition, without their names.
-const ID_BYTES: usize = 512;
-const PARTITION_BYTES: usize = 64;
-
-fn count_bytes(entries: &BTreeMap<TransactionalId, Entry>) -> usize {
-    let bytes = |(id, entry): (&TransactionalId, &Entry)| {
-        let partitions =
-            entry.transaction.as_ref().into_iter().flat_map(|transaction| &transaction.partitions);
-        let partitions =
-            partitions.map(|(topic, indexes)| indexes.len() * (PARTITION_BYTES + topic.len()));
-        ID_BYTES + id.len() + partitions.sum::<usize>()
-    };
-    entries.iter().map(bytes).sum()
-}
-
-fn partitions_bytes(partitions: &[(String, i32)]) -> usize {
-    partitions.iter().map(|(topic, _)| PARTITION_BYTES + topic.len()).sum()
 }
 
 fn validate_id(id: &str) -> Result<(), ErrorCode> {

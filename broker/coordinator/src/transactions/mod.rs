@@ -12,6 +12,7 @@
 //! Absent: two-phase commit with other systems (KIP-939).
 //! Source: Kafka's `transaction-coordinator`, KIP-98, 360, 447, 588, 664, 890.
 
+mod budgets;
 mod description;
 mod entry;
 mod event;
@@ -27,6 +28,7 @@ mod state;
 mod tests;
 mod transaction;
 
+pub use budgets::TransactionBudgets;
 pub use description::{PartitionCodes, TransactionDescription, TransactionListing};
 pub use event::{MarkerWork, TransactionEvent, TransactionalId};
 pub use machine::TransactionMachine;

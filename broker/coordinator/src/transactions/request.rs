@@ -1,5 +1,6 @@
 //! The requests of transactional producers, and their responses.
 
+use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, ProducerId};
 
@@ -13,6 +14,17 @@ pub enum Request {
     End(End),
 }
 
+impl Request {
+    /// Who becomes the owner of a transactional ID that has none.
+    pub(super) fn owner(&self) -> Owner {
+        match self {
+            Self::Init(init) => init.owner.clone(),
+            Self::AddPartitions(add) => add.owner.clone(),
+            Self::End(_) => Owner::Unknown,
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Init {
     pub timeout_ms: i32,
@@ -21,6 +33,7 @@ pub struct Init {
     pub expected: Option<ProducerIdentity>,
     /// A new producer ID. Used if the transactional ID has none, or if its epochs are exhausted.
     pub fresh: ProducerId,
+    pub owner: Owner,
 }
 
 /// Orders the connections of clients to one broker process, from the oldest to the newest.
@@ -38,6 +51,8 @@ pub struct AddPartitions {
     pub partitions: Vec<(String, i32)>,
     /// `None` if a broker adds them for the producer.
     pub connection: Option<ConnectionOrder>,
+    /// Unknown if a broker adds them for the producer.
+    pub owner: Owner,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,16 +11,12 @@ pub struct TransactionSettings {
     /// How long an unused transactional ID is kept. Unlimited until the state machine has received
     /// the setting of the cluster.
     pub(super) id_expiration_ms: i64,
-    /// Transactional IDs of all coordinators of a broker.
-    pub ids_max: usize,
-    /// Bytes of these IDs, with the partitions of their transactions.
-    pub bytes_max: usize,
 }
 
 impl TransactionSettings {
     /// The settings until the state machine has received those of the cluster.
     #[must_use]
-    pub fn new(timeout_ms_max: i32, ids_max: usize) -> Self {
-        Self { timeout_ms_max, id_expiration_ms: i64::MAX, ids_max, bytes_max: usize::MAX }
+    pub fn new(timeout_ms_max: i32) -> Self {
+        Self { timeout_ms_max, id_expiration_ms: i64::MAX }
     }
 }

@@ -397,6 +397,7 @@ impl Joined {
         );
         let transactions = TransactionCoordinator::start(
             config,
+            &budgets,
             metadata.clone(),
             partitions.clone(),
             Arc::clone(&metrics),

@@ -22,7 +22,7 @@ use varve_protocol::messages::produce::PartitionProduceData;
 use varve_protocol::messages::sync_group::SyncGroupRequestAssignment;
 use varve_protocol::messages::{
     FetchRequest, FindCoordinatorRequest, InitProducerIdRequest, JoinGroupRequest,
-    JoinGroupResponse, OffsetFetchRequest, SyncGroupRequest,
+    JoinGroupResponse, ListTransactionsRequest, OffsetFetchRequest, SyncGroupRequest,
 };
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 
@@ -158,7 +158,10 @@ fn groups_and_transactions_are_limited_in_bytes() {
     };
     let groups =
         (0..100).take_while(|number| commit(&mut tenant.admin, &name(*number), 1) == 0).count();
-    let ids = (0..100).take_while(|number| start(&mut tenant.admin, *number) == 0).count();
+    // New IDs displace the unused ones of their user.
+    assert!((0..100).all(|number| start(&mut tenant.admin, number) == 0));
+    let listed = tenant.admin.call(0, &ListTransactionsRequest::default()).unwrap();
+    let ids = listed.transaction_states.len();
     assert!((1..36).contains(&groups) && (1..36).contains(&ids), "{groups} groups, {ids} IDs");
     assert_eq!((commit(&mut tenant.admin, &name(0), 1), start(&mut tenant.admin, 0)), (0, 0));
     wait_for("the remedies in the log", PATIENCE, || {

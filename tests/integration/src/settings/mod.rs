@@ -247,7 +247,7 @@ static EFFECTS: &[Effect] = &[
         idle_transactional_id,
         ("remembered", "forgotten"),
     ),
-    effect(&[("transactions.ids_max", "1")], first_transactional_id, ("0", "105")),
+    effect(&[("transactions.ids_max", "2")], first_transactional_id, ("0", "105")),
     effect(&[("transactions.state_partitions", "3")], state_partitions, ("2", "3")),
     effect(&[("topic_defaults.min_insync_replicas", "2")], produced, ("0", "19")),
     effect(&[("topic_defaults.retention_ms", "\"1m\"")], old_record, ("kept", "deleted")),

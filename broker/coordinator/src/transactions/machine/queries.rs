@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::TimestampMs;
 use varve_sabotage::{self as sabotage, Sabotage};
@@ -15,6 +16,10 @@ use crate::transactions::event::TransactionalId;
 use crate::transactions::producer_identity::ProducerIdentity;
 use crate::transactions::state::TransactionState;
 use crate::transactions::transaction::Transaction;
+
+/// An ID that belongs to no user is abandoned if it was not used for this long. The address of a
+/// client can change at each start, and nobody else would displace the IDs that it leaves.
+const ABANDONED_MS: i64 = 3_600_000;
 
 impl TransactionMachine {
     /// Returns for each partition whether it belongs to the ongoing transaction (KIP-890).
@@ -67,10 +72,14 @@ impl TransactionMachine {
             .collect()
     }
 
-    /// The transactional IDs that are not in use, with the time of their last use.
-    pub fn unused(&self) -> Vec<(TimestampMs, TransactionalId)> {
+    /// The transactional IDs that `owner` may displace, with the time of their last use: its own
+    /// that are not in use, and abandoned ones.
+    pub fn unused(&self, owner: &Owner, now: TimestampMs) -> Vec<(TimestampMs, TransactionalId)> {
         let unused_since = |(id, entry): (&TransactionalId, &Entry)| {
-            entry.unused_since().map(|since| (since, Arc::clone(id)))
+            let since = entry.unused_since()?;
+            let is_abandoned = !matches!(entry.owner(), Owner::Principal(_))
+                && now.0.saturating_sub(since.0) >= ABANDONED_MS;
+            (entry.owner() == owner || is_abandoned).then(|| (since, Arc::clone(id)))
         };
         self.entries.iter().filter_map(unused_since).collect()
     }

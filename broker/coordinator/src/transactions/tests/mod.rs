@@ -3,5 +3,6 @@
 mod endings;
 mod epochs;
 mod failures;
+mod owners;
 mod requests;
 mod script;

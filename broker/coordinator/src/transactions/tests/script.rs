@@ -7,10 +7,12 @@
 //! | `verify ID P/E TOPIC:PARTITION…` | the same, only to verify |
 //! | `commit1`, `abort1`, `commit2`, `abort2 ID P/E [fresh=P]` | EndTxn of a client with this `transaction.version` |
 //! | … `[age=MS] [once=true]` | on a connection of this age; of a client that never repeats EndTxn |
+//! | … `[user=NAME]` | of this owner; `User:ann` by default |
+//! | `charged` | what the owner is charged: IDs and bytes |
 //! | `exhaust ID` | InitProducerId until a producer with epoch 0 has the last epoch |
 //! | `written ID [by=EPOCH]` | the markers that were requested last are written, for this coordinator |
 //! | `wait MS`, `expire` | time passes; the check for expired IDs |
-//! | `unused`, `remove ID` | the unused IDs, oldest first; removes one unless it was used since |
+//! | `unused`, `remove ID` | the IDs that the owner may displace, oldest first; removes one unless it was used since |
 //! | `hold`, `durable`, `fail ERROR` | appends stay pending; the first one completes |
 //! | `crash`, `resign` | another election, with the state from the log; another broker is elected |
 //! | `describe ID`, `list` | DescribeTransactions, ListTransactions |
@@ -19,6 +21,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use varve_budget::{Budget, Owner};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
     LeaderEpoch, MonotonicMs, Now, ProducerEpoch, ProducerId, TimestampMs,
@@ -26,6 +29,7 @@ use varve_protocol::vocabulary::{
 
 use crate::state_machine::{AppendId, LogRecord, LogReplay, StateMachine, Token};
 use crate::transactions::ConnectionOrder;
+use crate::transactions::budgets::TransactionBudgets;
 use crate::transactions::event::{MarkerWork, TransactionEvent, TransactionalId};
 use crate::transactions::machine::{Effect, TransactionMachine};
 use crate::transactions::producer_identity::ProducerIdentity;
@@ -52,6 +56,7 @@ pub(super) fn check(script: &[(&str, &str)]) {
 
 struct Script {
     machine: TransactionMachine,
+    budgets: TransactionBudgets,
     now_ms: i64,
     leader_epoch: i32,
     next_token: u64,
@@ -67,14 +72,13 @@ struct Script {
 
 impl Script {
     fn new() -> Self {
-        let settings = TransactionSettings {
-            timeout_ms_max: TIMEOUT_MS,
-            id_expiration_ms: EXPIRATION_MS,
-            ids_max: 3,
-            bytes_max: 1 << 20,
-        };
+        let settings =
+            TransactionSettings { timeout_ms_max: TIMEOUT_MS, id_expiration_ms: EXPIRATION_MS };
+        // An owner who is alone gets three IDs.
+        let budgets = TransactionBudgets { bytes: Budget::new(1 << 20), id_count: Budget::new(4) };
         let mut world = Self {
-            machine: TransactionMachine::new(Arc::new(settings)),
+            machine: TransactionMachine::new(Arc::new(settings), budgets.clone()),
+            budgets,
             now_ms: 0,
             leader_epoch: 0,
             next_token: 0,
@@ -112,6 +116,7 @@ impl Script {
         let options: BTreeMap<&str, &str> =
             options.into_iter().filter_map(|word| word.split_once('=')).collect();
         let fresh = options.get("fresh").map(|id| ProducerId(id.parse().unwrap()));
+        let owner = Owner::parse(options.get("user").copied().unwrap_or("User:ann"));
         // A connection is named by its age. By default, each request has a new one.
         let age_ms: i64 = options.get("age").map_or(0, |ms| ms.parse().unwrap());
         let connection =
@@ -123,6 +128,7 @@ impl Script {
                     timeout_ms: timeout_ms.unwrap_or(TIMEOUT_MS),
                     expected: options.get("from").map(|text| producer(text)),
                     fresh: fresh.unwrap_or(ProducerId(1)),
+                    owner,
                 };
                 self.request(id, Request::Init(init));
             }
@@ -131,6 +137,7 @@ impl Script {
                     producer: producer(from),
                     partitions: partitions(names),
                     connection,
+                    owner,
                 };
                 self.request(id, Request::AddPartitions(add));
             }
@@ -162,7 +169,8 @@ impl Script {
             ["exhaust", id] => {
                 for _ in 0..CLIENT_EPOCH_MAX.0 {
                     let fresh = ProducerId(1);
-                    let init = Init { timeout_ms: TIMEOUT_MS, expected: None, fresh };
+                    let owner = owner.clone();
+                    let init = Init { timeout_ms: TIMEOUT_MS, expected: None, fresh, owner };
                     self.request(id, Request::Init(init));
                     self.drain();
                 }
@@ -171,13 +179,18 @@ impl Script {
             ["wait", ms] => self.advance(ms.parse().unwrap()),
             ["expire"] => self.machine.on_expiry_check(self.now(), |_, _| true),
             ["unused"] => {
-                self.unused = self.machine.unused();
+                self.unused = self.machine.unused(&owner, self.now().wall);
                 self.unused.sort_unstable();
                 self.trace.extend(self.unused.iter().map(|(_, id)| id.to_string()));
             }
             ["remove", id] => {
                 let (since, id) = self.unused.iter().find(|(_, unused)| **unused == **id).unwrap();
                 self.machine.remove_unused(id, *since);
+            }
+            ["charged"] => {
+                let TransactionBudgets { bytes, id_count } = &self.budgets;
+                assert_eq!(bytes.usage().held, self.machine.usage().bytes as u64);
+                self.trace.push(format!("{} {}", id_count.held_by(&owner), bytes.held_by(&owner)));
             }
             ["hold"] => self.holds_appends = true,
             ["durable"] => self.complete_append(Ok(())),

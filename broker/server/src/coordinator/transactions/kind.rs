@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use varve_coordinator::transactions::{
-    MarkerWork, TransactionEvent, TransactionMachine, TransactionSettings,
+    MarkerWork, TransactionBudgets, TransactionEvent, TransactionMachine, TransactionSettings,
 };
 use varve_protocol::vocabulary::PartitionIndex;
 use varve_runtime::metrics::Metrics;
@@ -16,6 +16,7 @@ use crate::metadata_log::InternalTopic;
 #[derive(Debug)]
 pub(super) struct Transactions {
     settings: Arc<TransactionSettings>,
+    budgets: TransactionBudgets,
     metrics: Arc<Metrics>,
     /// Bounded by the number of transactional IDs: each has one transaction at a time.
     markers: mpsc::UnboundedSender<MarkerWork>,
@@ -24,10 +25,11 @@ pub(super) struct Transactions {
 impl Transactions {
     pub(super) fn new(
         settings: TransactionSettings,
+        budgets: TransactionBudgets,
         metrics: Arc<Metrics>,
         markers: mpsc::UnboundedSender<MarkerWork>,
     ) -> Self {
-        Self { settings: Arc::new(settings), metrics, markers }
+        Self { settings: Arc::new(settings), budgets, metrics, markers }
     }
 }
 
@@ -37,7 +39,7 @@ impl CoordinatorKind for Transactions {
     const TASK: &'static str = "transaction coordinator";
 
     fn new_machine(&self) -> TransactionMachine {
-        TransactionMachine::new(Arc::clone(&self.settings))
+        TransactionMachine::new(Arc::clone(&self.settings), self.budgets.clone())
     }
 
     fn on_event(&self, event: TransactionEvent) {

@@ -4,29 +4,33 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use varve_budget::Owner;
 use varve_config::BrokerConfig;
-use varve_coordinator::StateMachine;
 use varve_coordinator::transactions::{
-    AddPartitions, ConnectionOrder, End, Init, PartitionCodes, ProducerIdentity, Request, Response,
-    TransactionDescription, TransactionListing, TransactionSettings,
+    AddPartitions, End, Init, PartitionCodes, ProducerIdentity, Request, Response,
+    TransactionBudgets, TransactionDescription, TransactionListing, TransactionSettings,
 };
 use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::ProducerId;
+use varve_runtime::clock;
+use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::spawn::Tasks;
 
 use super::kind::Transactions;
 use super::markers::{self, MarkerSender};
+use crate::budgets::StateBudgets;
 use crate::coordinator::limit_warning::LimitWarning;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::metadata_log::{MetadataHandle, ProducerIds};
 
-/// If there are too many transactional IDs, the coordinator removes a hundredth of the limit at
-/// once, so that it rarely has to search for unused ones.
+/// An owner at its limit displaces a hundredth of the unused transactional IDs at once, so that the
+/// coordinator rarely has to search for them.
 const REMOVED_DIVISOR: usize = 100;
 /// How often InitProducerId tries to get room for a new transactional ID.
 const INIT_ATTEMPTS_MAX: u32 = 8;
+const REMEDY: &str = "raise transactions.ids_max and memory.transaction_bytes_max";
 
 /// The transactions of this broker. Clones share the same state.
 ///
@@ -37,23 +41,14 @@ pub struct TransactionCoordinator {
     runtime: CoordinatorRuntime<Transactions>,
     /// The IDs of all producers that this broker initializes, also of those without transactions.
     producer_ids: Arc<ProducerIds>,
-    ids_max: usize,
+    budgets: TransactionBudgets,
     limit_warning: LimitWarning,
+    removal_log_limit: Arc<LogRateLimit<ErrorCode>>,
     /// Held while unused transactional IDs are removed, so that concurrent requests do not remove
     /// more than necessary.
     removing: Arc<tokio::sync::Mutex<()>>,
     /// The tasks that write markers. Empty after [`TransactionCoordinator::close`].
     tasks: Arc<Mutex<Tasks>>,
-}
-
-fn settings_of(config: &BrokerConfig) -> TransactionSettings {
-    let transactions = &config.transactions;
-    let mut settings = TransactionSettings::new(
-        i32::try_from(transactions.timeout_max_ms.0).unwrap_or(i32::MAX),
-        usize::try_from(transactions.ids_max).unwrap_or(usize::MAX),
-    );
-    settings.bytes_max = config.memory.transaction_bytes_max.as_usize();
-    settings
 }
 
 impl TransactionCoordinator {
@@ -62,15 +57,20 @@ impl TransactionCoordinator {
     #[must_use]
     pub fn start(
         config: &BrokerConfig,
+        budgets: &StateBudgets,
         metadata: MetadataHandle,
         partitions: Partitions,
         metrics: Arc<Metrics>,
         markers: MarkerSender,
     ) -> Self {
         let (sender, works) = mpsc::unbounded_channel();
-        let settings = settings_of(config);
-        let ids_max = settings.ids_max;
-        let transactions = Transactions::new(settings, metrics, sender);
+        let timeout_ms_max = config.transactions.timeout_max_ms.0;
+        let settings = TransactionSettings::new(i32::try_from(timeout_ms_max).unwrap_or(i32::MAX));
+        let budgets = TransactionBudgets {
+            bytes: budgets.transactions.clone(),
+            id_count: budgets.transactional_id_count.clone(),
+        };
+        let transactions = Transactions::new(settings, budgets.clone(), metrics, sender);
         let runtime = CoordinatorRuntime::start(transactions, metadata, partitions);
         let mut tasks = Tasks::new();
         let writing = markers::run(runtime.clone(), markers, works);
@@ -78,10 +78,9 @@ impl TransactionCoordinator {
         Self {
             runtime,
             producer_ids: Arc::default(),
-            ids_max,
-            limit_warning: LimitWarning::new(
-                "raise transactions.ids_max and memory.transaction_bytes_max",
-            ),
+            budgets,
+            limit_warning: LimitWarning::new(REMEDY),
+            removal_log_limit: Arc::new(LogRateLimit::new(1)),
             removing: Arc::default(),
             tasks: Arc::new(Mutex::new(tasks)),
         }
@@ -107,13 +106,9 @@ impl TransactionCoordinator {
         })
     }
 
-    /// InitProducerId: returns the producer's identity, and fences the former producer. If there
-    /// are too many transactional IDs, removes those that were not used for the longest time, among
-    /// those that the client `may_use`.
-    ///
-    /// `expected` is the present identity of a producer that continues after an error (KIP-360).
-    /// `fresh` is a newly allocated ID, used if the transactional ID has none, or if its epochs are
-    /// exhausted.
+    /// InitProducerId: returns the producer's identity, and fences the former producer. If the owner
+    /// is at its limit, removes those of its transactional IDs and of the abandoned ones that were
+    /// not used for the longest time, among those that the client `may_use`.
     ///
     /// # Errors
     /// CONCURRENT_TRANSACTIONS while the last transaction ends, which this request causes if
@@ -122,37 +117,39 @@ impl TransactionCoordinator {
     pub async fn init(
         &self,
         id: &str,
-        timeout_ms: i32,
-        expected: Option<ProducerIdentity>,
-        fresh: ProducerId,
+        init: Init,
         may_use: impl Fn(&str) -> bool,
     ) -> Result<ProducerIdentity, ErrorCode> {
-        let init = Request::Init(Init { timeout_ms, expected, fresh });
         for _ in 0..INIT_ATTEMPTS_MAX {
-            let response = self.ask(id, init.clone()).await?;
+            let response = self.ask(id, Request::Init(init.clone())).await?;
             if response != Response::Failed(ErrorCode::PolicyViolation)
-                || !self.make_room(&may_use).await
+                || !self.make_room(id, &init.owner, &may_use).await
             {
                 return done(response).inspect_err(|error| self.limit_warning.on_error(id, *error));
             }
         }
-        // Other requests have taken the room each time, or memory is short. The client repeats this one.
+        // Other requests have taken the room each time, or more must be removed. The client repeats this one.
         self.limit_warning.on_error(id, ErrorCode::PolicyViolation);
         Err(ErrorCode::ConcurrentTransactions)
     }
 
-    /// If there are too many transactional IDs, removes those that were not used for the longest
-    /// time. Returns whether there is room for another one.
-    async fn make_room(&self, may_use: &impl Fn(&str) -> bool) -> bool {
+    /// Unless `owner` may create `new_id`, removes the transactional IDs that it may displace and
+    /// that were not used for the longest time. Returns whether another attempt can succeed.
+    async fn make_room(
+        &self,
+        new_id: &str,
+        owner: &Owner,
+        may_use: &impl Fn(&str) -> bool,
+    ) -> bool {
         let _removing = self.removing.lock().await;
-        // Errors come from partitions that another broker coordinates, or whose log is loading.
-        let counts = self.runtime.each(|machine| machine.usage().entries).into_iter().flatten();
-        if counts.sum::<usize>() < self.ids_max {
+        if self.budgets.admits_id(new_id, owner) {
             return true;
         }
-        let unused = self.runtime.each(|machine| machine.unused()).into_iter().flatten();
+        let now = self.runtime.metadata().now().wall;
+        // Errors come from partitions that another broker coordinates, or whose log is loading.
+        let unused = self.runtime.each(|machine| machine.unused(owner, now)).into_iter().flatten();
         let mut unused: Vec<_> = unused.flatten().filter(|(_, id)| may_use(id)).collect();
-        let removed_max = (self.ids_max / REMOVED_DIVISOR).max(1);
+        let removed_max = (unused.len() / REMOVED_DIVISOR).max(1);
         if unused.len() > removed_max {
             unused.select_nth_unstable(removed_max);
             unused.truncate(removed_max);
@@ -160,10 +157,16 @@ impl TransactionCoordinator {
         if unused.is_empty() {
             return false;
         }
-        tracing::info!(
-            count = unused.len(),
-            "transactional id limit reached, removing the least recently used transactional ids"
-        );
+        if let Some(suppressed) =
+            self.removal_log_limit.check(&ErrorCode::PolicyViolation, clock::monotonic())
+        {
+            tracing::info!(
+                %owner,
+                count = unused.len(),
+                suppressed,
+                "removed unused transactional ids because a limit is reached; to keep them, {REMEDY}"
+            );
+        }
         self.runtime.step_by_partition(
             unused,
             |(_, id)| id,
@@ -181,16 +184,9 @@ impl TransactionCoordinator {
     ///
     /// # Errors
     /// CONCURRENT_TRANSACTIONS while the last transaction ends; INVALID_PRODUCER_ID_MAPPING;
-    /// PRODUCER_FENCED; POLICY_VIOLATION if the memory for transactions is used up;
+    /// PRODUCER_FENCED; POLICY_VIOLATION if the owner of the ID may hold no more memory;
     /// NETWORK_EXCEPTION as for [`TransactionCoordinator::end`].
-    pub async fn add_partitions(
-        &self,
-        id: &str,
-        producer: ProducerIdentity,
-        partitions: Vec<(String, i32)>,
-        connection: Option<ConnectionOrder>,
-    ) -> Result<(), ErrorCode> {
-        let add = AddPartitions { producer, partitions, connection };
+    pub async fn add_partitions(&self, id: &str, add: AddPartitions) -> Result<(), ErrorCode> {
         let added = done(self.ask(id, Request::AddPartitions(add)).await?);
         added.map(|_| ()).inspect_err(|error| self.limit_warning.on_error(id, *error))
     }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::transactions::Init;
 use varve_protocol::acl::{Operation, Resource, ResourceType};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
@@ -69,7 +70,7 @@ async fn init(
             .gate
             .allows(Operation::Write, Resource { kind: ResourceType::TransactionalId, name })
     };
-    let result =
-        broker.transactions.init(transactional_id, timeout_ms, expected, fresh, may_use).await;
+    let init = Init { timeout_ms, expected, fresh, owner: context.gate.caller.owner() };
+    let result = broker.transactions.init(transactional_id, init, may_use).await;
     result.map_err(|code| broker.redirect_without_lease(transactional_id, code))
 }

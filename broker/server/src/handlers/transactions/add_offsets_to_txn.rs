@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use varve_coordinator::groups::partition_of;
+use varve_coordinator::transactions::AddPartitions;
 use varve_metadata::CONSUMER_OFFSETS;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
@@ -37,10 +38,10 @@ async fn add(
     let partition = partition_of(&request.group_id, broker.groups.ensure().await?);
     let producer = (ProducerId(request.producer_id), ProducerEpoch(request.producer_epoch));
     let partitions = vec![(CONSUMER_OFFSETS.to_owned(), partition)];
-    broker
-        .transactions
-        .add_partitions(&request.transactional_id, producer, partitions, context.connection_order())
-        .await
+    let connection = context.connection_order();
+    let owner = context.gate.caller.owner();
+    let add = AddPartitions { producer, partitions, connection, owner };
+    broker.transactions.add_partitions(&request.transactional_id, add).await
 }
 
 /// Translates errors that older clients do not know. No error makes all of these clients abort the

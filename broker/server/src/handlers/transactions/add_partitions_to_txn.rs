@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::transactions::AddPartitions;
 use varve_metadata::{MetadataImage, is_internal_topic};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::add_partitions_to_txn::{
@@ -32,12 +33,13 @@ impl Handler for AddPartitionsToTxnRequest {
                     ProducerId(self.v3_and_below_producer_id),
                     ProducerEpoch(self.v3_and_below_producer_epoch),
                 );
-                let added = broker.transactions.add_partitions(
-                    id,
+                let add = AddPartitions {
                     producer,
-                    partitions.clone(),
-                    context.connection_order(),
-                );
+                    partitions: partitions.clone(),
+                    connection: context.connection_order(),
+                    owner: context.gate.caller.owner(),
+                };
+                let added = broker.transactions.add_partitions(id, add);
                 let error = context.remotely(added).await.err().unwrap_or(ErrorCode::None);
                 close_if_late(context, id, error);
                 let error = broker.redirect_without_lease(id, error);

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use varve_budget::Owner;
+use varve_coordinator::transactions::AddPartitions;
 use varve_metadata::MetadataImage;
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
@@ -112,8 +114,13 @@ pub(crate) async fn check_locally(
     } else if request.verify_only {
         broker.transactions.verify_partitions(&id, producer, partitions.clone()).await
     } else {
-        let added =
-            broker.transactions.add_partitions(&id, producer, partitions.clone(), None).await;
+        let add = AddPartitions {
+            producer,
+            partitions: partitions.clone(),
+            connection: None,
+            owner: Owner::Unknown,
+        };
+        let added = broker.transactions.add_partitions(&id, add).await;
         added.map(|()| with_code(partitions.clone(), ErrorCode::None))
     };
     let mut results = results.unwrap_or_else(|error| with_code(partitions, error));

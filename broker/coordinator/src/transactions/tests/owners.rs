@@ -1,0 +1,75 @@
+//! What transactional IDs are charged, and to whom.
+
+use super::script::check;
+
+/// Regression: rejected requests used up the memory for transactions.
+#[test]
+fn only_stored_state_is_charged() {
+    check(&[
+        ("add a 1/0 t:0", "InvalidProducerIdMapping"),
+        ("charged", "0 0"),
+        ("init a", "[a Empty 1/0]; ok 1/0"),
+        ("add a 1/1 t:0", "ProducerFenced"),
+        ("charged", "1 1033"),
+        ("add a 1/0 t:0 t:0 t:0", "[a Ongoing 1/0 t:0]; ok 1/0"),
+        ("charged", "1 2315"),
+        ("commit1 a 1/0", "[a PrepareCommit 1/0 t:0]; ok 1/0; 1 markers commit 1/0 v0 by 1"),
+        ("written a", "[a CompleteCommit 1/0]; committed"),
+        ("charged", "1 1033"),
+        ("hold", ""),
+        ("add a 1/0 t:0", "[a Ongoing 1/0 t:0]"),
+        ("init b", "[b Empty 1/0]"),
+        ("charged", "2 3348"),
+        ("fail NotEnoughReplicas", "CoordinatorNotAvailable"),
+        ("fail NotEnoughReplicas", "CoordinatorNotAvailable"),
+        ("charged", "1 1033"),
+        ("resign", ""),
+        ("charged", "0 0"),
+    ]);
+}
+
+#[test]
+fn a_user_at_its_limit_stops_no_other() {
+    let partitions = |count: i32| {
+        let names: Vec<_> = (0..count).map(|index| format!("t:{index}")).collect();
+        names.join(" ")
+    };
+    let add = |count| format!("add b 1/0 user=User:bob {}", partitions(count));
+    let most = add(12_000);
+    let added = format!("[b Ongoing 1/0 {}]; ok 1/0", partitions(12_000));
+    let too_many = add(12_100);
+    check(&[
+        ("init a", "[a Empty 1/0]; ok 1/0"),
+        ("init b user=User:bob", "[b Empty 1/0]; ok 1/0"),
+        (most.as_str(), added.as_str()),
+        (too_many.as_str(), "PolicyViolation"),
+        ("init c user=User:bob", "PolicyViolation"),
+        ("unused user=User:bob", ""),
+        ("add a 1/0 t:0", "[a Ongoing 1/0 t:0]; ok 1/0"),
+        ("init c", "[c Empty 1/0]; ok 1/0"),
+    ]);
+}
+
+#[test]
+fn others_displace_only_abandoned_ids_without_a_user() {
+    check(&[
+        ("init a", "[a Empty 1/0]; ok 1/0"),
+        ("init b user=10.0.0.1", "[b Empty 1/0]; ok 1/0"),
+        ("unused user=10.0.0.2", ""),
+        ("wait 3600000", ""),
+        ("unused user=10.0.0.2", "b"),
+    ]);
+}
+
+#[test]
+fn the_next_user_adopts_an_id_without_an_owner() {
+    check(&[
+        ("init a user=unknown", "[a Empty 1/0]; ok 1/0"),
+        ("add a 1/1 t:0", "ProducerFenced"),
+        ("charged user=unknown", "1 1025"),
+        ("init a", "[a Empty 1/1]; ok 1/1"),
+        ("init a user=User:bob", "[a Empty 1/2]; ok 1/2"),
+        ("charged user=unknown", "0 0"),
+        ("charged", "1 1033"),
+    ]);
+}
