@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 
 use parking_lot::Mutex;
+use varve_budget::{Evictable, Owner, choose_evicted};
 use varve_coordinator::transactions::ProducerIdentity;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
@@ -13,8 +14,9 @@ use varve_protocol::vocabulary::{
 };
 use varve_storage::TransactionCheck;
 
-/// The entries of one generation. There are two, so this is half of the maximum.
-const GENERATION_MAX: usize = 32_768;
+/// At this number, half of the entries are removed: those that the largest owners have used least
+/// recently.
+const ENTRIES_MAX: usize = 50_000;
 
 /// A partition that belongs to the transaction of a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,20 +40,28 @@ impl Verified {
     }
 }
 
-type Entries = HashMap<(TopicIdPartition, ProducerId), Verified>;
+pub(crate) type Key = (TopicIdPartition, ProducerId);
 
 /// The verified partitions of this broker.
 #[derive(Debug, Default)]
 pub(crate) struct VerifiedPartitions {
-    /// Guarded for a lookup.
-    generations: Mutex<Generations>,
+    /// Guarded for a lookup, and while entries are evicted.
+    table: Mutex<Table>,
 }
 
-/// When `new` is full, it replaces `old`. So entries that are not used disappear first.
 #[derive(Debug, Default)]
-struct Generations {
-    new: Entries,
-    old: Entries,
+struct Table {
+    entries: HashMap<Key, Entry>,
+    /// Counts the uses of all entries.
+    use_count: i64,
+}
+
+#[derive(Debug)]
+struct Entry {
+    verified: Verified,
+    owner: Owner,
+    /// [`Table::use_count`] at its last use.
+    used_at: i64,
 }
 
 impl VerifiedPartitions {
@@ -63,7 +73,7 @@ impl VerifiedPartitions {
         leader_epoch: LeaderEpoch,
     ) -> Option<Verified> {
         let (producer_id, producer_epoch) = producer;
-        let found = self.generations.lock().find((*partition, producer_id))?;
+        let found = self.table.lock().find((*partition, producer_id))?;
         let is_current =
             (found.producer_epoch, found.leader_epoch) == (producer_epoch, leader_epoch);
         is_current.then_some(found)
@@ -75,47 +85,48 @@ impl VerifiedPartitions {
     /// NOT_LEADER_OR_FOLLOWER if the leader epoch has changed since the verification started.
     pub(crate) fn confirm(
         &self,
-        partition: TopicIdPartition,
-        producer_id: ProducerId,
+        key: Key,
         verified: Verified,
         leader_epoch: LeaderEpoch,
+        owner: &Owner,
     ) -> Result<Verified, ErrorCode> {
         if verified.leader_epoch != leader_epoch {
             // While another broker led the partition, the transaction may have ended.
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        self.insert(partition, producer_id, verified);
+        self.table.lock().insert(key, verified, owner);
         Ok(verified)
-    }
-
-    fn insert(&self, partition: TopicIdPartition, producer_id: ProducerId, verified: Verified) {
-        self.generations.lock().insert((partition, producer_id), verified);
     }
 
     /// Removes an entry. The next batch of the producer is verified again.
     pub(crate) fn remove(&self, partition: &TopicIdPartition, producer_id: ProducerId) {
-        let mut generations = self.generations.lock();
-        generations.new.remove(&(*partition, producer_id));
-        generations.old.remove(&(*partition, producer_id));
+        self.table.lock().entries.remove(&(*partition, producer_id));
     }
 }
 
-impl Generations {
-    fn find(&mut self, key: (TopicIdPartition, ProducerId)) -> Option<Verified> {
-        if let Some(found) = self.new.get(&key) {
-            return Some(*found);
-        }
-        let found = self.old.remove(&key)?;
-        self.insert(key, found);
-        Some(found)
+impl Table {
+    fn find(&mut self, key: Key) -> Option<Verified> {
+        let entry = self.entries.get_mut(&key)?;
+        self.use_count += 1;
+        entry.used_at = self.use_count;
+        Some(entry.verified)
     }
 
-    fn insert(&mut self, key: (TopicIdPartition, ProducerId), verified: Verified) {
-        if self.new.len() >= GENERATION_MAX {
-            self.old = std::mem::take(&mut self.new);
+    fn insert(&mut self, key: Key, verified: Verified, owner: &Owner) {
+        if self.entries.len() >= ENTRIES_MAX {
+            let all = self.entries.iter().map(|(key, entry)| Evictable {
+                key: *key,
+                owner: &entry.owner,
+                amount: 1,
+                used_at: entry.used_at,
+            });
+            let evicted = choose_evicted(all.collect(), ENTRIES_MAX as u64 / 2);
+            for key in evicted {
+                self.entries.remove(&key);
+            }
         }
-        self.old.remove(&key);
-        self.new.insert(key, verified);
+        self.use_count += 1;
+        self.entries.insert(key, Entry { verified, owner: owner.clone(), used_at: self.use_count });
     }
 }
 
@@ -147,7 +158,7 @@ mod tests {
         let find = |producer_epoch, leader_epoch| {
             partitions.find(&partition(0), (PRODUCER.0, producer_epoch), leader_epoch)
         };
-        partitions.insert(partition(0), PRODUCER.0, verified(5));
+        partitions.table.lock().insert((partition(0), PRODUCER.0), verified(5), &Owner::Unknown);
         assert_eq!(find(PRODUCER.1, LEADER_EPOCH), Some(verified(5)));
         assert_eq!(find(ProducerEpoch(3), LEADER_EPOCH), None);
         assert_eq!(find(PRODUCER.1, LeaderEpoch(4)), None);
@@ -156,16 +167,20 @@ mod tests {
     }
 
     #[test]
-    fn unused_entries_are_removed_first() {
+    fn unused_entries_of_the_largest_owner_are_removed_first() {
         let partitions = VerifiedPartitions::default();
-        let count = i32::try_from(GENERATION_MAX).unwrap();
+        let count = i32::try_from(ENTRIES_MAX).unwrap();
         let is_known = |index| partitions.find(&partition(index), PRODUCER, LEADER_EPOCH).is_some();
-        for index in 0..count * 3 {
-            partitions.insert(partition(index), PRODUCER.0, verified(0));
+        let insert = |index: i32, owner: &Owner| {
+            partitions.table.lock().insert((partition(index), PRODUCER.0), verified(0), owner);
+        };
+        insert(-1, &Owner::parse("User:ann"));
+        for index in 0..count * 2 {
+            insert(index, &Owner::Unknown);
             assert!(is_known(0), "the first partition is used all the time");
         }
         assert!(!is_known(1));
-        let generations = partitions.generations.lock();
-        assert!(generations.new.len() + generations.old.len() <= 2 * GENERATION_MAX);
+        assert!(is_known(-1), "it belongs to another user");
+        assert!(partitions.table.lock().entries.len() <= ENTRIES_MAX);
     }
 }

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use thiserror::Error;
+use varve_budget::Owner;
 use varve_partition::shard::error_codes::produce_error;
 use varve_partition::shard::{
     AppendResponse, PartitionHandle, ProduceError, StartedAppend, start_append,
@@ -165,7 +166,9 @@ impl StartedBatches {
             Self::Sent { appends, producer_id } => (appends, None, producer_id),
             Self::Unverified(unverified) => {
                 let producer_id = unverified.producer.producer.0;
-                let (appends, rejections) = context.remotely(unverified.verify(broker)).await;
+                let owner = context.gate.caller.owner();
+                let (appends, rejections) =
+                    context.remotely(unverified.verify(broker, &owner)).await;
                 (appends, Some(rejections), Some(producer_id))
             }
             Self::SeveralProducers(count) => {
@@ -205,7 +208,11 @@ impl StartedBatches {
 impl UnverifiedBatches {
     /// Verifies all partitions, then starts to append the batches of those that belong to the
     /// transaction. For each of the others, an error is returned at its index.
-    async fn verify(mut self, broker: &Broker) -> (StartedAppend, Vec<Option<ErrorCode>>) {
+    async fn verify(
+        mut self,
+        broker: &Broker,
+        owner: &Owner,
+    ) -> (StartedAppend, Vec<Option<ErrorCode>>) {
         let mut rejections = vec![None; self.batches.len()];
         let mut indexes = Vec::new();
         let mut names = Vec::new();
@@ -257,7 +264,7 @@ impl UnverifiedBatches {
             let partition = handle.partition();
             let leader_epoch = handle.leader_epoch();
             let known = &broker.verified_partitions;
-            match known.confirm(partition, producer_id, verified, leader_epoch) {
+            match known.confirm((partition, producer_id), verified, leader_epoch, owner) {
                 Ok(verified) => *check = Some(verified.check(self.check == PartitionCheck::Add)),
                 Err(error) => rejections[index] = Some(error),
             }
