@@ -79,6 +79,22 @@ impl Budget {
         self.accounts.lock().held_by(owner)
     }
 
+    /// Whether the limit allows this much more. State that can be rebuilt needs no reserve, because
+    /// others take it back from [`Self::larger_owner`].
+    #[must_use]
+    pub fn has_room(&self, amount: u64) -> bool {
+        self.accounts.lock().held.saturating_add(amount) <= self.limit
+    }
+
+    /// The largest owner, if it holds more than `owner` would with `amount`. Visits all owners.
+    #[must_use]
+    pub fn larger_owner(&self, owner: &Owner, amount: u64) -> Option<Owner> {
+        let accounts = self.accounts.lock();
+        let own = accounts.held_by(owner).saturating_add(amount);
+        let (largest, held) = accounts.by_owner.iter().max_by_key(|(_, held)| **held)?;
+        (*held > own).then(|| largest.clone())
+    }
+
     /// Visits all owners.
     #[must_use]
     pub fn usage(&self) -> BudgetUsage {

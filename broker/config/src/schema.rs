@@ -357,7 +357,7 @@ settings! {
         /// Memory for data from other brokers: replicated records and forwarded requests.
         replication_bytes_max: ByteSize = ByteSize::mib(64);
         /// Memory for the partitions in fetch sessions, 384 bytes each. When it is used up, further
-        /// clients fetch without a session.
+        /// clients of the user with the most fetch without a session.
         fetch_session_bytes_max: ByteSize = ByteSize::mib(32);
         /// Memory for the members and the offsets of consumer groups. When it is used up, groups keep
         /// working, but cannot grow.

@@ -10,20 +10,23 @@
 //!
 //! A fetch reads only the marked partitions of its session. A partition is marked when the client
 //! requests it, when it changes, and until a read finds nothing to return.
+//!
+//! A user who is alone may have all sessions and all their memory. At a limit, the largest owner loses
+//! a session for a smaller one.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use varve_budget::{Budget, Charge, Owner};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::PartitionData;
 use varve_protocol::vocabulary::{MonotonicMs, Offset, TopicId};
-use varve_runtime::memory::{MemoryBudget, MemoryPermit};
 
 use crate::shard::{Waiter, WatchGuard};
 
 /// A session can be evicted after it was idle for this long. A session of this age can also be
-/// evicted for a larger one.
+/// evicted for a larger one, unless that takes it from a smaller owner.
 const EVICTION_MS: i64 = 120_000;
 /// The memory that a session needs for one partition: its entries in two maps, its watch, and its
 /// share of the topic name.
@@ -74,7 +77,9 @@ pub struct SessionRequest {
     pub id: i32,
     pub epoch: i32,
     /// The principal of the client. Others cannot use or end its session.
-    pub owner: Arc<str>,
+    pub principal: Arc<str>,
+    /// Whom a new session is charged to.
+    pub owner: Owner,
     /// Whether the request has topic ids instead of names.
     pub uses_ids: bool,
     pub conditions: ReadConditions,
@@ -124,7 +129,8 @@ struct CachedPartition {
 struct FetchSession {
     /// The epoch of the next request.
     epoch: i32,
-    owner: Arc<str>,
+    principal: Arc<str>,
+    owner: Owner,
     uses_ids: bool,
     conditions: ReadConditions,
     /// In the order in which partitions are read. A partition whose records were just sent moves to
@@ -142,29 +148,31 @@ struct FetchSession {
 
 #[derive(Debug)]
 struct Entry {
-    owner: Arc<str>,
+    principal: Arc<str>,
     session: Arc<Mutex<FetchSession>>,
     created_at: MonotonicMs,
     used_at: MonotonicMs,
     /// The number of partitions at the last use.
     size: usize,
     /// Invariant: holds the memory for `size` partitions.
-    memory: MemoryPermit,
+    memory: Charge,
+    _count: Charge,
 }
 
 /// The sessions of a broker.
 #[derive(Debug)]
 pub struct SessionCache {
-    sessions_max: usize,
-    memory: MemoryBudget,
+    /// Invariant: only `sessions` hold charges of these budgets.
+    count: Budget,
+    memory: Budget,
     /// Guards the sessions by id. Each session has its own lock, which is taken after this one is
     /// released.
     sessions: Mutex<BTreeMap<i32, Entry>>,
 }
 
 impl SessionCache {
-    pub fn new(sessions_max: usize, memory: MemoryBudget) -> Self {
-        Self { sessions_max, memory, sessions: Mutex::default() }
+    pub fn new(sessions_max: usize, memory: Budget) -> Self {
+        Self { count: Budget::new(sessions_max as u64), memory, sessions: Mutex::default() }
     }
 
     /// The number of sessions.
@@ -185,8 +193,16 @@ impl SessionCache {
         request: SessionRequest,
         now: MonotonicMs,
     ) -> Result<(RequestSession, Vec<MarkedPartition>), ErrorCode> {
-        let SessionRequest { id, mut epoch, owner, uses_ids, conditions, partitions, forgotten } =
-            request;
+        let SessionRequest {
+            id,
+            mut epoch,
+            principal,
+            owner,
+            uses_ids,
+            conditions,
+            partitions,
+            forgotten,
+        } = request;
         // The memory for a session does not cover longer names, which no topic and no rack has.
         let is_long = |(key, _): &(PartitionKey, _)| matches!(&key.topic, TopicKey::Name(name) if name.len() > NAME_BYTES_MAX);
         if conditions.rack.len() > NAME_BYTES_MAX || partitions.iter().any(is_long) {
@@ -195,19 +211,21 @@ impl SessionCache {
         if epoch == INITIAL_EPOCH || epoch == FINAL_EPOCH {
             if id != NO_SESSION {
                 let mut sessions = self.sessions.lock();
-                sessions.extract_if(id..=id, |_, entry| entry.owner == owner).for_each(drop);
+                sessions
+                    .extract_if(id..=id, |_, entry| entry.principal == principal)
+                    .for_each(drop);
             }
             let kind = match epoch {
                 FINAL_EPOCH => SessionKind::Sessionless,
                 _ => SessionKind::New,
             };
-            let mut session = FetchSession::new(owner, uses_ids);
+            let mut session = FetchSession::new(principal, owner, uses_ids);
             session.update(conditions, partitions, &[]);
             return Ok(RequestSession::begin(kind, Arc::new(Mutex::new(session))));
         }
         let (session, is_in_use) = {
             let mut sessions = self.sessions.lock();
-            let entry = sessions.get_mut(&id).filter(|entry| entry.owner == owner);
+            let entry = sessions.get_mut(&id).filter(|entry| entry.principal == principal);
             let entry = entry.ok_or(ErrorCode::FetchSessionIdNotFound)?;
             entry.used_at = now;
             // `Waiter::take_changed` returns each change only once, so two requests at the same
@@ -233,12 +251,12 @@ impl SessionCache {
         drop(locked);
         let mut sessions = self.sessions.lock();
         if let Some(entry) = sessions.get_mut(&id).filter(|entry| entry.size != size) {
-            if size > entry.size && !self.has_memory(size - entry.size) {
+            if size > entry.size && !self.memory.has_room(bytes_of(size - entry.size)) {
                 sessions.remove(&id);
                 return Err(ErrorCode::FetchSessionIdNotFound);
             }
             entry.size = size;
-            entry.memory = self.memory.hold(size as u64 * PARTITION_BYTES);
+            entry.memory.set(bytes_of(size));
         }
         drop(sessions);
         Ok(RequestSession::begin(SessionKind::Incremental { id }, session))
@@ -279,12 +297,15 @@ impl SessionCache {
     ) -> Option<i32> {
         let locked = session.lock();
         let size = locked.order.len();
-        let owner = Arc::clone(&locked.owner);
+        let principal = Arc::clone(&locked.principal);
+        let owner = locked.owner.clone();
         drop(locked);
         let mut sessions = self.sessions.lock();
-        while sessions.len() >= self.sessions_max || !self.has_memory(size) {
-            if !evict(&mut sessions, size, now) {
-                return None;
+        for (budget, amount) in [(&self.count, 1), (&self.memory, bytes_of(size))] {
+            while !budget.has_room(amount) {
+                let newcomer = Newcomer { owner: &owner, size, budget, amount };
+                let evicted = choose_evicted(&sessions, &newcomer, now)?;
+                sessions.remove(&evicted);
             }
         }
         let id = loop {
@@ -293,15 +314,17 @@ impl SessionCache {
                 break id;
             }
         };
-        let memory = self.memory.hold(size as u64 * PARTITION_BYTES);
-        sessions.insert(id, Entry { owner, session, created_at: now, used_at: now, size, memory });
+        let entry = Entry {
+            principal,
+            session,
+            created_at: now,
+            used_at: now,
+            size,
+            memory: self.memory.hold(&owner, bytes_of(size)),
+            _count: self.count.hold(&owner, 1),
+        };
+        sessions.insert(id, entry);
         Some(id)
-    }
-
-    /// Whether the memory limit allows this number of additional partitions.
-    fn has_memory(&self, partitions: usize) -> bool {
-        let more = partitions as u64 * PARTITION_BYTES;
-        self.memory.held_bytes() + more <= self.memory.bytes_max()
     }
 }
 
@@ -342,8 +365,9 @@ impl RequestSession {
 }
 
 impl FetchSession {
-    fn new(owner: Arc<str>, uses_ids: bool) -> Self {
+    fn new(principal: Arc<str>, owner: Owner, uses_ids: bool) -> Self {
         Self {
+            principal,
             owner,
             epoch: next_epoch(INITIAL_EPOCH),
             uses_ids,
@@ -374,6 +398,10 @@ impl FetchSession {
                 self.order.remove(&slot);
                 self.marked.remove(&slot);
             }
+        }
+        if !forgotten.is_empty() {
+            // Forgotten partitions are not charged, so the map must not keep their memory.
+            self.slots.shrink_to(2 * self.slots.len());
         }
     }
 
@@ -475,22 +503,48 @@ fn next_epoch(epoch: i32) -> i32 {
     epoch.checked_add(1).unwrap_or(1)
 }
 
-/// Makes room for a session of `size` partitions. Evicts the session that was idle longest, if it
-/// was idle long enough. Otherwise evicts the smallest old session, if it is smaller than the new
-/// one.
-fn evict(sessions: &mut BTreeMap<i32, Entry>, size: usize, now: MonotonicMs) -> bool {
+fn bytes_of(partition_count: usize) -> u64 {
+    partition_count as u64 * PARTITION_BYTES
+}
+
+/// A new session for which a budget has no room.
+struct Newcomer<'a> {
+    owner: &'a Owner,
+    /// The number of its partitions.
+    size: usize,
+    budget: &'a Budget,
+    /// What it needs of `budget`.
+    amount: u64,
+}
+
+/// The session that makes room for a new one. In this order:
+///
+/// 1. the one that was idle longest, if it was idle long enough;
+/// 2. the smallest old one, if it is smaller than the new one and its owner is not;
+/// 3. the least recently used one of the largest owner, if that is larger than the new one's.
+fn choose_evicted(
+    sessions: &BTreeMap<i32, Entry>,
+    newcomer: &Newcomer<'_>,
+    now: MonotonicMs,
+) -> Option<i32> {
+    let Newcomer { owner, size, budget, amount } = *newcomer;
     let is_old = |since: MonotonicMs| now - since > EVICTION_MS;
     let silent = sessions.iter().min_by_key(|(_, entry)| entry.used_at);
-    let silent = silent.filter(|(_, entry)| is_old(entry.used_at)).map(|(id, _)| *id);
+    let silent = silent.filter(|(_, entry)| is_old(entry.used_at));
     let small = || {
-        let old = sessions.iter().filter(|(_, entry)| is_old(entry.created_at));
-        let small = old.min_by_key(|(_, entry)| entry.size);
-        small.filter(|(_, entry)| entry.size < size).map(|(id, _)| *id)
+        let own = budget.held_by(owner) + amount;
+        let may_lose = |other: &Owner| other == owner || budget.held_by(other) >= own;
+        let old = sessions.iter().filter(|(_, entry)| {
+            is_old(entry.created_at) && entry.size < size && may_lose(entry.memory.owner())
+        });
+        old.min_by_key(|(_, entry)| entry.size)
     };
-    match silent.or_else(small) {
-        Some(id) => sessions.remove(&id).is_some(),
-        None => false,
-    }
+    let of_largest = || {
+        let largest = budget.larger_owner(owner, amount)?;
+        let owned = sessions.iter().filter(|(_, entry)| *entry.memory.owner() == largest);
+        owned.min_by_key(|(_, entry)| entry.used_at)
+    };
+    silent.or_else(small).or_else(of_largest).map(|(id, _)| *id)
 }
 
 #[cfg(test)]

@@ -10,8 +10,6 @@
 //! - Responses: encoded responses until they are written to the client. Records are sent from the
 //!   page cache and are not counted. When this part is full, no further request is handled.
 //! - Replication: requests of other brokers. When this part is full, the next one waits on its socket.
-//! - Fetch sessions: the state of each partition in a session. When this part is full, clients are
-//!   served without a session.
 //!
 //! Compaction has its own limit (`storage.compaction_bytes_max`). docs/internals/memory.md lists
 //! the sum of all limits, and the memory that they do not include.
@@ -49,8 +47,6 @@ pub struct Memory {
     pub remote_records: MemoryBudget,
     /// Requests and responses of other brokers.
     pub replication: MemoryBudget,
-    /// The state of fetch sessions.
-    pub fetch_sessions: MemoryBudget,
 }
 
 impl Memory {
@@ -63,7 +59,6 @@ impl Memory {
             responses: MemoryBudget::new(config.response_bytes_max.0),
             remote_records: MemoryBudget::new(config.response_bytes_max.0 / 2),
             replication: MemoryBudget::new(config.replication_bytes_max.0),
-            fetch_sessions: MemoryBudget::new(config.fetch_session_bytes_max.0),
         }
     }
 
@@ -73,13 +68,12 @@ impl Memory {
             ("requests", &self.requests),
             ("responses", &self.responses),
             ("replication", &self.replication),
-            ("fetch_sessions", &self.fetch_sessions),
         ];
         type Read = fn(&MemoryBudget) -> u64;
         let rows: [(&str, &str, Read); 2] = [
             (
                 "varve_memory_bytes",
-                "Memory used by requests, responses, replication and fetch sessions.",
+                "Memory used by requests, responses and replication.",
                 MemoryBudget::held_bytes,
             ),
             (

@@ -421,7 +421,7 @@ impl Joined {
             shares: ShareLeader::new(shares, config.groups.share_sessions_max as usize),
             remote,
             connections,
-            fetch_sessions: SessionCache::new(sessions_max, memory.fetch_sessions.clone()),
+            fetch_sessions: SessionCache::new(sessions_max, budgets.fetch_sessions.clone()),
             metadata_responses: ResponseCache::default(),
             config: Arc::clone(config),
             disk: bound.data_dir.disk(),

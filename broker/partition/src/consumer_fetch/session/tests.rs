@@ -23,6 +23,8 @@ fn requested(fetch_offset: i64) -> RequestedPartition {
 /// A client and the session cache of a broker. Each partition has records up to its high watermark.
 struct TestCache {
     cache: SessionCache,
+    /// Of the next request.
+    owner: Owner,
     high_watermarks: BTreeMap<i32, i64>,
     errors: BTreeMap<i32, ErrorCode>,
     watches: BTreeMap<i32, Watch>,
@@ -36,7 +38,8 @@ struct TestCache {
 impl TestCache {
     fn new(sessions_max: usize) -> Self {
         Self {
-            cache: SessionCache::new(sessions_max, MemoryBudget::new(10 * PARTITION_BYTES)),
+            cache: SessionCache::new(sessions_max, Budget::new(10 * PARTITION_BYTES)),
+            owner: Owner::Unknown,
             high_watermarks: BTreeMap::new(),
             errors: BTreeMap::new(),
             watches: BTreeMap::new(),
@@ -94,7 +97,8 @@ impl TestCache {
         let request = SessionRequest {
             id,
             epoch,
-            owner: "User:ann".into(),
+            principal: "User:ann".into(),
+            owner: self.owner.clone(),
             uses_ids: false,
             conditions: self.conditions.clone(),
             partitions: partitions
@@ -186,7 +190,8 @@ fn a_change_during_a_fetch_is_not_lost() {
     let request = |epoch, partitions| SessionRequest {
         id: 1,
         epoch,
-        owner: "User:ann".into(),
+        principal: "User:ann".into(),
+        owner: Owner::Unknown,
         uses_ids: false,
         conditions: ReadConditions::default(),
         partitions,
@@ -241,7 +246,8 @@ fn ids_and_epochs_are_checked() {
     let by_id = SessionRequest {
         id: 1,
         epoch: 2,
-        owner: "User:ann".into(),
+        principal: "User:ann".into(),
+        owner: Owner::Unknown,
         uses_ids: true,
         conditions: ReadConditions::default(),
         partitions: Vec::new(),
@@ -299,6 +305,29 @@ fn session_size_is_bounded_by_memory() {
     // A session that exceeds the memory limit ends, and the client starts a new one.
     assert_eq!(world.fetch(2, 1, &all, &[]), Err(ErrorCode::FetchSessionIdNotFound));
     assert_eq!(world.fetch(0, 0, &all[..4], &[]).map(|(id, _)| id), Ok(3));
+}
+
+/// Regression: one user could keep all sessions, or all their memory.
+#[test]
+fn the_largest_owner_loses_a_session_for_another() {
+    let all: Vec<(i32, i64)> = (0..5).map(|partition| (partition, 0)).collect();
+    for (sessions_max, partitions) in [(2, &all[..1]), (100, &all[..])] {
+        let mut world = TestCache::new(sessions_max);
+        let mut open = |owner: &str, partitions: &[(i32, i64)]| {
+            world.owner = Owner::parse(owner);
+            world.fetch(0, 0, partitions, &[]).unwrap().0
+        };
+        assert_eq!([(); 3].map(|()| open("10.0.0.1", partitions)), [1, 2, 0]);
+        assert_eq!(open("10.0.0.2", &all[..1]), 3);
+        assert_eq!(open("10.0.0.1", partitions), 0);
+        assert_eq!(world.fetch(1, 1, &[], &[]), Err(ErrorCode::FetchSessionIdNotFound));
+        // Its age does not let a larger owner displace a session.
+        world.now_ms = EVICTION_MS + 1;
+        world.fetch(2, 1, &[], &[]).unwrap();
+        world.fetch(3, 1, &[], &[]).unwrap();
+        world.fetch(0, 0, &all, &[]).unwrap();
+        assert_eq!(world.fetch(3, 2, &[], &[]), Ok((3, vec![])));
+    }
 }
 
 #[test]

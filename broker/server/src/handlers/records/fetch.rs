@@ -353,7 +353,8 @@ fn session_request(
     SessionRequest {
         id: request.session_id,
         epoch: if has_sessions { request.session_epoch } else { -1 },
-        owner: context.gate.caller.principal.as_str().into(),
+        principal: context.gate.caller.principal.as_str().into(),
+        owner: context.gate.caller.owner(),
         uses_ids,
         conditions,
         partitions,
