@@ -3,6 +3,9 @@
 use varve_budget::Budget;
 use varve_config::BrokerConfig;
 
+/// The partitions of all share sessions. It allows 250 in each of Kafka's 2,000 sessions.
+const SHARE_PARTITIONS_MAX: u64 = 500_000;
+
 /// Clones share the budgets.
 #[derive(Clone, Debug)]
 pub struct StateBudgets {
@@ -14,6 +17,9 @@ pub struct StateBudgets {
     pub transactional_id_count: Budget,
     /// The bytes of fetch sessions.
     pub fetch_sessions: Budget,
+    pub share_session_count: Budget,
+    /// The partitions of all share sessions.
+    pub share_partition_count: Budget,
 }
 
 impl StateBudgets {
@@ -26,6 +32,8 @@ impl StateBudgets {
             transactions: Budget::new(memory.transaction_bytes_max.0),
             transactional_id_count: Budget::new(config.transactions.ids_max.into()),
             fetch_sessions: Budget::new(memory.fetch_session_bytes_max.0),
+            share_session_count: Budget::new(config.groups.share_sessions_max.into()),
+            share_partition_count: Budget::new(SHARE_PARTITIONS_MAX),
         }
     }
 }

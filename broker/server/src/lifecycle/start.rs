@@ -418,7 +418,7 @@ impl Joined {
         let turns = || Turns::new(processors / 2);
         let (connections, mut closed) = Connections::new();
         let broker = Arc::new(Broker {
-            shares: ShareLeader::new(shares, config.groups.share_sessions_max as usize),
+            shares: ShareLeader::new(shares, &budgets),
             remote,
             connections,
             fetch_sessions: SessionCache::new(sessions_max, budgets.fetch_sessions.clone()),

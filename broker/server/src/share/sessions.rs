@@ -3,6 +3,9 @@
 //! A session belongs to a user, a group and a member, and its requests may use any connection. Its end releases
 //! the member's records. The connection of its fetches is the sign of life. If that closes, the session ends unless
 //! a request arrives soon: franz-go cancels a fetch by closing its connection, and then acknowledges on another.
+//!
+//! A user who is alone may have all sessions and all their partitions. At a limit, the largest owner loses a session
+//! for a smaller one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,6 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use varve_budget::{Budget, Charge, Owner};
 use varve_coordinator::groups::{ConnectionId, Disconnect, reconnect_ms};
 use varve_coordinator::window::Holder;
 use varve_partition::shard::PartitionHandle;
@@ -22,14 +26,11 @@ use varve_runtime::spawn::Tasks;
 
 use super::context::ShareContext;
 use super::partition::{SharePartition, StoredVersion};
+use crate::budgets::StateBudgets;
 
 /// The epochs that open and close a session.
 pub(crate) const OPEN: i32 = 0;
 pub(crate) const CLOSE: i32 = -1;
-/// The partitions of all sessions.
-const PARTITIONS_MAX: usize = 500_000;
-/// One connection cannot take the sessions of all others.
-const CONNECTION_SESSIONS_MAX: usize = 64;
 
 /// A session may have this many more partitions than the cluster. Its client may know newer topics.
 const UNKNOWN_PARTITIONS_MAX: usize = 1_000;
@@ -57,6 +58,8 @@ impl SessionId {
 
 #[derive(Debug)]
 pub(crate) struct SessionRequest {
+    /// Whom a new session is charged to.
+    pub(crate) owner: Owner,
     pub(crate) connection: ConnectionId,
     pub(crate) is_fetch: bool,
     pub(crate) epoch: i32,
@@ -67,7 +70,6 @@ pub(crate) struct SessionRequest {
 #[derive(Debug)]
 pub(crate) struct ShareLeader {
     context: Arc<ShareContext>,
-    sessions_max: usize,
     /// Held for the changes of one request. Taken before the lock of a partition.
     table: Arc<Mutex<Table>>,
 }
@@ -79,8 +81,9 @@ struct Table {
     by_connection: BTreeMap<ConnectionId, BTreeSet<SessionId>>,
     /// The closed connections whose sessions have not ended yet.
     closed: BTreeSet<ConnectionId>,
-    /// Invariant: the sum of the partitions of `sessions`.
-    partition_count: usize,
+    /// Invariant: only `sessions` hold charges of these two budgets.
+    session_budget: Budget,
+    partition_budget: Budget,
     /// Those whose tasks run. A partition outlives its sessions while it has locks or unstored changes.
     partitions: BTreeMap<Key, Arc<SharePartition>>,
     /// `None` after the shutdown.
@@ -93,20 +96,16 @@ struct Session {
     next_epoch: i32,
     /// `None` until a fetch has found that this broker leads the partition.
     partitions: BTreeMap<TopicIdPartition, Option<Arc<SharePartition>>>,
+    count: Charge,
+    /// Invariant: the number of `partitions`.
+    partition_count: Charge,
 }
 
 impl ShareLeader {
-    pub(crate) fn new(context: ShareContext, sessions_max: usize) -> Self {
-        let (sessions, by_connection, partitions) = Default::default();
-        let table = Table {
-            sessions,
-            by_connection,
-            closed: BTreeSet::new(),
-            partition_count: 0,
-            partitions,
-            tasks: Some(Tasks::new()),
-        };
-        Self { context: Arc::new(context), sessions_max, table: Arc::new(Mutex::new(table)) }
+    pub(crate) fn new(context: ShareContext, budgets: &StateBudgets) -> Self {
+        let table =
+            Table::new(budgets.share_session_count.clone(), budgets.share_partition_count.clone());
+        Self { context: Arc::new(context), table: Arc::new(Mutex::new(table)) }
     }
 
     pub(crate) fn context(&self) -> &ShareContext {
@@ -122,84 +121,8 @@ impl ShareLeader {
         id: &SessionId,
         request: SessionRequest,
     ) -> Result<Vec<TopicIdPartition>, ErrorCode> {
-        let table = &mut *self.table.lock();
-        // Clients that are gone cannot take the room of others.
-        let is_crowded = table.sessions.len() >= self.sessions_max
-            || table.partition_count >= PARTITIONS_MAX / 2;
-        if is_crowded && request.epoch == OPEN {
-            while let Some(connection) = table.closed.first().copied() {
-                table.close_all(connection);
-            }
-        }
-        let has_lost_connection = table
-            .sessions
-            .get(id)
-            .is_some_and(|session| table.closed.contains(&session.connection));
-        if has_lost_connection && request.epoch == OPEN {
-            // The member has given up its records, and may not have received the last ones.
-            table.close(id);
-        }
-        let known = table
-            .sessions
-            .get(id)
-            .filter(|_| request.epoch != OPEN)
-            .map(|session| &session.partitions);
-        let added = request
-            .added
-            .iter()
-            .filter(|name| known.is_none_or(|partitions| !partitions.contains_key(name)));
-        let image = self.context.metadata.load();
-        // Partitions that do not exist cannot take the room of those that do.
-        let has_unknown = added.clone().any(|name| image.partition(name).is_none());
-        let all_max = if has_unknown { PARTITIONS_MAX / 2 } else { PARTITIONS_MAX };
-        let added = added.count();
-        let own_max = image.partition_count() + UNKNOWN_PARTITIONS_MAX;
-        if added > 0
-            && (table.partition_count + added > all_max
-                || known.map_or(0, BTreeMap::len) + added > own_max)
-        {
-            return Err(ErrorCode::ShareSessionLimitReached);
-        }
-        if request.epoch == OPEN {
-            // The member keeps its locks, also if its old connection closes later (KAFKA-19950).
-            table.remove(id);
-            if table.sessions.len() >= self.sessions_max || table.is_full(request.connection) {
-                return Err(ErrorCode::ShareSessionLimitReached);
-            }
-            table.by_connection.entry(request.connection).or_default().insert(id.clone());
-            let session = Session {
-                connection: request.connection,
-                next_epoch: OPEN,
-                partitions: BTreeMap::new(),
-            };
-            table.sessions.insert(id.clone(), session);
-        }
-        let session = table.sessions.get(id).ok_or(ErrorCode::ShareSessionNotFound)?;
-        if request.epoch != session.next_epoch && request.epoch != CLOSE {
-            return Err(ErrorCode::InvalidShareSessionEpoch);
-        }
-        if session.connection != request.connection && (request.is_fetch || has_lost_connection) {
-            table.move_to(id, request.connection)?;
-        }
-        let session = table.sessions.get_mut(id).expect("found above");
-        session.next_epoch = session.next_epoch.checked_add(1).unwrap_or(1);
-        table.partition_count -= session.partitions.len();
-        for name in request.added {
-            session.partitions.entry(name).or_default();
-        }
-        // A closing session releases the records of all its partitions.
-        for name in request.forgotten.iter().filter(|_| request.epoch != CLOSE) {
-            session
-                .partitions
-                .remove(name)
-                .flatten()
-                .inspect(|partition| partition.remove_session());
-        }
-        table.partition_count += session.partitions.len();
-        let mut names: Vec<_> = session.partitions.keys().copied().collect();
-        let first = (session.next_epoch.unsigned_abs() as usize).checked_rem(names.len());
-        names.rotate_left(first.unwrap_or(0));
-        Ok(names)
+        let own_max = self.context.metadata.load().partition_count() + UNKNOWN_PARTITIONS_MAX;
+        self.table.lock().on_request(id, request, own_max)
     }
 
     /// The running partition of a session. `log` is the error if the session cannot use it here.
@@ -329,6 +252,132 @@ impl ShareLeader {
 }
 
 impl Table {
+    fn new(session_budget: Budget, partition_budget: Budget) -> Self {
+        Self {
+            sessions: BTreeMap::new(),
+            by_connection: BTreeMap::new(),
+            closed: BTreeSet::new(),
+            session_budget,
+            partition_budget,
+            partitions: BTreeMap::new(),
+            tasks: Some(Tasks::new()),
+        }
+    }
+
+    /// See [`ShareLeader::on_request`]. The session may have `own_max` partitions.
+    fn on_request(
+        &mut self,
+        id: &SessionId,
+        request: SessionRequest,
+        own_max: usize,
+    ) -> Result<Vec<TopicIdPartition>, ErrorCode> {
+        let has_lost_connection =
+            self.sessions.get(id).is_some_and(|session| self.closed.contains(&session.connection));
+        if request.epoch == OPEN {
+            if has_lost_connection {
+                // The member has given up its records, and may not have received the last ones.
+                self.close(id);
+            }
+            if request.added.len() > own_max {
+                return Err(ErrorCode::ShareSessionLimitReached);
+            }
+            self.open(id, &request)?;
+        } else {
+            let session = self.sessions.get(id).ok_or(ErrorCode::ShareSessionNotFound)?;
+            if request.epoch != session.next_epoch && request.epoch != CLOSE {
+                return Err(ErrorCode::InvalidShareSessionEpoch);
+            }
+            let added = request.added.iter().filter(|name| !session.partitions.contains_key(name));
+            let added = added.count();
+            if added > 0 {
+                if session.partitions.len() + added > own_max {
+                    return Err(ErrorCode::ShareSessionLimitReached);
+                }
+                let owner = session.count.owner().clone();
+                self.make_room(&self.partition_budget.clone(), &owner, added as u64)?;
+            }
+            if request.is_fetch || has_lost_connection {
+                self.move_to(id, request.connection);
+            }
+        }
+        let session = self.sessions.get_mut(id).expect("an owner displaces only larger ones");
+        session.next_epoch = session.next_epoch.checked_add(1).unwrap_or(1);
+        for name in request.added {
+            session.partitions.entry(name).or_default();
+        }
+        // A closing session releases the records of all its partitions.
+        for name in request.forgotten.iter().filter(|_| request.epoch != CLOSE) {
+            session
+                .partitions
+                .remove(name)
+                .flatten()
+                .inspect(|partition| partition.remove_session());
+        }
+        session.partition_count.set(session.partitions.len() as u64);
+        let mut names: Vec<_> = session.partitions.keys().copied().collect();
+        let first = (session.next_epoch.unsigned_abs() as usize).checked_rem(names.len());
+        names.rotate_left(first.unwrap_or(0));
+        Ok(names)
+    }
+
+    /// Starts a session without partitions, if there is room for it and for those of the request.
+    fn open(&mut self, id: &SessionId, request: &SessionRequest) -> Result<(), ErrorCode> {
+        // The member keeps its locks, also if its old connection closes later (KAFKA-19950).
+        self.remove(id);
+        let owner = &request.owner;
+        let added = request.added.len() as u64;
+        if !self.session_budget.has_room(1) || !self.partition_budget.has_room(added) {
+            self.close_disconnected(owner);
+        }
+        self.make_room(&self.session_budget.clone(), owner, 1)?;
+        self.make_room(&self.partition_budget.clone(), owner, added)?;
+        self.by_connection.entry(request.connection).or_default().insert(id.clone());
+        let session = Session {
+            connection: request.connection,
+            next_epoch: OPEN,
+            partitions: BTreeMap::new(),
+            count: self.session_budget.hold(owner, 1),
+            partition_count: self.partition_budget.hold(owner, 0),
+        };
+        self.sessions.insert(id.clone(), session);
+        Ok(())
+    }
+
+    /// Ends the sessions of an owner whose connections are closed.
+    fn close_disconnected(&mut self, owner: &Owner) {
+        let is_own = |id: &SessionId| {
+            self.sessions.get(id).is_some_and(|session| session.count.owner() == owner)
+        };
+        let all = self.closed.iter().filter_map(|connection| self.by_connection.get(connection));
+        let ids: Vec<SessionId> = all.flatten().filter(|id| is_own(id)).cloned().collect();
+        for id in ids {
+            self.close(&id);
+        }
+    }
+
+    /// Ends sessions of larger owners, those with the most partitions first, until `budget` has
+    /// room for `amount`.
+    fn make_room(&mut self, budget: &Budget, owner: &Owner, amount: u64) -> Result<(), ErrorCode> {
+        let own = budget.held_by(owner) + amount;
+        while !budget.has_room(amount) {
+            let larger =
+                budget.larger_owner(owner, amount).ok_or(ErrorCode::ShareSessionLimitReached)?;
+            let owned =
+                self.sessions.iter().filter(|(_, session)| *session.count.owner() == larger);
+            let mut owned: Vec<(usize, SessionId)> =
+                owned.map(|(id, session)| (session.partitions.len(), id.clone())).collect();
+            assert!(!owned.is_empty(), "only sessions hold charges");
+            owned.sort_by_key(|(partition_count, _)| *partition_count);
+            while !budget.has_room(amount)
+                && budget.held_by(&larger) > own
+                && let Some((_, id)) = owned.pop()
+            {
+                self.close(&id);
+            }
+        }
+        Ok(())
+    }
+
     fn partitions_of(&self, id: &SessionId) -> impl Iterator<Item = &Arc<SharePartition>> {
         self.sessions.get(id).into_iter().flat_map(|session| session.partitions.values().flatten())
     }
@@ -347,24 +396,17 @@ impl Table {
 
     fn remove(&mut self, id: &SessionId) {
         let Some(session) = self.sessions.remove(id) else { return };
-        self.partition_count -= session.partitions.len();
         session.partitions.into_values().flatten().for_each(|partition| partition.remove_session());
         self.leave(id, session.connection);
     }
 
-    fn is_full(&self, connection: ConnectionId) -> bool {
-        self.by_connection.get(&connection).is_some_and(|own| own.len() >= CONNECTION_SESSIONS_MAX)
-    }
-
-    fn move_to(&mut self, id: &SessionId, connection: ConnectionId) -> Result<(), ErrorCode> {
-        if self.is_full(connection) {
-            return Err(ErrorCode::ShareSessionLimitReached);
-        }
+    fn move_to(&mut self, id: &SessionId, connection: ConnectionId) {
         let session = self.sessions.get_mut(id).expect("the caller has found it");
         let earlier = std::mem::replace(&mut session.connection, connection);
-        self.leave(id, earlier);
-        self.by_connection.entry(connection).or_default().insert(id.clone());
-        Ok(())
+        if earlier != connection {
+            self.leave(id, earlier);
+            self.by_connection.entry(connection).or_default().insert(id.clone());
+        }
     }
 
     fn leave(&mut self, id: &SessionId, connection: ConnectionId) {
@@ -381,5 +423,43 @@ async fn run(table: Weak<Mutex<Table>>, key: Key, partition: Arc<SharePartition>
     let partitions = &mut table.lock().partitions;
     if partitions.get(&key).is_some_and(|current| Arc::ptr_eq(current, &partition)) {
         partitions.remove(&key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_protocol::vocabulary::{PartitionIndex, TopicId};
+
+    use super::*;
+
+    /// Opens a session. Returns whether there was room for it.
+    fn open(table: &mut Table, user: &str, member: &str, partition_count: i32) -> bool {
+        let name =
+            |index| TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(index) };
+        let request = SessionRequest {
+            owner: Owner::parse(user),
+            connection: ConnectionId(1),
+            is_fetch: true,
+            epoch: OPEN,
+            added: (0..partition_count).map(name).collect(),
+            forgotten: Vec::new(),
+        };
+        table.on_request(&SessionId::new("group", user, member), request, 100).is_ok()
+    }
+
+    /// Regression: one user could keep all sessions, or all their partitions.
+    #[tokio::test]
+    async fn the_largest_owner_loses_a_session_for_another() {
+        for (sessions_max, partitions_max) in [(2, 100), (100, 10)] {
+            let mut table = Table::new(Budget::new(sessions_max), Budget::new(partitions_max));
+            let opened = ["a", "b", "c"].map(|member| open(&mut table, "User:bob", member, 5));
+            assert_eq!(opened, [true, true, false]);
+            assert!(open(&mut table, "User:ann", "a", 1));
+            assert!(!open(&mut table, "User:bob", "c", 5));
+            assert_eq!(table.partition_budget.usage().held, 6);
+            table.close_all(ConnectionId(1));
+            assert_eq!(table.session_budget.usage().held, 0);
+            assert_eq!(table.partition_budget.usage().held, 0);
+        }
     }
 }

@@ -143,6 +143,7 @@ async fn exchange(
         .flat_map(|topic| topic.partitions.iter().map(|partition| name(topic.topic_id, *partition)))
         .collect();
     let change = SessionRequest {
+        owner: context.gate.caller.owner(),
         connection: connection.id,
         is_fetch,
         epoch: request.share_session_epoch,
