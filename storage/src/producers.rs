@@ -16,9 +16,10 @@
 
 mod encoding;
 mod history;
+mod table;
 mod transactions;
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
 use std::num::NonZeroU64;
 use std::ops::Range;
 
@@ -30,6 +31,7 @@ use crate::disk::DiskFile;
 use crate::format::scan::{ScanError, ScannedBatch};
 use crate::format::segment_header::HEADER_PAGE_BYTES;
 pub use history::ProducerHistory;
+use table::ProducerTable;
 use transactions::{
     ABORTED_IN_SEGMENT_MAX, UnknownTransactions, UnstableTransactions, read_marker,
 };
@@ -86,6 +88,42 @@ struct LastMarker {
 }
 
 impl ProducerEntry {
+    fn new(last_write_ms: i64) -> Self {
+        Self {
+            epoch: NO_EPOCH,
+            batches: [BatchMetadata::default(); BATCHES_RETAINED],
+            count: 0,
+            last_write_ms,
+            last_timestamp: -1,
+            open_transaction: -1,
+            last_marker: None,
+        }
+    }
+
+    /// Applies a batch of this producer. The caller ends the transaction of a marker.
+    fn apply(&mut self, header: &BatchHeader, now_ms: i64, unstable: &mut UnstableTransactions) {
+        if header.producer_epoch.0 > self.epoch {
+            self.epoch = header.producer_epoch.0;
+            self.count = 0;
+        }
+        self.last_write_ms = self.last_write_ms.max(now_ms);
+        self.last_timestamp = header.max_timestamp.0;
+        if header.attributes.is_control() {
+            return;
+        }
+        if header.attributes.is_transactional() && self.open_transaction < 0 {
+            self.open_transaction = header.base_offset.0;
+            unstable.begin(header.base_offset.0);
+        }
+        self.add_batch(BatchMetadata {
+            base_sequence: header.base_sequence,
+            last_sequence: header.last_sequence(),
+            base_offset: header.base_offset.0,
+            last_offset: header.last_offset().0,
+            timestamp: header.max_timestamp.0,
+        });
+    }
+
     fn batches(&self) -> &[BatchMetadata] {
         &self.batches[..usize::from(self.count)]
     }
@@ -104,7 +142,7 @@ impl ProducerEntry {
 
 /// The open transactions, and the completed ones whose markers may not be committed. Those of one
 /// producer count as one, which its last marker has ended.
-fn unstable_transactions(producers: &BTreeMap<i64, ProducerEntry>) -> UnstableTransactions {
+fn unstable_transactions(producers: &ProducerTable) -> UnstableTransactions {
     let mut unstable = UnstableTransactions::default();
     let open = producers.values().map(|entry| entry.open_transaction);
     open.filter(|first_offset| *first_offset >= 0).for_each(|first| unstable.begin(first));
@@ -167,7 +205,7 @@ pub struct ProducerSummary {
 /// All producers of one log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ProducerStates {
-    producers: BTreeMap<i64, ProducerEntry>,
+    producers: ProducerTable,
     /// Invariant: `producers` contains the producer of every batch from offset 0 up to this one. It
     /// advances only with a batch that starts here. So it stays behind the log end for ever once a
     /// producer was removed, or a batch was never applied, for whatever reason. A negative value is
@@ -204,7 +242,7 @@ impl ProducerStates {
         self.complete_end == log_end.0
             && header.base_sequence > 0
             && header.has_producer()
-            && !self.producers.contains_key(&header.producer_id.0)
+            && !self.producers.contains(header.producer_id.0)
     }
 
     /// Checks the epoch and the sequence of a batch. Batches without a producer id are always
@@ -217,7 +255,7 @@ impl ProducerStates {
         if !header.has_producer() {
             return Ok(SequenceOutcome::Append);
         }
-        let Some(entry) = self.producers.get(&header.producer_id.0) else {
+        let Some(entry) = self.producers.get(header.producer_id.0) else {
             return check_first(header, check);
         };
         if sabotage::is_on(Sabotage::NoDedup) {
@@ -272,7 +310,7 @@ impl ProducerStates {
     /// Whether the log has records of the producer in this epoch or a newer one, and the batch is
     /// not out of order.
     pub(crate) fn continues(&self, header: &BatchHeader) -> bool {
-        let Some(entry) = self.producers.get(&header.producer_id.0) else { return false };
+        let Some(entry) = self.producers.get(header.producer_id.0) else { return false };
         let epoch = header.producer_epoch.0;
         let has_records = epoch == entry.epoch && !entry.batches().is_empty();
         let is_out_of_order =
@@ -286,7 +324,8 @@ impl ProducerStates {
         header: &BatchHeader,
         check: Option<TransactionCheck>,
     ) -> Result<(), TransactionError> {
-        let entry = self.producers.get(&header.producer_id.0);
+        let entry = self.producers.get(header.producer_id.0);
+        let entry = entry.as_deref();
         let open = entry.filter(|entry| entry.open_transaction >= 0);
         if !header.attributes.is_transactional() {
             return if open.is_some() { Err(TransactionError::Mismatch) } else { Ok(()) };
@@ -309,7 +348,7 @@ impl ProducerStates {
         marker: EndTransactionMarker,
         is_in_new_epoch: bool,
     ) -> Result<(), TransactionError> {
-        let Some(entry) = self.producers.get(&header.producer_id.0) else { return Ok(()) };
+        let Some(entry) = self.producers.get(header.producer_id.0) else { return Ok(()) };
         let found = marker.coordinator_epoch;
         if let Some(LastMarker { coordinator_epoch: current, .. }) = entry.last_marker
             && found < current
@@ -336,7 +375,7 @@ impl ProducerStates {
     /// batch cannot begin or end a transaction.
     pub(crate) fn is_expected(&self, header: &BatchHeader) -> bool {
         let attributes = header.attributes;
-        let entry = self.producers.get(&header.producer_id.0);
+        let entry = self.producers.get(header.producer_id.0);
         let is_same_kind = |entry: &ProducerEntry| match attributes.is_transactional() {
             true => entry.open_transaction >= 0,
             false => entry.open_transaction < 0 && entry.last_marker.is_none(),
@@ -344,7 +383,8 @@ impl ProducerStates {
         // A marker that has lost its flag has no sequence.
         let is_next = header.base_sequence >= 0 && self.continues(header);
         let is_plain = !header.has_producer() && !attributes.is_transactional();
-        !attributes.is_control() && (is_plain || (is_next && entry.is_some_and(is_same_kind)))
+        !attributes.is_control()
+            && (is_plain || (is_next && entry.as_deref().is_some_and(is_same_kind)))
     }
 
     /// The batches in `gap` could not be applied. `first_open` is [`Self::first_open`] at its start.
@@ -428,35 +468,16 @@ impl ProducerStates {
         if !header.has_producer() {
             return None;
         }
-        let entry = self.producers.entry(header.producer_id.0).or_insert(ProducerEntry {
-            epoch: NO_EPOCH,
-            batches: [BatchMetadata::default(); BATCHES_RETAINED],
-            count: 0,
-            last_write_ms: now_ms,
-            last_timestamp: -1,
-            open_transaction: -1,
-            last_marker: None,
-        });
-        if header.producer_epoch.0 > entry.epoch {
-            entry.epoch = header.producer_epoch.0;
-            entry.count = 0;
+        if let Some(entry) = self.producers.get_mut(header.producer_id.0) {
+            entry.apply(header, now_ms, &mut self.unstable);
+        } else {
+            let mut entry = ProducerEntry::new(now_ms);
+            entry.apply(header, now_ms, &mut self.unstable);
+            self.producers.insert(header.producer_id.0, entry);
         }
-        entry.last_write_ms = entry.last_write_ms.max(now_ms);
-        entry.last_timestamp = header.max_timestamp.0;
         if header.attributes.is_control() {
             return self.end_transaction(header, marker?);
         }
-        if header.attributes.is_transactional() && entry.open_transaction < 0 {
-            entry.open_transaction = header.base_offset.0;
-            self.unstable.begin(header.base_offset.0);
-        }
-        entry.add_batch(BatchMetadata {
-            base_sequence: header.base_sequence,
-            last_sequence: header.last_sequence(),
-            base_offset: header.base_offset.0,
-            last_offset: header.last_offset().0,
-            timestamp: header.max_timestamp.0,
-        });
         None
     }
 
@@ -465,7 +486,7 @@ impl ProducerStates {
         header: &BatchHeader,
         marker: EndTransactionMarker,
     ) -> Option<AbortedTransaction> {
-        let entry = self.producers.get_mut(&header.producer_id.0)?;
+        let entry = self.producers.get_mut(header.producer_id.0)?;
         let first_offset = std::mem::replace(&mut entry.open_transaction, -1);
         let last_offset = header.last_offset();
         let earlier = entry.last_marker.filter(|last| last.first_offset >= 0);
@@ -495,10 +516,7 @@ impl ProducerStates {
     /// not count.
     pub(crate) fn expire(&mut self, now_ms: i64, expiration_ms: i64, producers_max: usize) {
         let count = self.producers.len();
-        self.producers.retain(|_, entry| {
-            entry.open_transaction >= 0
-                || now_ms.saturating_sub(entry.last_write_ms) < expiration_ms
-        });
+        self.producers.expire(now_ms, expiration_ms);
         if self.producers.len() < count {
             self.complete_end = self.complete_end.min(0);
         }
@@ -506,13 +524,12 @@ impl ProducerStates {
     }
 
     pub(crate) fn set_last_writes(&mut self, now_ms: i64) {
-        self.producers.values_mut().for_each(|entry| entry.last_write_ms = now_ms);
+        self.producers.set_last_writes(now_ms);
     }
 
     /// The oldest time of a last write, among the producers without an open transaction.
     pub(crate) fn oldest_write_ms(&self) -> Option<i64> {
-        let expiring = self.producers.values().filter(|entry| entry.open_transaction < 0);
-        expiring.map(|entry| entry.last_write_ms).min()
+        self.producers.oldest_write_ms()
     }
 
     /// Limits the number of producers without an open transaction. Removes a sixteenth at once, so
@@ -530,12 +547,12 @@ impl ProducerStates {
             .producers
             .iter()
             .filter(|(_, entry)| entry.open_transaction < 0)
-            .map(|(producer, entry)| (entry.last_offset(), *producer))
+            .map(|(producer, entry)| (entry.last_offset(), producer))
             .collect();
         by_age.sort_unstable();
         let surplus = count - keep;
         for (_, producer) in by_age.into_iter().take(surplus) {
-            self.producers.remove(&producer);
+            self.producers.remove(producer);
         }
         self.complete_end = self.complete_end.min(0);
     }
@@ -598,21 +615,21 @@ impl ProducerStates {
         if dirty_from <= first_base || dirty_from < Some(offset) {
             return;
         }
-        for entry in self.producers.values_mut() {
+        for entry in self.producers.open_mut() {
             self.unstable.forget(std::mem::replace(&mut entry.open_transaction, -1));
         }
     }
 
     /// The last offset of each producer's last batch, and of its last marker.
     pub(crate) fn last_offsets(&self) -> std::collections::BTreeSet<i64> {
-        let last = self.producers.values().filter_map(|entry| entry.batches().last());
+        let last = self.producers.values().filter_map(|entry| entry.batches().last().copied());
         let markers = self.producers.values().filter_map(|entry| entry.last_marker);
         last.map(|batch| batch.last_offset).chain(markers.map(|marker| marker.offset)).collect()
     }
 
     pub(crate) fn summaries(&self) -> Vec<ProducerSummary> {
-        let summary = |(producer, entry): (&i64, &ProducerEntry)| ProducerSummary {
-            producer_id: ProducerId(*producer),
+        let summary = |(producer, entry): (i64, Cow<'_, ProducerEntry>)| ProducerSummary {
+            producer_id: ProducerId(producer),
             epoch: ProducerEpoch(entry.epoch),
             last_sequence: entry.batches().last().map_or(-1, |batch| batch.last_sequence),
             last_write_ms: entry.last_write_ms,

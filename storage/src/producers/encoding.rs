@@ -1,12 +1,11 @@
 //! Encodes producer states: as a snapshot file, and as a part of the checkpoint.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use varve_protocol::vocabulary::{Offset, ProducerId, TopicIdPartition};
 
 use super::{
-    BATCHES_RETAINED, BatchMetadata, LastMarker, ProducerEntry, ProducerStates,
+    BATCHES_RETAINED, BatchMetadata, LastMarker, ProducerEntry, ProducerStates, ProducerTable,
     unstable_transactions,
 };
 use crate::format::fields::{
@@ -24,8 +23,8 @@ const HAS_MARKER_NUMBER: u8 = 0x80;
 impl ProducerStates {
     pub(crate) fn encode_body(&self, writer: &mut FieldWriter) {
         writer.count(self.producers.len());
-        for (producer, entry) in &self.producers {
-            writer.i64(*producer).i16(entry.epoch).i64(entry.last_write_ms);
+        for (producer, entry) in self.producers.iter() {
+            writer.i64(producer).i16(entry.epoch).i64(entry.last_write_ms);
             writer.i64(entry.open_transaction);
             let no_marker = LastMarker {
                 offset: NO_MARKER,
@@ -56,7 +55,7 @@ impl ProducerStates {
 
     pub(crate) fn decode_body(reader: &mut FieldReader<'_>) -> Result<Self, FieldError> {
         let count = reader.count(8 + 2 + 8 + 8 + 1)?;
-        let mut producers = BTreeMap::new();
+        let mut producers = ProducerTable::default();
         for _ in 0..count {
             let producer = reader.i64()?;
             producers.insert(producer, decode_entry(reader)?);

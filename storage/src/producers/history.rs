@@ -1,5 +1,7 @@
 //! The producers of batches outside a log. A log that has lost its snapshots completes its states with them.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
@@ -52,10 +54,16 @@ impl ProducerStates {
 
     /// Adds the batches and markers before an offset. Opens no transaction, because stable ones have ended.
     fn merge(&mut self, other: &Self, end: i64) {
-        for (id, entry) in &other.producers {
-            if let Some(entry) = entry.before(end) {
-                self.producers.entry(*id).and_modify(|own| own.merge(&entry)).or_insert(entry);
-            }
+        for (id, entry) in other.producers.iter() {
+            let Some(entry) = entry.before(end) else { continue };
+            let merged = match self.producers.get(id).map(Cow::into_owned) {
+                Some(mut own) => {
+                    own.merge(&entry);
+                    own
+                }
+                None => entry,
+            };
+            self.producers.insert(id, merged);
         }
     }
 }
