@@ -78,7 +78,8 @@ pub use format::layout::{FORMAT_FILE, REPLACED_FILE, RESTORED_FILE, SET_ASIDE_DI
 pub use label::{read_label, write_label};
 pub use log::{AppendBatchesError, AppendError, Appended, AppendedBatches, Log, TruncateError};
 pub use producers::{
-    AbortedTransaction, BATCHES_RETAINED, ProducerHistory, ProducerSummary, TransactionCheck,
+    AbortedTransaction, BATCHES_RETAINED, ProducerAccount, ProducerGrowth, ProducerHistory,
+    ProducerSummary, TransactionCheck,
 };
 pub use reader::{
     Backlog, FileSlice, LogReader, OffsetsChecksum, ReadError, ReadSlices, TimestampOffset,

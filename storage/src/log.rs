@@ -30,8 +30,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use varve_protocol::records::{BatchHeader, EndTransactionMarker, HEADER_BYTES};
 use varve_protocol::vocabulary::{
-    Disposal, LeaderEpoch, LogPart, Offset, Proof, Retention, SetAsideReason, TimestampMs,
-    TopicIdPartition,
+    Disposal, LeaderEpoch, LogPart, Offset, ProducerId, Proof, Retention, SetAsideReason,
+    TimestampMs, TopicIdPartition,
 };
 
 use self::active::ActiveSegment;
@@ -49,7 +49,9 @@ use crate::format::epochs::{EpochCache, EpochStart};
 use crate::format::partition_state::StateWrite;
 use crate::format::segment_header::{FIRST_POSITION, SegmentHeader};
 use crate::journal::checkpoint::{LogRecord, RecordedProducers};
-use crate::producers::{ProducerHistory, ProducerStates, ProducerSummary, marker_in};
+use crate::producers::{
+    ProducerAccount, ProducerGrowth, ProducerHistory, ProducerStates, ProducerSummary, marker_in,
+};
 use crate::reader::{LogReader, LogShared, ReadError};
 use crate::segment::{Corruption, Segment};
 
@@ -248,6 +250,47 @@ impl<D: Disk> Log<D> {
 
     pub(crate) fn last_offsets_of_producers(&self) -> BTreeSet<i64> {
         self.producers.last_offsets()
+    }
+}
+
+/// The memory of producers. The caller decides which new state it admits.
+impl<D: Disk> Log<D> {
+    /// The memory of all producers of this log.
+    #[must_use]
+    pub fn producer_bytes(&self) -> u64 {
+        self.producers.bytes()
+    }
+
+    /// The memory of the producers of one account.
+    #[must_use]
+    pub fn account_bytes(&self, account: ProducerAccount) -> u64 {
+        self.producers.account_bytes(account)
+    }
+
+    /// What a client's batch would add. `None` if nothing, as for a duplicate.
+    #[must_use]
+    pub fn producer_growth(&self, header: &BatchHeader) -> Option<ProducerGrowth> {
+        self.producers.growth(header)
+    }
+
+    /// Counts a producer for an account, until a restart, truncation or repair rebuilds its state.
+    pub fn assign_producer(&mut self, producer: ProducerId, account: ProducerAccount) {
+        self.producers.assign(producer, account);
+    }
+
+    /// Whether the log has nearly [`LogConfig::producers_max`] producers. `false` after an eviction.
+    #[must_use]
+    pub fn is_producer_eviction_near(&self) -> bool {
+        self.config().is_some_and(|config| self.producers.is_eviction_near(config.producers_max))
+    }
+
+    /// Whether the next eviction removes a producer of another account that has written since this
+    /// time. Visits all producers.
+    #[must_use]
+    pub fn evicts_other_producers(&self, account: ProducerAccount, since: TimestampMs) -> bool {
+        self.config().is_some_and(|config| {
+            self.producers.evicts_others(config.producers_max, account, since.0)
+        })
     }
 }
 

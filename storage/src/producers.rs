@@ -32,6 +32,7 @@ use crate::format::scan::{ScanError, ScannedBatch};
 use crate::format::segment_header::HEADER_PAGE_BYTES;
 pub use history::ProducerHistory;
 use table::ProducerTable;
+pub use table::{ProducerAccount, ProducerGrowth};
 use transactions::{
     ABORTED_IN_SEGMENT_MAX, UnknownTransactions, UnstableTransactions, read_marker,
 };
@@ -47,6 +48,8 @@ const NO_EPOCH: i16 = -1;
 const INLINE_PRODUCERS_MAX: usize = 16;
 /// The same limit for aborted transactions.
 const INLINE_ABORTED_MAX: usize = 64;
+/// An eviction makes room for this fraction of a log's limit for producers.
+const EVICTED_DIVISOR: usize = 16;
 
 /// A batch that a producer may send again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -535,13 +538,11 @@ impl ProducerStates {
     /// Limits the number of producers without an open transaction. Removes a sixteenth at once, so
     /// that the search for the least recently used ones is rarely necessary.
     pub(crate) fn bound(&mut self, producers_max: usize) {
-        // If producers with an open transaction counted, every append would search while there are
-        // many.
-        let count = self.producers.len().saturating_sub(self.unstable.open_count());
+        let count = self.evictable_count();
         if count <= producers_max {
             return;
         }
-        let keep = producers_max - producers_max / 16;
+        let keep = producers_max - producers_max / EVICTED_DIVISOR;
         // Offsets are the same on all replicas. A replica that has just copied the log has one time for all.
         let mut by_age: Vec<_> = self
             .producers
@@ -555,6 +556,50 @@ impl ProducerStates {
             self.producers.remove(producer);
         }
         self.complete_end = self.complete_end.min(0);
+    }
+
+    /// If producers with an open transaction counted, every append would search while there are
+    /// many.
+    fn evictable_count(&self) -> usize {
+        self.producers.len().saturating_sub(self.unstable.open_count())
+    }
+
+    /// Whether half of the room that an eviction makes is used.
+    pub(crate) fn is_eviction_near(&self, producers_max: usize) -> bool {
+        self.evictable_count() >= producers_max - producers_max / EVICTED_DIVISOR / 2
+    }
+
+    /// Whether the next eviction removes a producer of another account that has written since then.
+    pub(crate) fn evicts_others(
+        &self,
+        producers_max: usize,
+        account: ProducerAccount,
+        since_ms: i64,
+    ) -> bool {
+        let evicted = producers_max / EVICTED_DIVISOR + 1;
+        self.producers.has_others_among_oldest(evicted, account, since_ms)
+    }
+
+    /// What a client's batch adds. `None` if nothing, as for a duplicate or a batch out of order.
+    pub(crate) fn growth(&self, header: &BatchHeader) -> Option<ProducerGrowth> {
+        if !header.has_producer() {
+            return None;
+        }
+        let is_transactional = header.attributes.is_transactional();
+        let growth = self.producers.growth(header.producer_id.0, is_transactional)?;
+        (self.validate(header, None) == Ok(SequenceOutcome::Append)).then_some(growth)
+    }
+
+    pub(crate) fn assign(&mut self, producer: ProducerId, account: ProducerAccount) {
+        self.producers.assign(producer.0, account);
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.producers.bytes()
+    }
+
+    pub(crate) fn account_bytes(&self, account: ProducerAccount) -> u64 {
+        self.producers.account_bytes(account)
     }
 
     /// See [`UnstableTransactions::first_offset`].

@@ -90,6 +90,8 @@ pub struct LogShard<D: Disk> {
     visits: Visits,
     /// See [`Self::logs_with_new_start`].
     new_starts: Vec<TopicIdPartition>,
+    /// See [`Self::visited_logs`].
+    visited: Vec<TopicIdPartition>,
     /// All logs with acknowledged records that are not synced yet (`write.caching`), and maybe
     /// others.
     cached: BTreeSet<TopicIdPartition>,
@@ -161,6 +163,7 @@ impl<D: Disk> LogShard<D> {
             logs: logs.into_iter().collect(),
             visits: Visits::default(),
             new_starts: Vec::new(),
+            visited: Vec::new(),
             is_clock_trusted: true,
             are_configs_current: true,
             cached: BTreeSet::new(),

@@ -74,6 +74,12 @@ impl Budget {
         self.accounts.lock().admits(self.limit, owner, amount)
     }
 
+    /// What all owners hold together.
+    #[must_use]
+    pub fn held(&self) -> u64 {
+        self.accounts.lock().held
+    }
+
     #[must_use]
     pub fn held_by(&self, owner: &Owner) -> u64 {
         self.accounts.lock().held_by(owner)

@@ -366,6 +366,9 @@ settings! {
         /// others leave, and half of that for ids. The last commits of evicted ids take up to as
         /// much again.
         transaction_bytes_max: ByteSize = ByteSize::mib(128);
+        /// Memory for the state of idempotent producers: 100 to 350 bytes for each producer in each
+        /// partition. When it is nearly used up, new producers of the largest user must wait.
+        producer_bytes_max: ByteSize = ByteSize::mib(256);
         /// Memory for the requests of one connection. One request is always accepted.
         connection_bytes_max: ByteSize = ByteSize::mib(16);
         /// Record bytes that wait to be written, for each log shard. At the limit, producers wait.

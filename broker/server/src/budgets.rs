@@ -15,6 +15,8 @@ pub struct StateBudgets {
     /// The bytes of transactional IDs, with their partitions.
     pub transactions: Budget,
     pub transactional_id_count: Budget,
+    /// The bytes of the state of idempotent producers, in all logs.
+    pub producers: Budget,
     /// The bytes of fetch sessions.
     pub fetch_sessions: Budget,
     pub share_session_count: Budget,
@@ -31,6 +33,7 @@ impl StateBudgets {
             group_count: Budget::new(config.groups.groups_max.into()),
             transactions: Budget::new(memory.transaction_bytes_max.0),
             transactional_id_count: Budget::new(config.transactions.ids_max.into()),
+            producers: Budget::new(memory.producer_bytes_max.0),
             fetch_sessions: Budget::new(memory.fetch_session_bytes_max.0),
             share_session_count: Budget::new(config.groups.share_sessions_max.into()),
             share_partition_count: Budget::new(SHARE_PARTITIONS_MAX),

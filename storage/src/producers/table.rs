@@ -8,10 +8,40 @@ use std::collections::BTreeMap;
 
 use super::{BatchMetadata, ProducerEntry};
 
+/// The memory of a short entry. It includes the unused slots of a B-tree with ascending keys.
+const SHORT_BYTES: u64 = 100;
+/// The memory of a full entry, with the header of its allocation.
+const FULL_BYTES: u64 = SHORT_BYTES + size_of::<ProducerEntry>() as u64 + 16;
+
+/// Identifies those entries of one log whose memory the caller counts together. Accounts are not
+/// stored, and have no effect on what a log accepts or forgets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ProducerAccount(u32);
+
+impl ProducerAccount {
+    /// The account of an entry until the caller assigns one.
+    pub const NONE: Self = Self(0);
+
+    /// Never [`Self::NONE`].
+    #[must_use]
+    pub fn successor(self) -> Self {
+        Self(self.0.checked_add(1).unwrap_or(1))
+    }
+}
+
+/// What a batch adds to the producer state of a log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ProducerGrowth {
+    pub bytes: u64,
+    /// The log has no entry for the producer yet.
+    pub is_new_producer: bool,
+}
+
 /// The entries by producer ID.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ProducerTable {
     entries: BTreeMap<i64, StoredEntry>,
+    usage: Usage,
 }
 
 impl ProducerTable {
@@ -32,18 +62,74 @@ impl ProducerTable {
         let stored = self.entries.get_mut(&producer)?;
         if matches!(stored, StoredEntry::Short { .. }) {
             let entry = Box::new(stored.entry().into_owned());
-            *stored = StoredEntry::Full { entry };
+            self.usage.subtract(stored);
+            *stored = StoredEntry::Full { account: stored.account(), entry };
+            self.usage.add(stored);
         }
         stored.full_mut()
     }
 
-    /// Adds an entry, or replaces the earlier one.
+    /// Adds an entry, or replaces the earlier one. It has no account.
     pub(super) fn insert(&mut self, producer: i64, entry: ProducerEntry) {
-        self.entries.insert(producer, StoredEntry::new(entry));
+        let stored = StoredEntry::new(entry);
+        self.usage.add(&stored);
+        if let Some(replaced) = self.entries.insert(producer, stored) {
+            self.usage.subtract(&replaced);
+        }
     }
 
     pub(super) fn remove(&mut self, producer: i64) {
-        self.entries.remove(&producer);
+        if let Some(removed) = self.entries.remove(&producer) {
+            self.usage.subtract(&removed);
+        }
+    }
+
+    /// What the next batch of a producer adds. `None` if its entry cannot grow.
+    pub(super) fn growth(&self, producer: i64, is_transactional: bool) -> Option<ProducerGrowth> {
+        let stored = self.entries.get(&producer);
+        let bytes = match stored {
+            Some(StoredEntry::Full { .. }) => return None,
+            Some(StoredEntry::Short { .. }) => FULL_BYTES - SHORT_BYTES,
+            None if is_transactional => FULL_BYTES,
+            None => SHORT_BYTES,
+        };
+        Some(ProducerGrowth { bytes, is_new_producer: stored.is_none() })
+    }
+
+    pub(super) fn assign(&mut self, producer: i64, new: ProducerAccount) {
+        let Some(stored) = self.entries.get_mut(&producer) else { return };
+        self.usage.subtract(stored);
+        match &mut *stored {
+            StoredEntry::Short { account, .. } | StoredEntry::Full { account, .. } => {
+                *account = new
+            }
+        }
+        self.usage.add(stored);
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.usage.bytes
+    }
+
+    pub(super) fn account_bytes(&self, account: ProducerAccount) -> u64 {
+        self.usage.by_account.get(&account).copied().unwrap_or(0)
+    }
+
+    /// Whether one of the `count` entries with the lowest last offsets belongs to another account,
+    /// and has a write since this time. Entries with an open transaction do not count.
+    pub(super) fn has_others_among_oldest(
+        &self,
+        count: usize,
+        account: ProducerAccount,
+        since_ms: i64,
+    ) -> bool {
+        let idle = self.entries.values().filter(|stored| stored.idle_since_ms().is_some());
+        let others = idle.clone().filter(|stored| {
+            stored.account() != account && stored.idle_since_ms() >= Some(since_ms)
+        });
+        let first = others.map(|stored| stored.entry().last_offset()).min();
+        let Some(first) = first else { return false };
+        idle.filter(|stored| stored.entry().last_offset() < first).take(count).count() < count
     }
 
     /// In the order of the IDs.
@@ -65,7 +151,12 @@ impl ProducerTable {
     pub(super) fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
         self.entries.retain(|_, stored| {
             let idle_since_ms = stored.idle_since_ms();
-            idle_since_ms.is_none_or(|since_ms| now_ms.saturating_sub(since_ms) < expiration_ms)
+            let stays = idle_since_ms
+                .is_none_or(|since_ms| now_ms.saturating_sub(since_ms) < expiration_ms);
+            if !stays {
+                self.usage.subtract(stored);
+            }
+            stays
         });
     }
 
@@ -93,11 +184,37 @@ impl PartialEq for ProducerTable {
 
 impl Eq for ProducerTable {}
 
+/// The memory of all entries of a table.
+#[derive(Debug, Clone, Default)]
+struct Usage {
+    /// Invariant: the sum of `by_account`.
+    bytes: u64,
+    /// Invariant: no amount is 0.
+    by_account: BTreeMap<ProducerAccount, u64>,
+}
+
+impl Usage {
+    fn add(&mut self, stored: &StoredEntry) {
+        self.bytes += stored.bytes();
+        *self.by_account.entry(stored.account()).or_default() += stored.bytes();
+    }
+
+    fn subtract(&mut self, stored: &StoredEntry) {
+        self.bytes -= stored.bytes();
+        let bytes = self.by_account.get_mut(&stored.account()).expect("each entry is counted");
+        *bytes -= stored.bytes();
+        if *bytes == 0 {
+            self.by_account.remove(&stored.account());
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 enum StoredEntry {
     /// One batch, and neither a transaction nor a marker. The fields are not a struct, because the
     /// discriminant would then take eight more bytes.
     Short {
+        account: ProducerAccount,
         epoch: i16,
         base_sequence: i32,
         last_sequence: i32,
@@ -106,6 +223,7 @@ enum StoredEntry {
         last_write_ms: i64,
     },
     Full {
+        account: ProducerAccount,
         entry: Box<ProducerEntry>,
     },
 }
@@ -115,7 +233,9 @@ impl StoredEntry {
     fn new(entry: ProducerEntry) -> Self {
         let BatchMetadata { base_sequence, last_sequence, base_offset, timestamp, .. } =
             entry.batches[0];
+        let account = ProducerAccount::NONE;
         let short = Self::Short {
+            account,
             epoch: entry.epoch,
             base_sequence,
             last_sequence,
@@ -124,7 +244,7 @@ impl StoredEntry {
             last_write_ms: entry.last_write_ms,
         };
         let is_same = *short.entry() == entry;
-        if is_same { short } else { Self::Full { entry: Box::new(entry) } }
+        if is_same { short } else { Self::Full { account, entry: Box::new(entry) } }
     }
 
     fn entry(&self) -> Cow<'_, ProducerEntry> {
@@ -137,6 +257,7 @@ impl StoredEntry {
                 base_offset,
                 timestamp,
                 last_write_ms,
+                ..
             } => {
                 let offset_delta = last_sequence.wrapping_sub(base_sequence) & i32::MAX;
                 let last_offset = base_offset.wrapping_add(i64::from(offset_delta));
@@ -152,6 +273,19 @@ impl StoredEntry {
                 });
                 Cow::Owned(entry)
             }
+        }
+    }
+
+    fn account(&self) -> ProducerAccount {
+        match self {
+            Self::Short { account, .. } | Self::Full { account, .. } => *account,
+        }
+    }
+
+    fn bytes(&self) -> u64 {
+        match self {
+            Self::Short { .. } => SHORT_BYTES,
+            Self::Full { .. } => FULL_BYTES,
         }
     }
 
@@ -204,5 +338,22 @@ mod tests {
         check(entry(-1, -1, 12), false);
         check(ProducerEntry { open_transaction: 10, ..entry(0, 2, 12) }, false);
         check(ProducerEntry::new(5), false);
+    }
+
+    #[test]
+    fn accounts_follow_their_entries() {
+        let account = ProducerAccount::NONE.successor();
+        let mut table = ProducerTable::default();
+        for producer in [1, 2, 3, 3] {
+            table.insert(producer, entry(0, 2, 12));
+        }
+        table.assign(1, account);
+        assert!(table.get_mut(1).is_some());
+        table.remove(2);
+        assert_eq!(table.account_bytes(account), FULL_BYTES);
+        assert_eq!(table.account_bytes(ProducerAccount::NONE), SHORT_BYTES);
+        table.expire(15, 10);
+        assert_eq!(table.bytes(), 0);
+        assert!(table.usage.by_account.is_empty());
     }
 }

@@ -87,10 +87,12 @@ impl<D: Disk> LogShard<D> {
         let elapsed_ms = self.clock.elapsed_ms();
         let is_space_low = self.context.disk().space_guard().refuses(AppendOrigin::Client);
         self.new_starts.clear();
+        self.visited.clear();
         // Without a mark, recovery takes a corrupt last batch for a torn write, and removes it.
         self.are_marks_due = !self.marks.is_empty();
         for tp in self.take_due_logs() {
             let Some(log) = self.logs.get_mut(&tp) else { continue };
+            self.visited.push(tp);
             self.removals.add_segments(log.files_mut().take_discarded());
             self.repairs.visit(log);
             // Without its settings, nothing of a log is deleted.
@@ -162,6 +164,13 @@ impl<D: Disk> LogShard<D> {
     #[must_use]
     pub fn logs_with_new_start(&self) -> &[TopicIdPartition] {
         &self.new_starts
+    }
+
+    /// The logs that the last call of [`Self::maintain`] has visited. They include all logs whose
+    /// producers have changed since the call before it.
+    #[must_use]
+    pub fn visited_logs(&self) -> &[TopicIdPartition] {
+        &self.visited
     }
 
     /// Ends a running round of compaction, and starts no other. A shutdown would otherwise wait for

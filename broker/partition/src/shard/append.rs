@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc::error::TrySendError;
+use varve_budget::Owner;
 use varve_protocol::records::ValidatedBatch;
 use varve_protocol::vocabulary::{Acks, LeaderEpoch};
 use varve_runtime::clock;
@@ -53,7 +54,10 @@ impl PartitionHandle {
         acks: Acks,
     ) -> AppendResults {
         let batches = batches.into_iter().map(|(batch, check)| (self.clone(), batch, check));
-        start_append(batches.collect(), Some(epoch), origin, acks, INTERNAL_TIMEOUT).wait().await
+        let owner = &Owner::Unknown;
+        start_append(batches.collect(), Some(epoch), origin, owner, acks, INTERNAL_TIMEOUT)
+            .wait()
+            .await
     }
 
     pub async fn append(
@@ -77,6 +81,7 @@ pub fn start_append(
     batches: Vec<(PartitionHandle, ValidatedBatch, Option<TransactionCheck>)>,
     epoch: Option<LeaderEpoch>,
     origin: AppendOrigin,
+    owner: &Owner,
     acks: Acks,
     timeout: Duration,
 ) -> StartedAppend {
@@ -107,7 +112,8 @@ pub fn start_append(
             0
         };
         let (response, responded) = PendingResponse::channel();
-        let command = Command::Append { items, origin, acks, deadline, response };
+        let command =
+            Command::Append { items, origin, owner: owner.clone(), acks, deadline, response };
         started.parts.push((responded, indexes));
         started.send(handle, command, bytes);
     }

@@ -1,6 +1,7 @@
 //! Commands, responses and effects of a log shard.
 
 use thiserror::Error;
+use varve_budget::Owner;
 use varve_metadata::topic_config::PartitionConfig;
 use varve_protocol::records::{BatchHeader, ValidatedBatch};
 use varve_protocol::vocabulary::{
@@ -42,6 +43,8 @@ pub enum Command<A> {
     Append {
         items: Vec<AppendItem>,
         origin: AppendOrigin,
+        /// Is charged for the producer state that a client's batches create.
+        owner: Owner,
         acks: Acks,
         deadline: MonotonicMs,
         response: A,
@@ -182,6 +185,18 @@ pub enum ProduceError {
          or the bucket; send the batch again, and see varve cluster health if this lasts"
     )]
     LoadingProducers,
+    /// The owner may hold no more producer state on this broker. The batch is not written.
+    #[error(
+        "the broker has no memory for more producers of this user; reuse producers, lower \
+         producer.id.expiration.ms, or raise memory.producer_bytes_max"
+    )]
+    ProducerMemoryFull,
+    /// The log would soon forget an active producer of another owner. The batch is not written.
+    #[error(
+        "this user starts new producers in the partition too quickly; send the batch again, and \
+         reuse producers"
+    )]
+    TooManyProducers,
     /// The batch was not acknowledged within the request's timeout. It may still be committed
     /// later.
     #[error("the batch was not acknowledged in time")]

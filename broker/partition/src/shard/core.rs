@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use varve_budget::{Budget, Owner};
 use varve_metadata::topic_config::PartitionConfig;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{
@@ -34,6 +35,7 @@ use super::command::{
 };
 use super::host::RemovedReplica;
 use super::partition::{Partition, Rejections, Waiting, WaitingAppend, is_retriable};
+use super::producer_budget::ProducerBudget;
 use super::replica::{BucketResponse, FollowerProgress, PartitionRole, PeerEvent, ReplicaAppend};
 use super::requests::Requests;
 use super::stored_log::{StoredLog, log_removal};
@@ -54,6 +56,7 @@ pub struct ShardCore<D: Disk, A> {
     unsettled: BTreeSet<TopicIdPartition>,
     /// Partitions that may have changed since the last maintenance.
     unmaintained: BTreeSet<TopicIdPartition>,
+    producer_budget: ProducerBudget,
     requests: Requests<A>,
     /// Bounded by the requests that are in progress.
     deletions: Vec<PendingDeletion<A>>,
@@ -79,12 +82,14 @@ pub struct CoreSettings {
 
 impl<D: Disk, A> ShardCore<D, A> {
     /// Takes over recovered logs. Their partitions have no role until the metadata assigns one.
-    pub fn new(settings: CoreSettings, logs: LogShard<D>) -> Self {
+    /// All shards of a broker share the budget for `producers`.
+    pub fn new(settings: CoreSettings, logs: LogShard<D>, producers: Budget) -> Self {
         let mut core = Self {
             settings,
             partitions: TrackedMap::default(),
             unsettled: BTreeSet::new(),
             unmaintained: BTreeSet::new(),
+            producer_budget: ProducerBudget::new(producers),
             requests: Requests::default(),
             deletions: Vec::new(),
             delayed_creations: Vec::new(),
@@ -147,8 +152,8 @@ impl<D: Disk, A> ShardCore<D, A> {
     pub fn on_command(&mut self, command: Command<A>, now: Now) {
         self.now = now;
         match command {
-            Command::Append { items, origin, acks, deadline, response } => {
-                self.on_append(items, origin, acks, deadline, response, now);
+            Command::Append { items, origin, owner, acks, deadline, response } => {
+                self.on_append(items, origin, &owner, acks, deadline, response);
             }
             Command::NoteRejection { partition, header, error } => {
                 self.on_rejected(&partition, &header, &error, now);
@@ -310,6 +315,9 @@ impl<D: Disk, A> ShardCore<D, A> {
             self.perform_actions(tp);
         }
         let jobs = self.logs.maintain(now.wall);
+        for log in self.logs.visited_logs().iter().filter_map(|tp| self.logs.log(tp)) {
+            self.producer_budget.update(log);
+        }
         self.note_changed_logs(
             self.logs
                 .logs_with_new_start()
@@ -393,16 +401,17 @@ impl<D: Disk, A> ShardCore<D, A> {
         &mut self,
         items: Vec<AppendItem>,
         origin: AppendOrigin,
+        owner: &Owner,
         acks: Acks,
         deadline: MonotonicMs,
         response: A,
-        now: Now,
     ) {
+        let now = self.now;
         let request = self.requests.open(items.len(), deadline, response);
         for (index, item) in items.into_iter().enumerate() {
             let tp = item.partition;
             let header = item.batch.header;
-            let result = self.append(item, origin, acks, now);
+            let result = self.append(item, origin, owner, acks, now);
             if origin == AppendOrigin::Client
                 && let Err(error) = &result
             {
@@ -446,6 +455,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         &mut self,
         item: AppendItem,
         origin: AppendOrigin,
+        owner: &Owner,
         acks: Acks,
         now: Now,
     ) -> Result<Progress, ProduceError> {
@@ -465,8 +475,20 @@ impl<D: Disk, A> ShardCore<D, A> {
         {
             return Err(error.clone());
         }
+        let mut grows_producer = false;
+        if origin == AppendOrigin::Client
+            && batch.header.has_producer()
+            && let Some(log) = self.logs.log(&tp)
+            && let Some(growth) = log.producer_growth(&batch.header)
+        {
+            self.producer_budget.admit(log, owner, growth, now)?;
+            grows_producer = true;
+        }
         let appended =
             self.logs.append(&tp, &batch, admission.epoch, origin, transaction, now.wall)?;
+        if grows_producer && let Some(log) = self.logs.log_mut(&tp) {
+            self.producer_budget.assign(log, batch.header.producer_id, owner);
+        }
         let log_end = self.logs.log(&tp).expect("it was just appended to").log_end();
         partition.rejections.on_handled(&batch.header, now.monotonic);
         if partition.replica.is_replicated() && !appended.duplicate {
@@ -754,6 +776,9 @@ impl<D: Disk, A> ShardCore<D, A> {
             tp,
             Partition { replica, waiting: Waiting::default(), rejections: Rejections::default() },
         );
+        if let Some(log) = self.logs.log(&tp) {
+            self.producer_budget.update(log);
+        }
         self.effects.push(Effect::Opened { partition: tp });
     }
 
@@ -809,6 +834,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.effects.push(Effect::Peer { partition, event: PeerEvent::Unfollow });
         self.complete_appends(&partition, ALL_OFFSETS, &Err(ProduceError::Deleted));
         self.partitions.remove(&partition);
+        self.producer_budget.remove(&partition);
     }
 
     fn set_config(

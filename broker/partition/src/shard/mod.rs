@@ -5,6 +5,7 @@
 //! - `partition`: the state of one partition in the core. `host`: how the metadata creates logs.
 //! - `handle`: the API for handlers. `watch`: long polls.
 //! - `responses`: passes responses to the tasks of the network runtime.
+//! - `producer_budget`: charges producer state to its owners, and admits new producers.
 //! - `queue_capacity`: limits the record bytes from clients that wait for a shard.
 //!
 //! ```text
@@ -26,6 +27,7 @@ mod message;
 mod observer;
 mod outboxes;
 mod partition;
+mod producer_budget;
 mod queue_capacity;
 mod replica;
 mod requests;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
+use varve_budget::Budget;
 use varve_protocol::vocabulary::BrokerId;
 use varve_runtime::metrics::{CrcSource, Metrics};
 use varve_runtime::spawn::Thread;
@@ -52,6 +53,8 @@ pub struct ShardSettings {
     pub options: ShardOptions,
     /// The maximum record bytes from clients that wait for one shard.
     pub queue_bytes_max: u64,
+    /// The bytes of the producer state of all logs.
+    pub producers: Budget,
     /// A follower that has not caught up for this long leaves the ISR.
     pub lag_ms_max: i64,
     pub metrics: Arc<Metrics>,
@@ -95,7 +98,7 @@ impl Shards {
                 CoreSettings { broker: settings.broker, lag_ms_max: settings.lag_ms_max };
             let mut shard = ShardThread {
                 number,
-                core: ShardCore::new(core_settings, logs),
+                core: ShardCore::new(core_settings, logs, settings.producers.clone()),
                 queue,
                 own_queue: queues[number].clone(),
                 queue_capacity: QueueCapacity::new(settings.queue_bytes_max),

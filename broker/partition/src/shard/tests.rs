@@ -1,6 +1,7 @@
 //! Steps the core over a simulated disk: acknowledgements, crashes, restarts.
 
 use bytes::Bytes;
+use varve_budget::{Budget, Owner};
 use varve_protocol::records::{
     BatchBuilder, BatchOrigin, Compression, NewRecord, ValidatedBatch, ValidationLimits,
     patch_base_offset_and_epoch, validate_batch,
@@ -30,8 +31,16 @@ fn batch(records: usize) -> ValidatedBatch {
 
 /// A batch of an idempotent producer, with one record.
 fn batch_at(sequence: i32) -> ValidatedBatch {
+    batch_of(7, sequence)
+}
+
+fn user(name: &str) -> Owner {
+    Owner::Principal(format!("User:{name}").into())
+}
+
+fn batch_of(producer: i64, sequence: i32) -> ValidatedBatch {
     let mut builder = BatchBuilder::new(Compression::None);
-    builder.set_producer(ProducerId(7), ProducerEpoch(0), sequence);
+    builder.set_producer(ProducerId(producer), ProducerEpoch(0), sequence);
     build(builder, 1)
 }
 
@@ -55,10 +64,16 @@ struct TestShard {
     disk: SimDisk,
     core: ShardCore<SimDisk, u32>,
     now_ms: i64,
+    /// The sender of the next appends.
+    owner: Owner,
 }
 
 impl TestShard {
     fn open(disk: SimDisk) -> Self {
+        Self::with_budget(disk, Budget::new(1 << 20))
+    }
+
+    fn with_budget(disk: SimDisk, producers: Budget) -> Self {
         // Small files, so that the journal wraps around and the simulated disk stays small.
         let options = ShardOptions {
             journal_file_bytes: 16 << 10,
@@ -72,13 +87,13 @@ impl TestShard {
         let (logs, _) = LogShard::open(disk.clone(), ShardId(0), options, wall).unwrap();
         let now = Now { wall, monotonic: MonotonicMs(0) };
         let settings = CoreSettings { broker: BrokerId(1), lag_ms_max: 1_000 };
-        let mut core = ShardCore::new(settings, logs);
+        let mut core = ShardCore::new(settings, logs, producers);
         let found: Vec<_> = core.partitions().collect();
         let configs = found.iter().map(|tp| (*tp, LogConfig::default().into())).collect();
         core.on_command(Command::SetConfig { configs, response: 0 }, now);
         let roles = found.into_iter().map(|tp| single_replica(tp.partition.0)).collect();
         core.on_command(Command::SetRoles { roles, response: 0 }, now);
-        Self { disk, core, now_ms: 0 }
+        Self { disk, core, now_ms: 0, owner: user("ann") }
     }
 
     fn now(&self) -> Now {
@@ -107,6 +122,7 @@ impl TestShard {
         let command = Command::Append {
             items,
             origin: AppendOrigin::Client,
+            owner: self.owner.clone(),
             acks,
             deadline: MonotonicMs(self.now_ms + 100),
             response,
@@ -134,6 +150,13 @@ impl TestShard {
     /// Sends a batch of the idempotent producer, and returns the output.
     fn send(&mut self, sequence: i32, acks: Acks) -> String {
         self.append(7, acks, vec![(0, batch_at(sequence))]);
+        self.output()
+    }
+
+    /// Sends a batch of a user's producer to partition 0, and returns the output.
+    fn send_as(&mut self, name: &str, producer: i64, sequence: i32) -> String {
+        self.owner = user(name);
+        self.append(7, Acks::Leader, vec![(0, batch_of(producer, sequence))]);
         self.output()
     }
 
@@ -519,4 +542,57 @@ fn a_creation_waits_for_the_checkpoint_that_ends_the_doubt_of_the_shard() {
         shard.core.on_maintained(job.run(), now).unwrap();
     }
     assert_eq!(shard.core.partitions().count(), 2);
+}
+
+/// Regression: only each log had a limit for producers, so many logs could fill the memory.
+#[test]
+fn the_largest_owner_of_producers_waits_until_they_expire() {
+    let budget = Budget::new(4_000);
+    let mut world = TestShard::with_budget(SimDisk::new(1), budget.clone());
+    world.create(0, LogConfig { producer_expiration_ms: 10_000, ..LogConfig::default() });
+    let rejected = format!("7:[{}]", ProduceError::ProducerMemoryFull);
+    let first_rejected = (0..40).find(|producer| world.send_as("eve", *producer, 0) == rejected);
+    assert_eq!(first_rejected, Some(27));
+    assert_eq!(world.send_as("eve", 3, 0), "7:[3]", "a duplicate needs no memory");
+    assert_eq!(world.send_as("eve", 3, 1), rejected);
+    assert_eq!(world.send_as("ann", 100, 0), "7:[27]");
+    world.flush();
+    world.now_ms += 10_000;
+    world.maintain();
+    world.output();
+    assert_eq!(budget.held(), 0);
+    assert_eq!(world.send_as("eve", 27, 1), rejected, "it must not overtake the first batch");
+    assert_eq!(world.send_as("eve", 27, 0), "7:[28]");
+}
+
+#[test]
+fn recovered_producers_count_and_lock_no_small_owner_out() {
+    let mut world = world();
+    world.send_as("eve", 1, 0);
+    world.flush();
+    let budget = Budget::new(1 << 20);
+    let mut world = TestShard::with_budget(world.disk.after_kill(), budget.clone());
+    world.output();
+    assert!(budget.held_by(&Owner::Unknown) > 0);
+    let copied = budget.hold(&Owner::Unknown, budget.limit());
+    assert_eq!(world.send_as("ann", 2, 0), "7:[1]");
+    drop(copied);
+    let replicas = vec![RemovedReplica::of_deleted_topic(tp(0))];
+    world.command(Command::Delete { replicas, response: 0 });
+    assert_eq!(budget.held(), 0);
+}
+
+/// Regression: the log evicted the other user's producer, and appended its retry again.
+#[test]
+fn a_flood_of_producers_evicts_no_active_producer_of_another_user() {
+    let mut world = TestShard::open(SimDisk::new(1));
+    world.create(0, LogConfig { producers_max: 32, ..LogConfig::default() });
+    assert_eq!(world.send_as("ann", 1_000, 0), "7:[0]");
+    let rejected = format!("7:[{}]", ProduceError::TooManyProducers);
+    let first_rejected = (0..40).find(|producer| world.send_as("eve", *producer, 0) == rejected);
+    assert_eq!(first_rejected, Some(30));
+    assert_eq!(world.send_as("ann", 1_000, 0), "7:[0]");
+    assert_eq!(world.send_as("ann", 1_001, 0), "7:[31]");
+    world.now_ms += 120_001;
+    assert_eq!(world.send_as("eve", 30, 0), "7:[32]");
 }

@@ -352,7 +352,8 @@ impl Joined {
     /// Opens the logs, starts to replicate them, and waits until the metadata publisher has created
     /// missing logs and removed those of deleted topics.
     async fn recover(self) -> Result<Recovered, StartError> {
-        let (shards, partitions) = Shards::start(self.shard_settings()).await?;
+        let budgets = StateBudgets::new(&self.bound.config);
+        let (shards, partitions) = Shards::start(self.shard_settings(&budgets)).await?;
         let Self { bound, metadata, memory, cluster, is_cleanup_paused, host_ready } = self;
         cluster.membership.iter().for_each(|membership| membership.replicate(&partitions));
         let (reconciled, outcome) = oneshot::channel();
@@ -364,7 +365,6 @@ impl Joined {
         let metrics = Arc::clone(&bound.monitor.metrics);
         let forwarder =
             cluster.membership.as_ref().map(|membership| Arc::clone(&membership.forwarder));
-        let budgets = StateBudgets::new(config);
         let groups = GroupCoordinator::start(
             config,
             &budgets,
@@ -469,7 +469,7 @@ impl Joined {
         Ok(Recovered { bound, cluster, broker, shards, reconciled })
     }
 
-    fn shard_settings(&self) -> ShardSettings {
+    fn shard_settings(&self, budgets: &StateBudgets) -> ShardSettings {
         let Bound { config, setup, resources, descriptors, data_dir, monitor, .. } = &self.bound;
         let image = self.metadata.image();
         let cluster_id = ClusterId::parse(image.cluster_id());
@@ -502,6 +502,7 @@ impl Joined {
             stored_shard_count: data_dir.shard_count(),
             options,
             queue_bytes_max: config.memory.shard_queue_bytes_max.0,
+            producers: budgets.producers.clone(),
             lag_ms_max: i64::try_from(config.cluster.replica_lag_max_ms.0).unwrap_or(i64::MAX),
             metrics: Arc::clone(&monitor.metrics),
             vitals: Arc::clone(&monitor.vitals),

@@ -282,6 +282,11 @@ static UNSEEN: &[(&str, &str, &str)] = &[
         "broker/server/src/lifecycle/start.rs",
     ),
     (
+        "memory.producer_bytes_max",
+        "it takes thousands of producers; the tests of the log shard check the limit",
+        "broker/server/src/budgets.rs",
+    ),
+    (
         "memory.shard_queue_bytes_max",
         "it decides only where batches wait; `queue_capacity` tests the limit",
         "broker/server/src/lifecycle/start.rs",

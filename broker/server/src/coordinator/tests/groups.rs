@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use varve_budget::Owner;
+use varve_budget::{Budget, Owner};
 use varve_coordinator::groups::{
     AppendId, Commit, CommitOffset, Coordinator, Effect, GroupSettings, Join, Protocol, Response,
     StateName, Sync, Token, TransactionalCommit,
@@ -304,6 +304,7 @@ impl GroupsOnDisk {
         let command = Command::Append {
             items,
             origin: batch.origin(),
+            owner: Owner::Unknown,
             acks: Acks::All,
             deadline: MonotonicMs::MAX,
             response: batch.ids(),
@@ -466,7 +467,7 @@ fn open(disk: &SimDisk, now_ms: i64) -> ShardCore<SimDisk, Vec<AppendId>> {
         log.set_config(log_config());
     }
     let settings = CoreSettings { broker: BrokerId(1), lag_ms_max: 30_000 };
-    let mut shard = ShardCore::new(settings, logs);
+    let mut shard = ShardCore::new(settings, logs, Budget::new(u64::MAX));
     lead(&mut shard, now_ms);
     shard.take_effects().for_each(drop);
     shard

@@ -1,6 +1,7 @@
 //! A counter on a simulated disk: only durable additions are acknowledged, and the next coordinator
 //! loads exactly these.
 
+use varve_budget::{Budget, Owner};
 use varve_coordinator::{AppendId, CoordinatorCore, Output};
 use varve_partition::shard::{
     AppendItem, Command, CoreSettings, Effect, NewLog, Outcome, PartitionRole, ShardCore,
@@ -32,7 +33,7 @@ impl Broker {
         let (logs, _) =
             LogShard::open(disk.clone(), ShardId(0), ShardOptions::default(), NOW.wall).unwrap();
         let settings = CoreSettings { broker: BrokerId(1), lag_ms_max: 30_000 };
-        let mut shard = ShardCore::new(settings, logs);
+        let mut shard = ShardCore::new(settings, logs, Budget::new(u64::MAX));
         let logs = vec![NewLog { partition: PARTITION, config: LogConfig::default().into() }];
         shard.on_command(Command::Create { logs, response: Vec::new() }, NOW);
         let roles = vec![PartitionRole::single_replica(PARTITION, BrokerId(1), epoch)];
@@ -75,6 +76,7 @@ impl Broker {
                 transaction: None,
             }],
             origin: AppendOrigin::Coordinator,
+            owner: Owner::Unknown,
             acks: Acks::All,
             deadline: MonotonicMs::MAX,
             response: ids.clone(),

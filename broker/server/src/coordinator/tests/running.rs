@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use varve_budget::Budget;
 use varve_coordinator::partition_of;
 use varve_partition::shard::{HostedLog, PartitionRole, Partitions, ShardSettings, Shards};
 use varve_protocol::error_code::ErrorCode;
@@ -141,6 +142,7 @@ fn the_runtime_hosts_any_state_machine() {
                 ..ShardOptions::default()
             },
             queue_bytes_max: 1 << 20,
+            producers: Budget::new(u64::MAX),
             lag_ms_max: 30_000,
             metrics: Arc::new(Metrics::new()),
             vitals: Arc::default(),

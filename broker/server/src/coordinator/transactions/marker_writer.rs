@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use varve_budget::Owner;
 use varve_coordinator::TransactionMarker;
 use varve_coordinator::groups::partition_of;
 use varve_metadata::{CONSUMER_OFFSETS, MetadataImage, PartitionImage, TRANSACTION_STATE};
@@ -139,7 +140,14 @@ impl MarkerWriter {
                 Err(error) => results.push((name, error)),
             }
         }
-        let started = start_append(batches, None, marker.origin(), Acks::All, APPEND_TIMEOUT);
+        let started = start_append(
+            batches,
+            None,
+            marker.origin(),
+            &Owner::Unknown,
+            Acks::All,
+            APPEND_TIMEOUT,
+        );
         for ((name, partition), result) in appending.into_iter().zip(started.wait().await) {
             self.verified.remove(&partition, marker.producer_id);
             let error = result.err().map_or(ErrorCode::None, |error| produce_error(&error));

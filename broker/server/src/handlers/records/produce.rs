@@ -227,7 +227,7 @@ fn start(validator: &ProduceValidator<'_>, request: &ProduceRequest) -> Option<S
     let acks = Acks::from_wire(request.acks);
     let mut topics = Vec::with_capacity(topic_data.len());
     let mut targets = Vec::new();
-    let mut batches = ProducedBatches::new(context.api_version);
+    let mut batches = ProducedBatches::new(context.api_version, context.gate.caller.owner());
     let image = broker.metadata.load();
     let id_checked = check_transactional_id(context, request);
     let has_one_batch = matches!(&topic_data[..], [only] if only.partition_data.len() == 1);

@@ -38,6 +38,7 @@ type Batch = (PartitionHandle, ValidatedBatch, Option<TransactionCheck>);
 /// The valid batches of a request.
 #[derive(Debug)]
 pub(crate) struct ProducedBatches {
+    owner: Owner,
     check: PartitionCheck,
     batches: Vec<Batch>,
     /// The producer of the transactional batches.
@@ -64,6 +65,7 @@ pub(crate) enum StartedBatches {
 
 #[derive(Debug)]
 pub(crate) struct UnverifiedBatches {
+    owner: Owner,
     producer: TransactionalProducer,
     check: PartitionCheck,
     batches: Vec<Batch>,
@@ -90,9 +92,10 @@ pub(crate) enum NotAppended {
 
 impl ProducedBatches {
     /// No batches, for a request with this version of Produce.
-    pub(crate) fn new(version: i16) -> Self {
+    pub(crate) fn new(version: i16, owner: Owner) -> Self {
         let is_adding = version >= ADDING_VERSION_MIN;
         Self {
+            owner,
             check: if is_adding { PartitionCheck::Add } else { PartitionCheck::Verify },
             batches: Vec::new(),
             producer: None,
@@ -129,8 +132,14 @@ impl ProducedBatches {
         acks: Acks,
         timeout: Duration,
     ) -> StartedBatches {
-        let ProducedBatches { check, batches, producer, has_several_producers, has_unverified } =
-            self;
+        let ProducedBatches {
+            owner,
+            check,
+            batches,
+            producer,
+            has_several_producers,
+            has_unverified,
+        } = self;
         if has_several_producers {
             return StartedBatches::SeveralProducers(batches.len());
         }
@@ -138,10 +147,10 @@ impl ProducedBatches {
             (producer, transactional_id, has_unverified)
         {
             let producer = TransactionalProducer { transactional_id, producer };
-            let unverified = UnverifiedBatches { producer, check, batches, acks, timeout };
+            let unverified = UnverifiedBatches { owner, producer, check, batches, acks, timeout };
             return StartedBatches::Unverified(Box::new(unverified));
         }
-        let appends = start_append(batches, None, AppendOrigin::Client, acks, timeout);
+        let appends = start_append(batches, None, AppendOrigin::Client, &owner, acks, timeout);
         StartedBatches::Sent { appends, producer_id: producer.map(|producer| producer.0) }
     }
 }
@@ -282,8 +291,14 @@ impl UnverifiedBatches {
         }
         let batches = self.batches.into_iter().zip(&rejections);
         let batches = batches.filter(|(_, rejection)| rejection.is_none()).map(|(batch, _)| batch);
-        let appends =
-            start_append(batches.collect(), None, AppendOrigin::Client, self.acks, self.timeout);
+        let appends = start_append(
+            batches.collect(),
+            None,
+            AppendOrigin::Client,
+            &self.owner,
+            self.acks,
+            self.timeout,
+        );
         (appends, rejections)
     }
 }
@@ -326,7 +341,7 @@ mod tests {
     #[test]
     fn transactional_batches_of_several_producers_are_rejected() {
         let start = |producers: &[(i64, i16)]| {
-            let mut batches = ProducedBatches::new(12);
+            let mut batches = ProducedBatches::new(12, Owner::Unknown);
             for (id, epoch) in producers {
                 batches.note_producer((ProducerId(*id), ProducerEpoch(*epoch)));
             }

@@ -1,0 +1,163 @@
+//! Charges the producer state of a shard's logs to its owners, and admits new state (compare KIP-936).
+//!
+//! Only a leader's admission depends on the budget. A follower applies every batch, and no log
+//! forgets a producer because of the budget. So replicas agree, whatever IDs clients invent.
+//!
+//! An entry belongs to the client whose batch has last enlarged it. Logs do not store owners, so
+//! copied and recovered entries belong to [`Owner::Unknown`].
+
+use std::collections::BTreeMap;
+
+use varve_budget::{Budget, Charge, Owner};
+use varve_protocol::vocabulary::{MonotonicMs, Now, ProducerId, TimestampMs, TopicIdPartition};
+use varve_storage::{Disk, Log, ProducerAccount, ProducerGrowth};
+
+use super::command::ProduceError;
+
+/// Followers cannot reject state, so it can fill the budget. Each owner may still hold this
+/// fraction of the limit.
+const OWNER_RESERVE_DIVISOR: u64 = 256;
+/// For this long after its last write, a producer is protected against eviction by another owner.
+/// It is the default of `delivery.timeout.ms`, so a delayed producer of the Java client still succeeds.
+const EVICTION_PROTECTION_MS: i64 = 120_000;
+/// The search for protected producers visits all entries of a log, so its result is kept this long.
+const EVICTION_CHECK_INTERVAL_MS: i64 = 1_000;
+/// The memory that each owner takes in a log, without its entries.
+const ACCOUNT_BYTES: u64 = 256;
+
+/// What the logs of one shard hold of `memory.producer_bytes_max`.
+#[derive(Debug)]
+pub(super) struct ProducerBudget {
+    budget: Budget,
+    /// Only logs that have producers.
+    logs: BTreeMap<TopicIdPartition, LogAccounts>,
+}
+
+#[derive(Debug)]
+struct LogAccounts {
+    /// The entries of [`ProducerAccount::NONE`].
+    unknown: Charge,
+    owners: BTreeMap<Owner, Account>,
+    last_id: ProducerAccount,
+    eviction_check: Option<EvictionCheck>,
+}
+
+#[derive(Debug)]
+struct Account {
+    id: ProducerAccount,
+    charge: Charge,
+}
+
+/// Whether the next eviction in a log removes a protected producer.
+#[derive(Clone, Copy, Debug)]
+struct EvictionCheck {
+    checked_at: MonotonicMs,
+    evicts_others: bool,
+}
+
+impl ProducerBudget {
+    pub(super) fn new(budget: Budget) -> Self {
+        Self { budget, logs: BTreeMap::new() }
+    }
+
+    /// Decides whether a client's batch may enlarge the producer state of a log.
+    ///
+    /// # Errors
+    /// Retriable ones: the owner has too much of the budget, or of the log.
+    pub(super) fn admit<D: Disk>(
+        &mut self,
+        log: &Log<D>,
+        owner: &Owner,
+        growth: ProducerGrowth,
+        now: Now,
+    ) -> Result<(), ProduceError> {
+        if !self.budget.admits(owner, growth.bytes) && !self.fits_reserve(owner, growth.bytes) {
+            return Err(ProduceError::ProducerMemoryFull);
+        }
+        if growth.is_new_producer
+            && let Some(accounts) = self.logs.get_mut(&log.partition())
+            && accounts.must_delay(log, owner, now)
+        {
+            return Err(ProduceError::TooManyProducers);
+        }
+        Ok(())
+    }
+
+    /// The known owners together never get more than the limit.
+    fn fits_reserve(&self, owner: &Owner, bytes: u64) -> bool {
+        let limit = self.budget.limit();
+        let known = self.budget.held().saturating_sub(self.budget.held_by(&Owner::Unknown));
+        self.budget.held_by(owner) + bytes <= limit / OWNER_RESERVE_DIVISOR
+            && known + bytes <= limit
+    }
+
+    /// An admitted batch of this owner has enlarged the entry of a producer.
+    pub(super) fn assign<D: Disk>(
+        &mut self,
+        log: &mut Log<D>,
+        producer: ProducerId,
+        owner: &Owner,
+    ) {
+        let budget = &self.budget;
+        let accounts = self.logs.entry(log.partition()).or_insert_with(|| LogAccounts::new(budget));
+        let account = accounts.owners.entry(owner.clone()).or_insert_with(|| {
+            accounts.last_id = accounts.last_id.successor();
+            Account { id: accounts.last_id, charge: budget.hold(owner, 0) }
+        });
+        log.assign_producer(producer, account.id);
+        account.charge.set(ACCOUNT_BYTES + log.account_bytes(account.id));
+    }
+
+    /// Charges what a log has now: after copied batches, markers, evictions, expiry or a truncation.
+    pub(super) fn update<D: Disk>(&mut self, log: &Log<D>) {
+        if log.producer_bytes() == 0 {
+            self.remove(&log.partition());
+            return;
+        }
+        let budget = &self.budget;
+        let accounts = self.logs.entry(log.partition()).or_insert_with(|| LogAccounts::new(budget));
+        accounts.unknown.set(log.account_bytes(ProducerAccount::NONE));
+        accounts.owners.retain(|_, account| {
+            let bytes = log.account_bytes(account.id);
+            account.charge.set(ACCOUNT_BYTES + bytes);
+            bytes > 0
+        });
+    }
+
+    pub(super) fn remove(&mut self, partition: &TopicIdPartition) {
+        self.logs.remove(partition);
+    }
+}
+
+impl LogAccounts {
+    fn new(budget: &Budget) -> Self {
+        Self {
+            unknown: budget.hold(&Owner::Unknown, 0),
+            owners: BTreeMap::new(),
+            last_id: ProducerAccount::NONE,
+            eviction_check: None,
+        }
+    }
+
+    /// The owner of most of a nearly full log waits while the next eviction would remove a protected
+    /// producer. The remaining room is for the others.
+    fn must_delay<D: Disk>(&mut self, log: &Log<D>, owner: &Owner, now: Now) -> bool {
+        if !log.is_producer_eviction_near() {
+            self.eviction_check = None;
+            return false;
+        }
+        let Some(id) = self.owners.get(owner).map(|account| account.id) else { return false };
+        if 2 * log.account_bytes(id) <= log.producer_bytes() {
+            return false;
+        }
+        let is_fresh =
+            |check: &EvictionCheck| now.monotonic - check.checked_at < EVICTION_CHECK_INTERVAL_MS;
+        let check = self.eviction_check.filter(is_fresh).unwrap_or_else(|| {
+            let since = TimestampMs(now.wall.0.saturating_sub(EVICTION_PROTECTION_MS));
+            let evicts_others = log.evicts_other_producers(id, since);
+            EvictionCheck { checked_at: now.monotonic, evicts_others }
+        });
+        self.eviction_check = Some(check);
+        check.evicts_others
+    }
+}
