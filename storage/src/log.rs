@@ -35,7 +35,7 @@ use varve_protocol::vocabulary::{
 };
 
 use self::active::ActiveSegment;
-use self::checkpoint::CheckpointState;
+use self::checkpoint::{CheckpointState, SnapshotBase};
 use self::cleanup::Cleanup;
 use self::damage::Damage;
 use self::files::{LogFiles, WriteError};
@@ -50,7 +50,8 @@ use crate::format::partition_state::StateWrite;
 use crate::format::segment_header::{FIRST_POSITION, SegmentHeader};
 use crate::journal::checkpoint::{LogRecord, RecordedProducers};
 use crate::producers::{
-    ProducerAccount, ProducerGrowth, ProducerHistory, ProducerStates, ProducerSummary, marker_in,
+    ChangedRange, ProducerAccount, ProducerGrowth, ProducerHistory, ProducerStates,
+    ProducerSummary, marker_in,
 };
 use crate::reader::{LogReader, LogShared, ReadError};
 use crate::segment::{Corruption, Segment};
@@ -58,7 +59,7 @@ use crate::segment::{Corruption, Segment};
 pub(crate) use self::active::AppendedRange;
 pub(crate) use self::append::NewBatch;
 pub use self::append::{AppendError, Appended};
-pub(crate) use self::checkpoint::RolledSegment;
+pub(crate) use self::checkpoint::{ProducerFile, RolledSegment};
 pub(crate) use self::files::{Discarded, InstalledSegment, LogId, Rewritten};
 pub(crate) use self::guarded_dir::GuardedDir;
 pub(crate) use self::parts::LogParts;
@@ -624,12 +625,47 @@ impl<D: Disk> Log<D> {
             .then(|| self.files.prepare_state(&self.shared, self.shared.log_start()))
     }
 
-    /// The snapshot file at the log end, if the next checkpoint needs a new one.
-    pub(crate) fn snapshot_for_checkpoint(&self) -> Option<Vec<u8>> {
-        let is_needed = self.producers.needs_snapshot() && !self.checkpoint.is_current();
-        is_needed.then(|| {
-            self.producers.snapshot(&self.partition(), self.log_end().0, self.generation())
-        })?
+    /// The file with the producers at the log end, if the next checkpoint needs a new one. The caller
+    /// must take the snapshot base if that checkpoint fails.
+    pub(crate) fn producers_for_checkpoint(&mut self) -> Option<ProducerFile> {
+        if self.checkpoint.is_current() {
+            return None;
+        }
+        let base = self.checkpoint.take_snapshot_base();
+        if !self.producers.needs_snapshot() || self.producers.unknown().is_some() {
+            return None;
+        }
+        let generation = self.generation();
+        let offset = self.log_end().0;
+        if let Some(mut base) = base
+            && let Some(changes) = self.producer_changes(base)
+        {
+            base.changes_bytes += changes.len();
+            self.checkpoint.set_snapshot_base(base);
+            return Some(ProducerFile::Changes(changes));
+        }
+        if self.producers.is_large() {
+            let base = SnapshotBase { generation, offset, changes_bytes: 0 };
+            self.checkpoint.set_snapshot_base(base);
+        }
+        self.producers.snapshot(&self.partition(), offset, generation).map(ProducerFile::Snapshot)
+    }
+
+    /// `None` if a new snapshot is due: the changes have cost as much as one, or the last one is not
+    /// inside the active segment. Retention and compaction leave only that segment alone.
+    fn producer_changes(&self, base: SnapshotBase) -> Option<Vec<u8>> {
+        if base.generation != self.generation() || base.offset <= self.active.segment().base_offset
+        {
+            return None;
+        }
+        let changes = self.producers.encode_changes(&ChangedRange {
+            tp: self.partition(),
+            generation: base.generation,
+            start: base.offset,
+            end: self.log_end().0,
+            headers_crc: self.active.seal().headers_crc,
+        });
+        (base.changes_bytes + changes.len() < self.producers.snapshot_bytes()).then_some(changes)
     }
 
     /// The base offset of the active segment in the last durable checkpoint. `None` if the log was
@@ -948,6 +984,8 @@ impl<D: Disk> Log<D> {
     /// next checkpoint. It can lack them again after an earlier crash, a truncation or a repair.
     pub fn complete_producers(&mut self, history: &ProducerHistory) {
         self.producers.complete(history);
+        // No batch of this log can restore them.
+        self.checkpoint.take_snapshot_base();
         self.shared.set_producers_start(self.producers.start());
         self.checkpoint.note_changed();
     }
@@ -1154,6 +1192,7 @@ impl<D: Disk> Log<D> {
         let segments = self.segments();
         segments.iter().for_each(|segment| segment.forget_transactions(false));
         let Some(unknown) = self.producers.unknown() else { return Ok(()) };
+        self.checkpoint.take_snapshot_base();
         // Each of these snapshots is the start for the next one.
         let closed = segments
             .iter()

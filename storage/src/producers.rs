@@ -14,6 +14,7 @@
 //! The state also contains the aborted transactions of one segment: the last one with a batch. The
 //! snapshot at the end of a segment therefore contains what readers of the segment need.
 
+mod changes;
 mod encoding;
 mod history;
 mod table;
@@ -30,6 +31,7 @@ use varve_sabotage::{self as sabotage, Sabotage};
 use crate::disk::DiskFile;
 use crate::format::scan::{ScanError, ScannedBatch};
 use crate::format::segment_header::HEADER_PAGE_BYTES;
+pub(crate) use changes::ChangedRange;
 pub use history::ProducerHistory;
 use table::ProducerTable;
 pub use table::{ProducerAccount, ProducerGrowth};

@@ -17,6 +17,8 @@ pub(crate) const LOCK_FILE: &str = "lock";
 pub(crate) const DELETED_SUFFIX: &str = ".deleted";
 /// Contains the log start and the leader epochs of a partition.
 pub(crate) const STATE_FILE: &str = "partition.state";
+/// Contains what has changed in the producers of a partition since their last snapshot.
+pub(crate) const PRODUCER_CHANGES_FILE: &str = "producers.changes";
 /// Names the topic of a partition, and its settings.
 pub(crate) const LABEL_FILE: &str = "label";
 /// The directory with the data that was set aside; see [`SetAside`](crate::SetAside).

@@ -24,6 +24,8 @@ pub(crate) struct CheckpointState<D: Disk> {
     confirming_epoch: Option<LeaderEpoch>,
     /// The high watermark that the caller set last.
     high_watermark: Option<i64>,
+    /// The snapshot of the last checkpoint that had one, if later ones may write changes instead.
+    snapshot_base: Option<SnapshotBase>,
 }
 
 impl<D: Disk> CheckpointState<D> {
@@ -41,6 +43,7 @@ impl<D: Disk> CheckpointState<D> {
             confirmed_epoch: None,
             confirming_epoch: None,
             high_watermark,
+            snapshot_base: None,
         }
     }
 
@@ -71,6 +74,15 @@ impl<D: Disk> CheckpointState<D> {
     /// See [`Log::checkpointed_base`](super::Log::checkpointed_base).
     pub(super) fn active_base(&self, generation: u32) -> Option<i64> {
         self.covered.filter(|(covered, _)| *covered == generation).map(|(_, base)| base)
+    }
+
+    /// Unless the caller sets it again, the next checkpoint of a changed log writes a snapshot.
+    pub(crate) fn take_snapshot_base(&mut self) -> Option<SnapshotBase> {
+        self.snapshot_base.take()
+    }
+
+    pub(super) fn set_snapshot_base(&mut self, base: SnapshotBase) {
+        self.snapshot_base = Some(base);
     }
 
     /// Adds a segment that needs a seal.
@@ -126,6 +138,23 @@ impl<D: Disk> CheckpointState<D> {
         self.high_watermark = high_watermark;
         self.is_changed = true;
     }
+}
+
+/// A snapshot from which the later batches restore the producers of a log.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SnapshotBase {
+    pub(super) generation: u32,
+    pub(super) offset: i64,
+    /// The sum of the sizes of the changes that checkpoints have written since.
+    pub(super) changes_bytes: usize,
+}
+
+/// How a checkpoint stores producers that are too many for its own file.
+#[derive(Debug)]
+pub(crate) enum ProducerFile {
+    Snapshot(Vec<u8>),
+    /// What has changed since the last snapshot, which must stay.
+    Changes(Vec<u8>),
 }
 
 /// A closed segment that has no seal yet.

@@ -378,3 +378,28 @@ fn a_snapshot_contains_transactions() {
     assert_eq!(decoded.first_unstable_offset(Offset(21)), Some(Offset(30)));
     assert_eq!(decoded.summaries()[0].coordinator_epoch, Some(5));
 }
+
+#[test]
+fn changes_restore_the_states_or_are_rejected() {
+    let mut states = ended(ABORT, 3);
+    states.apply(&transactional(2, 0, 0, 21), None, 2);
+    states.apply(&transactional(3, 0, 0, 22), None, 2);
+    for producer in 30..100 {
+        states.apply(&header(producer, 0, 0, 1, producer), None, producer);
+    }
+    let base = stored(&states, 100);
+    states.apply(&control(2, 0, 100), Some(ABORT), 100);
+    states.apply(&header(40, 0, 1, 1, 101), None, 100);
+    states.apply(&header(7, 0, 0, 1, 102), None, 100);
+    states.expire(100, 65, 1_000);
+    states.bound(48);
+    let tp = TopicIdPartition::default();
+    let range = ChangedRange { tp, generation: 1, start: 100, end: 103, headers_crc: 5 };
+    let file = states.encode_changes(&range);
+    assert_eq!(base.with_changes(&file, &range).unwrap(), stored(&states, 103));
+    assert!(base.with_changes(&file, &ChangedRange { headers_crc: 6, ..range }).is_err());
+    assert!(ended(ABORT, 3).with_changes(&file, &range).is_err());
+    for end in 0..file.len() {
+        assert!(base.with_changes(&file[..end], &range).is_err());
+    }
+}

@@ -10,11 +10,16 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::disk::{Disk, DiskFile, read_file};
-use crate::format::layout::{parse_offset_name, partition_of_dir, snapshot_name};
+use crate::format::layout::{
+    PRODUCER_CHANGES_FILE, parse_offset_name, partition_of_dir, snapshot_name,
+};
 use crate::format::scan::{CheckedScan, HeaderScan, ScanError, headers_crc_append, is_damage};
 use crate::format::segment_header::Seal;
-use crate::producers::ProducerStates;
+use crate::journal::checkpoint::LogRecord;
+use crate::producers::{ChangedRange, ProducerStates};
 use crate::segment::Segment;
+
+const SNAPSHOT_BYTES_MAX: u64 = 256 << 20;
 
 /// Applies the batches of a log to a snapshot, one segment after the other.
 pub(crate) struct Replay {
@@ -152,6 +157,28 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
+    /// The producer states at a checkpoint, if it has written their changes since this snapshot.
+    pub(crate) fn with_changes<D: Disk>(
+        &self,
+        disk: &D,
+        dir: &str,
+        record: &LogRecord,
+    ) -> Option<ProducerStates> {
+        if self.offset >= record.end_offset || !self.producers.is_large() {
+            return None;
+        }
+        let path = format!("{dir}/{PRODUCER_CHANGES_FILE}");
+        let file = read_file(disk, &path, SNAPSHOT_BYTES_MAX).ok()?;
+        let range = ChangedRange {
+            tp: record.tp,
+            generation: record.generation,
+            start: self.offset,
+            end: record.end_offset,
+            headers_crc: record.headers_crc,
+        };
+        self.producers.with_changes(&file, &range).ok()
+    }
+
     /// The producer states, if they are those at this offset.
     pub(crate) fn into_producers_at(self, offset: i64) -> Option<ProducerStates> {
         (self.offset == offset).then_some(self.producers)
@@ -166,7 +193,6 @@ pub(crate) fn newest_snapshot<D: Disk>(
     end_offset: i64,
     is_valid: impl Fn(u32, i64) -> bool,
 ) -> Option<Snapshot> {
-    const SNAPSHOT_BYTES_MAX: u64 = 256 << 20;
     let entries = disk.list(dir).unwrap_or_default();
     let mut offsets: Vec<i64> =
         entries.iter().filter_map(|entry| parse_offset_name(&entry.name, "snapshot")).collect();

@@ -307,7 +307,10 @@ impl<D: Disk> LogShard<D> {
 
     fn postpone_checkpoint(&mut self, seals: Vec<SealWork<D>>) {
         self.checkpoints.postpone(self.clock.elapsed_ms());
-        self.logs.values_mut().for_each(|log| log.checkpoint_mut().note_changed());
+        for log in self.logs.values_mut() {
+            log.checkpoint_mut().note_changed();
+            log.checkpoint_mut().take_snapshot_base();
+        }
         for seal in seals {
             if let Some(log) = self.log_of(seal.log()) {
                 seal.requeue(log);
@@ -342,6 +345,10 @@ impl<D: Disk> LogShard<D> {
 
     /// Takes a checkpoint, and writes it on this thread.
     pub(super) fn write_checkpoint(&mut self, number: u64) -> Result<(), DirectoryFailed> {
+        // An earlier job may never have written its snapshots.
+        for log in self.logs.values_mut() {
+            log.checkpoint_mut().take_snapshot_base();
+        }
         let work = Work::Checkpoint(self.checkpoint_job(number));
         let done = MaintenanceJob::new(self.context.disk(), work).run();
         self.finish_maintenance(done)

@@ -84,3 +84,38 @@ fn a_checkpoint_replaces_the_snapshot_of_the_previous_one() {
     fixture.reopen().unwrap();
     assert_eq!(fixture.shard().log(&partition(0)).unwrap().producers().len(), 40);
 }
+
+/// Regression: each checkpoint wrote all producers of a log again, however few had written.
+#[test]
+fn a_checkpoint_writes_only_the_changed_producers_of_a_large_log() {
+    use varve_storage::Disk;
+    let mut fixture = Fixture::open(SimDisk::new(1), tiny_options()).unwrap();
+    fixture.config.segment_bytes = 1 << 20;
+    fixture.create(0).unwrap();
+    for producer in 0..900 {
+        fixture.append(0, 1, 10, Some(producer)).unwrap();
+    }
+    fixture.flush().unwrap();
+    fixture.maintain(5_000).unwrap();
+    for producer in [3, 900, 3] {
+        fixture.write(0, 1, 10, Some(producer));
+        fixture.maintain(5_000).unwrap();
+    }
+    let dir = first_dir(&fixture.disk);
+    let files = fixture.disk.list(&dir).unwrap();
+    let names = files.iter().map(|file| file.name.as_str());
+    let snapshots = Vec::from_iter(names.filter(|name| name.ends_with(".snapshot")));
+    assert_eq!(snapshots, ["00000000000000000900.snapshot"]);
+
+    let producers = |fixture: &mut Fixture| fixture.shard().log(&partition(0)).unwrap().producers();
+    let mut expected = producers(&mut fixture);
+    fixture.reopen().unwrap();
+    assert_eq!(producers(&mut fixture), expected);
+
+    // A replay restores everything but the times of the last writes.
+    fixture.disk.remove(&format!("{dir}/producers.changes")).unwrap();
+    fixture.reopen().unwrap();
+    let mut replayed = producers(&mut fixture);
+    replayed.iter_mut().chain(&mut expected).for_each(|producer| producer.last_write_ms = 0);
+    assert_eq!(replayed, expected);
+}

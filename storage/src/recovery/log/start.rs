@@ -142,6 +142,13 @@ impl ScanStart {
         }
         let is_valid = |generation, offset| expected.void(generation).keeps_all_below(offset);
         let snapshot = newest_snapshot(dir.disk(), dir.path(), end, is_valid);
+        if let Some(record) = record
+            && let Some(snapshot) = &snapshot
+            && is_valid(record.generation, end)
+            && let Some(producers) = snapshot.with_changes(dir.disk(), dir.path(), record)
+        {
+            return Ok(producers);
+        }
         let dirty = files
             .segments()
             .iter()

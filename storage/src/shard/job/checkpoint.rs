@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use crate::config::ShardId;
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, parent, replace_file, write_paced};
-use crate::format::layout::parse_offset_name;
+use crate::format::layout::{PRODUCER_CHANGES_FILE, parse_offset_name};
 use crate::format::partition_state::StateWrite;
 use crate::format::segment_header::SEAL_POSITION;
 use crate::journal::checkpoint::{Checkpoint, CheckpointEncoder};
-use crate::log::{GuardedDir, Log, LogId, RolledSegment};
+use crate::log::{GuardedDir, Log, LogId, ProducerFile, RolledSegment};
 use crate::shard::flush::{WrittenSegments, sync_segments};
 
 /// More simultaneous syncs would delay the flushes, which use the same disk.
@@ -32,7 +32,7 @@ struct SnapshotWrite {
     /// The base offset of the active segment.
     base_offset: i64,
     offset: i64,
-    content: Vec<u8>,
+    content: ProducerFile,
     dir: GuardedDir,
     generation: u32,
 }
@@ -86,7 +86,7 @@ impl<D: Disk> CheckpointJob<D> {
             let base_offset = log.active().segment().base_offset;
             let offset = log.log_end().0;
             job.states.extend(log.state_for_checkpoint());
-            if let Some(content) = log.snapshot_for_checkpoint() {
+            if let Some(content) = log.producers_for_checkpoint() {
                 let dir = dir.clone();
                 job.snapshots.push(SnapshotWrite { base_offset, offset, content, dir, generation });
             }
@@ -138,8 +138,7 @@ impl<D: Disk> CheckpointJob<D> {
         for snapshot in &self.snapshots {
             let guarded = snapshot.dir.lock();
             if *guarded == Some(snapshot.generation) {
-                let path = snapshot.dir.snapshot_path(snapshot.offset);
-                ignore_deleted(replace_file(disk, &path, &[&snapshot.content]))?;
+                ignore_deleted(snapshot.write(disk))?;
             }
         }
         Checkpoint::store(disk, self.shard, &self.encoded)?;
@@ -149,11 +148,23 @@ impl<D: Disk> CheckpointJob<D> {
 }
 
 impl SnapshotWrite {
+    fn write<D: Disk>(&self, disk: &D) -> io::Result<()> {
+        match &self.content {
+            ProducerFile::Snapshot(content) => {
+                replace_file(disk, &self.dir.snapshot_path(self.offset), &[content.as_slice()])
+            }
+            ProducerFile::Changes(content) => {
+                let path = format!("{}/{PRODUCER_CHANGES_FILE}", self.dir.path());
+                replace_file(disk, &path, &[content.as_slice()])
+            }
+        }
+    }
+
     /// Removes the snapshots of earlier checkpoints. The one at the start of the segment stays,
     /// because a truncation may need it.
     fn remove_earlier<D: Disk>(&self, disk: &D) {
         let guarded = self.dir.lock();
-        if *guarded != Some(self.generation) {
+        if *guarded != Some(self.generation) || matches!(self.content, ProducerFile::Changes(_)) {
             return;
         }
         for entry in disk.list(self.dir.path()).unwrap_or_default() {

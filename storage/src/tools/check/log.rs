@@ -11,8 +11,8 @@ use crate::disk::{DirEntry, Disk, DiskFile, OpenMode, read_file, read_lossy};
 use crate::format::epochs::EpochCache;
 use crate::format::index::{IndexEntry, SegmentIndex};
 use crate::format::layout::{
-    LABEL_FILE, STATE_FILE, parse_offset_name, partition_dir, partition_of_dir, segment_name,
-    snapshot_name,
+    LABEL_FILE, PRODUCER_CHANGES_FILE, STATE_FILE, parse_offset_name, partition_dir,
+    partition_of_dir, segment_name, snapshot_name,
 };
 use crate::format::partition_state::PartitionState;
 use crate::format::scan::{CheckedScan, ScannedBatch, headers_crc_append, is_damage};
@@ -125,7 +125,7 @@ impl CheckReport {
                     Err(what) => headerless.push((base_offset, what)),
                 }
             } else if parse_offset_name(name, "index").is_none()
-                && ![STATE_FILE, LABEL_FILE].contains(&&**name)
+                && ![STATE_FILE, LABEL_FILE, PRODUCER_CHANGES_FILE].contains(&&**name)
             {
                 self.note_unknown_file(dir, name);
             }
