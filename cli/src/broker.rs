@@ -221,7 +221,7 @@ fn load(arguments: &BrokerArgs) -> Result<Loaded, CliError> {
 }
 
 fn read(arguments: &BrokerArgs) -> Result<Loaded, ConfigError> {
-    let mut builder = Sources::builder();
+    let mut builder = Sources::builder().available_memory(varve_runtime::available_memory());
     // A supervised broker ignores the system file and the environment, because its parent provides
     // the whole configuration.
     if !arguments.supervised {

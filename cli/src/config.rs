@@ -289,7 +289,8 @@ fn format_facts(key: &str, facts: &Facts, style: Style) -> String {
 }
 
 fn of_node(info: &KeyInfo, arguments: &ExplainArgs) -> Result<Facts, CliError> {
-    let mut builder = Sources::builder().system_file();
+    let mut builder =
+        Sources::builder().available_memory(varve_runtime::available_memory()).system_file();
     if let Some(path) = &arguments.config {
         builder = builder.file(path);
     }

@@ -127,7 +127,7 @@ impl Brokers for Varve {
         command.arg(&self.folder).args(self.is_secure.then_some("--secure"));
         if let Some(limit) = &self.memory_limit {
             // The brokers start without the limit, so they cannot choose this value themselves.
-            command.arg(format!("--set=memory.page_cache_bytes_max={}", limit.bytes() / 4));
+            command.arg(format!("--set=memory.bytes_max={}", limit.bytes()));
         }
         let child = command
             .args(self.settings.iter().map(|setting| format!("--set={setting}")))

@@ -2,7 +2,7 @@
 //!
 //! The structs in `schema` define the name, type, default and documentation of every key. The
 //! loader, `--dump-config`, `config/varve.toml` and `docs/configuration.md` are based on them.
-//! `validation` checks the values.
+//! `validation` checks the values. `memory_plan` computes the budgets that are not set.
 //!
 //! The configuration of topics and of the whole cluster is stored in the metadata log and changed by
 //! commands. The keys in `cluster_keys` supply its first values. For other such keys, the error
@@ -14,6 +14,7 @@ mod foreign;
 mod kubernetes;
 mod listeners;
 mod load;
+mod memory_plan;
 mod nearest;
 mod peer_names;
 mod problem;

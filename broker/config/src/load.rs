@@ -11,7 +11,7 @@ use toml::de::{DeTable, DeValue};
 use crate::kubernetes::is_service_variable;
 use crate::problem::{ConfigError, Location, Problem};
 use crate::schema::{BrokerConfig, Section, SetError};
-use crate::value::Raw;
+use crate::value::{ByteSize, Raw};
 use crate::{foreign, nearest};
 
 /// A file that every broker on the machine reads first, if it exists.
@@ -105,6 +105,7 @@ pub struct Sources {
     env: Vec<(String, String)>,
     sets: Vec<String>,
     flags: Vec<(String, String, String)>,
+    available_memory: Option<ByteSize>,
     problems: Vec<Problem>,
 }
 
@@ -183,6 +184,13 @@ impl SourcesBuilder {
         self
     }
 
+    /// Sets the default of `memory.bytes_max`. Without it, the budgets keep their plain defaults.
+    #[must_use]
+    pub fn available_memory(mut self, bytes: Option<u64>) -> Self {
+        self.sources.available_memory = bytes.map(ByteSize);
+        self
+    }
+
     #[must_use]
     pub fn build(self) -> Sources {
         self.sources
@@ -220,6 +228,12 @@ impl Sources {
                 Locations::both(location),
             );
         }
+        if let Some(available) = self.available_memory
+            && loader.config.memory.bytes_max.0 == 0
+        {
+            loader.config.memory.bytes_max = available;
+        }
+        loader.config.divide_memory(|key| loader.origins.contains_key(key));
         loader.finish()
     }
 }

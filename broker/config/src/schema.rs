@@ -345,9 +345,16 @@ settings! {
         }
     }
 
-    /// Memory limits. Requests, responses, replication and fetch sessions each have their own
-    /// budget.
+    /// Memory limits. Usually only `bytes_max` needs to be set. The other keys follow from it, unless
+    /// you set them. Budgets for stored state, such as groups, grow in proportion to it. The others
+    /// reach the listed defaults at about 4 GiB. `varve broker --dump-config` prints the values.
     MemoryConfig {
+        /// Memory for the whole broker, with its page cache. The keys of this section,
+        /// `storage.compaction_bytes_max`, `limits.request_bytes_max` and `limits.connections_max`
+        /// follow from it, unless they are set. Their sum fits from 512 MiB up. 0: the memory limit of
+        /// the broker's cgroup. Without one, half of the machine up to 2 GiB, or a quarter if that is
+        /// more.
+        bytes_max: ByteSize = ByteSize(0);
         /// Memory for client requests while they are received and handled, including the memory for
         /// decoding them. Further requests wait on their sockets.
         request_bytes_max: ByteSize = ByteSize::mib(128);
@@ -376,19 +383,21 @@ settings! {
         shard_queue_bytes_max: ByteSize = ByteSize::mib(64);
         /// How much appended data stays in the page cache, for consumers and followers. Older data
         /// is read from the disk. The log shards get equal parts. Replicas without consumers share
-        /// an eighth. Journals do not count. If the broker's cgroup has a memory limit, the value is at
-        /// most a quarter of that limit. 0: the kernel decides.
+        /// an eighth. Journals do not count. If unset, it gets what the other budgets leave, up to
+        /// a quarter of `bytes_max`. 0: the kernel decides.
         page_cache_bytes_max: ByteSize = ByteSize::mib(1024);
     }
 
     /// Limits for clients.
     LimitsConfig {
-        /// Maximum size of a request. A larger request closes the connection.
+        /// Maximum size of a request. A larger request closes the connection. If unset, it is
+        /// at most `memory.request_bytes_max`.
         request_bytes_max: ByteSize = ByteSize::mib(100);
         /// Maximum record bytes in a fetch response, whatever the client requests.
         fetch_bytes_max: ByteSize = ByteSize::mib(55);
         /// Maximum number of open connections of all clients. At the limit, the user with the most
-        /// connections loses one for each that another user opens.
+        /// connections loses one for each that another user opens. If unset, it is lower on a broker
+        /// with little memory.
         connections_max: u32 = 10_000;
         /// Maximum number of requests of one connection that are handled at the same time.
         connection_requests_max: u32 = 64;

@@ -132,8 +132,6 @@ pub struct Resources {
     pub processors: usize,
     /// The maximum number of file descriptors.
     pub open_files_max: u64,
-    /// The memory limit of its container, which includes the page cache.
-    pub memory_bytes_max: Option<u64>,
 }
 
 /// A port that listens for connections.

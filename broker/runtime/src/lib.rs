@@ -24,4 +24,5 @@ pub use current::{enter, with_environment};
 pub use environment::{
     Acceptor, BoxFuture, Environment, Executor, Job, Resources, Signal, Socket, Stream, ThreadKind,
 };
+pub use os::cgroup::available_memory;
 pub use os::{set_client_keepalive, set_keepalive};

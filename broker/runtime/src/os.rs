@@ -1,7 +1,7 @@
 //! The environment in production: the operating system, with tokio as the executor.
 #![expect(clippy::disallowed_methods, reason = "this is the one file that reads clocks and spawns")]
 
-mod cgroup;
+pub(crate) mod cgroup;
 
 use std::io;
 use std::net::SocketAddr;
@@ -136,7 +136,6 @@ impl Environment for OperatingSystem {
         Resources {
             processors: std::thread::available_parallelism().map_or(1, usize::from),
             open_files_max: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
-            memory_bytes_max: cgroup::memory_bytes_max(),
         }
     }
 

@@ -9,8 +9,8 @@ use varve_protocol::messages::describe_lag::LagSample;
 const AGE_MS_MAX: i64 = 3_600_000;
 /// Samples are at least five seconds apart. This limit matters only after a jump of the clock.
 const SAMPLES_MAX: usize = 1_024;
-/// For the rows of topics and groups. With the samples, the history stays below 16 MiB.
-const ROW_BYTES_MAX: usize = 15 << 20;
+/// The memory for the samples without their rows.
+const SAMPLE_BYTES: usize = 1 << 20;
 
 /// Stands for the name of a topic or a group, which can be long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,13 +46,19 @@ struct Rows {
     groups: Box<[(NameHash, LagRow)]>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct History {
+    /// For the rows of topics and groups.
+    row_bytes_max: usize,
     /// Oldest first. At the limit of memory, the oldest samples lose their rows.
     samples: VecDeque<(ActivitySample, Option<Rows>)>,
 }
 
 impl History {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { row_bytes_max: bytes_max.saturating_sub(SAMPLE_BYTES), samples: VecDeque::new() }
+    }
+
     pub(crate) fn push(
         &mut self,
         sample: ActivitySample,
@@ -69,7 +75,7 @@ impl History {
             bytes += rows
                 .as_ref()
                 .map_or(0, |rows| size_of_val(&*rows.topics) + size_of_val(&*rows.groups));
-            rows.take_if(|_| bytes > ROW_BYTES_MAX);
+            rows.take_if(|_| bytes > self.row_bytes_max);
         }
     }
 
@@ -131,7 +137,7 @@ mod tests {
     fn many_groups_shorten_their_own_history_but_not_that_of_the_broker() {
         let row = LagRow { records: 7, ..LagRow::default() };
         let groups: Vec<_> = (0..10_000).map(|number| (NameHash(number), row)).collect();
-        let mut history = History::default();
+        let mut history = History::new(16 << 20);
         for time_ms in (0..=2 * AGE_MS_MAX).step_by(30_000) {
             let groups = [&groups[1..], &[(NameHash::of("g"), row)]].concat();
             history.push(ActivitySample { time_ms, ..<_>::default() }, Vec::new(), groups);

@@ -56,6 +56,25 @@ pub struct TierLimits {
     pub backups_kept: usize,
 }
 
+impl TierLimits {
+    /// The defaults, with `bytes_max` of memory for uploads, and as much again for downloads.
+    #[must_use]
+    pub fn within(bytes_max: usize) -> Self {
+        let default = Self::default();
+        let list_bytes_max = bytes_max / 8;
+        let cache_bytes_max = bytes_max - list_bytes_max;
+        let cached_blocks = cache_bytes_max / default.block_bytes_max;
+        Self {
+            segment_bytes_max: default.segment_bytes_max.min(bytes_max / 2),
+            upload_bytes_max: bytes_max,
+            cache_bytes_max,
+            list_bytes_max,
+            read_ahead_blocks_max: default.read_ahead_blocks_max.min(cached_blocks / 2),
+            ..default
+        }
+    }
+}
+
 impl Default for TierLimits {
     fn default() -> Self {
         Self {

@@ -47,6 +47,15 @@ impl DescriptorPlan {
         plan
     }
 
+    /// Allows at most `total` connections without a login on all ports together. Clients get at
+    /// least three quarters of them, unless they have their maximum.
+    #[must_use]
+    pub fn with_logins_max(self, total: usize) -> Self {
+        let logins_max = self.logins_max.min(total / 4 * 3);
+        let side_port_max = self.side_port_max.min((total - logins_max) / 2);
+        Self { logins_max, side_port_max, ..self }
+    }
+
     /// Divides `allowed` descriptors: one part for the rest of the process, at most a quarter for
     /// segments, half as many for responses, and the remainder for connections. A quarter of
     /// those are for logins, and a sixteenth each for the internal and the HTTP port.
@@ -77,6 +86,14 @@ impl DescriptorPlan {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn little_memory_allows_fewer_logins() {
+        let plan = DescriptorPlan::divide(1 << 20, 10_000, 1);
+        assert_eq!(plan.with_logins_max(4_096), plan);
+        let small = plan.with_logins_max(272);
+        assert_eq!([small.logins_max, small.side_port_max], [204, 34]);
+    }
 
     #[track_caller]
     fn check(allowed: u64, shards: u32, connections_max: usize, shard_files_max: usize) {

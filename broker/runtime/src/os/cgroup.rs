@@ -1,11 +1,33 @@
-//! The memory limit of the process's container.
+//! The memory that the process may use: the limit of its container, or a share of the machine.
 
 use std::fs;
 use std::path::Path;
 
-pub(super) fn memory_bytes_max() -> Option<u64> {
+/// Version 1 of cgroups reports a number near `i64::MAX` if there is no limit.
+const LIMIT_BYTES_MAX: u64 = 1 << 60;
+/// A broker without a limit takes half of a small machine, up to this amount.
+const SMALL_MACHINE_SHARE_BYTES_MAX: u64 = 2 << 30;
+
+/// The default of `memory.bytes_max`. `None` if the system does not report its memory.
+#[must_use]
+pub fn available_memory() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    memory_limit(Path::new("/sys/fs/cgroup"), &groups)
+    let machine = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    choose_memory(memory_limit(Path::new("/sys/fs/cgroup"), &groups), machine_bytes(&machine))
+}
+
+/// Without a limit, the broker shares the machine with other programs, maybe with other brokers.
+fn choose_memory(limit: Option<u64>, machine: Option<u64>) -> Option<u64> {
+    let share = machine.map(|bytes| (bytes / 2).min(SMALL_MACHINE_SHARE_BYTES_MAX).max(bytes / 4));
+    let limit = limit.filter(|limit| *limit <= machine.unwrap_or(LIMIT_BYTES_MAX));
+    limit.or(share.map(|bytes| bytes >> 20 << 20))
+}
+
+/// Reads the content of `/proc/meminfo`.
+fn machine_bytes(text: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
+    kib.checked_mul(1_024)
 }
 
 /// The lowest memory limit of this process's cgroups. `groups` is the content of
@@ -34,6 +56,17 @@ fn memory_limit(mount: &Path, groups: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_broker_without_a_limit_takes_a_share_of_the_machine() {
+        let machine = machine_bytes("MemTotal:       25165824 kB\nMemFree:  1 kB\n");
+        let unlimited = Some(9_223_372_036_854_771_712);
+        assert_eq!(choose_memory(Some(20 << 30), machine), Some(20 << 30));
+        assert_eq!(choose_memory(unlimited, machine), Some(6 << 30));
+        assert_eq!(choose_memory(None, Some(6 << 30)), Some(2 << 30));
+        assert_eq!(choose_memory(None, Some(1 << 30)), Some(512 << 20));
+        assert_eq!(choose_memory(unlimited, None), None);
+    }
 
     #[test]
     fn the_lowest_limit_of_a_cgroup_and_its_parents_counts() {

@@ -32,9 +32,6 @@ const READERS_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for a whole connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// For the responses that clients have not read yet. The console has its own budget, because every
-/// user may use it, and must not keep scrapes out.
-const UNREAD_BYTES_MAX: usize = 128 << 20;
 /// Smaller responses need no budget, so probes always work.
 const SMALL_RESPONSE_BYTES_MAX: usize = 64 << 10;
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
@@ -49,6 +46,9 @@ pub struct PortOptions {
     pub console: Option<Router>,
     /// At the limit, the address with the most connections loses its oldest.
     pub connections_max: usize,
+    /// For the responses that clients have not read yet. The console has its own budget of this size,
+    /// because every user may use it, and must not keep scrapes out.
+    pub unread_bytes_max: usize,
 }
 
 struct Port {
@@ -75,7 +75,7 @@ pub fn serve(
     let runtime = builder.max_blocking_threads(READERS).enable_all().build()?;
     let admission = Admission::new(options.connections_max, 0, Turns::new(1));
     let router = router(Arc::clone(&observed));
-    let unread = [UNREAD_BYTES_MAX; 2].map(UnreadBudget::new);
+    let unread = [options.unread_bytes_max; 2].map(UnreadBudget::new);
     let port = Arc::new(Port { options, admission, observed, router, unread });
     let served = runtime.block_on(async move {
         listener.set_nonblocking(true)?;

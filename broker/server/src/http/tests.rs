@@ -100,8 +100,13 @@ fn with_port(node: &Arc<Node>, test: impl FnOnce(SocketAddr)) {
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let observed = Arc::clone(node) as Arc<dyn MonitoredBroker>;
     std::thread::scope(|scope| {
-        let options =
-            PortOptions { tls: None, hosts: Hosts::default(), console: None, connections_max: 8 };
+        let options = PortOptions {
+            tls: None,
+            hosts: Hosts::default(),
+            console: None,
+            connections_max: 8,
+            unread_bytes_max: 128 << 20,
+        };
         let server = scope.spawn(move || serve(listener, options, observed, stopped));
         test(address);
         stop.send(()).expect("the server waits for it");

@@ -10,6 +10,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use varve_config::BrokerConfig;
 use varve_runtime::with_environment;
+use varve_tier::TierLimits;
 
 use super::audit_file::AuditFile;
 use super::signals::ShutdownSignals;
@@ -58,7 +59,8 @@ pub fn start(
     let runtime = builder.build()?;
     let (launched, http, signals) = runtime.block_on(async {
         let signals = ShutdownSignals::catch()?;
-        let bound = Bound::new(Arc::clone(&config), Setup::default())?;
+        let tier = TierLimits::within(config.memory.tiering_bytes_max().as_usize());
+        let bound = Bound::new(Arc::clone(&config), Setup { tier, ..Setup::default() })?;
         let http = config
             .http
             .bind

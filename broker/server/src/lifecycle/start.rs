@@ -46,6 +46,7 @@ use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::marker_writer::MarkerWriter;
 use crate::coordinator::transactions::{MarkerSender, TransactionCoordinator};
 use crate::handlers::ClientService;
+use crate::history::History;
 use crate::http::{Hosts, MonitoredBroker, PortOptions};
 use crate::lag::LagMeter;
 use crate::lease::Lease;
@@ -198,7 +199,16 @@ impl Bound {
             resources.open_files_max,
             config.limits.connections_max,
             shard_count.max(data_dir.shard_count()),
-        );
+        )
+        .with_logins_max(config.memory.logins_max());
+        if let Some(sum) = config.overcommitted_memory() {
+            tracing::warn!(
+                budget_bytes = sum.0,
+                bytes_max = config.memory.bytes_max.0,
+                "memory budgets exceed memory.bytes_max; lower or remove the keys that override \
+                 them, or give the broker more memory"
+            );
+        }
         let mut secrets = Secrets::read(&config)?;
         secrets.security.admin_password =
             setup.admin_password.clone().or(secrets.security.admin_password);
@@ -238,7 +248,13 @@ impl Bound {
         let tls = self.secrets.http.clone();
         let hosts = Hosts::of(&self.config);
         let console = (self.config.http.console != "off").then_some(console);
-        PortOptions { tls, hosts, console, connections_max: self.descriptors.side_port_max }
+        PortOptions {
+            tls,
+            hosts,
+            console,
+            connections_max: self.descriptors.side_port_max,
+            unread_bytes_max: self.config.memory.unread_http_bytes_max().as_usize(),
+        }
     }
 
     /// `http` is only logged.
@@ -446,7 +462,7 @@ impl Joined {
             lease: Lease::default(),
             health_samples: Mutex::default(),
             lag,
-            history: Mutex::default(),
+            history: Mutex::new(History::new(config.memory.history_bytes_max().as_usize())),
             workers: spawn::executor(),
             descriptors,
             is_suspended: watch::Sender::new(false),
@@ -470,7 +486,7 @@ impl Joined {
     }
 
     fn shard_settings(&self, budgets: &StateBudgets) -> ShardSettings {
-        let Bound { config, setup, resources, descriptors, data_dir, monitor, .. } = &self.bound;
+        let Bound { config, setup, descriptors, data_dir, monitor, .. } = &self.bound;
         let image = self.metadata.image();
         let cluster_id = ClusterId::parse(image.cluster_id());
         let (broker_epoch, broker_epoch_min) = log_epochs(&image, self.metadata.broker_id());
@@ -487,7 +503,6 @@ impl Joined {
             compaction_memory: CompactionMemory::new(config.storage.compaction_bytes_max.0),
             page_cache_bytes_max: page_cache::bytes_per_shard(
                 config.memory.page_cache_bytes_max.0,
-                resources.memory_bytes_max,
                 self.bound.shard_count,
             ),
             open_files_max: descriptors.shard_files_max.min(setup.storage.open_files_max),

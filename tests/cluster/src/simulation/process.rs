@@ -184,7 +184,7 @@ impl Environment for SimThread {
     }
 
     fn resources(&self) -> Resources {
-        Resources { processors: 2, open_files_max: 65_536, memory_bytes_max: None }
+        Resources { processors: 2, open_files_max: 65_536 }
     }
 
     fn exit(&self) {

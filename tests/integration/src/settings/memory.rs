@@ -18,6 +18,10 @@ const BROKER_RESOURCE: i8 = 4;
 /// A lane between brokers that uses `memory.replication_bytes_max`.
 const FORWARD_LANE: i8 = 2;
 
+pub(super) fn response_budget_mib(trial: &Trial<'_>) -> String {
+    (trial.broker.metric("varve_memory_limit_bytes{part=\"responses\"}") >> 20).to_string()
+}
+
 /// Returns what happens to a client that sends half of a large request while others need memory.
 pub(super) fn half_large_request(trial: &Trial<'_>) -> String {
     let mut connection = topic(trial);

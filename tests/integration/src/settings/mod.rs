@@ -195,6 +195,8 @@ static EFFECTS: &[Effect] = &[
         ("closed", "open"),
     )
     .with(MEMBER),
+    effect(&[("memory.bytes_max", "\"512MiB\"")], response_budget_mib, ("64", "14"))
+        .instead_of(&[("memory.bytes_max", "\"4GiB\"")]),
     effect(&[("memory.fetch_session_bytes_max", "1")], fetch_session, ("given", "none")),
     effect(
         &[("memory.connection_bytes_max", "\"1KiB\"")],
