@@ -227,6 +227,14 @@ groups:
           summary: Broker {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its connections.
           runbook_url: file:///usr/share/doc/varve/monitoring.md#varveconnectionsnearlimit
 
+      - alert: VarveBudgetNearlyFull
+        expr: varve_budget_nearly_full == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Broker {{ $labels.instance }} is close to its limit {{ $labels.key }}.
+          runbook_url: file:///usr/share/doc/varve/monitoring.md#varvebudgetnearlyfull
+
       - alert: VarveConfigReloadFailed
         expr: varve_config_last_reload_successful == 0
         for: 5m

@@ -289,6 +289,16 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'varve_budget_nearly_full{cluster="c", instance="a", key="groups.groups_max"}', values: 1x20}
+      - {series: 'varve_budget_nearly_full{cluster="c", instance="b", key="groups.groups_max"}', values: 0x20}
+    alert_rule_test: [{alertname: VarveBudgetNearlyFull, eval_time: 4m, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="VarveBudgetNearlyFull", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{cluster="c", instance="a", key="groups.groups_max", severity="warning"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'varve_config_last_reload_successful{cluster="c", instance="a"}', values: 0x20}
       - {series: 'varve_config_last_reload_successful{cluster="c", instance="b"}', values: 1x20}
     alert_rule_test: [{alertname: VarveConfigReloadFailed, eval_time: 4m, exp_alerts: []}]

@@ -6,7 +6,7 @@
 use std::fmt;
 
 use crate::acl::Resource;
-use crate::codec::{Text, coded, variants};
+use crate::codec::{NEVER, Text, coded, message, variants};
 use crate::vocabulary::{Offset, PartitionIndex};
 
 variants! {
@@ -40,10 +40,41 @@ variants! {
         16 => LookupFailure { broker: i32, error: Text },
         /// The last round of compaction has failed for this many partitions.
         17 => FailedCompactions { count: u64 },
+        /// The largest owner will soon reach the limit that the configuration key `key` sets, or has
+        /// reached it. `owners` has the largest first, and is empty for a client that may not see users.
+        18 => BudgetNearlyFull { state: StateKind, key: String, held: u64, limit: u64, owners: Vec<OwnerUsage> },
+        /// The budgets together allow more than `memory.bytes_max`.
+        19 => MemoryOvercommitted { budget_bytes: u64, bytes_max: u64 },
+    }
+}
+
+message! {
+    /// What one user or address holds of a budget.
+    #[derive(Eq, PartialOrd, Ord)]
+    pub struct OwnerUsage, versions 0..=0, flexible NEVER {
+        /// A principal, or the address of a client without a login.
+        owner: Text = Text::default(), 0..;
+        /// In bytes or in entries, like the limit.
+        amount: u64 = 0, 0..;
+    }
+}
+
+impl OwnerUsage {
+    /// Cuts a name that is too long to be encoded.
+    pub fn new(owner: impl ToString, amount: u64) -> Self {
+        Self { owner: Text::new(owner), amount }
     }
 }
 
 coded! {
+    /// What clients leave on a broker, within a budget.
+    StateKind {
+        Groups = 0 => "groups",
+        Transactions = 1 => "transactions",
+        Sessions = 2 => "sessions of consumers",
+        Producers = 3 => "producers",
+    }
+
     /// Why a broker that is alive cannot serve its partitions well. The metadata log stores the codes.
     BrokerFault {
         /// A write or sync has failed.
@@ -121,6 +152,8 @@ impl Condition {
             | Self::HiddenBucketDamage
             | Self::HiddenTopics
             | Self::LookupFailure { .. }
+            | Self::BudgetNearlyFull { .. }
+            | Self::MemoryOvercommitted { .. }
             | Self::Other => Resource::CLUSTER,
         }
     }
@@ -136,6 +169,13 @@ impl Condition {
         }
         visible.dedup();
         visible
+    }
+
+    /// Removes the names and addresses of clients.
+    pub fn hide_owners(&mut self) {
+        if let Self::BudgetNearlyFull { owners, .. } = self {
+            owners.clear();
+        }
     }
 
     fn without_name(&self) -> Option<Self> {
@@ -217,6 +257,17 @@ impl fmt::Display for Condition {
             Self::LookupFailure { broker, error } => {
                 write!(f, "cannot reach broker {broker}, and has {error}")
             }
+            Self::BudgetNearlyFull { state, key, .. } => write!(
+                f,
+                "is close to its limit for {state}, {key}; `varve why slow` names the largest owners"
+            ),
+            Self::MemoryOvercommitted { budget_bytes, bytes_max } => write!(
+                f,
+                "has memory budgets of {} MiB, but memory.bytes_max is {} MiB; lower or remove the \
+                 keys that override the budgets, or give it more memory",
+                budget_bytes.div_ceil(1 << 20),
+                bytes_max >> 20
+            ),
             Self::Other => f.write_str("has a condition that only a newer release can print"),
         }
     }
@@ -226,6 +277,24 @@ impl fmt::Display for Condition {
 mod tests {
     use super::*;
     use crate::codec::{Field, Reader, Writer};
+
+    #[test]
+    fn the_owners_of_a_budget_are_encoded_unless_they_are_hidden() {
+        let with_owners = |owners| Condition::BudgetNearlyFull {
+            state: StateKind::Groups,
+            key: "groups.groups_max".to_owned(),
+            held: 8,
+            limit: 10,
+            owners,
+        };
+        let mut condition = with_owners(vec![OwnerUsage::new("User:ann", 7)]);
+        let mut writer = Writer::new();
+        condition.encode(&mut writer, 4, true).unwrap();
+        let mut reader = Reader::new(writer.into_bytes());
+        assert_eq!(Condition::decode(&mut reader, 4, true).unwrap(), condition);
+        condition.hide_owners();
+        assert_eq!(condition, with_owners(Vec::new()));
+    }
 
     #[test]
     fn conditions_of_a_newer_release_do_not_hide_the_others() {

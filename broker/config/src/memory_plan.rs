@@ -40,6 +40,7 @@ const SETTINGS: &[Setting] = &[
     setting!(memory.fetch_session_bytes_max, Size::Transient(32, 32), 100),
     setting!(storage.compaction_bytes_max, Size::Transient(64, 128), 100),
     setting!(memory.group_bytes_max, Size::Stored(224), 100),
+    setting!(memory.producer_bytes_max, Size::Stored(200), 100),
     // The last commits of evicted IDs add as much again.
     setting!(memory.transaction_bytes_max, Size::Stored(64), 200),
     // These two limit requests, which hold their memory until their batches are written.
@@ -52,14 +53,13 @@ const LOGINS: Size = Size::Transient(128, 416);
 const UNREAD_HTTP: Size = Size::Transient(16, 128);
 const TIERING: Size = Size::Transient(64, 128);
 const HISTORY: Size = Size::Transient(16, 16);
-const PRODUCERS: Size = Size::Stored(200);
 /// Stays free for topics and partitions, and for what the allocator keeps.
 const RESERVE: Size = Size::Stored(88);
 
 /// The parts without a key. The console and the other HTTP paths have one `UNREAD_HTTP` each, and
 /// uploads and downloads one `TIERING` each.
 const OTHER_PARTS: &[Size] =
-    &[LOGINS, UNREAD_HTTP, UNREAD_HTTP, TIERING, TIERING, HISTORY, PRODUCERS, RESERVE];
+    &[LOGINS, UNREAD_HTTP, UNREAD_HTTP, TIERING, TIERING, HISTORY, RESERVE];
 
 /// A key that follows from `memory.bytes_max` unless it is set.
 struct Setting {

@@ -42,6 +42,7 @@ pub async fn doctor(admin: &Admin, facts: &Facts) -> Vec<Finding> {
         findings.extend(slow_syncs(*id, activity));
         findings.extend(low_limits(*id, activity));
     }
+    findings.extend(facts.full_budgets(|_| true));
     findings.extend(fragile_topics(facts));
     for group in lags.values().flatten() {
         let near = group.topics.iter().filter(|topic| {
@@ -55,13 +56,15 @@ pub async fn doctor(admin: &Admin, facts: &Facts) -> Vec<Finding> {
         let Ok(risk) = risk.await else { break };
         findings.extend(risk);
     }
-    // Findings above cover these two.
+    // Findings above cover these.
     let warnings = facts.overview.health().warnings.into_iter();
     let warnings = warnings.filter(|warning| {
         !matches!(
             warning,
             Warning::Broker {
-                condition: Condition::OnlyReplica { .. } | Condition::CertificateExpired { .. },
+                condition: Condition::OnlyReplica { .. }
+                    | Condition::CertificateExpired { .. }
+                    | Condition::BudgetNearlyFull { .. },
                 ..
             }
         )

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use varve_client::acl::{Operation, Resource};
+use varve_client::condition::StateKind;
 use varve_client::quota::QuotaKey;
 use varve_client::{
     Admin, AdminError, Client, ConfigEntry, ConfigResource, ErrorCode, GroupDescription, GroupLag,
@@ -42,6 +43,7 @@ pub async fn why_group(
     let resource = Resource::group(name);
     let mut join_denials = facts.denials_on(resource, |operation| operation == Operation::Read);
     let other_denials = facts.denials_on(resource, |operation| operation != Operation::Read);
+    let full_budgets = facts.full_budgets(|state| state == StateKind::Groups);
     let admin = client.admin();
     let (lag, group) = match tokio::try_join!(admin.describe_lag(name), admin.describe_group(name))
     {
@@ -49,7 +51,7 @@ pub async fn why_group(
         Err(error) => {
             let mut findings =
                 if error.is_retriable() { facts.broker_causes(|_| true) } else { Vec::new() };
-            findings.extend(join_denials.into_iter().chain(other_denials));
+            findings.extend(join_denials.into_iter().chain(full_budgets).chain(other_denials));
             return if findings.is_empty() { Err(error) } else { Ok(findings) };
         }
     };
@@ -79,6 +81,7 @@ pub async fn why_group(
     // Anybody can cause a denial. It comes before the symptoms only if it can explain them.
     if lag.members == 0 {
         findings.append(&mut join_denials);
+        findings.extend(full_budgets);
     }
     let unread = lag.topics.iter().filter(|topic| topic.records > 0);
     let read_denials = unread.flat_map(|topic| {

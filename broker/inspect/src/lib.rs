@@ -1,12 +1,13 @@
 //! Reads the state of a cluster through the client, and explains its problems. The command line and
 //! the console both use it.
 //!
-//! [`Facts`] are gathered once. The rules in `brokers`, `bucket`, `partition`, `group`, `slow` and `doctor` turn them
-//! into [`Finding`]s, with the most direct cause first.
+//! [`Facts`] are gathered once. The rules in `brokers`, `bucket`, `budgets`, `partition`, `group`, `slow` and
+//! `doctor` turn them into [`Finding`]s, with the most direct cause first.
 #![forbid(unsafe_code)]
 
 mod brokers;
 mod bucket;
+mod budgets;
 mod doctor;
 mod facts;
 mod finding;

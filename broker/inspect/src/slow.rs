@@ -52,6 +52,7 @@ pub fn why_slow(facts: &Facts) -> Vec<Finding> {
             ));
         }
     }
+    findings.extend(facts.full_budgets(|_| true));
     let bytes_left: u64 = facts.activity.values().map(|activity| activity.move_bytes_left).sum();
     if bytes_left > 0 {
         let event = facts

@@ -1,7 +1,9 @@
 //! The budgets for state that clients leave on this broker.
 
-use varve_budget::Budget;
+use varve_budget::{Budget, BudgetUsage};
 use varve_config::BrokerConfig;
+use varve_protocol::condition::{Condition, OwnerUsage, StateKind};
+use varve_runtime::metrics::{Exposition, Kind};
 
 /// The partitions of all share sessions. It allows 250 in each of Kafka's 2,000 sessions.
 const SHARE_PARTITIONS_MAX: u64 = 500_000;
@@ -37,6 +39,117 @@ impl StateBudgets {
             fetch_sessions: Budget::new(memory.fetch_session_bytes_max.0),
             share_session_count: Budget::new(config.groups.share_sessions_max.into()),
             share_partition_count: Budget::new(SHARE_PARTITIONS_MAX),
+        }
+    }
+
+    /// The budgets that are nearly full, with their largest owners.
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        self.list().iter().filter_map(NamedBudget::condition).collect()
+    }
+
+    pub(crate) fn write_metrics(&self, out: &mut Exposition) {
+        type Read = fn(&BudgetUsage) -> u64;
+        let families: [(&str, &str, Read); 3] = [
+            (
+                "varve_budget_used",
+                "Bytes or entries that clients hold of the budget with this configuration `key`.",
+                |usage| usage.held,
+            ),
+            ("varve_budget_limit", "Bytes or entries that the budget allows.", |usage| usage.limit),
+            (
+                "varve_budget_nearly_full",
+                "1 if the largest owner holds 80 % of what the budget allows it.",
+                |usage| usage.is_nearly_full().into(),
+            ),
+        ];
+        let list = self.list();
+        let usages: Vec<_> = list.iter().map(|named| (named.key, named.budget.usage())).collect();
+        for (name, help, read) in families {
+            out.family(name, Kind::Gauge, help);
+            for (key, usage) in &usages {
+                out.count(name, &[("key", *key)], read(usage));
+            }
+        }
+    }
+
+    fn list(&self) -> Vec<NamedBudget<'_>> {
+        // Without `..`, a new budget does not compile until it is listed. The partitions of share
+        // sessions have no key that an operator could raise.
+        let Self {
+            groups,
+            group_count,
+            transactions,
+            transactional_id_count,
+            producers,
+            fetch_sessions,
+            share_session_count,
+            share_partition_count: _,
+        } = self;
+        let table = [
+            ("memory.group_bytes_max", StateKind::Groups, groups),
+            ("groups.groups_max", StateKind::Groups, group_count),
+            ("memory.transaction_bytes_max", StateKind::Transactions, transactions),
+            ("transactions.ids_max", StateKind::Transactions, transactional_id_count),
+            ("memory.fetch_session_bytes_max", StateKind::Sessions, fetch_sessions),
+            ("groups.share_sessions_max", StateKind::Sessions, share_session_count),
+            ("memory.producer_bytes_max", StateKind::Producers, producers),
+        ];
+        table.into_iter().map(|(key, state, budget)| NamedBudget { key, state, budget }).collect()
+    }
+}
+
+struct NamedBudget<'a> {
+    /// The configuration key of its limit. It contains `bytes` unless the budget counts entries.
+    key: &'static str,
+    state: StateKind,
+    budget: &'a Budget,
+}
+
+impl NamedBudget<'_> {
+    fn condition(&self) -> Option<Condition> {
+        let usage = Some(self.budget.usage()).filter(BudgetUsage::is_nearly_full)?;
+        let owners = usage.largest.iter().map(|(owner, amount)| OwnerUsage::new(owner, *amount));
+        Some(Condition::BudgetNearlyFull {
+            state: self.state,
+            key: self.key.to_owned(),
+            held: usage.held,
+            limit: usage.limit,
+            owners: owners.collect(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_budget::Owner;
+
+    use super::*;
+
+    #[test]
+    fn a_budget_is_reported_before_it_rejects() {
+        let mut config = BrokerConfig::default();
+        config.groups.groups_max = 100;
+        let budgets = StateBudgets::new(&config);
+        assert_eq!(budgets.conditions(), []);
+
+        let owner = Owner::Principal("User:ann".into());
+        let _charge = budgets.group_count.take(&owner, 60).unwrap();
+        let expected = Condition::BudgetNearlyFull {
+            state: StateKind::Groups,
+            key: "groups.groups_max".to_owned(),
+            held: 60,
+            limit: 100,
+            owners: vec![OwnerUsage::new("User:ann", 60)],
+        };
+        assert_eq!(budgets.conditions(), [expected]);
+    }
+
+    #[test]
+    fn each_budget_names_a_configuration_key() {
+        let keys = BrokerConfig::keys();
+        let budgets = StateBudgets::new(&BrokerConfig::default());
+        for named in budgets.list() {
+            assert!(keys.iter().any(|key| key.name == named.key), "{}", named.key);
         }
     }
 }

@@ -42,6 +42,13 @@ impl Broker {
             broker: broker.0,
             error: Text::new(error),
         }));
+        conditions.extend(self.budgets.conditions());
+        conditions.extend(self.config.overcommitted_memory().map(|sum| {
+            Condition::MemoryOvercommitted {
+                budget_bytes: sum.0,
+                bytes_max: self.config.memory.bytes_max.0,
+            }
+        }));
         conditions.extend(self.security.conditions());
         conditions.extend(self.remote.conditions());
         conditions

@@ -163,6 +163,7 @@ impl MonitoredBroker for BrokerMonitor {
             broker.write_replication(&lags, out);
             broker.security.tenants.users.write(out);
             broker.memory.write(out);
+            broker.budgets.write_metrics(out);
             broker.remote.write_metrics(out);
             broker.metadata.write_quorum(out);
             broker.write_clock(out);

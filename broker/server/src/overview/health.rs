@@ -72,6 +72,8 @@ impl Problem {
             | Condition::AuditLogUnwritable { .. }
             | Condition::HiddenTopics
             | Condition::LookupFailure { .. }
+            | Condition::BudgetNearlyFull { .. }
+            | Condition::MemoryOvercommitted { .. }
             | Condition::Other => None,
         }
     }

@@ -134,8 +134,12 @@ impl Gate {
         self.allows(operation, resource)
     }
 
-    /// Removes the names that the client may not describe.
-    pub(crate) fn visible(&self, conditions: Vec<Condition>) -> Vec<Condition> {
+    /// Removes the names that the client may not describe. Listing users needs Describe on the
+    /// cluster.
+    pub(crate) fn visible(&self, mut conditions: Vec<Condition>) -> Vec<Condition> {
+        if !self.allows(Operation::Describe, Resource::CLUSTER) {
+            conditions.iter_mut().for_each(Condition::hide_owners);
+        }
         Condition::visible(conditions, |resource| self.shows(Operation::Describe, resource))
     }
 

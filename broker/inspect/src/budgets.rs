@@ -1,0 +1,87 @@
+//! Budgets that are nearly full: who holds them, and how to free them.
+
+use varve_client::condition::{Condition, StateKind};
+
+use crate::facts::Facts;
+use crate::finding::Finding;
+use crate::units::{count, size};
+
+impl Facts {
+    /// One finding for each wanted budget that a broker reports as nearly full.
+    pub(crate) fn full_budgets(&self, is_wanted: impl Fn(StateKind) -> bool) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        for broker in &self.overview.brokers {
+            let conditions = broker.conditions.iter();
+            findings.extend(
+                conditions.filter_map(|condition| full_budget(broker.id, condition, &is_wanted)),
+            );
+        }
+        findings
+    }
+}
+
+fn full_budget(
+    broker: i32,
+    condition: &Condition,
+    is_wanted: &dyn Fn(StateKind) -> bool,
+) -> Option<Finding> {
+    let Condition::BudgetNearlyFull { state, key, held, limit, owners } = condition else {
+        return None;
+    };
+    if !is_wanted(*state) {
+        return None;
+    }
+    let amount = |number: u64| if key.contains("bytes") { size(number) } else { count(number) };
+    let cause = format!("broker {broker} is close to its limit for {state}, {key}");
+    let mut finding = Finding::new("full-budget", cause).evidence(format!(
+        "{} of {} are in use, and the largest owner reaches its limit first",
+        amount(*held),
+        amount(*limit)
+    ));
+    for usage in owners {
+        finding = finding.evidence(format!("{} holds {}", usage.owner, amount(usage.amount)));
+    }
+    Some(match state {
+        StateKind::Groups => finding.next(
+            "find the groups that nobody uses, and remove them with `varve group delete GROUP...`; \
+             or raise the limit",
+            "varve group list --states Empty",
+        ),
+        StateKind::Transactions => finding.next(
+            "end abandoned transactions with `varve txn abort ID`; unused IDs expire after \
+             transactions.id_expiration_ms; or raise the limit",
+            "varve txn list",
+        ),
+        StateKind::Sessions => finding.next(
+            "stop the consumers that nobody needs, or raise the limit",
+            format!("varve config explain {key}"),
+        ),
+        StateKind::Producers => finding.next(
+            "make the application reuse its producers; unused ones expire after \
+             limits.producer_id_expiration_ms; or raise the limit",
+            format!("varve config explain {key}"),
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_client::condition::OwnerUsage;
+
+    use super::*;
+
+    #[test]
+    fn a_finding_names_the_owners_and_the_command() {
+        let condition = Condition::BudgetNearlyFull {
+            state: StateKind::Groups,
+            key: "memory.group_bytes_max".to_owned(),
+            held: 3 << 20,
+            limit: 4 << 20,
+            owners: vec![OwnerUsage::new("User:ann", 2 << 20)],
+        };
+        let finding = full_budget(1, &condition, &|_| true).unwrap();
+        assert_eq!(finding.evidence[1..], ["User:ann holds 2 MiB"]);
+        assert!(finding.advice.contains("varve group delete"));
+        assert_eq!(full_budget(1, &condition, &|state| state == StateKind::Sessions), None);
+    }
+}
