@@ -1,8 +1,7 @@
 //! The way of a request to its page: the origin, the login, the limits and the thread.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -11,10 +10,10 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tower_service::Service;
 use varve_runtime::ThreadKind;
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::spawn::Thread;
 use varve_server::http::{ConsoleAccess, ConsoleUser, ResponseReader};
 
@@ -46,9 +45,9 @@ struct Console {
     thread: OnceLock<Option<Thread>>,
     routes: Router,
     sessions: Sessions,
-    turns: Semaphore,
-    /// By user, or by address without a login. Locked for a lookup.
-    user_turns: Mutex<BTreeMap<String, Weak<Semaphore>>>,
+    turns: FairSemaphore,
+    /// Also covers the upload of a form.
+    user_turns: FairSemaphore,
 }
 
 /// Handles the paths below `/ui`. Each request needs a [`ConsoleAccess`] as an extension.
@@ -57,8 +56,8 @@ pub fn pages() -> Router {
         thread: OnceLock::new(),
         routes: routes::router(),
         sessions: Sessions::default(),
-        turns: Semaphore::new(PAGES_MAX),
-        user_turns: Mutex::default(),
+        turns: FairSemaphore::new(PAGES_MAX),
+        user_turns: FairSemaphore::with_owner_limit(usize::MAX, USER_PAGES_MAX),
     };
     let asset = |kind: &'static str, text: &'static str| {
         get(async move || secured(([(header::CONTENT_TYPE, kind)], text).into_response()))
@@ -149,15 +148,15 @@ impl Console {
     }
 
     async fn route(&self, user: &ConsoleUser, request: Request) -> Result<Response, Page> {
-        let user_turns = self.turns_of(user);
-        let _user_turn = user_turns.acquire().await;
+        let owner = user.owner();
+        let _user_turn = self.user_turns.acquire(&owner).await;
         // A slow upload delays only the pages of its user.
         let (mut parts, body) = request.into_parts();
         let body = tokio::time::timeout(FORM_TIMEOUT, to_bytes(body, routes::FORM_BYTES_MAX)).await;
         let Ok(Ok(body)) = body else {
             return Err(Page::invalid("The form is larger than 2 MiB, or did not arrive in time."));
         };
-        let _turn = self.turns.acquire().await;
+        let _turn = self.turns.acquire(&owner).await;
         let is_throttled = Arc::new(AtomicBool::new(false));
         let preparing = async {
             parts.extensions.insert(Visit::open(user.clone(), Arc::clone(&is_throttled)).await?);
@@ -178,17 +177,6 @@ impl Console {
             return Err(Page::problem(StatusCode::TOO_MANY_REQUESTS, "Quota exceeded", detail));
         }
         prepared
-    }
-
-    fn turns_of(&self, user: &ConsoleUser) -> Arc<Semaphore> {
-        let key = key_of(user);
-        let mut all = self.user_turns.lock();
-        all.retain(|_, turns| turns.strong_count() > 0);
-        all.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let turns = Arc::new(Semaphore::new(USER_PAGES_MAX));
-            all.insert(key, Arc::downgrade(&turns));
-            turns
-        })
     }
 }
 

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::records::{BatchError, BatchHeader};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
 use varve_protocol::wire::{RecordPiece, RecordSet};
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::spawn;
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{
@@ -37,7 +38,7 @@ pub trait ReadResources: std::fmt::Debug + Send + Sync {
     fn bucket(&self) -> Option<Arc<RemoteReader>>;
 
     /// Limits the searches by time and the builds of dead letters that read the disk at once.
-    fn searches(&self) -> Arc<Semaphore>;
+    fn searches(&self) -> &FairSemaphore;
 }
 
 /// Asks for whole batches, from the one that contains the first offset on.
@@ -154,13 +155,14 @@ impl<'a> PartitionReader<'a> {
         self,
         wanted: Option<TimestampMs>,
         upper: Offset,
+        owner: &Owner,
     ) -> Result<Option<TimestampOffset>, ReadFailure> {
         // The disk comes first: what it deletes in the meantime is in the pointer that is read later.
-        let mut local = self.search_disk(wanted, Offset(0)..upper).await;
+        let mut local = self.search_disk(wanted, Offset(0)..upper, owner).await;
         let uploaded = self.handle.remote().log;
         let is_disk_corrupt = matches!(local, Err(ReadError::Corrupt(_))) && uploaded.has_records();
         if is_disk_corrupt {
-            local = self.search_disk(wanted, uploaded.end..upper).await;
+            local = self.search_disk(wanted, uploaded.end..upper, owner).await;
         }
         let log_start = self.handle.remote().log.log_start;
         if matches!(local, Ok(Some(record)) if record.offset < log_start) {
@@ -170,12 +172,18 @@ impl<'a> PartitionReader<'a> {
         if !needs_bucket || sabotage::is_on(Sabotage::SearchOnlyLocally) {
             return Ok(local?);
         }
-        let search = move |bucket: Arc<RemoteReader>, at| async move {
-            let timestamp =
-                if wanted.is_some() { wanted } else { bucket.max_timestamp(&at).await? };
-            match timestamp {
-                Some(timestamp) => bucket.offset_for_timestamp(&at, timestamp).await,
-                None => Ok(None),
+        let search = move |bucket: Arc<RemoteReader>, at| {
+            let owner = owner.clone();
+            async move {
+                let timestamp = if wanted.is_some() {
+                    wanted
+                } else {
+                    bucket.max_timestamp(&at, &owner).await?
+                };
+                match timestamp {
+                    Some(timestamp) => bucket.offset_for_timestamp(&at, timestamp, &owner).await,
+                    None => Ok(None),
+                }
             }
         };
         let found = self.open_bucket(log_start, is_disk_corrupt)?.look_up(search).await?;
@@ -242,9 +250,10 @@ impl<'a> PartitionReader<'a> {
         self,
         wanted: Option<TimestampMs>,
         offsets: Range<Offset>,
+        owner: &Owner,
     ) -> Result<Option<TimestampOffset>, ReadError> {
         let log = self.handle.reader().clone();
-        let turn = self.resources.searches().acquire_owned().await;
+        let turn = self.resources.searches().acquire(owner).await;
         let found = spawn::blocking(move || {
             // The job continues after a timeout of its request.
             let _turn = turn;

@@ -11,6 +11,7 @@
 pub mod clock;
 mod current;
 mod environment;
+pub mod fair_semaphore;
 pub mod log_rate_limit;
 pub mod memory;
 pub mod metrics;

@@ -1,6 +1,7 @@
 //! Keeps costly work of many clients from delaying everything else on the network workers.
 
 use std::future::poll_fn;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,56 +9,36 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use varve_budget::Owner;
 
 use crate::clock;
+use crate::fair_semaphore::FairSemaphore;
 
 /// After calls of this total duration, the caller yields to other tasks and keeps its place meanwhile.
 const BUSY_MAX: Duration = Duration::from_micros(500);
 /// A larger request takes several places of a [`CallQueue`].
 const PLACE_BYTES: usize = 512 << 10;
 
-/// Runs futures one step at a time, in the order in which they become ready. All other ready tasks
-/// run between two steps. So a heartbeat waits for one step, not for a thousand. Clones share the queue.
+/// Runs futures one step at a time, and their owners take turns. All other ready tasks run between
+/// two steps. So a heartbeat waits for one step, not for a thousand. Clones share the queue.
 #[derive(Clone, Debug)]
-pub struct Turns(Arc<Semaphore>);
-
-/// The queue of one user before [`Turns`]. Its steps take turns with those of other users, however
-/// many it has.
-#[derive(Debug)]
-pub struct TurnQueue(Semaphore);
-
-impl TurnQueue {
-    /// Lets this many steps wait for a turn at the same time.
-    #[must_use]
-    pub fn new(count: usize) -> Self {
-        Self(Semaphore::new(count.max(1)))
-    }
-}
+pub struct Turns(FairSemaphore);
 
 impl Turns {
     /// Allows this many steps at the same time.
     #[must_use]
     pub fn new(count: usize) -> Self {
-        Self(Arc::new(Semaphore::new(count.max(1))))
+        Self(FairSemaphore::new(count))
     }
 
     /// Runs `work`. It needs no turn while it waits.
-    pub async fn run<F: Future>(&self, work: F) -> F::Output {
-        self.run_after(None, work).await
-    }
-
-    /// Like [`Self::run`], but each step passes `queue` first.
-    pub async fn run_after<F: Future>(&self, queue: Option<&TurnQueue>, work: F) -> F::Output {
+    pub async fn run<F: Future>(&self, owner: Owner, work: F) -> F::Output {
         let mut work = pin!(work);
         loop {
-            let place = match queue {
-                Some(queue) => Some(queue.0.acquire().await),
-                None => None,
-            };
-            let turn = self.0.acquire().await;
+            let turn = self.0.acquire(&owner).await;
             tokio::task::yield_now().await;
             let step = poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await;
-            drop((turn, place));
+            drop(turn);
             if let Poll::Ready(output) = step {
                 return output;
             }
@@ -76,6 +57,8 @@ impl Turns {
 #[derive(Debug)]
 pub struct CallQueue {
     places: Arc<Semaphore>,
+    /// Decides which call waits for `places` next.
+    next: FairSemaphore,
     count: usize,
     busy_ns: AtomicU64,
 }
@@ -92,11 +75,18 @@ impl CallQueue {
     #[must_use]
     pub fn new(count: usize) -> Arc<Self> {
         let places = Arc::new(Semaphore::new(count.max(1)));
-        Arc::new(Self { places, count: count.max(1), busy_ns: AtomicU64::new(0) })
+        Arc::new(Self {
+            places,
+            next: FairSemaphore::new(1),
+            count: count.max(1),
+            busy_ns: AtomicU64::new(0),
+        })
     }
 
-    /// Waits for a place for a request of this size.
-    pub async fn enter(&self, bytes: usize) -> Place {
+    /// Waits for a place for a request of this size. Addresses take turns, because all clients
+    /// without a login have one queue.
+    pub async fn enter(&self, address: IpAddr, bytes: usize) -> Place {
+        let _next = self.next.acquire(&Owner::of_address(address)).await;
         let permit = Arc::clone(&self.places).acquire_many_owned(self.places_for(bytes)).await;
         Place { _permit: permit.expect("the semaphore is never closed"), bytes }
     }
@@ -142,7 +132,7 @@ mod tests {
             let turns = turns.clone();
             let done = Arc::clone(&done);
             tasks.spawn("costly", async move {
-                turns.run(async { done.fetch_add(1, Ordering::Relaxed) }).await;
+                turns.run(Owner::Unknown, async { done.fetch_add(1, Ordering::Relaxed) }).await;
             });
         }
         let seen = Arc::clone(&done);
@@ -165,10 +155,9 @@ mod tests {
                 std::thread::sleep(BUSY_MAX / 4);
                 done.fetch_add(1, Ordering::Relaxed)
             };
-            tasks.spawn(
-                "connection",
-                async move { _ = queue.run(queue.enter(0).await, call).await },
-            );
+            tasks.spawn("connection", async move {
+                _ = queue.run(queue.enter([10, 0, 0, 1].into(), 0).await, call).await
+            });
         }
         let seen = Arc::clone(&done);
         assert!(started(async move { seen.load(Ordering::Relaxed) }).await.unwrap() < 100);

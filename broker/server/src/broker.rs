@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use varve_config::BrokerConfig;
 use varve_coordinator::transactions::partition_of;
 use varve_metadata::topic_config::CLEANUP_PAUSED;
@@ -17,6 +17,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::broker_heartbeat::HealthReport;
 use varve_protocol::messages::describe_activity::IncidentKind;
 use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::turns::Turns;
@@ -37,7 +38,6 @@ use crate::history::History;
 use crate::lag::LagMeter;
 use crate::lease::Lease;
 use crate::metadata_log::MetadataHandle;
-use crate::pattern::PatternQueue;
 use crate::remote::RemoteStorage;
 use crate::response_cache::ResponseCache;
 use crate::security::Security;
@@ -100,10 +100,10 @@ pub struct Broker {
     /// For requests that may list the whole cluster, or have many items.
     pub(crate) costly_requests: Turns,
     /// For regular expressions, so that complex ones delay only each other.
-    pub(crate) patterns: PatternQueue,
+    pub(crate) patterns: FairSemaphore,
     /// Limits the threads that decompress large requests in addition to the network workers, because
     /// each of them needs memory.
-    pub(crate) long_validations: Semaphore,
+    pub(crate) long_validations: FairSemaphore,
 }
 
 impl Broker {

@@ -4,7 +4,6 @@
 //! written out. A full DFA can be exponentially larger, so the matcher computes only the states that
 //! the names reach, and keeps them in a cache of fixed size.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use regex_automata::hybrid::dfa::{Cache, DFA};
@@ -14,8 +13,8 @@ use regex_automata::{Anchored, Input, MatchKind};
 use regex_syntax::ast::{self, Ast, Flag};
 use regex_syntax::hir::translate::TranslatorBuilder;
 use regex_syntax::hir::{Hir, Look};
-use tokio::sync::{Mutex, OwnedMutexGuard};
 use varve_coordinator::groups::TEXT_BYTES_MAX;
+use varve_runtime::fair_semaphore::Permit;
 use varve_runtime::{clock, spawn};
 
 use crate::broker::Broker;
@@ -32,22 +31,13 @@ const STATE_WORK_MAX: Duration = Duration::from_millis(2);
 
 /// The right to match one pattern. A broker matches one at a time, and users take turns.
 pub(crate) struct PatternTurn {
-    _of_user: Option<OwnedMutexGuard<()>>,
-    _of_broker: OwnedMutexGuard<()>,
+    _permit: Permit,
 }
-
-/// The requests that wait for a [`PatternTurn`], in their order.
-pub(crate) type PatternQueue = Arc<Mutex<()>>;
 
 impl PatternTurn {
     /// Collect the names after this call, so that waiting requests hold no memory for them.
     pub(crate) async fn wait(broker: &Broker, context: &RequestContext) -> Self {
-        let of_user = match &context.gate.caller.tenant {
-            Some(tenant) => Some(Arc::clone(&tenant.patterns).lock_owned().await),
-            None => None,
-        };
-        let of_broker = Arc::clone(&broker.patterns).lock_owned().await;
-        Self { _of_user: of_user, _of_broker: of_broker }
+        Self { _permit: broker.patterns.acquire(&context.gate.caller.owner()).await }
     }
 
     /// Like [`Self::wait`], for work that can be left for later. `None` while the user has another
@@ -56,10 +46,8 @@ impl PatternTurn {
         broker: &Broker,
         context: &RequestContext,
     ) -> Option<impl Future<Output = Self> + Send + use<>> {
-        let tenant = context.gate.caller.tenant.as_ref()?;
-        let of_user = Arc::clone(&tenant.patterns).try_lock_owned().ok()?;
-        let of_broker = Arc::clone(&broker.patterns).lock_owned();
-        Some(async { Self { _of_user: Some(of_user), _of_broker: of_broker.await } })
+        let permit = broker.patterns.acquire_if_idle(&context.gate.caller.owner())?;
+        Some(async { Self { _permit: permit.await } })
     }
 
     /// Returns the items whose whole name matches. `None` if the text is invalid, or exceeds a limit.

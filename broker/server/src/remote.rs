@@ -14,6 +14,7 @@ use varve_protocol::codec::Text;
 use varve_protocol::condition::{BucketActivity, Condition};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Offset, PartitionIndex};
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::metrics::{Exposition, Gauge, Kind, seconds};
 use varve_runtime::spawn::Thread;
@@ -40,7 +41,7 @@ pub(crate) struct RemoteStorage {
     /// For the records in responses.
     memory: MemoryBudget,
     /// For the local part of searches by time.
-    searches: Arc<Semaphore>,
+    searches: FairSemaphore,
     /// For the requests that read a backup or verify objects.
     pub(crate) inspections: Semaphore,
     /// Replaces the bucket of every URL.
@@ -140,7 +141,7 @@ impl RemoteStorage {
             metadata,
             limits,
             memory,
-            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+            searches: FairSemaphore::new(SEARCHES_MAX),
             inspections: Semaphore::new(INSPECTIONS_MAX),
             simulated,
             metrics,
@@ -395,8 +396,8 @@ impl ReadResources for RemoteStorage {
         self.tier().map(|tier| Arc::clone(&tier.reader))
     }
 
-    fn searches(&self) -> Arc<Semaphore> {
-        Arc::clone(&self.searches)
+    fn searches(&self) -> &FairSemaphore {
+        &self.searches
     }
 }
 

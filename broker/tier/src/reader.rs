@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
+use varve_budget::Owner;
 use varve_protocol::messages::commit_remote_logs::ObjectId;
 use varve_protocol::records::{BatchError, BatchHeader, Batches, RecordBatch};
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs};
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::{Executor, clock, spawn};
 use varve_storage::{AbortedTransaction, TimestampOffset, first_record_at, max_timestamp_of};
@@ -64,7 +66,7 @@ pub struct RemoteReader {
     memory: MemoryBudget,
     /// Held for a lookup or a change, but not while records are copied.
     state: Mutex<State>,
-    searches: Arc<Semaphore>,
+    searches: FairSemaphore,
 }
 
 #[derive(Debug)]
@@ -111,7 +113,7 @@ impl RemoteReader {
             executor,
             memory,
             state: Mutex::new(state),
-            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+            searches: FairSemaphore::new(SEARCHES_MAX),
         }
     }
 
@@ -454,6 +456,7 @@ impl RemoteReader {
         self: &Arc<Self>,
         at: &RemotePartition,
         timestamp: TimestampMs,
+        owner: &Owner,
     ) -> Result<Option<TimestampOffset>, RemoteError> {
         let manifest = self.store.manifest(at).await?;
         let mut from = at.log.log_start;
@@ -484,7 +487,7 @@ impl RemoteReader {
                         .find_map(Result::transpose)
                         .transpose()
                 };
-                if let Some(found) = self.search_block(at, block, search).await? {
+                if let Some(found) = self.search_block(at, block, owner, search).await? {
                     return Ok(Some(found));
                 }
             }
@@ -499,6 +502,7 @@ impl RemoteReader {
     pub async fn max_timestamp(
         self: &Arc<Self>,
         at: &RemotePartition,
+        owner: &Owner,
     ) -> Result<Option<TimestampMs>, RemoteError> {
         if !at.log.has_records() {
             return Ok(None);
@@ -517,7 +521,7 @@ impl RemoteReader {
                 .iter()
                 .try_fold(None, |max, batch| Ok(max_timestamp_of(batch, start..end)?.max(max)))
         };
-        let of_block = self.search_block(at, block, search).await?;
+        let of_block = self.search_block(at, block, owner, search).await?;
         let extents = manifest
             .pages
             .iter()
@@ -536,9 +540,10 @@ impl RemoteReader {
         self: &Arc<Self>,
         at: &RemotePartition,
         block: &BlockEntry,
+        owner: &Owner,
         search: impl FnOnce(&[RecordBatch]) -> Result<T, BatchError> + Send + 'static,
     ) -> Result<T, RemoteError> {
-        let turn = Arc::clone(&self.searches).acquire_owned().await;
+        let turn = self.searches.acquire(owner).await;
         let size = usize::try_from(block.size_bytes).unwrap_or(usize::MAX);
         let read = self.read(at, block.start.max(at.log.log_start), size).await?;
         // Decompression takes long, and this thread also runs the uploads.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+use varve_budget::Owner;
 use varve_protocol::tls::explain;
 use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::memory::Memory;
@@ -281,7 +282,7 @@ async fn serve_tcp<S: Service>(
         (Some(port), Socket::Tcp(stream)) => tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => return,
-            secured = port.secure(stream, &shared.admission.handshakes) => secured,
+            secured = port.secure(stream, peer, &shared.admission.handshakes) => secured,
         },
         (_, socket) => Ok(Secured::Plain(socket)),
     };
@@ -314,12 +315,18 @@ enum Secured {
 
 impl TlsPort {
     /// Detects whether the client uses TLS, and does the handshake if it does.
-    async fn secure(&self, stream: TcpStream, turns: &Turns) -> Result<Secured, String> {
+    async fn secure(
+        &self,
+        stream: TcpStream,
+        peer: Peer,
+        turns: &Turns,
+    ) -> Result<Secured, String> {
         let mut first = [0];
         match stream.peek(&mut first).await {
             Ok(0) | Err(_) => Ok(Secured::Closed),
             Ok(_) if first[0] == TLS_FIRST_BYTE => {
-                let accepted = turns.run(self.tls.accept(RetryingStream::new(stream))).await;
+                let owner = Owner::of_address(peer.remote.ip());
+                let accepted = turns.run(owner, self.tls.accept(RetryingStream::new(stream))).await;
                 let (stream, certificate) = accepted.map_err(|error| explain(&error))?;
                 Ok(Secured::Tls(stream, certificate))
             }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -326,12 +327,13 @@ async fn next_request(
 /// Waits for a place while there is room to decode. Earlier requests in the queue may use that room up.
 async fn enter(
     calls: &CallQueue,
+    address: IpAddr,
     reader: &mut FrameReader<'_, impl Incoming>,
     bytes: usize,
 ) -> Place {
     loop {
         reader.room_to_decode(bytes).await;
-        let place = calls.enter(bytes).await;
+        let place = calls.enter(address, bytes).await;
         if reader.room_to_decode(bytes).now_or_never().is_some() {
             return place;
         }
@@ -485,6 +487,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         let idle_max = self.shared.service.idle_max(self.session, limits);
         let quiet = idle_max.saturating_sub(self.idle).min(SESSION_CHECK_INTERVAL);
         let queued_bytes = self.queued.as_ref().map(|frame| frame.bytes.len());
+        let address = self.peer.remote.ip();
         let oldest = self.waiting.front_mut();
         let responses = &self.shared.memory.responses;
         tokio::select! {
@@ -500,7 +503,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             }, if !is_alone => Ok(Event::Response(response)),
             event = async {
                 match queued_bytes {
-                    Some(bytes) => Ok(Event::Place(enter(&self.calls, &mut self.reader, bytes).await)),
+                    Some(bytes) => Ok(Event::Place(enter(&self.calls, address, &mut self.reader, bytes).await)),
                     None if has_room => next_request(&mut self.reader, self.used_apis, is_alone).await,
                     None => Err(self.reader.closed().await),
                 }

@@ -21,6 +21,7 @@ use quinn::{
 use rustls::pki_types::CertificateDer;
 use thiserror::Error;
 use tokio::sync::watch;
+use varve_budget::Owner;
 use varve_protocol::tls;
 use varve_runtime::metrics::TransportKind;
 use varve_runtime::spawn::Tasks;
@@ -171,8 +172,9 @@ impl IncomingConnection {
         mut ticket: Ticket,
         mut stop: watch::Receiver<bool>,
     ) {
+        let address = Owner::of_address(peer.remote.ip());
         let (connection, certificate) =
-            match shared.admission.handshakes.run(self.accept_handshake()).await {
+            match shared.admission.handshakes.run(address, self.accept_handshake()).await {
                 Ok(accepted) => accepted,
                 Err(error) => return shared.on_ended(&peer, &Ended::Handshake(explain(error))),
             };

@@ -37,7 +37,7 @@ use super::records::produce::{self, StartedProduce};
 use super::session::Session;
 use crate::broker::Broker;
 use crate::forward::{self, ForwardError, Forwarder};
-use crate::security::{Caller, Gate, Login, Principal, Tenant};
+use crate::security::{Caller, Gate, Login, Principal};
 
 /// The limit for the decoded arrays of one request: enough for more than a hundred thousand partitions.
 const DECODED_BYTES_MAX: usize = 32 << 20;
@@ -457,7 +457,7 @@ impl Dispatcher {
         let IncomingRequest { api, correlation_id, context, began, body } = incoming;
         let is_costly = !is_cheap(api) || body.item_bytes() > COSTLY_ITEM_BYTES;
         let mut busy = context.quota(QuotaKey::RequestPercentage).map(|_| clock::since(began));
-        let tenant = context.gate.caller.tenant.clone();
+        let owner = is_costly.then(|| context.gate.caller.owner());
         let work = async move {
             if let Some(tenant) = context.gate.caller.tenant.as_ref().filter(|_| is_costly) {
                 // Other responses may have filled the budget while this one waited for its turn.
@@ -485,16 +485,17 @@ impl Dispatcher {
             request.encode(&broker, context.api_version, &mut *response)
         };
         let work: ResponseFuture = Box::pin(work);
-        let work = if is_costly { self.in_turns(tenant, work) } else { work };
+        let work = match owner {
+            Some(owner) => self.in_turns(owner, work),
+            None => work,
+        };
         if may_wait_long(api) { Handled::Waiting(work) } else { Handled::Later(work) }
     }
 
     /// Lets each step of a costly request wait for its turn.
-    fn in_turns(&self, tenant: Option<Arc<Tenant>>, work: ResponseFuture) -> ResponseFuture {
+    fn in_turns(&self, owner: Owner, work: ResponseFuture) -> ResponseFuture {
         let turns = self.broker.costly_requests.clone();
-        Box::pin(async move {
-            turns.run_after(tenant.as_ref().and_then(|tenant| tenant.queue.as_ref()), work).await
-        })
+        Box::pin(async move { turns.run(owner, work).await })
     }
 
     /// Counts the memory for the decoded request and for handling it.
@@ -537,7 +538,8 @@ impl Dispatcher {
         let broker = Arc::clone(&self.broker);
         let IncomingRequest { api, correlation_id, context, began, .. } = incoming;
         Ok(Handled::Blocking(Box::pin(async move {
-            let mut response = broker.admission.handshakes.run(response).await;
+            let owner = context.gate.caller.owner();
+            let mut response = broker.admission.handshakes.run(owner, response).await;
             context.note_codes([response.error_code]);
             CompletedRequest { api, correlation_id, context: &context, began }.encode(
                 &broker,
@@ -558,7 +560,7 @@ impl Dispatcher {
         let over = context.charge(QuotaKey::ProducerByteRate, body.position() as f64);
         let is_costly = body.item_bytes() > COSTLY_ITEM_BYTES;
         drop(body);
-        let tenant = is_costly.then(|| context.gate.caller.tenant.clone());
+        let owner = is_costly.then(|| context.gate.caller.owner());
         let started = match is_costly {
             true => Err(request),
             false => produce::try_start(&self.broker, &context, request),
@@ -586,8 +588,8 @@ impl Dispatcher {
             let nothing = || Response { frame, mute: context.throttle_time() };
             (context.first_error() == 0).then(nothing)
         });
-        if let Some(tenant) = tenant {
-            return Ok(Handled::Blocking(self.in_turns(tenant, handled)));
+        if let Some(owner) = owner {
+            return Ok(Handled::Blocking(self.in_turns(owner, handled)));
         }
         Ok(if is_blocked { Handled::Blocking(handled) } else { Handled::Later(handled) })
     }

@@ -50,7 +50,7 @@ impl Visitor {
         let chain = self.certificate.as_ref().filter(|_| entrance.accepts_certificates);
         let admitted = match form.map(Ok).or_else(header) {
             Some(Ok(Credentials::Password { user, password })) if entrance.accepts_passwords => {
-                let checked = security.check_password(&user, password).await;
+                let checked = security.check_password(&user, password, self.address).await;
                 checked.map(|proof| admit(Evidence::Password(&proof), &proof))
             }
             Some(Ok(Credentials::Token(token))) if entrance.accepts_tokens => {

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use tokio::io::DuplexStream;
+use varve_budget::Owner;
 use varve_config::KAFKA_LISTENER;
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::scram::Credential;
@@ -123,6 +124,12 @@ impl ConsoleUser {
     #[must_use]
     pub fn address(&self) -> IpAddr {
         self.caller.host
+    }
+
+    /// Whom the pages of this user are counted for.
+    #[must_use]
+    pub fn owner(&self) -> Owner {
+        self.caller.owner()
     }
 
     /// Whether the login still holds for a later request. ACLs can name addresses, so it holds only

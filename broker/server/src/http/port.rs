@@ -13,6 +13,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tower_service::Service;
+use varve_budget::Owner;
 use varve_net::listener::{Admission, LOGIN_FRAME_BYTES_MAX, PeerCertificate, Tls};
 use varve_protocol::codec::Secret;
 use varve_runtime::spawn::{self, Tasks};
@@ -126,8 +127,9 @@ impl Port {
         let Some(tls) = &self.options.tls else {
             return self.exchange(stream, address, None).await;
         };
-        let accepted =
-            tokio::time::timeout(HEADER_TIMEOUT, self.admission.handshakes.run(tls.accept(stream)));
+        let handshake =
+            self.admission.handshakes.run(Owner::of_address(address), tls.accept(stream));
+        let accepted = tokio::time::timeout(HEADER_TIMEOUT, handshake);
         if let Ok(Ok((stream, certificate))) = accepted.await {
             self.exchange(stream, address, certificate).await;
         }

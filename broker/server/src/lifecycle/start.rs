@@ -13,7 +13,7 @@ use std::time::Duration;
 use axum::Router;
 use parking_lot::Mutex;
 use thiserror::Error;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use varve_config::BrokerConfig;
 use varve_controller::BrokerRegistration;
 use varve_net::listener::{Admission, DescriptorPlan, ServerLimits};
@@ -24,6 +24,7 @@ use varve_partition::shard::{ShardObserver, ShardSettings, Shards};
 use varve_protocol::codec::Secret;
 use varve_protocol::release::Release;
 use varve_protocol::vocabulary::{BrokerId, ClusterId, DirectoryId, IncarnationId, MonotonicMs};
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::spawn::{self, Tasks, Thread};
@@ -469,8 +470,8 @@ impl Joined {
             security: Arc::new(security),
             admission: Admission::new(descriptors.logins_max, descriptors.connections_max, turns()),
             costly_requests: turns(),
-            patterns: Arc::default(),
-            long_validations: Semaphore::new(processors.max(2)),
+            patterns: FairSemaphore::new(1),
+            long_validations: FairSemaphore::new(processors.max(2)),
         });
         let weak = Arc::downgrade(&broker);
         spawn::critical("closed connections", async move {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use varve_budget::Owner;
 use varve_config::BrokerConfig;
 use varve_controller::is_user_name;
 use varve_metadata::Requester;
@@ -18,6 +18,7 @@ pub(crate) use varve_protocol::messages::describe_security::AclMode;
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_protocol::scram::{Credential, ScramError, ScramMechanism};
 use varve_protocol::vocabulary::TimestampMs;
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::{clock, spawn};
 
 use super::audit::Audit;
@@ -53,7 +54,7 @@ pub(crate) struct Security {
     /// `None` if the configuration has neither a login nor the mode `report`.
     configured_mode: Option<AclMode>,
     /// One check of a password takes milliseconds of processor time.
-    password_checks: Arc<Semaphore>,
+    password_checks: FairSemaphore,
 }
 
 /// What a client has proven.
@@ -90,7 +91,7 @@ impl Security {
         files: SecurityFiles,
         processors: usize,
     ) -> Self {
-        let password_checks = Arc::new(Semaphore::new((processors / 2).max(1)));
+        let password_checks = FairSemaphore::new(processors / 2);
         Self {
             configured_mode: match config.security.mode.as_str() {
                 "report" => Some(AclMode::Report),
@@ -227,13 +228,14 @@ impl Security {
         user.map(|user| user.credentials.clone()).unwrap_or_default()
     }
 
-    /// Takes the same time for a user that does not exist.
+    /// Takes the same time for a user that does not exist. The addresses of clients take turns.
     pub(crate) async fn check_password(
         &self,
         user: &str,
         password: Secret,
+        address: IpAddr,
     ) -> Result<Proof, Refusal> {
-        let turn = Arc::clone(&self.password_checks).acquire_owned().await;
+        let turn = self.password_checks.acquire(&Owner::of_address(address)).await;
         let (credential, user_id) = self.credential(user, None);
         let is_right = spawn::blocking(move || {
             let _turn = turn;

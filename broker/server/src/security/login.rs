@@ -197,7 +197,7 @@ impl Login {
             long if long.len() > LOGIN_FRAME_BYTES_MAX => {
                 Err(Refusal::new("", "the SASL message is too long"))
             }
-            message => mechanism.advance(&caller.security, step, message).await,
+            message => mechanism.advance(&caller, step, message).await,
         };
         let reply = progress.and_then(|progress| login.lock().on_progress(mechanism, progress));
         let refusal = match reply {

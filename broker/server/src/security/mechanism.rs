@@ -5,7 +5,8 @@ use varve_protocol::codec::Secret;
 use varve_protocol::scram::{ClientFirst, ScramMechanism, ServerExchange};
 use varve_runtime::random;
 
-use super::authority::{Proof, Refusal, Security};
+use super::authority::{Proof, Refusal};
+use super::caller::Caller;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mechanism {
@@ -48,14 +49,16 @@ impl Mechanism {
 
     pub(super) async fn advance(
         self,
-        security: &Security,
+        caller: &Caller,
         step: Step,
         message: &[u8],
     ) -> Result<Progress, Refusal> {
+        let security = &caller.security;
         match (step, self) {
             (Step::First, Self::Plain) => {
                 let (user, password) = parse_plain(message)?;
-                Ok(Progress::Proven(security.check_password(user, password).await?, Vec::new()))
+                let proof = security.check_password(user, password, caller.host).await?;
+                Ok(Progress::Proven(proof, Vec::new()))
             }
             (Step::First, Self::Scram(mechanism)) => {
                 let first = ClientFirst::parse(message).map_err(|error| Refusal::new("", error))?;

@@ -30,4 +30,3 @@ pub(crate) use login::{Login, SaslReply};
 pub(crate) use provider::Provider;
 pub(crate) use quotas::SHORT_THROTTLE_MAX;
 pub(crate) use subject::PrincipalRules;
-pub(crate) use tenants::Tenant;

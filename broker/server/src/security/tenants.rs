@@ -6,9 +6,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use varve_runtime::memory::{Share, Shares};
 use varve_runtime::metrics::{UserMetrics, UserRegistry};
-use varve_runtime::turns::{CallQueue, TurnQueue};
-
-use crate::pattern::PatternQueue;
+use varve_runtime::turns::CallQueue;
 
 /// The places of a [`CallQueue`] for each processor. Ordinary load must not use them up.
 const CALLS_PER_PROCESSOR: usize = 4;
@@ -16,9 +14,7 @@ const CALLS_PER_PROCESSOR: usize = 4;
 #[derive(Debug)]
 pub(crate) struct Tenant {
     pub(crate) share: Share,
-    pub(crate) queue: Option<TurnQueue>,
     pub(crate) calls: Arc<CallQueue>,
-    pub(crate) patterns: PatternQueue,
     pub(crate) metrics: Arc<UserMetrics>,
 }
 
@@ -29,7 +25,7 @@ pub(crate) struct Tenants {
     by_user: Mutex<BTreeMap<String, Weak<Tenant>>>,
     processors: usize,
     pub(crate) users: UserRegistry,
-    /// For all clients without a login. It has no share, and no queue before its turns.
+    /// For all clients without a login. It has no share.
     pub(crate) anonymous: Arc<Tenant>,
 }
 
@@ -38,13 +34,7 @@ impl Tenants {
         let calls = CallQueue::new(CALLS_PER_PROCESSOR * processors);
         let users = UserRegistry::default();
         let metrics = users.user("ANONYMOUS");
-        let anonymous = Arc::new(Tenant {
-            share: Share::default(),
-            queue: None,
-            calls,
-            patterns: Arc::default(),
-            metrics,
-        });
+        let anonymous = Arc::new(Tenant { share: Share::default(), calls, metrics });
         Self {
             shares: Shares::new(shares_bytes_max),
             by_user: Mutex::default(),
@@ -59,15 +49,8 @@ impl Tenants {
         by_user.get(user).and_then(Weak::upgrade).unwrap_or_else(|| {
             by_user.retain(|_, tenant| tenant.strong_count() > 0);
             let share = self.shares.add();
-            let queue = Some(TurnQueue::new(self.processors / 2));
             let calls = CallQueue::new(CALLS_PER_PROCESSOR * self.processors);
-            let tenant = Arc::new(Tenant {
-                share,
-                queue,
-                calls,
-                patterns: Arc::default(),
-                metrics: self.users.user(user),
-            });
+            let tenant = Arc::new(Tenant { share, calls, metrics: self.users.user(user) });
             by_user.insert(user.to_owned(), Arc::downgrade(&tenant));
             tenant
         })

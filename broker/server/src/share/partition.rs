@@ -437,7 +437,7 @@ impl SharePartition {
             OffsetReset::ByDuration { ms } => {
                 let time = TimestampMs((self.context.metadata.now().wall.0 - ms).max(0));
                 let reader = self.reader();
-                let found = reader.search(Some(time), end).await;
+                let found = reader.search(Some(time), end, &varve_budget::Owner::Unknown).await;
                 let found = found.map_err(|failure| reader.error_code(&failure, false))?;
                 Ok(found.map_or(end, |record| record.offset))
             }
@@ -594,11 +594,7 @@ impl SharePartition {
         };
         let now = self.context.metadata.now().wall;
         // A build decompresses a batch, like a search by time.
-        let turns = self.context.remote.searches();
-        let turn = match Arc::clone(&turns).try_acquire_owned() {
-            Ok(turn) => Some(turn),
-            Err(_) => turns.acquire_owned().await.ok(),
-        };
+        let turn = self.context.remote.searches().acquire(&Owner::Unknown).await;
         let built = spawn::blocking(move || {
             let _turn = turn;
             ReadError::catch_panic(name, || dead_letters::build(&source, &failed, now))

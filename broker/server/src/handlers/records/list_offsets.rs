@@ -178,7 +178,8 @@ async fn find(
         timestamp => {
             let wanted = (timestamp != MAX_TIMESTAMP).then_some(TimestampMs(timestamp));
             let reader = PartitionReader::new(&handle, &*broker.remote);
-            let searching = reader.search(wanted, upper);
+            let owner = context.gate.caller.owner();
+            let searching = reader.search(wanted, upper, &owner);
             let found = context.remotely(tokio::time::timeout_at(deadline.into(), searching)).await;
             let found = found
                 .map_err(|_| ErrorCode::RequestTimedOut)?

@@ -150,19 +150,19 @@ pub(crate) fn try_start(
         effort: if is_large { Effort::None } else { Effort::Quick },
     };
     let started = start(&quick, &request).or_else(|| {
-        let _turn = broker.long_validations.try_acquire().ok()?;
+        let _turn = broker.long_validations.try_acquire(&context.gate.caller.owner())?;
         Some(start_slowly(broker, context, &request))
     });
     started.ok_or(request)
 }
 
-/// Like [`try_start`], after the earlier requests of all clients that decompress much.
+/// Like [`try_start`], in turn with the other users that decompress much.
 pub(crate) async fn start_in_turn(
     broker: &Arc<Broker>,
     context: &RequestContext,
     request: ProduceRequest,
 ) -> StartedProduce {
-    let _turn = broker.long_validations.acquire().await;
+    let _turn = broker.long_validations.acquire(&context.gate.caller.owner()).await;
     let began = clock::now();
     let started = start_slowly(broker, context, &request);
     context.charge(QuotaKey::RequestPercentage, 100.0 * clock::since(began).as_secs_f64());

@@ -484,9 +484,13 @@ fn lookups_ignore_the_records_before_every_start() {
         for start in 0..END {
             let at = log.starting_at(start);
             log.check_content(&at).await;
-            assert_eq!(reader.max_timestamp(&at).await, Ok((start..END).map(time_at).max()));
+            assert_eq!(
+                reader.max_timestamp(&at, &Default::default()).await,
+                Ok((start..END).map(time_at).max())
+            );
             for time in (1..=17).map(TimestampMs) {
-                let found = reader.offset_for_timestamp(&at, time).await.unwrap();
+                let found =
+                    reader.offset_for_timestamp(&at, time, &Default::default()).await.unwrap();
                 let first = (start..END).find(|offset| time_at(*offset) >= time);
                 assert_eq!(found.map(|found| found.offset.0), first, "{time:?} from {start}");
             }

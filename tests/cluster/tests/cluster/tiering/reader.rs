@@ -140,7 +140,9 @@ fn only_a_few_searches_by_time_read_at_once() {
         for epoch in 1..=8 {
             let reader = Arc::clone(&reader);
             let at = RemotePartition { leader_epoch: LeaderEpoch(epoch), ..at };
-            searches.spawn(async move { reader.offset_for_timestamp(&at, TimestampMs(-1)).await });
+            searches.spawn(async move {
+                reader.offset_for_timestamp(&at, TimestampMs(-1), &Default::default()).await
+            });
         }
         sleep(SECOND / 4).await;
         assert_eq!(bucket.request_count("get") - before, varve_tier::SEARCHES_MAX as u64);
