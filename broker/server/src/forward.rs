@@ -5,12 +5,16 @@
 //! broker's own metadata contains the change, so that the client's next request sees it. If no
 //! controller is known or the connection breaks, the request is sent again. If the change was made
 //! already, the response says so.
+//!
+//! All requests share one connection to the controller, which responds in their order. So users
+//! take turns before it, and the controller has only a few requests of each broker in memory.
 
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
 use tokio::time::Instant;
+use varve_budget::Owner;
 use varve_controller::{ChangeError, CreatedTopic, NewTopic, ProducerIdBlock, TopicError};
 use varve_metadata::topic_config::ConfigMap;
 use varve_net::listener::Response;
@@ -23,8 +27,8 @@ use varve_protocol::messages::create_topics::{
 };
 use varve_protocol::messages::describe_configs::{BROKER_RESOURCE, DescribeConfigsResource};
 use varve_protocol::messages::{
-    AllocateProducerIdsRequest, CreateTopicsRequest, DescribeConfigsRequest, ForwardRequest,
-    ForwardResponse,
+    AllocateProducerIdsRequest, CreateTopicsRequest, DescribeConfigsRequest, DescribeQuorumRequest,
+    ForwardRequest, ForwardResponse,
 };
 use varve_protocol::vocabulary::{BrokerId, ProducerId};
 use varve_protocol::wire::{
@@ -32,6 +36,7 @@ use varve_protocol::wire::{
     encode_request,
 };
 use varve_runtime::clock;
+use varve_runtime::fair_semaphore::{FairSemaphore, Permit};
 
 use crate::metadata_log::{ControllerGateway, MetadataHandle};
 
@@ -45,12 +50,21 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a health check waits for the warnings of another broker.
 const CONDITIONS_TIMEOUT: Duration = Duration::from_millis(300);
+/// The requests of clients that a broker forwards at once: for all users, and for one of them. The
+/// rest of the 64 requests of a connection is for the broker's own.
+const FORWARDS_MAX: usize = 48;
+const USER_FORWARDS_MAX: usize = 16;
+/// A broker checks the rights for a larger request before it forwards it, and forwards one at a
+/// time. A smaller one costs the controller about as much as [`Forwarder::catch_up`].
+pub(crate) const SMALL_FORWARD_BYTES_MAX: usize = 16 << 10;
 
 /// Forwards requests to the controller. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Forwarder {
     peers: Peers,
     metadata: MetadataHandle,
+    small_turns: FairSemaphore,
+    large_turns: FairSemaphore,
 }
 
 /// Why a request could not be forwarded.
@@ -69,7 +83,29 @@ pub(crate) enum ForwardError {
 
 impl Forwarder {
     pub(crate) fn new(peers: Peers, metadata: MetadataHandle) -> Forwarder {
-        Forwarder { peers, metadata }
+        let small_turns = FairSemaphore::with_owner_limit(FORWARDS_MAX, USER_FORWARDS_MAX);
+        Forwarder { peers, metadata, small_turns, large_turns: FairSemaphore::new(1) }
+    }
+
+    /// Waits until a client may forward a request of this size.
+    pub(crate) async fn turn(&self, owner: &Owner, bytes: usize) -> Permit {
+        let is_small = bytes <= SMALL_FORWARD_BYTES_MAX;
+        let turns = if is_small { &self.small_turns } else { &self.large_turns };
+        match turns.try_acquire(owner) {
+            Some(turn) => turn,
+            None => turns.acquire(owner).await,
+        }
+    }
+
+    /// Waits until this broker's metadata has every change that the controller has confirmed so far,
+    /// such as a grant through another broker. Returns whether it has.
+    pub(crate) async fn catch_up(&self) -> bool {
+        let Some(request) = own_request(&DescribeQuorumRequest::default()) else { return false };
+        self.forward_to_controller(&request).await.is_ok_and(|response| {
+            let index = u64::try_from(response.applied_index);
+            response.error_code == 0
+                && index.is_ok_and(|index| self.metadata.applied_index() >= index)
+        })
     }
 
     /// The connections to other brokers.

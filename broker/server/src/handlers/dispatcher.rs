@@ -36,7 +36,7 @@ use super::permissions::{Permissions, Verdict};
 use super::records::produce::{self, StartedProduce};
 use super::session::Session;
 use crate::broker::Broker;
-use crate::forward::{self, ForwardError, Forwarder};
+use crate::forward::{self, ForwardError, Forwarder, SMALL_FORWARD_BYTES_MAX};
 use crate::security::{Caller, Gate, Login, Principal};
 
 /// The limit for the decoded arrays of one request: enough for more than a hundred thousand partitions.
@@ -247,8 +247,7 @@ impl Dispatcher {
     ) -> Result<(Route, IncomingRequest), String> {
         let size = frame.len();
         let began = clock::now();
-        let mut body =
-            Reader::new(frame).with_memory_max(DECODED_BYTES_MAX).with_tags_max(TAGS_MAX);
+        let mut body = reader_of(frame);
         let header = RequestHeader::decode(&mut body)
             .map_err(|error| format!("invalid request header: {error}"))?;
         let RequestHeader { api_key, api_version, correlation_id, client_id } = header;
@@ -285,7 +284,7 @@ impl Dispatcher {
     }
 
     /// Forwards a request to the controller. If there is none, or if this broker has become the controller,
-    /// the request is handled here.
+    /// the request is handled here. So is a large request of which the client may do nothing.
     fn forward(
         &self,
         forwarder: &Arc<Forwarder>,
@@ -296,6 +295,18 @@ impl Dispatcher {
         let forwarder = Arc::clone(forwarder);
         let dispatcher = Dispatcher { broker: Arc::clone(&self.broker) };
         Handled::Later(Box::pin(async move {
+            // The turn also limits the requests that are decoded here.
+            let owner = incoming.context.gate.caller.owner();
+            let _turn = forwarder.turn(&owner, request.frame.len()).await;
+            if request.frame.len() > SMALL_FORWARD_BYTES_MAX
+                && !incoming.context.gate.allows_everything()
+                && forwarder.catch_up().await
+            {
+                let trial = async { route.denies_all(&incoming.context, request.frame.clone()) };
+                if dispatcher.broker.costly_requests.run(owner, trial).await {
+                    return response_of((route.serve)(&dispatcher, incoming)).await;
+                }
+            }
             let queued = clock::since(incoming.began);
             let forwarded = forwarder.forward(&request);
             let forwarded = async {
@@ -342,17 +353,50 @@ struct Route {
     handled_by: HandledBy,
     needs: &'static str,
     serve: fn(&Dispatcher, IncomingRequest) -> Served,
+    /// Decodes a request and makes its checks.
+    authorize: fn(&mut Reader, &RequestContext),
 }
 
 impl Route {
     fn of<R: Handler<M> + Send + 'static, M: Message + 'static>() -> Self {
-        Self { handled_by: R::HANDLED_BY, needs: R::NEEDS, serve: Dispatcher::serve::<R, M> }
+        Self {
+            handled_by: R::HANDLED_BY,
+            needs: R::NEEDS,
+            serve: Dispatcher::serve::<R, M>,
+            authorize: decode_and_authorize::<R, M>,
+        }
     }
 
     fn with_session<R: Permissions>() -> Self {
         let serve = |_: &_, _| Err("the request needs a connection".to_owned());
-        Self { handled_by: HandledBy::AnyBroker, needs: R::NEEDS, serve }
+        Self { handled_by: HandledBy::AnyBroker, needs: R::NEEDS, serve, authorize: |_, _| {} }
     }
+
+    /// Whether the client may do nothing of the request in `frame`. This has no effects.
+    fn denies_all(self, context: &RequestContext, frame: Bytes) -> bool {
+        let trial = RequestContext::new(context.api_version, None, context.gate.trial());
+        let mut body = reader_of(frame);
+        if RequestHeader::decode(&mut body).is_ok() {
+            (self.authorize)(&mut body, &trial);
+        }
+        trial.gate.has_denied_all()
+    }
+}
+
+fn decode_and_authorize<R: Handler<M>, M: Message + 'static>(
+    body: &mut Reader,
+    context: &RequestContext,
+) {
+    let decoded: Result<R, _> = Message::decode(body, context.api_version);
+    if let Ok(mut request) = decoded
+        && body.item_bytes() <= ITEM_BYTES_MAX
+    {
+        request.authorize(context);
+    }
+}
+
+fn reader_of(frame: Bytes) -> Reader {
+    Reader::new(frame).with_memory_max(DECODED_BYTES_MAX).with_tags_max(TAGS_MAX)
 }
 
 /// Two requests have no [`Handler`]. Produce starts before the next request is read, and

@@ -1,7 +1,7 @@
 //! The authorization of one request.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI16, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI16, AtomicU32, Ordering};
 
 use varve_metadata::{Decision, MetadataImage, TopicImage};
 use varve_protocol::acl::{Operation, Resource, ResourceType};
@@ -33,6 +33,8 @@ pub(crate) struct Gate {
     needs: &'static str,
     denial_count: AtomicU32,
     first_code: AtomicI16,
+    /// For a trial: whether a check has succeeded.
+    trial: Option<AtomicBool>,
 }
 
 /// Why an item of a request is not handled.
@@ -51,7 +53,30 @@ impl From<ErrorCode> for Denial {
 
 impl Gate {
     pub(crate) fn new(caller: Arc<Caller>, api: &'static str, needs: &'static str) -> Self {
-        Self { caller, api, needs, denial_count: AtomicU32::new(0), first_code: AtomicI16::new(0) }
+        Self {
+            caller,
+            api,
+            needs,
+            denial_count: AtomicU32::new(0),
+            first_code: AtomicI16::new(0),
+            trial: None,
+        }
+    }
+
+    /// The same rights, to find out how a request would be decided. A trial writes no audit log and
+    /// uses no quota.
+    pub(crate) fn trial(&self) -> Self {
+        Self { trial: Some(AtomicBool::new(false)), ..self.fork() }
+    }
+
+    pub(crate) fn is_trial(&self) -> bool {
+        self.trial.is_some()
+    }
+
+    /// Whether a trial has denied something and allowed nothing.
+    pub(crate) fn has_denied_all(&self) -> bool {
+        self.first_code() != 0
+            && self.trial.as_ref().is_some_and(|has_allowed| !has_allowed.load(Ordering::Relaxed))
     }
 
     /// The same rights, for work that outlasts the request.
@@ -70,6 +95,7 @@ impl Gate {
         if !decision.is_allowed() {
             return self.deny(operation, resource, decision);
         }
+        self.note_allowed();
         use Operation::{Alter, AlterConfigs, ClusterAction, Create, Delete};
         if matches!(operation, Create | Delete | Alter | AlterConfigs | ClusterAction) {
             self.audit(
@@ -97,6 +123,7 @@ impl Gate {
         if !decision.is_allowed() {
             return self.check(operation, resource);
         }
+        self.note_allowed();
         if operation != Operation::Describe {
             self.audit(
                 Outcome::Allowed,
@@ -240,8 +267,9 @@ impl Gate {
     ) -> Result<(), Denial> {
         let is_enforced =
             self.caller.mode() == AclMode::Enforce || ALWAYS_ENFORCED.contains(&self.api);
-        let message =
-            (self.denial_count.fetch_add(1, Ordering::Relaxed) < EXPLAINED_MAX).then(|| {
+        let message = (!self.is_trial()
+            && self.denial_count.fetch_add(1, Ordering::Relaxed) < EXPLAINED_MAX)
+            .then(|| {
                 let action = Event::cut(&format!("{operation} on {resource}"));
                 let outcome = if is_enforced { Outcome::Denied } else { Outcome::Reported };
                 let event = self.caller.event(self.api, outcome, &action, &decision.to_string());
@@ -262,7 +290,16 @@ impl Gate {
         Err(Denial { code, message })
     }
 
+    fn note_allowed(&self) {
+        if let Some(has_allowed) = &self.trial {
+            has_allowed.store(true, Ordering::Relaxed);
+        }
+    }
+
     fn audit(&self, outcome: Outcome, action: &str, reason: &str) {
+        if self.is_trial() {
+            return;
+        }
         self.caller.security.audit.record(self.caller.event(self.api, outcome, action, reason));
     }
 
