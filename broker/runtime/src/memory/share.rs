@@ -85,6 +85,12 @@ impl Share {
         self.0.as_ref().map(|account| account.used.hold(bytes))
     }
 
+    /// Whether `bytes` more fit into the share.
+    #[must_use]
+    pub fn has_room_for(&self, bytes: u64) -> bool {
+        self.0.as_ref().is_some_and(|account| account.all.admits(account, bytes))
+    }
+
     /// Waits until `bytes` fit into the share, and takes them. Cancel-safe.
     pub async fn take(&self, bytes: u64) -> MemoryPermit {
         self.room_for(bytes).await.used.hold(bytes)

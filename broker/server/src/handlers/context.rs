@@ -5,12 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI16, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use varve_coordinator::groups::ConnectionId;
 use varve_coordinator::transactions::ConnectionOrder;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::quota::QuotaKey;
 use varve_runtime::clock;
+use varve_runtime::memory::{ResponseReservation, Share};
 
+use crate::broker::Broker;
 use crate::connections::ClientConnection;
 use crate::security::{CONSOLE_LISTENER, Denial, Gate, SHORT_THROTTLE_MAX};
 
@@ -39,6 +42,8 @@ pub(crate) struct RequestContext {
     queued_ns: AtomicU64,
     /// How long the request waited for other brokers, the disk or other clients.
     remote_ns: AtomicU64,
+    /// Locked while it grows.
+    response: Mutex<ResponseReservation>,
 }
 
 impl RequestContext {
@@ -55,6 +60,7 @@ impl RequestContext {
             throttle_time_ms: AtomicU32::new(0),
             queued_ns: AtomicU64::new(0),
             remote_ns: AtomicU64::new(0),
+            response: Mutex::default(),
         }
     }
 
@@ -87,6 +93,19 @@ impl RequestContext {
         let limit =
             self.quota(QuotaKey::ConsumerByteRate).map_or(limit, |rate| limit.min(rate as usize));
         usize::try_from(wanted).unwrap_or(0).min(limit)
+    }
+
+    /// Reserves memory for an item of the response that can be far larger than its name in the
+    /// request. Call it before the item is added, and before the next await. `bytes` is the size of the
+    /// item with its allocations.
+    ///
+    /// # Errors
+    /// The item gets an error instead. Clients of coordinators repeat it after this one.
+    pub(crate) fn reserve(&self, broker: &Broker, bytes: usize) -> Result<(), ErrorCode> {
+        let none = Share::default();
+        let share = self.gate.caller.tenant.as_ref().map_or(&none, |tenant| &tenant.share);
+        let fits = self.response.lock().grow(bytes as u64, &broker.memory.responses, share);
+        if fits { Ok(()) } else { Err(ErrorCode::CoordinatorLoadInProgress) }
     }
 
     /// The listener whose addresses the client gets.

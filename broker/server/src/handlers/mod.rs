@@ -14,6 +14,7 @@ mod message;
 mod permissions;
 pub(crate) mod records;
 mod repeats;
+mod response_size;
 mod security;
 mod session;
 pub(crate) mod topics;

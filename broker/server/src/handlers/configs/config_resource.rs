@@ -38,6 +38,9 @@ pub(crate) enum ResourceError {
     /// The request contains the same resource more than once.
     #[error("Each resource must appear at most once.")]
     Repeated,
+    /// The memory for responses is used up.
+    #[error("The response is too large; split the request.")]
+    ResponseFull,
     /// The operation does not exist in any protocol version.
     #[error("Unknown operation {operation} for configuration {name}")]
     UnknownOperation {
@@ -58,6 +61,7 @@ impl ResourceError {
             | Self::Unsupported(_)
             | Self::MissingName(_)
             | Self::NotABroker(_)
+            | Self::ResponseFull
             | Self::OtherBroker { .. }
             | Self::Repeated => ErrorCode::InvalidRequest,
             // Kafka returns this code too.

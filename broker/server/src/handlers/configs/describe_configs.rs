@@ -18,7 +18,7 @@ use varve_sabotage::{self as sabotage, Sabotage};
 use super::config_resource::{ResourceError, is_without_keys, parse_own_resource};
 use crate::broker::Broker;
 use crate::handlers::message::message;
-use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::handlers::{HandledBy, Handler, RequestContext, response_size};
 use crate::metadata_log::MetadataHandle;
 
 impl Handler for DescribeConfigsRequest {
@@ -26,7 +26,8 @@ impl Handler for DescribeConfigsRequest {
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let include_conditions = self.include_conditions;
-        let mut response = respond(&broker.metadata, self);
+        let reserve = |bytes| context.reserve(broker, bytes).is_ok();
+        let mut response = respond(&broker.metadata, self, reserve);
         // The client may describe this broker if the request still contains it.
         let is_broker = |result: &DescribeConfigsResult| {
             result.resource_type == BROKER_RESOURCE && result.error_code == 0
@@ -42,40 +43,50 @@ impl Handler for DescribeConfigsRequest {
     }
 }
 
+/// `reserve` returns whether this many more bytes fit into the response.
 pub(crate) fn respond(
     metadata: &MetadataHandle,
     request: DescribeConfigsRequest,
+    reserve: impl Fn(usize) -> bool,
 ) -> DescribeConfigsResponse {
     let DescribeConfigsRequest { include_synonyms, include_documentation, .. } = request;
     // Describe each resource only once, because the description is about a thousand times larger
     // than the name.
     let mut seen = HashSet::new();
-    let mut describe = |resource: DescribeConfigsResource| {
-        let found = if seen.insert((resource.resource_type, resource.resource_name.clone())) {
-            describe_resource(metadata, &resource)
-        } else {
-            Err(ResourceError::Repeated)
-        };
-        let (error_code, error_message, entries) = match found {
-            Ok(entries) => (0, Some(String::new()), entries),
-            Err(error) => (error.code().code(), message(&error), Vec::new()),
-        };
+    let mut is_full = false;
+    let mut find = |resource: &DescribeConfigsResource| {
+        if is_full {
+            return Err(ResourceError::ResponseFull);
+        }
+        if !seen.insert((resource.resource_type, resource.resource_name.clone())) {
+            return Err(ResourceError::Repeated);
+        }
         let is_wanted = |entry: &ConfigEntry| match resource.configuration_keys.as_deref() {
             // An empty list requests all keys, as in Kafka.
             None | Some([]) => true,
             Some(keys) => keys.iter().any(|key| key == entry.definition.name),
         };
-        let configs = entries.into_iter().filter(is_wanted);
-        let configs = configs.map(|entry| result(entry, include_synonyms, include_documentation));
+        let entries = describe_resource(metadata, resource)?.into_iter().filter(is_wanted);
+        let configs = entries.map(|entry| result(entry, include_synonyms, include_documentation));
+        let mut configs: Vec<_> = configs.collect();
+        configs.shrink_to_fit();
+        is_full = !reserve(response_size::of_configs(&configs));
+        if is_full { Err(ResourceError::ResponseFull) } else { Ok(configs) }
+    };
+    let describe = |resource: DescribeConfigsResource| {
+        let (error_code, error_message, configs) = match find(&resource) {
+            Ok(configs) => (0, Some(String::new()), configs),
+            Err(error) => (error.code().code(), message(&error), Vec::new()),
+        };
         DescribeConfigsResult {
             error_code,
             error_message,
             resource_type: resource.resource_type,
-            resource_name: resource.resource_name.clone(),
-            configs: configs.collect(),
+            resource_name: resource.resource_name,
+            configs,
         }
     };
-    let results = request.resources.into_iter().map(&mut describe).collect();
+    let results = request.resources.into_iter().map(describe).collect();
     DescribeConfigsResponse { results, ..DescribeConfigsResponse::default() }
 }
 

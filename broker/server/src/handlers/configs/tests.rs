@@ -26,7 +26,7 @@ fn describe(
         include_documentation: true,
         include_conditions: false,
     };
-    describe_configs::respond(handle, request).results.remove(0)
+    describe_configs::respond(handle, request, |_| true).results.remove(0)
 }
 
 #[test]
@@ -52,6 +52,25 @@ fn configurations_are_described() {
     });
 }
 
+/// Regression: groups that do not exist have settings too, so the response had no limit.
+#[test]
+fn resources_beyond_the_memory_for_the_response_get_an_error() {
+    with_topic(async |handle| {
+        let group = |name: &str| DescribeConfigsResource {
+            resource_type: 32,
+            resource_name: name.to_owned(),
+            configuration_keys: None,
+        };
+        let resources = ["a", "b", "c"].map(group).into();
+        let request = DescribeConfigsRequest { resources, ..Default::default() };
+        let has_room = std::sync::atomic::AtomicBool::new(true);
+        let reserve = |_| has_room.swap(false, std::sync::atomic::Ordering::Relaxed);
+        let results = describe_configs::respond(&handle, request, reserve).results;
+        let found = results.iter().map(|result| (result.error_code, result.configs.is_empty()));
+        assert_eq!(Vec::from_iter(found), [(0, false), (42, true), (42, true)]);
+    });
+}
+
 #[test]
 fn a_resource_is_described_once() {
     with_topic(async |handle| {
@@ -64,7 +83,7 @@ fn a_resource_is_described_once() {
             resources: vec![resource(), resource()],
             ..DescribeConfigsRequest::default()
         };
-        let response = describe_configs::respond(&handle, request);
+        let response = describe_configs::respond(&handle, request, |_| true);
         let reported =
             response.results.iter().map(|reported| (reported.error_code, reported.configs.len()));
         assert_eq!(reported.collect::<Vec<_>>(), [(0, 41), (42, 0)]);

@@ -15,7 +15,7 @@ use varve_protocol::messages::describe_groups::{
 
 use crate::broker::Broker;
 use crate::handlers::repeats::retain_first;
-use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::handlers::{HandledBy, Handler, RequestContext, response_size};
 
 /// The first version with an error code for groups that do not exist (KIP-1043).
 const NOT_FOUND_VERSION_MIN: i16 = 6;
@@ -33,12 +33,13 @@ impl Handler for DescribeGroupsRequest {
             };
             let found = broker.groups.read_durable(&group_id, |core| {
                 let group = core.group(&group_id)?.filter(|group| group.state() != StateName::Dead);
-                match group.ok_or(ErrorCode::GroupIdNotFound)?.kind() {
-                    GroupKind::Classic(group) => Ok(describe_classic(group)),
+                let described = match group.ok_or(ErrorCode::GroupIdNotFound)?.kind() {
+                    GroupKind::Classic(group) => describe_classic(group),
                     GroupKind::Modern(group) => {
-                        Ok(describe_modern(group, &broker.metadata.committed(), context))
+                        describe_modern(group, &broker.metadata.committed(), context)
                     }
-                }
+                };
+                context.reserve(broker, response_size::of_group(&described)).map(|()| described)
             });
             let found = found.await.map_err(|error| super::or_not_found(broker, error));
             groups.push(match found {

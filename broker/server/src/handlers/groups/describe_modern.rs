@@ -20,7 +20,7 @@ use varve_protocol::messages::share_group_describe::{
 
 use crate::broker::Broker;
 use crate::handlers::repeats::retain_first;
-use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::handlers::{HandledBy, Handler, RequestContext, response_size};
 
 impl Handler for ConsumerGroupDescribeRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
@@ -83,6 +83,11 @@ async fn describe_all(
                 .and_then(|group| group.modern())
                 .map(|group| describe(group, &image))
                 .ok_or(ErrorCode::GroupIdNotFound)
+                .and_then(|group| {
+                    context
+                        .reserve(broker, response_size::of_consumer_group(&group))
+                        .map(|()| group)
+                })
         };
         let found = match group_id.is_empty() {
             true => Err(ErrorCode::InvalidGroupId),

@@ -17,7 +17,7 @@ use varve_protocol::messages::offset_fetch::{
 
 use crate::broker::Broker;
 use crate::handlers::repeats::retain_first;
-use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::handlers::{HandledBy, Handler, RequestContext, response_size};
 
 /// The first version with several groups per request (KIP-709).
 const BATCH_VERSION_MIN: i16 = 8;
@@ -65,7 +65,7 @@ impl Handler for OffsetFetchRequest {
         let has_waited = !broker.is_up_to_date();
         context.remotely(broker.until_up_to_date()).await;
         let only_group = self.group_id.clone();
-        let response = respond(broker, context.api_version, self).await;
+        let response = respond(broker, context, self).await;
         let of_groups = response.groups.iter().map(|group| (&group.group_id, group.error_code));
         let mut results = of_groups
             .chain(response.groups.is_empty().then_some((&only_group, response.error_code)));
@@ -88,12 +88,12 @@ impl Handler for OffsetFetchRequest {
 
 async fn respond(
     broker: &Arc<Broker>,
-    version: i16,
+    context: &RequestContext,
     mut request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
     retain_first(&mut request.groups, |group| group.group_id.clone());
-    if version < BATCH_VERSION_MIN {
-        return handle_single(broker, version, request).await;
+    if context.api_version < BATCH_VERSION_MIN {
+        return handle_single(broker, context, request).await;
     }
     let mut groups = Vec::with_capacity(request.groups.len());
     for group in request.groups {
@@ -103,11 +103,12 @@ async fn respond(
             topics.into_iter().map(|topic| by_name(&image, topic)).collect()
         });
         let member_id = group.member_id.as_deref().unwrap_or_default();
-        let fetched =
-            match check_member(broker, &group.group_id, member_id, group.member_epoch).await {
-                Ok(()) => fetch(broker, &group.group_id, wanted, request.require_stable).await,
-                Err(error) => Err(error),
-            };
+        let fetched = match check_member(broker, &group.group_id, member_id, group.member_epoch)
+            .await
+        {
+            Ok(()) => fetch(broker, context, &group.group_id, wanted, request.require_stable).await,
+            Err(error) => Err(error),
+        };
         let (found, error) = match fetched {
             Ok(found) => (found, ErrorCode::None),
             Err(error) => (Vec::new(), error),
@@ -166,13 +167,15 @@ fn batch_partition((partition_index, position): (i32, Position)) -> OffsetFetchR
 
 async fn handle_single(
     broker: &Arc<Broker>,
-    version: i16,
+    context: &RequestContext,
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
+    let version = context.api_version;
     let wanted: RequestedPartitions = request.topics.map(|topics| {
         topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
     });
-    let fetched = fetch(broker, &request.group_id, wanted.clone(), request.require_stable).await;
+    let fetched =
+        fetch(broker, context, &request.group_id, wanted.clone(), request.require_stable).await;
     let (found, error) = match fetched {
         Ok(found) => (found, ErrorCode::None),
         Err(error) if version >= GROUP_ERROR_VERSION_MIN => (Vec::new(), error),
@@ -204,6 +207,7 @@ async fn handle_single(
 
 async fn fetch(
     broker: &Arc<Broker>,
+    context: &RequestContext,
     group_id: &str,
     wanted: RequestedPartitions,
     require_stable: bool,
@@ -221,7 +225,12 @@ async fn fetch(
         if require_stable {
             reject_unstable(&mut found, group.pending_offsets());
         }
-        Ok(found)
+        let bytes = response_size::of_list(&found, |(topic, partitions)| {
+            let of_position =
+                |(_, position): &(i32, Position)| response_size::of_text(&position.metadata);
+            response_size::of_text(topic) + response_size::of_list(partitions, of_position)
+        });
+        context.reserve(broker, bytes).map(|()| found)
     });
     match step.await {
         Ok(found) => found,

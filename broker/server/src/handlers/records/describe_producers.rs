@@ -31,7 +31,13 @@ impl Handler for DescribeProducersRequest {
                 if !seen.insert((topic.name.clone(), partition_index)) {
                     continue;
                 }
-                let response = match find(broker, &topic.name, partition_index).await {
+                let found =
+                    find(broker, &topic.name, partition_index).await.and_then(|producers| {
+                        let reserved =
+                            context.reserve(broker, 2 * size_of_val(producers.as_slice()));
+                        reserved.map(|()| producers)
+                    });
+                let response = match found {
                     Ok(producers) => PartitionResponse {
                         partition_index,
                         active_producers: producers.iter().map(state).collect(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use varve_controller::{CreatedTopic, NewTopic, ReplicaAssignment, TopicError};
 use varve_metadata::topic_config::ConfigEntry;
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest,
     CreateTopicsResponse,
@@ -12,22 +13,25 @@ use varve_protocol::messages::create_topics::{
 
 use crate::broker::Broker;
 use crate::handlers::message::message;
-use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::handlers::{HandledBy, Handler, RequestContext, response_size};
 use crate::metadata_log::MetadataHandle;
 
 impl Handler for CreateTopicsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let response = context.remotely(respond(&broker.metadata, self)).await;
+        let reserve = |bytes| context.reserve(broker, bytes).is_ok();
+        let response = context.remotely(respond(&broker.metadata, self, reserve)).await;
         context.note_codes(response.topics.iter().map(|topic| topic.error_code));
         response
     }
 }
 
+/// `reserve` returns whether this many more bytes fit into the response.
 pub(crate) async fn respond(
     metadata: &MetadataHandle,
     request: CreateTopicsRequest,
+    reserve: impl Fn(usize) -> bool,
 ) -> CreateTopicsResponse {
     let mut counts: HashMap<&str, usize> = HashMap::new();
     for topic in &request.topics {
@@ -64,7 +68,7 @@ pub(crate) async fn respond(
         }
     };
     topics.extend(names.into_iter().zip(results).map(|(name, result)| match result {
-        Ok(created) => succeeded(metadata, name, &created),
+        Ok(created) => succeeded(metadata, name, &created, &reserve),
         Err(error) => failed(name, &error),
     }));
     CreateTopicsResponse { topics, ..CreateTopicsResponse::default() }
@@ -88,17 +92,25 @@ fn succeeded(
     metadata: &MetadataHandle,
     name: String,
     created: &CreatedTopic,
+    reserve: &impl Fn(usize) -> bool,
 ) -> CreatableTopicResult {
     let image = metadata.load();
     let factor = usize::try_from(created.replication_factor).unwrap_or(0);
     let entries = metadata.layers(&image).describe_topic(&created.configs, factor);
+    let configs: Vec<_> = entries.into_iter().map(config).collect();
+    // The topic is created either way.
+    let (configs, config_error) = match reserve(response_size::of_created_configs(&configs)) {
+        true => (configs, ErrorCode::None),
+        false => (Vec::new(), ErrorCode::InvalidRequest),
+    };
     CreatableTopicResult {
         name,
         topic_id: created.id,
         error_message: None,
         num_partitions: created.partition_count,
         replication_factor: created.replication_factor,
-        configs: Some(entries.into_iter().map(config).collect()),
+        configs: Some(configs),
+        topic_config_error_code: config_error.code(),
         ..CreatableTopicResult::default()
     }
 }

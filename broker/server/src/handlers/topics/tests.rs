@@ -41,7 +41,7 @@ fn topics_are_created() {
             value: Some(value.to_owned()),
         };
         topic.configs = vec![config("cleanup.policy", "compact")];
-        let response = create_topics::respond(&handle, create_request(vec![topic])).await;
+        let response = create_topics::respond(&handle, create_request(vec![topic]), |_| true).await;
         let [result] = &response.topics[..] else { panic!("{response:?}") };
         assert_eq!((result.error_code, &result.error_message), (0, &None));
         assert_eq!((result.num_partitions, result.replication_factor), (1, 1));
@@ -57,7 +57,7 @@ fn topics_are_created() {
 fn creation_errors_are_reported_per_topic() {
     with_topic(async |handle| {
         let respond = async |topics| {
-            let response = create_topics::respond(&handle, create_request(topics)).await;
+            let response = create_topics::respond(&handle, create_request(topics), |_| true).await;
             let code = |result: &varve_protocol::messages::create_topics::CreatableTopicResult| {
                 (result.name.clone(), result.error_code, result.error_message.clone())
             };
@@ -78,7 +78,7 @@ fn creation_errors_are_reported_per_topic() {
         assert_eq!(respond(Vec::new()).await, []);
         let request =
             CreateTopicsRequest { timeout_ms: 0, ..create_request(vec![creatable("t0", 1, 1)]) };
-        let response = create_topics::respond(&handle, request).await;
+        let response = create_topics::respond(&handle, request, |_| true).await;
         assert_eq!(response.topics[0].error_code, 7);
         assert_eq!(handle.image().topic_count(), 1);
     });
@@ -92,7 +92,7 @@ fn requests_for_too_many_topics_are_rejected() {
             let topics = (0..count).map(|index| creatable(&format!("t{index}"), partitions, 1));
             let request = create_request(topics.collect());
             let request = CreateTopicsRequest { validate_only: true, ..request };
-            let response = create_topics::respond(&handle, request).await;
+            let response = create_topics::respond(&handle, request, |_| true).await;
             let rejected = response.topics.iter().filter(|topic| topic.error_code == 44);
             assert_eq!(rejected.count(), count - accepted);
         }
