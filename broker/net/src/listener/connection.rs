@@ -299,6 +299,8 @@ enum Event {
     Frame(Frame),
     /// The next request is the first one with this API key.
     FirstUse(FrameStart),
+    /// The next request must wait until this time.
+    Muted(Instant),
     Place(Place),
     Response(Option<Response>),
     Unmuted,
@@ -316,10 +318,17 @@ async fn next_request(
     reader: &mut FrameReader<'_, impl Incoming>,
     used_apis: u128,
     is_alone: bool,
+    mute_before: impl FnOnce(FrameStart) -> Option<std::time::Instant>,
 ) -> Result<Event, FrameError> {
     let start = reader.peek().await?;
     if api_bit(start.api_key) & !used_apis != 0 {
         return Ok(Event::FirstUse(start));
+    }
+    // A request that holds memory is received to its end.
+    if !reader.has_partial_frame()
+        && let Some(until) = mute_before(start)
+    {
+        return Ok(Event::Muted(until.into()));
     }
     reader.next_of(is_alone).await.map(Event::Frame)
 }
@@ -394,11 +403,8 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                     Some(place) => self.on_frame(frame, place).await?,
                     None => self.queued = Some(frame),
                 },
-                Event::FirstUse(start) => {
-                    self.used_apis |= api_bit(start.api_key);
-                    let until = self.shared.service.first_mute(self.session, start);
-                    self.muted_until = self.muted_until.max(until.map(Instant::from));
-                }
+                Event::FirstUse(start) => self.used_apis |= api_bit(start.api_key),
+                Event::Muted(until) => self.muted_until = self.muted_until.max(Some(until)),
                 Event::Place(place) => {
                     let frame = self.queued.take().expect("it has waited for the place");
                     self.on_frame(frame, place).await?;
@@ -490,6 +496,9 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         let address = self.peer.remote.ip();
         let oldest = self.waiting.front_mut();
         let responses = &self.shared.memory.responses;
+        let service = &self.shared.service;
+        let session = &mut *self.session;
+        let mute_before = move |start| service.mute_before(session, start);
         tokio::select! {
             biased;
             response = async {
@@ -504,7 +513,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             event = async {
                 match queued_bytes {
                     Some(bytes) => Ok(Event::Place(enter(&self.calls, address, &mut self.reader, bytes).await)),
-                    None if has_room => next_request(&mut self.reader, self.used_apis, is_alone).await,
+                    None if has_room => next_request(&mut self.reader, self.used_apis, is_alone, mute_before).await,
                     None => Err(self.reader.closed().await),
                 }
             }, if queued_bytes.is_some() || has_room || ends_with_peer => Ok(event?),

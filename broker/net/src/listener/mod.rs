@@ -175,8 +175,9 @@ pub trait Service: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Until when the first request of a connection with this API key is not read.
-    fn first_mute(&self, _: &mut Self::State, _: FrameStart) -> Option<Instant> {
+    /// Until when the request that has begun to arrive is not read. It can be called several times for
+    /// one request, also after that time.
+    fn mute_before(&self, _: &mut Self::State, _: FrameStart) -> Option<Instant> {
         None
     }
 

@@ -129,8 +129,8 @@ impl Service for ClientService {
         checked.map_err(|message| SessionEnd { reason: RejectReason::Authentication, message })
     }
 
-    fn first_mute(&self, session: &mut Session, frame: FrameStart) -> Option<Instant> {
-        session.first_mute(frame)
+    fn mute_before(&self, session: &mut Session, frame: FrameStart) -> Option<Instant> {
+        session.mute_before(&self.dispatcher.broker.security, frame)
     }
 
     fn muted_until(&self, session: &Session) -> Option<Instant> {
@@ -158,7 +158,8 @@ pub(crate) async fn handle_forwarded(
         let mut session = Session::new(Login::of_console(caller));
         // Each page has new connections, so only this applies the quotas.
         let api_key = request.frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
-        if session.first_mute(FrameStart { api_key, size: 0 }).is_some() {
+        let start = FrameStart { api_key, size: 0 };
+        if session.mute_before(&dispatcher.broker.security, start).is_some() {
             let error_code = ErrorCode::ThrottlingQuotaExceeded.code();
             return ForwardResponse { error_code, ..ForwardResponse::default() };
         }
@@ -204,9 +205,7 @@ impl Dispatcher {
         }
         let (route, mut incoming) = self.read_header(Arc::clone(login.caller()), frame.clone())?;
         let api = incoming.api;
-        if !login.is_admitted() {
-            session.client_id.clone_from(&incoming.context.client_id);
-        }
+        session.client_id.clone_from(&incoming.context.client_id);
         if matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
             && !login.mechanisms().is_empty()
         {

@@ -18,10 +18,11 @@ use varve_runtime::metrics::NamedConnection;
 use super::leader_wait::Repetitions;
 use crate::connections::ClientConnection;
 use crate::forward::framed;
-use crate::security::{Login, QuotaReservation, SaslReply};
+use crate::security::{Login, QuotaReservation, SaslReply, Security};
 
-/// A new connection waits only if its user is further above a quota than this.
-const NEW_CONNECTION_CREDIT: Duration = Duration::from_secs(10);
+/// A request waits before it is read only if its user is further above a quota than this. Until then,
+/// clients get a response that tells them to wait (KIP-219).
+const QUOTA_CREDIT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -30,10 +31,10 @@ pub(crate) struct Session {
     /// The client library and its version, once the client has reported them.
     pub(super) software: Option<NamedConnection>,
     pub(super) metadata_requests: Repetitions,
-    /// Of the last request before the login.
+    /// Of the last request.
     pub(super) client_id: String,
     pub(super) muted_until: Option<Instant>,
-    /// For the first Produce request, until it has arrived.
+    /// For the next Produce request, until it has arrived.
     pub(super) reservation: Option<QuotaReservation>,
     /// `None` for a request of the console.
     pub(super) connection: Option<Arc<ClientConnection>>,
@@ -54,22 +55,32 @@ impl Session {
         }
     }
 
-    /// Until when the first request of this kind waits for the quota that counts it. Otherwise a
-    /// client could escape its quotas by sending each request on a new connection.
-    pub(super) fn first_mute(&mut self, frame: FrameStart) -> Option<Instant> {
+    /// Until when the next request waits for the quota that counts it. Otherwise each connection of a
+    /// user could exceed the quota by one request.
+    pub(super) fn mute_before(
+        &mut self,
+        security: &Security,
+        frame: FrameStart,
+    ) -> Option<Instant> {
         let key = match ApiKey::from_code(frame.api_key)? {
             ApiKey::Produce => QuotaKey::ProducerByteRate,
             ApiKey::Fetch | ApiKey::ShareFetch => QuotaKey::ConsumerByteRate,
             _ => return None,
         };
+        // A request with a reservation has been given its time already.
+        if self.reservation.is_some() || !security.metadata.load().security().has_quota(key) {
+            return None;
+        }
         let login = self.login.lock();
         let caller = login.caller();
-        let mut over = caller.charge(&self.client_id, key, 0.0);
         if key == QuotaKey::ProducerByteRate && login.is_admitted() {
             self.reservation = QuotaReservation::take(caller, &self.client_id, frame.size);
-            over = over.max(self.reservation.as_ref().map_or(over, |reserved| reserved.ahead));
         }
-        over.checked_sub(NEW_CONNECTION_CREDIT).map(|time| clock::now() + time)
+        let over = match &self.reservation {
+            Some(reservation) => reservation.ahead,
+            None => caller.charge(&self.client_id, key, 0.0),
+        };
+        (over > QUOTA_CREDIT).then(|| clock::now() + (over - QUOTA_CREDIT))
     }
 
     pub(super) fn on_handshake(

@@ -238,7 +238,7 @@ impl Caller {
 }
 
 /// Counts a Produce request against its user's quota before it is read, until this is dropped. So
-/// new connections wait behind each other, and do not all pass at the same moment.
+/// its connections wait behind each other, and do not all pass at the same moment.
 #[derive(Debug)]
 pub(crate) struct QuotaReservation {
     caller: Arc<Caller>,

@@ -102,15 +102,19 @@ fn a_new_connection_waits_only_for_the_quota_that_counts_its_request() {
     assert_eq!(fetched.responses[0].partitions[0].high_watermark, 1);
 }
 
-/// Regression: all waiting connections passed together, so a user wrote eleven times its quota.
+/// Regression: each connection could send one request above the quota, and all waiting connections
+/// passed together.
 #[test]
-fn new_connections_that_wait_for_a_quota_pass_one_at_a_time() {
+fn connections_that_wait_for_a_quota_pass_one_at_a_time() {
     let tenant = Tenant::start(&[]);
     set(&tenant, &QuotaEntity::user("ann"), QuotaKey::ProducerByteRate, Some(1_000.0));
     let produce = |size| produce_request("open", 0, batch_of(vec![0; size]));
     let mut connections: Vec<_> = (0..5).map(|_| tenant.ann()).collect();
+    for connection in &mut connections[1..] {
+        connection.call(PRODUCE_VERSION, &produce(1)).unwrap();
+    }
     // The others must wait for a second.
-    tenant.ann().call(PRODUCE_VERSION, &produce(21_000)).unwrap();
+    tenant.ann().call(PRODUCE_VERSION, &produce(20_500)).unwrap();
     for connection in &mut connections {
         connection.send(PRODUCE_VERSION, &produce(50_000)).unwrap();
     }
@@ -118,8 +122,8 @@ fn new_connections_that_wait_for_a_quota_pass_one_at_a_time() {
         let fetch = fetch_request("open", &[(0, offset)], wait_ms);
         tenant.ann().call(FETCH_VERSION, &fetch).unwrap().responses[0].partitions[0].high_watermark
     };
-    assert_eq!(log_end_after(1, 10_000), 2);
-    assert_eq!(log_end_after(2, 1_000), 2);
+    assert_eq!(log_end_after(5, 10_000), 6);
+    assert_eq!(log_end_after(6, 1_000), 6);
 }
 
 #[test]
