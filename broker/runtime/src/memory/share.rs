@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::budget::{MemoryBudget, MemoryPermit};
 
@@ -19,6 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Shares {
     half_bytes: u64,
     count: AtomicU64,
+    added: Notify,
     /// A loan can go to another user as soon as its borrower holds nothing.
     borrowers: Mutex<[Weak<Account>; LOAN_COUNT]>,
 }
@@ -29,6 +31,7 @@ impl Shares {
         Arc::new(Self {
             half_bytes: bytes_max / 2,
             count: AtomicU64::new(0),
+            added: Notify::new(),
             borrowers: Mutex::default(),
         })
     }
@@ -36,14 +39,28 @@ impl Shares {
     /// Adds a share, until its last clone is dropped.
     #[must_use]
     pub fn add(self: &Arc<Self>) -> Share {
+        self.add_account(false)
+    }
+
+    /// Like [`Self::add`], but the share has no room while it is the only one. A broker whose clients
+    /// all have one address then stays within its budgets.
+    #[must_use]
+    pub fn add_for_address(self: &Arc<Self>) -> Share {
+        self.add_account(true)
+    }
+
+    fn add_account(self: &Arc<Self>, is_for_address: bool) -> Share {
         self.count.fetch_add(1, Ordering::Relaxed);
-        Share(Some(Arc::new(Account { all: Arc::clone(self), used: MemoryBudget::unlimited() })))
+        self.added.notify_waiters();
+        let used = MemoryBudget::unlimited();
+        Share(Some(Arc::new(Account { all: Arc::clone(self), used, is_for_address })))
     }
 
     /// Whether `account` may hold `bytes` more. It borrows if it needs to.
     fn admits(&self, account: &Arc<Account>, bytes: u64) -> bool {
         let wanted = account.used.held_bytes() + bytes;
-        wanted <= self.half_bytes / LOAN_COUNT as u64
+        !account.is_lone_address()
+            && wanted <= self.half_bytes / LOAN_COUNT as u64
             && (wanted <= self.half_bytes / self.count.load(Ordering::Relaxed)
                 || self.lend(account))
     }
@@ -65,6 +82,13 @@ impl Shares {
 struct Account {
     all: Arc<Shares>,
     used: MemoryBudget,
+    is_for_address: bool,
+}
+
+impl Account {
+    fn is_lone_address(&self) -> bool {
+        self.is_for_address && self.all.count.load(Ordering::Relaxed) == 1
+    }
 }
 
 impl Drop for Account {
@@ -74,7 +98,7 @@ impl Drop for Account {
 }
 
 /// The memory of one user. While the user holds less than its share, it waits for no budget. The
-/// default has no room: it is for clients without a login.
+/// default has no room: it is for clients without a login, on a broker that has logins.
 #[derive(Clone, Debug, Default)]
 pub struct Share(Option<Arc<Account>>);
 
@@ -107,6 +131,10 @@ impl Share {
 
     async fn room_for(&self, bytes: u64) -> &Account {
         let Some(account) = &self.0 else { return std::future::pending().await };
+        let added = account.all.added.notified();
+        if account.is_lone_address() {
+            added.await;
+        }
         while !account.all.admits(account, bytes) {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
@@ -134,6 +162,15 @@ mod tests {
         assert!(!is_ready(modest.take(1)).await);
         assert!(!is_ready(greedy.room_or(&budget)).await);
         assert!(!is_ready(Share::default().room_or(&budget)).await);
+    }
+
+    #[tokio::test]
+    async fn an_address_has_a_share_beside_another_one() {
+        let shares = Shares::new(1_600);
+        let first = shares.add_for_address();
+        assert!(!is_ready(first.take(1)).await);
+        let _second = shares.add_for_address();
+        assert!(is_ready(first.take(1)).await);
     }
 
     /// Regression: with 160 idle users, a request of 1 MB waited for the slow uploads of another user.

@@ -95,7 +95,7 @@ impl Service for ClientService {
     }
 
     fn open(&self, peer: &Peer, certificate: PeerCertificate) -> Session {
-        let anonymous = Caller::anonymous(
+        let anonymous = Caller::connected(
             &self.dispatcher.broker.security,
             Arc::clone(&self.name),
             peer.remote.ip(),

@@ -74,6 +74,16 @@ impl Caller {
         }
     }
 
+    /// The client of a new connection to a listener. If no listener has logins, its address takes the
+    /// place of the user.
+    pub(crate) fn connected(security: &Arc<Security>, listener: Arc<str>, host: IpAddr) -> Self {
+        let mut caller = Self::anonymous(security, listener, host);
+        if !security.config.listeners.authenticate() {
+            caller.tenant = Some(security.tenants.of_address(host));
+        }
+        caller
+    }
+
     /// The same client after a login with `method`. Adds the login to the audit log.
     pub(super) fn log_in(&self, method: &'static str, proof: &Proof) -> Self {
         let principal = Principal::User(format!("{USER_PREFIX}{}", proof.user).into());

@@ -5,7 +5,7 @@
 //!   OAUTHBEARER. `token`: verifies JWTs. `provider`: fetches their keys. `subject`: maps
 //!   certificates to users.
 //! - `caller`: who sends a request. `gate`: the checks of one request.
-//! - `quotas`: counts what clients use. `tenants`: the memory and the turns of each user.
+//! - `quotas`: counts what clients use. `tenants`: the memory and the calls of each user.
 //! - `audit`: logins, denials and changes.
 
 mod audit;
