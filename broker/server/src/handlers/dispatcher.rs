@@ -37,7 +37,7 @@ use super::records::produce::{self, StartedProduce};
 use super::session::Session;
 use crate::broker::Broker;
 use crate::forward::{self, ForwardError, Forwarder, SMALL_FORWARD_BYTES_MAX};
-use crate::security::{Caller, Gate, Login, Principal};
+use crate::security::{Caller, Gate, Login, Principal, quota_client_id};
 
 /// The limit for the decoded arrays of one request: enough for more than a hundred thousand partitions.
 const DECODED_BYTES_MAX: usize = 32 << 20;
@@ -205,7 +205,7 @@ impl Dispatcher {
         }
         let (route, mut incoming) = self.read_header(Arc::clone(login.caller()), frame.clone())?;
         let api = incoming.api;
-        session.client_id.clone_from(&incoming.context.client_id);
+        quota_client_id(&incoming.context.client_id).clone_into(&mut session.client_id);
         if matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
             && !login.mechanisms().is_empty()
         {

@@ -221,9 +221,7 @@ impl Caller {
 
     fn quota_entity(&self, client_id: &str) -> QuotaEntity {
         let user = self.principal.as_str().strip_prefix(USER_PREFIX).unwrap_or_default();
-        // No quota has a longer name.
-        let client_id =
-            &client_id[..client_id.ceil_char_boundary(varve_controller::NAME_BYTES_MAX + 1)];
+        let client_id = quota_client_id(client_id);
         QuotaEntity { client_id: EntityName::Named(client_id.into()), ..QuotaEntity::user(user) }
     }
 
@@ -245,6 +243,11 @@ impl Caller {
             reason: Event::cut(reason),
         }
     }
+}
+
+/// The part of a client ID that selects its quota. No quota has a longer name.
+pub(crate) fn quota_client_id(client_id: &str) -> &str {
+    &client_id[..client_id.ceil_char_boundary(varve_controller::NAME_BYTES_MAX + 1)]
 }
 
 /// Counts a Produce request against its user's quota before it is read, until this is dropped. So

@@ -23,7 +23,7 @@ mod token;
 
 pub(crate) use audit::Audit;
 pub(crate) use authority::{AclMode, Proof, Refusal, Security, SecurityFiles};
-pub(crate) use caller::{CONSOLE_LISTENER, Caller, Principal, QuotaReservation};
+pub(crate) use caller::{CONSOLE_LISTENER, Caller, Principal, QuotaReservation, quota_client_id};
 pub(crate) use entrance::{Entrance, Evidence};
 pub(crate) use gate::{Denial, Gate};
 pub(crate) use login::{Login, SaslReply};
