@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use varve_metadata::topic_config::REMOTE_URL;
 use varve_partition::reader::ReadResources;
 use varve_protocol::codec::Text;
@@ -43,7 +42,7 @@ pub(crate) struct RemoteStorage {
     /// For the local part of searches by time.
     searches: FairSemaphore,
     /// For the requests that read a backup or verify objects.
-    pub(crate) inspections: Semaphore,
+    pub(crate) inspections: FairSemaphore,
     /// Replaces the bucket of every URL.
     simulated: Option<Arc<dyn Bucket>>,
     metrics: Arc<TierMetrics>,
@@ -142,7 +141,7 @@ impl RemoteStorage {
             limits,
             memory,
             searches: FairSemaphore::new(SEARCHES_MAX),
-            inspections: Semaphore::new(INSPECTIONS_MAX),
+            inspections: FairSemaphore::new(INSPECTIONS_MAX),
             simulated,
             metrics,
             lag_bytes,

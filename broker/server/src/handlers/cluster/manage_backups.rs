@@ -87,15 +87,15 @@ async fn perform(
         }
         action::WRITE => {
             back_up_now(broker).await?;
-            describe(broker, &*open()?, 0).await?.0
+            describe(broker, caller, &*open()?, 0).await?.0
         }
         action::ACCEPT_EMPTY => {
             accept_empty_bucket(broker).await?;
             describe_image(broker, &broker.metadata.committed())
         }
-        action::DESCRIBE => describe(broker, &*open()?, request.number).await?.0,
+        action::DESCRIBE => describe(broker, caller, &*open()?, request.number).await?.0,
         action::CHECK_RESTORE => {
-            let (backup, source) = describe(broker, &*open()?, request.number).await?;
+            let (backup, source) = describe(broker, caller, &*open()?, request.number).await?;
             check_restore(&image, &source)?;
             if caller.is_locked_out_by(&source) {
                 return Err(BackupError::LocksOut);
@@ -114,7 +114,7 @@ async fn perform(
                 partition: PartitionIndex(request.partition),
             };
             let at = RemotePartition { name, leader_epoch: LeaderEpoch(-1), log: request.log };
-            let _turn = broker.remote.inspections.acquire().await;
+            let _turn = broker.remote.inspections.acquire(&caller.owner()).await;
             let broker = Arc::clone(broker);
             let tier = open()?;
             return Arc::clone(&tier).run(async move { verify(&broker, &tier, at).await }).await;
@@ -136,10 +136,11 @@ async fn perform(
 
 async fn describe(
     broker: &Broker,
+    caller: &Caller,
     tier: &Tier,
     number: u64,
 ) -> Result<(BackupDescription, MetadataImage), BackupError> {
-    let _turn = broker.remote.inspections.acquire().await;
+    let _turn = broker.remote.inspections.acquire(&caller.owner()).await;
     let store = Arc::clone(&tier.store);
     let reading = tier.run(async move {
         let kept = store.kept_backups().await?;
