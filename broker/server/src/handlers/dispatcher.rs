@@ -763,3 +763,40 @@ impl CompletedRequest<'_> {
             .ok()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use varve_protocol::messages::DeleteTopicsRequest;
+    use varve_protocol::messages::delete_topics::DeleteTopicState;
+
+    use super::*;
+    use crate::metadata_log::tests::world::with_topic;
+    use crate::security::{AclMode, Security};
+
+    /// Regression: brokers forwarded large requests of a user without any right to the controller.
+    #[test]
+    fn a_broker_finds_out_that_a_request_is_denied() {
+        with_topic(async |metadata| {
+            let mut config = varve_config::BrokerConfig::default();
+            config.security.super_users = vec!["User:root".to_owned()];
+            let security = Arc::new(Security::new(Arc::new(config), metadata, <_>::default(), 1));
+            let topic = DeleteTopicState { name: Some("odd-a".to_owned()), ..Default::default() };
+            let request = DeleteTopicsRequest { topics: vec![topic], ..Default::default() };
+            let api = ApiKey::DeleteTopics;
+            let route = route(api).unwrap();
+            let is_denied = |principal: &str| {
+                let forwarded = ForwardRequest {
+                    principal: principal.to_owned(),
+                    peer_host: "10.0.0.1".to_owned(),
+                    acl_mode: AclMode::Enforce as i8,
+                    ..forward::own_request(&request).unwrap()
+                };
+                let caller = Arc::new(Caller::of_forwarded(&security, &forwarded));
+                let gate = Gate::new(caller, api.name(), route.needs);
+                let context = RequestContext::new(api.announced().max_version, None, gate);
+                route.denies_all(&context, forwarded.frame)
+            };
+            assert_eq!(["User:nobody", "User:root"].map(is_denied), [true, false]);
+        });
+    }
+}
