@@ -287,8 +287,6 @@ struct Connection<'a, S: Service, R, W> {
     waiting_bytes: usize,
     /// The client is throttled: no request is read before this time (KIP-219).
     muted_until: Option<Instant>,
-    /// One bit for each API key that the client has used since its login.
-    used_apis: u128,
     share: Share,
     calls: Arc<CallQueue>,
     /// The request that waits for a place in `calls`. No further one is read meanwhile.
@@ -297,8 +295,6 @@ struct Connection<'a, S: Service, R, W> {
 
 enum Event {
     Frame(Frame),
-    /// The next request is the first one with this API key.
-    FirstUse(FrameStart),
     /// The next request must wait until this time.
     Muted(Instant),
     Place(Place),
@@ -309,21 +305,12 @@ enum Event {
     Stop,
 }
 
-/// The bit of an API key. varve's own keys have none.
-fn api_bit(api_key: i16) -> u128 {
-    u32::try_from(api_key).ok().and_then(|key| 1_u128.checked_shl(key)).unwrap_or(0)
-}
-
 async fn next_request(
     reader: &mut FrameReader<'_, impl Incoming>,
-    used_apis: u128,
     is_alone: bool,
     mute_before: impl FnOnce(FrameStart) -> Option<std::time::Instant>,
 ) -> Result<Event, FrameError> {
     let start = reader.peek().await?;
-    if api_bit(start.api_key) & !used_apis != 0 {
-        return Ok(Event::FirstUse(start));
-    }
     // A request that holds memory is received to its end.
     if !reader.has_partial_frame()
         && let Some(until) = mute_before(start)
@@ -376,7 +363,6 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             muted_until: None,
-            used_apis: 0,
             share: Share::default(),
             queued: None,
         };
@@ -403,7 +389,6 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                     Some(place) => self.on_frame(frame, place).await?,
                     None => self.queued = Some(frame),
                 },
-                Event::FirstUse(start) => self.used_apis |= api_bit(start.api_key),
                 Event::Muted(until) => self.muted_until = self.muted_until.max(Some(until)),
                 Event::Place(place) => {
                     let frame = self.queued.take().expect("it has waited for the place");
@@ -439,7 +424,6 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         if !self.ticket.log_in(owner) {
             return Err(Ended::ConnectionsMax);
         }
-        self.used_apis = 0;
         self.lift_login_limits();
         Ok(())
     }
@@ -513,7 +497,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             event = async {
                 match queued_bytes {
                     Some(bytes) => Ok(Event::Place(enter(&self.calls, address, &mut self.reader, bytes).await)),
-                    None if has_room => next_request(&mut self.reader, self.used_apis, is_alone, mute_before).await,
+                    None if has_room => next_request(&mut self.reader, is_alone, mute_before).await,
                     None => Err(self.reader.closed().await),
                 }
             }, if queued_bytes.is_some() || has_room || ends_with_peer => Ok(event?),
