@@ -24,6 +24,10 @@ impl<T: Ord> Timers<T> {
         self.entries.insert((at, timer));
     }
 
+    pub fn cancel(&mut self, at: MonotonicMs, timer: T) {
+        self.entries.remove(&(at, timer));
+    }
+
     /// The earliest entry.
     pub fn next(&self) -> Option<MonotonicMs> {
         self.entries.first().map(|(at, _)| *at)

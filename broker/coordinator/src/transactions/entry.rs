@@ -29,7 +29,7 @@ pub(super) struct Entry {
     waiting: VecDeque<(Request, Vec<Token>)>,
     /// When the coordinator has to abort the transaction, or to repeat its own failed append.
     pub(super) deadline: Option<MonotonicMs>,
-    /// The earliest timer of this entry. Each transaction sets a deadline, but most do not need a
+    /// The only timer of this entry. Each transaction sets a deadline, but most do not need a
     /// new timer.
     pub(super) timer: Option<MonotonicMs>,
     pub(super) are_markers_written: bool,

@@ -56,6 +56,7 @@ pub struct TransactionMachine {
     /// Invariant: the sum of the bytes that `entries` are charged.
     bytes: u64,
     effects: VecDeque<Effect>,
+    /// Invariant: the `timer` of each entry that has one.
     timers: Timers<TransactionalId>,
     /// The running appends. Each belongs to an entry.
     appends: BTreeMap<AppendId, TransactionalId>,
@@ -189,6 +190,9 @@ impl TransactionMachine {
     fn remove(&mut self, id: &TransactionalId) -> Owner {
         let entry = self.entries.remove(id).expect("an entry stays while its append runs");
         self.bytes -= entry.charged_bytes();
+        if let Some(timer) = entry.timer {
+            self.timers.cancel(timer, Arc::clone(id));
+        }
         entry.owner().clone()
     }
 
@@ -320,7 +324,9 @@ impl TransactionMachine {
         if let Some(deadline) = entry.deadline
             && entry.timer.is_none_or(|timer| deadline < timer)
         {
-            entry.timer = Some(deadline);
+            if let Some(later) = entry.timer.replace(deadline) {
+                self.timers.cancel(later, Arc::clone(id));
+            }
             self.timers.arm(deadline, Arc::clone(id));
         }
     }
@@ -477,11 +483,8 @@ impl StateMachine for TransactionMachine {
     }
 
     fn on_tick(&mut self, now: Now) {
-        while let Some((at, id)) = self.timers.pop_due(now.monotonic) {
+        while let Some((_, id)) = self.timers.pop_due(now.monotonic) {
             let Some(entry) = self.entries.get_mut(&id) else { continue };
-            if entry.timer != Some(at) {
-                continue;
-            }
             entry.timer = None;
             if entry.deadline.is_some_and(|deadline| deadline <= now.monotonic) {
                 self.on_deadline(now, &id);

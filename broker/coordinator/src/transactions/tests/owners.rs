@@ -73,3 +73,23 @@ fn the_next_user_adopts_an_id_without_an_owner() {
         ("charged", "1 1033"),
     ]);
 }
+
+/// Regression: each shorter timeout added a timer, and the timers outlived their ID.
+#[test]
+fn a_removed_id_leaves_no_timer() {
+    check(&[
+        ("init a timeout=2000", "[a Empty 1/0]; ok 1/0"),
+        ("add a 1/0 t:0", "[a Ongoing 1/0 t:0]; ok 1/0"),
+        ("abort1 a 1/0", "[a PrepareAbort 1/0 t:0]; ok 1/0; 1 markers abort 1/0 v0 by 1"),
+        ("written a", "[a CompleteAbort 1/0]; aborted"),
+        ("init a timeout=1000", "[a Empty 1/1]; ok 1/1"),
+        ("add a 1/1 t:0", "[a Ongoing 1/1 t:0]; ok 1/1"),
+        ("abort1 a 1/1", "[a PrepareAbort 1/1 t:0]; ok 1/1; 1 markers abort 1/1 v0 by 1"),
+        ("written a", "[a CompleteAbort 1/1]; aborted"),
+        ("timer", "1000"),
+        ("unused", "a"),
+        ("remove a", "[a removed]; expired"),
+        ("timer", ""),
+        ("charged", "0 0"),
+    ]);
+}

@@ -9,6 +9,7 @@
 //! | … `[age=MS] [once=true]` | on a connection of this age; of a client that never repeats EndTxn |
 //! | … `[user=NAME]` | of this owner; `User:ann` by default |
 //! | `charged` | what the owner is charged: IDs and bytes |
+//! | `timer` | the time of the next timer |
 //! | `exhaust ID` | InitProducerId until a producer with epoch 0 has the last epoch |
 //! | `written ID [by=EPOCH]` | the markers that were requested last are written, for this coordinator |
 //! | `wait MS`, `expire` | time passes; the check for expired IDs |
@@ -192,6 +193,7 @@ impl Script {
                 assert_eq!(bytes.usage().held, self.machine.usage().bytes as u64);
                 self.trace.push(format!("{} {}", id_count.held_by(&owner), bytes.held_by(&owner)));
             }
+            ["timer"] => self.trace.extend(self.machine.next_deadline().map(|at| at.0.to_string())),
             ["hold"] => self.holds_appends = true,
             ["durable"] => self.complete_append(Ok(())),
             ["fail", "NotEnoughReplicas"] => {
