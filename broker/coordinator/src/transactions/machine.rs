@@ -269,7 +269,8 @@ impl TransactionMachine {
     /// The record replaces all that the log has of this ID, also its last commit.
     fn append(&mut self, id: &str, value: Option<Transaction>) -> AppendId {
         self.last_commits.remove(id);
-        let record = TransactionRecord { transactional_id: id.to_owned(), value };
+        let owner = self.entries.get(id).map_or(Owner::Unknown, |entry| entry.owner().clone());
+        let record = TransactionRecord { transactional_id: id.to_owned(), value, owner };
         let append = AppendId(self.next_append);
         self.next_append += 1;
         self.effects.push_back(Effect::Append { id: append, records: vec![record] });
@@ -425,9 +426,8 @@ impl StateMachine for TransactionMachine {
     fn on_loaded(&mut self, now: Now, replay: Replay, _is_live: impl Fn(&str, TopicId) -> bool) {
         assert_eq!(self.phase, Phase::Loading, "a coordinator loads once for each election");
         self.phase = Phase::Active;
-        for (id, transaction) in replay.transactions {
+        for (id, (transaction, owner)) in replay.transactions {
             let id = TransactionalId::from(id);
-            let owner = Owner::Unknown;
             if transaction.state == TransactionState::Dead {
                 self.last_commits.insert(id, &transaction, owner);
             } else {

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use thiserror::Error;
+use varve_budget::Owner;
 use varve_protocol::codec::{DecodeError, NEVER, message};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
 
@@ -23,6 +24,8 @@ pub struct TransactionRecord {
     pub(super) transactional_id: String,
     /// `None` removes the transactional ID.
     pub(super) value: Option<Transaction>,
+    /// Stored only with a value.
+    pub(super) owner: Owner,
 }
 
 message! {
@@ -49,6 +52,7 @@ message! {
         1001 => ended_count: u64 = 0, 1..;
         // With the state CompleteCommit. A reader that ignores it merely keeps the whole ID.
         1002 => is_evicted: bool = false, 1..;
+        1003 => owner: String = String::new(), 1..;
     }
 
     pub struct Topic, versions 0..=1, flexible 1 {
@@ -76,7 +80,7 @@ impl LogRecord for TransactionRecord {
     }
 
     fn encode_value(&self) -> Option<Bytes> {
-        self.value.as_ref().map(encode_value)
+        self.value.as_ref().map(|transaction| encode_value(transaction, &self.owner))
     }
 
     fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Option<Self>, RecordError> {
@@ -84,12 +88,14 @@ impl LogRecord for TransactionRecord {
             return Ok(None);
         }
         let TransactionLogKey { transactional_id } = versioned::decode(key)?;
-        let value = value.map(decode_value).transpose()?;
-        Ok(Some(Self { transactional_id, value }))
+        let stored: Option<TransactionLogValue> = value.map(versioned::decode).transpose()?;
+        let owner = stored.as_ref().map_or(Owner::Unknown, |stored| Owner::parse(&stored.owner));
+        let value = stored.map(transaction_of).transpose()?;
+        Ok(Some(Self { transactional_id, value, owner }))
     }
 }
 
-fn encode_value(transaction: &Transaction) -> Bytes {
+fn encode_value(transaction: &Transaction, owner: &Owner) -> Bytes {
     let (producer_id, producer_epoch) = transaction.producer;
     let (last_producer_id, last_producer_epoch) = transaction.last_producer.unwrap_or(NO_PRODUCER);
     let is_empty = transaction.state == TransactionState::Empty;
@@ -109,12 +115,19 @@ fn encode_value(transaction: &Transaction) -> Bytes {
         ended_count: transaction.ended_count,
         last_producer_epoch,
         is_evicted,
+        owner: owner_text(owner),
     };
     versioned::encode(VALUE_VERSION, &value)
 }
 
-fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
-    let value: TransactionLogValue = versioned::decode(bytes)?;
+/// Empty without an owner, and for a name that is longer than a string of the protocol.
+fn owner_text(owner: &Owner) -> String {
+    let text = owner.to_string();
+    let is_stored = *owner != Owner::Unknown && i16::try_from(text.len()).is_ok();
+    if is_stored { text } else { String::new() }
+}
+
+fn transaction_of(value: TransactionLogValue) -> Result<Transaction, RecordError> {
     let last_producer = (value.last_producer_id, value.last_producer_epoch);
     let state = TransactionState::from_code(value.state).ok_or(RecordError::State(value.state))?;
     let is_evicted = value.is_evicted && state == TransactionState::CompleteCommit;
@@ -174,7 +187,8 @@ mod tests {
 
     #[track_caller]
     fn check_round_trip(value: Option<Transaction>) {
-        let record = TransactionRecord { transactional_id: "id".to_owned(), value };
+        let owner = if value.is_some() { Owner::parse("User:ann") } else { Owner::Unknown };
+        let record = TransactionRecord { transactional_id: "id".to_owned(), value, owner };
         let key = record.encode_key();
         let value = record.encode_value();
         assert_eq!(TransactionRecord::decode(&key, value.as_deref()), Ok(Some(record)));
@@ -211,7 +225,7 @@ mod tests {
             \x03\x02a\x03\0\0\0\0\0\0\0\x03\0\x02b\x02\0\0\0\x01\0\
             \0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0\x07\
             \x04\0\x08\0\0\0\0\0\0\0\x05\x01\x08\0\0\0\0\0\0\0\x06\x02\x02\0\x02\xe8\x07\x02\x7f\xfe";
-        assert_eq!(encode_value(&transaction()), value[..]);
+        assert_eq!(encode_value(&transaction(), &Owner::Unknown), value[..]);
     }
 
     /// The bytes that Kafka's `TransactionLog` writes while `transaction.version` is 0.
@@ -237,6 +251,7 @@ mod tests {
             ended_count: 0,
         };
         assert_eq!(record.value, Some(expected));
+        assert_eq!(record.owner, Owner::Unknown);
     }
 
     #[test]

@@ -93,3 +93,14 @@ fn a_removed_id_leaves_no_timer() {
         ("charged", "0 0"),
     ]);
 }
+
+#[test]
+fn an_id_keeps_its_owner_through_a_failover() {
+    check(&[
+        ("init a", "[a Empty 1/0]; ok 1/0"),
+        ("add a 1/0 t:0 user=unknown", "[a Ongoing 1/0 t:0]; ok 1/0"),
+        ("crash", ""),
+        ("charged", "1 2315"),
+        ("charged user=unknown", "0 0"),
+    ]);
+}
