@@ -96,11 +96,11 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
         None
     }
 
-    /// What its state occupies. All coordinators of one kind on a broker share the limits.
+    /// The size of its state.
     fn usage(&self) -> Usage;
 
     /// The usage of the broker's other coordinators of this kind.
-    fn on_usage_elsewhere(&mut self, usage: Usage);
+    fn on_usage_elsewhere(&mut self, _usage: Usage) {}
 
     /// The next effect. Effects are executed in order.
     fn poll_effect(&mut self) -> Option<Effect<Self::Response, Self::Record, Self::Event>>;

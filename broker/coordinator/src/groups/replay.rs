@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use varve_budget::Owner;
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::vocabulary::{Offset, PartitionIndex, ProducerId, TimestampMs};
 use varve_sabotage::{self as sabotage, Sabotage};
@@ -17,6 +18,8 @@ use crate::state_machine::LogReplay;
 #[derive(Debug, Default)]
 pub struct Replay {
     pub(super) groups: BTreeMap<String, ReplayedGroup>,
+    /// An owner can outlast its group, if an earlier release has deleted that.
+    pub(super) owners: BTreeMap<String, Owner>,
     /// The groups for which each open transaction has committed offsets.
     transactions: BTreeMap<ProducerId, BTreeSet<String>>,
 }
@@ -56,6 +59,12 @@ impl LogReplay for Replay {
                     known.metadata = None;
                     self.remove_if_empty(&group);
                 }
+            }
+            CoordinatorRecord::Owner { group, value: Some(owner) } => {
+                self.owners.insert(group, owner);
+            }
+            CoordinatorRecord::Owner { group, value: None } => {
+                self.owners.remove(&group);
             }
             CoordinatorRecord::Modern(ModernRecord { group, group_type, key, value }) => {
                 let known = &mut self.groups.entry(group.clone()).or_default().modern;

@@ -82,10 +82,6 @@ impl Entry {
         self.bytes.owner()
     }
 
-    pub(super) fn charged_bytes(&self) -> u64 {
-        self.bytes.amount()
-    }
-
     pub(super) fn transfer(&mut self, owner: &Owner) {
         self.bytes.transfer(owner);
         self.count.transfer(owner);

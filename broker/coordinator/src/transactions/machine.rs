@@ -53,8 +53,6 @@ pub struct TransactionMachine {
     partition_count: usize,
     /// The entries whose removal is being appended.
     removing: usize,
-    /// Invariant: the sum of the bytes that `entries` are charged.
-    bytes: u64,
     effects: VecDeque<Effect>,
     /// Invariant: the `timer` of each entry that has one.
     timers: Timers<TransactionalId>,
@@ -75,7 +73,6 @@ impl TransactionMachine {
             last_commits: LastCommits::default(),
             partition_count: 1,
             removing: 0,
-            bytes: 0,
             effects: VecDeque::new(),
             timers: Timers::default(),
             appends: BTreeMap::new(),
@@ -181,15 +178,12 @@ impl TransactionMachine {
     /// Must follow each change of the durable or the pending state of an entry.
     fn recharge(&mut self, id: &str) {
         let Some(entry) = self.entries.get_mut(id) else { return };
-        self.bytes -= entry.charged_bytes();
         entry.recharge(id);
-        self.bytes += entry.charged_bytes();
     }
 
     /// Removes an entry from memory. Returns its owner.
     fn remove(&mut self, id: &TransactionalId) -> Owner {
         let entry = self.entries.remove(id).expect("an entry stays while its append runs");
-        self.bytes -= entry.charged_bytes();
         if let Some(timer) = entry.timer {
             self.timers.cancel(timer, Arc::clone(id));
         }
@@ -448,7 +442,6 @@ impl StateMachine for TransactionMachine {
         self.phase = Phase::Resigned;
         self.last_commits = LastCommits::default();
         self.removing = 0;
-        self.bytes = 0;
         self.appends.clear();
         self.timers.clear();
         for entry in std::mem::take(&mut self.entries).into_values() {
@@ -525,11 +518,8 @@ impl StateMachine for TransactionMachine {
     }
 
     fn usage(&self) -> Usage {
-        let bytes = usize::try_from(self.bytes).unwrap_or(usize::MAX);
-        Usage { entries: self.entries.len() - self.removing, bytes, members: 0 }
+        Usage { entries: self.entries.len() - self.removing, members: 0 }
     }
-
-    fn on_usage_elsewhere(&mut self, _usage: Usage) {}
 
     fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()

@@ -121,14 +121,14 @@ impl Coordinator {
         match active {
             Ok(()) if sabotage::is_on(Sabotage::KeepMarkersInMemory) => {
                 step.respond(token, Response::Commit(ErrorCode::None));
-                self.on_marker_durable(marker);
+                self.on_marker_durable(now, marker);
             }
             Ok(()) => step.append_marker(marker, token),
             Err(error) => step.respond(token, Response::Commit(error)),
         }
     }
 
-    pub(super) fn on_marker_durable(&mut self, marker: TransactionMarker) {
+    pub(super) fn on_marker_durable(&mut self, now: Now, marker: TransactionMarker) {
         let TransactionMarker { producer_id, is_commit, .. } = marker;
         let ended: Vec<(ProducerId, GroupId)> = self
             .transactions
@@ -144,7 +144,7 @@ impl Coordinator {
                 count +=
                     group.pending_offsets.on_marker(producer_id, is_commit, &mut group.offsets);
             }
-            self.drop_if_unused(&id);
+            self.drop_if_unused(now, &id);
         }
         if count > 0 {
             self.out.effects.push_back(Effect::Event(GroupEvent::OffsetsCommitted { count }));

@@ -6,11 +6,12 @@ use varve_budget::{Budget, Owner};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Now, Offset, TimestampMs, TopicId};
 
+use crate::groups::records::CoordinatorRecord;
 use crate::groups::{
     Commit, CommitOffset, Coordinator, Effect, GroupSettings, Join, LeavingMember, Protocol,
     Replay, Response, Token,
 };
-use crate::state_machine::StateMachine;
+use crate::state_machine::{LogRecord, LogReplay, StateMachine};
 
 const NOW: Now = Now { monotonic: MonotonicMs(0), wall: TimestampMs(0) };
 
@@ -32,10 +33,21 @@ fn start(bytes: &Budget) -> Coordinator {
 
 /// Completes all appends, and returns the last response.
 fn finish(core: &mut Coordinator) -> Option<Response> {
+    finish_into(core, &mut Replay::default())
+}
+
+fn finish_into(core: &mut Coordinator, log: &mut Replay) -> Option<Response> {
     let mut last = None;
     while let Some(effect) = core.poll_effect() {
         match effect {
-            Effect::Append { id, .. } => core.on_appended(NOW, id, Ok(())),
+            Effect::Append { id, records } => {
+                for record in records {
+                    let value = record.encode_value();
+                    let read = CoordinatorRecord::decode(&record.encode_key(), value.as_deref());
+                    log.apply(read.unwrap().unwrap());
+                }
+                core.on_appended(NOW, id, Ok(()));
+            }
             Effect::Response { response, .. } => last = Some(response),
             _ => {}
         }
@@ -100,6 +112,25 @@ fn a_user_at_its_limit_keeps_no_other_user_out() {
     assert_eq!(bytes.held_by(&user("billing")), 0);
     core.on_resigned();
     assert_eq!(bytes.usage().held, 0);
+}
+
+#[test]
+fn the_log_has_the_owner_as_long_as_the_group() {
+    let bytes = Budget::new(1 << 20);
+    let mut core = start(&bytes);
+    let mut log = Replay::default();
+    core.on_join(NOW, Join { requires_known_member_id: false, ..join("a") }, Token(0));
+    finish_into(&mut core, &mut log);
+    core.on_elected();
+    core.on_loaded(NOW, log, |_, _| true);
+    assert_eq!(*core.group("guest").unwrap().unwrap().owner(), user("guest"));
+    assert!(bytes.held_by(&user("guest")) > 0);
+
+    let mut log = Replay::default();
+    log.owners.insert("guest".to_owned(), user("guest"));
+    core.on_delete_group(NOW, "guest", Token(0));
+    finish_into(&mut core, &mut log);
+    assert!(log.owners.is_empty());
 }
 
 /// Regression: the timer of each departed member kept its names for half an hour.

@@ -532,6 +532,7 @@ fn show_record(record: &CoordinatorRecord) -> String {
             None => format!("{group} gone"),
         },
         CoordinatorRecord::Modern(record) => format!("{record:?}"),
+        CoordinatorRecord::Owner { .. } => format!("{record:?}"),
     }
 }
 

@@ -190,7 +190,6 @@ impl Script {
             }
             ["charged"] => {
                 let TransactionBudgets { bytes, id_count } = &self.budgets;
-                assert_eq!(bytes.usage().held, self.machine.usage().bytes as u64);
                 self.trace.push(format!("{} {}", id_count.held_by(&owner), bytes.held_by(&owner)));
             }
             ["timer"] => self.trace.extend(self.machine.next_deadline().map(|at| at.0.to_string())),

@@ -121,10 +121,8 @@ impl StateMachine for Counter {
     }
 
     fn usage(&self) -> Usage {
-        Usage { entries: 1, bytes: 0, members: 0 }
+        Usage { entries: 1, members: 0 }
     }
-
-    fn on_usage_elsewhere(&mut self, _: Usage) {}
 
     fn poll_effect(&mut self) -> Option<Effect<Total, Added, i64>> {
         self.effects.pop_front()
