@@ -11,10 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use varve_budget::Owner;
 use varve_config::PeerNames;
 use varve_controller::AllocateProducerIds;
 use varve_net::listener::{
-    Handled, Owner, Peer, PeerCertificate, PeerChain, Response, ServerLimits, Service, SessionEnd,
+    Handled, Peer, PeerCertificate, PeerChain, Response, ServerLimits, Service, SessionEnd,
 };
 use varve_net::peers::{
     HelloError, Lane, LocalIdentity, LogExtent, PeerHost, PeerIdentity, check_certificate,

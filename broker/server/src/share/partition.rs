@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use varve_budget::Owner;
 use varve_coordinator::window::{
     FailedRecords, Failure, Holder, Moment, Read, Window, WindowRules,
 };

@@ -8,6 +8,7 @@ use varve_protocol::vocabulary::{Now, ProducerId, TopicId};
 
 use super::super::commit::Commit;
 use super::super::effect::{Effect, GroupEvent, Response};
+use super::super::group::Group;
 use super::super::ids::GroupId;
 use super::super::names::{GroupType, StateName};
 use super::super::offsets::{Committed, Positions};
