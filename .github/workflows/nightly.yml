@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [seeds, sabotages, assertions, coverage, release, package, bed, engines, loom, fuzz, advisories]
+        step: [seeds, sabotages, costs, assertions, coverage, release, package, bed, engines, loom, fuzz, advisories]
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
