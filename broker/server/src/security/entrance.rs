@@ -70,7 +70,9 @@ impl Entrance {
         let proof = match evidence {
             Evidence::None if self.accepts_anonymous => {
                 let listener = Arc::clone(&client.listener);
-                return Some(Caller::anonymous(&client.security, listener, client.host));
+                let mut admitted = Caller::anonymous(&client.security, listener, client.host);
+                admitted.tenant.clone_from(&client.tenant);
+                return Some(admitted);
             }
             Evidence::Password(proof) if self.accepts_passwords => proof,
             Evidence::Token(proof) if self.accepts_tokens => proof,
@@ -84,6 +86,21 @@ impl Entrance {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metadata_log::tests::world::with_topic;
+    use crate::security::Security;
+
+    /// Regression: all addresses of a broker without logins were one tenant, which has no share.
+    #[test]
+    fn a_client_without_a_login_keeps_the_tenant_of_its_address() {
+        with_topic(async |metadata| {
+            let security = Arc::new(Security::new(Arc::default(), metadata, <_>::default(), 1));
+            let host = IpAddr::from([10, 0, 0, 1]);
+            let client = Caller::connected(&security, "kafka".into(), host);
+            let entrance = Entrance::of_listener(&security.config.listeners.kafka);
+            let admitted = entrance.admit(&client, "test", Evidence::None).unwrap();
+            assert!(Arc::ptr_eq(&admitted.tenant.unwrap(), &security.tenants.of_address(host)));
+        });
+    }
 
     #[test]
     fn http_accepts_only_what_a_listener_accepts() {
