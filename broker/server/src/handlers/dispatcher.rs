@@ -797,6 +797,8 @@ mod tests {
                 route.denies_all(&context, forwarded.frame)
             };
             assert_eq!(["User:nobody", "User:root"].map(is_denied), [true, false]);
+            let lines = security.audit.take_lines();
+            assert!(lines.all.is_empty(), "a trial is not audited: {lines:?}");
         });
     }
 }

@@ -278,7 +278,7 @@ impl Gate {
                 self.caller.security.audit.record(Event { denied, ..event });
                 format!("{} lacks {action}", self.caller.principal.as_str())
             });
-        if message.is_none() {
+        if message.is_none() && !self.is_trial() {
             self.caller.security.audit.on_dropped(1);
         }
         if !is_enforced {
