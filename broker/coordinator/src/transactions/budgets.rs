@@ -1,6 +1,6 @@
 //! What transactional IDs cost, and when an owner gets another one.
 
-use varve_budget::{Budget, Owner};
+use varve_budget::{Budget, Charge, OverBudget, Owner};
 
 use super::transaction::Transaction;
 
@@ -11,6 +11,9 @@ const ID_BYTES: u64 = 1_024;
 const TRANSACTION_BYTES: u64 = 1_024;
 const TOPIC_BYTES: u64 = 192;
 const PARTITION_BYTES: u64 = 64;
+/// The IDs without an owner may hold this many times the limit. The releases that stored no owner
+/// counted half as much for an ID.
+const UNOWNED_LIMIT_FACTOR: u64 = 2;
 
 /// The budgets that all transaction coordinators of a broker share.
 #[derive(Clone, Debug)]
@@ -27,6 +30,16 @@ impl TransactionBudgets {
     pub fn admits_id(&self, id: &str, owner: &Owner) -> bool {
         let growth = self.bytes.held_by(owner) + 2 * id_bytes(id, owner);
         self.id_count.admits(owner, 1) && self.bytes.admits(owner, growth)
+    }
+
+    /// Charges the growth of a transaction. The IDs without an owner belong to many users, so the
+    /// share of one user does not limit them.
+    pub(super) fn take_growth(&self, owner: &Owner, growth: u64) -> Result<Charge, OverBudget> {
+        let unowned_max = self.bytes.limit().saturating_mul(UNOWNED_LIMIT_FACTOR);
+        if *owner == Owner::Unknown && self.bytes.held_by(owner) + growth <= unowned_max {
+            return Ok(self.bytes.hold(owner, growth));
+        }
+        self.bytes.take(owner, growth)
     }
 }
 

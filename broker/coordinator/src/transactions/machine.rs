@@ -168,9 +168,9 @@ impl TransactionMachine {
         let present = entry.transaction.as_ref().map_or(0, transaction_bytes);
         let growth = transaction_bytes(next).saturating_sub(present);
         if *entry.owner() != Owner::Unknown {
-            return self.budgets.bytes.take(entry.owner(), growth);
+            return self.budgets.take_growth(entry.owner(), growth);
         }
-        let reserved = self.budgets.bytes.take(user, growth)?;
+        let reserved = self.budgets.take_growth(user, growth)?;
         entry.transfer(user);
         Ok(reserved)
     }

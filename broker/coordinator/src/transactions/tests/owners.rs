@@ -2,6 +2,11 @@
 
 use super::script::check;
 
+fn partitions(count: i32) -> String {
+    let names: Vec<_> = (0..count).map(|index| format!("t:{index}")).collect();
+    names.join(" ")
+}
+
 /// Regression: rejected requests used up the memory for transactions.
 #[test]
 fn only_stored_state_is_charged() {
@@ -30,10 +35,6 @@ fn only_stored_state_is_charged() {
 
 #[test]
 fn a_user_at_its_limit_stops_no_other() {
-    let partitions = |count: i32| {
-        let names: Vec<_> = (0..count).map(|index| format!("t:{index}")).collect();
-        names.join(" ")
-    };
     let add = |count| format!("add b 1/0 user=User:bob {}", partitions(count));
     let most = add(12_000);
     let added = format!("[b Ongoing 1/0 {}]; ok 1/0", partitions(12_000));
@@ -102,5 +103,21 @@ fn an_id_keeps_its_owner_through_a_failover() {
         ("crash", ""),
         ("charged", "1 2315"),
         ("charged user=unknown", "0 0"),
+    ]);
+}
+
+/// Regression: after an upgrade, all stored IDs counted as one user. Their transactions failed if
+/// a broker added the partitions.
+#[test]
+fn ids_without_an_owner_are_not_limited_like_one_user() {
+    let add = |count| format!("add b 1/0 user=unknown {}", partitions(count));
+    let many = add(12_100);
+    let added = format!("[b Ongoing 1/0 {}]; ok 1/0", partitions(12_100));
+    let too_many = add(33_000);
+    check(&[
+        ("init b user=unknown", "[b Empty 1/0]; ok 1/0"),
+        (many.as_str(), added.as_str()),
+        (too_many.as_str(), "PolicyViolation"),
+        ("init a", "[a Empty 1/0]; ok 1/0"),
     ]);
 }
