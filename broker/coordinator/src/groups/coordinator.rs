@@ -3,10 +3,10 @@
 //! It owns the groups whose IDs hash to the partition. Appends complete in order, so the committed
 //! offsets in memory are always the replay of the durable log.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use varve_budget::Owner;
+use varve_budget::{Charge, Owner};
 use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::ConfigLayers;
 use varve_protocol::error_code::ErrorCode;
@@ -42,7 +42,7 @@ pub struct Coordinator {
     groups: BTreeMap<GroupId, Group>,
     /// Producers and the groups for which they have pending offsets. An entry may outlive the
     /// offsets until the producer's transaction ends.
-    transactions: BTreeSet<(ProducerId, GroupId)>,
+    transactions: BTreeMap<(ProducerId, GroupId), Charge>,
     producer_connections: ProducerConnections,
     out: Outbox,
 }
@@ -55,7 +55,7 @@ impl Coordinator {
             context: Context { settings, ..Context::default() },
             phase: Phase::Resigned,
             groups: BTreeMap::new(),
-            transactions: BTreeSet::new(),
+            transactions: BTreeMap::new(),
             producer_connections: ProducerConnections::default(),
             out: Outbox::default(),
         }
@@ -91,7 +91,8 @@ impl Coordinator {
             let group = Group { kind, offsets, pending_offsets, is_owner_stored, ..new };
             self.context.members_here += group.modern().map_or(0, |modern| modern.members().len());
             for producer_id in group.pending_offsets.producers() {
-                self.transactions.insert((producer_id, group.id.clone()));
+                let charge = self.context.settings.transaction_count.hold(group.owner(), 1);
+                self.transactions.insert((producer_id, group.id.clone()), charge);
             }
             self.groups.insert(group.id.clone(), group);
         }
@@ -216,7 +217,7 @@ impl Coordinator {
             group.assert_invariants();
             for producer_id in group.pending_offsets.producers() {
                 let transaction = (producer_id, group.id.clone());
-                assert!(self.transactions.contains(&transaction), "transactions are indexed");
+                assert!(self.transactions.contains_key(&transaction), "transactions are indexed");
             }
         }
     }

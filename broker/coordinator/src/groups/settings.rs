@@ -5,6 +5,8 @@ use varve_budget::Budget;
 /// Bytes of an id, a name or a text that goes into a record, whose length field has 15 bits; what is
 /// left is room for the suffix of a member id.
 pub const TEXT_BYTES_MAX: usize = i16::MAX as usize - 64;
+/// The open transactions with offsets on one broker. Kafka has no limit.
+const GROUP_TRANSACTIONS_MAX: u64 = 100_000;
 
 /// Bounds and delays of the group protocol.
 #[derive(Clone, Debug)]
@@ -23,9 +25,9 @@ pub struct GroupSettings {
     pub count: Budget,
     /// Bytes of these groups, with their members and offsets.
     pub bytes: Budget,
-    /// Open transactions with offsets in one partition of the offsets topic, counted once for each
-    /// of their groups.
-    pub transactions_max: usize,
+    /// Open transactions with offsets in these groups. Each counts once for the owner of each of its
+    /// groups.
+    pub transaction_count: Budget,
     /// Bytes of protocol metadata that one member may bring along.
     pub member_metadata_bytes_max: usize,
     /// How long committed offsets outlive the group's last member. A setting of the cluster.
@@ -43,7 +45,7 @@ impl Default for GroupSettings {
             members_max: 10_000,
             count: Budget::new(100_000),
             bytes: Budget::new(256 << 20),
-            transactions_max: 100_000,
+            transaction_count: Budget::new(GROUP_TRANSACTIONS_MAX),
             member_metadata_bytes_max: 4 << 20,
             offsets_retention_ms: 7 * 24 * 3_600_000,
         }

@@ -8,6 +8,7 @@
 //! The log checks the epochs of producers and transaction coordinators, as in all other partitions.
 //! The state changes only when the log has accepted a batch.
 
+use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Now, ProducerId};
 use varve_sabotage::{self as sabotage, Sabotage};
@@ -15,6 +16,7 @@ use varve_storage::TransactionCheck;
 
 use super::super::commit::{Commit, TransactionalCommit};
 use super::super::effect::{Effect, GroupEvent, Response};
+use super::super::group::Group;
 use super::super::ids::GroupId;
 use super::super::offsets::Committed;
 use super::super::settings::TEXT_BYTES_MAX;
@@ -59,7 +61,7 @@ impl Coordinator {
     ) -> Result<(), ErrorCode> {
         let Some(connection) = request.connection else { return Ok(()) };
         let first = self.transactions.range((request.producer_id, GroupId::from(""))..).next();
-        let has_pending = first.is_some_and(|(producer, _)| *producer == request.producer_id);
+        let has_pending = first.is_some_and(|((producer, _), _)| *producer == request.producer_id);
         if has_pending && self.producer_connections.is_from_before(request.producer_id, connection)
         {
             return Err(ErrorCode::NetworkException);
@@ -79,7 +81,8 @@ impl Coordinator {
             return Err(ErrorCode::InvalidGroupId);
         }
         commit.validate_size()?;
-        match self.groups.get(commit.group_id.as_str()) {
+        let group = self.groups.get(commit.group_id.as_str());
+        match group {
             Some(group) => group.validate_commit(commit, true)?,
             None if commit.generation >= 0 && commit.knows_member_epochs => {
                 return Err(ErrorCode::GroupIdNotFound);
@@ -87,11 +90,12 @@ impl Coordinator {
             None if commit.generation >= 0 => return Err(ErrorCode::IllegalGeneration),
             None => {}
         }
-        if self.transactions.len() < self.context.settings.transactions_max {
+        let owner = group.map(Group::owner).filter(|owner| **owner != Owner::Unknown);
+        if self.context.settings.transaction_count.admits(owner.unwrap_or(&commit.owner), 1) {
             return Ok(());
         }
         let transaction = (producer_id, GroupId::from(commit.group_id.as_str()));
-        let is_known = self.transactions.contains(&transaction);
+        let is_known = self.transactions.contains_key(&transaction);
         if is_known { Ok(()) } else { Err(ErrorCode::PolicyViolation) }
     }
 
@@ -109,7 +113,8 @@ impl Coordinator {
             }
             group.pending_offsets.insert(producer_id, &topic, partition, committed);
         }
-        self.transactions.insert((producer_id, id.clone()));
+        let charge = self.context.settings.transaction_count.hold(group.owner(), 1);
+        self.transactions.insert((producer_id, id.clone()), charge);
     }
 
     /// WriteTxnMarkers: commits or drops the pending offsets of a producer in all groups. Responds with
@@ -133,6 +138,7 @@ impl Coordinator {
         let ended: Vec<(ProducerId, GroupId)> = self
             .transactions
             .range((producer_id, GroupId::from(""))..)
+            .map(|(transaction, _)| transaction)
             .take_while(|(producer, _)| *producer == producer_id)
             .cloned()
             .collect();

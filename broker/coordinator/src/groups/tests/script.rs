@@ -207,9 +207,9 @@ impl Script {
         settings.members_max = usize::try_from(words.number("members", members)).unwrap();
         let groups = words.number("groups", settings.count.limit().cast_signed());
         settings.count = Budget::new(groups.cast_unsigned());
-        let transactions = i64::try_from(settings.transactions_max).unwrap();
-        settings.transactions_max =
-            usize::try_from(words.number("transactions", transactions)).unwrap();
+        let transactions = settings.transaction_count.limit().cast_signed();
+        let transactions = words.number("transactions", transactions);
+        settings.transaction_count = Budget::new(transactions.cast_unsigned());
         self.core = Coordinator::new(Arc::new(self.settings.clone()));
         self.reload();
     }
