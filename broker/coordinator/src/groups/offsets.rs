@@ -3,6 +3,7 @@
 //! The map contains only durable commits. It always equals the result of replaying the durable
 //! records of the partition.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use varve_protocol::vocabulary::{Offset, TimestampMs, TopicId};
@@ -31,11 +32,15 @@ pub struct Committed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offsets<T = Committed> {
     topics: BTreeMap<String, BTreeMap<i32, T>>,
+    /// Invariant: the number of positions.
+    count: usize,
+    /// Invariant: the sum of the lengths of the topic and the metadata of each position.
+    text_bytes: usize,
 }
 
 impl<T> Default for Offsets<T> {
     fn default() -> Self {
-        Self { topics: BTreeMap::new() }
+        Self { topics: BTreeMap::new(), count: 0, text_bytes: 0 }
     }
 }
 
@@ -58,7 +63,11 @@ impl<T> Offsets<T> {
     /// How many positions there are.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.topics.values().map(BTreeMap::len).sum()
+        self.count
+    }
+
+    pub(super) fn text_bytes(&self) -> usize {
+        self.text_bytes
     }
 
     pub(super) fn topic_count(&self) -> usize {
@@ -70,24 +79,62 @@ impl<T> Offsets<T> {
     pub fn is_empty(&self) -> bool {
         self.topics.is_empty()
     }
+}
 
+impl<T: Borrow<Committed>> Offsets<T> {
     pub(super) fn insert(&mut self, topic: &str, partition: i32, value: T) {
-        match self.topics.get_mut(topic) {
-            Some(partitions) => {
-                partitions.insert(partition, value);
-            }
-            None => {
-                self.topics.insert(topic.to_owned(), BTreeMap::from([(partition, value)]));
-            }
+        self.count += 1;
+        self.text_bytes += text_bytes(topic, value.borrow());
+        let Some(partitions) = self.topics.get_mut(topic) else {
+            self.topics.insert(topic.to_owned(), BTreeMap::from([(partition, value)]));
+            return;
+        };
+        if let Some(replaced) = partitions.insert(partition, value) {
+            self.on_removed(topic, replaced.borrow());
         }
     }
 
     pub(super) fn remove(&mut self, topic: &str, partition: i32) {
-        if let Some(partitions) = self.topics.get_mut(topic) {
-            partitions.remove(&partition);
-            if partitions.is_empty() {
-                self.topics.remove(topic);
-            }
+        let Some(partitions) = self.topics.get_mut(topic) else { return };
+        let Some(removed) = partitions.remove(&partition) else { return };
+        if partitions.is_empty() {
+            self.topics.remove(topic);
         }
+        self.on_removed(topic, removed.borrow());
+    }
+
+    fn on_removed(&mut self, topic: &str, removed: &Committed) {
+        self.count -= 1;
+        self.text_bytes -= text_bytes(topic, removed);
+    }
+}
+
+fn text_bytes(topic: &str, committed: &Committed) -> usize {
+    topic.len() + committed.metadata.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sums_follow_the_positions() {
+        let committed = |metadata: &str| Committed {
+            offset: Offset(0),
+            leader_epoch: -1,
+            metadata: metadata.to_owned(),
+            committed_at: TimestampMs(0),
+            expires_at: None,
+            topic_id: TopicId(1),
+        };
+        let mut offsets: Offsets = Offsets::default();
+        offsets.insert("t", 0, committed("long"));
+        offsets.insert("t", 1, committed("a"));
+        offsets.insert("t", 0, committed("bc"));
+        offsets.remove("t", 2);
+        assert_eq!([offsets.len(), offsets.text_bytes()], [2, 5]);
+        offsets.remove("t", 0);
+        offsets.remove("t", 1);
+        assert_eq!(offsets, Offsets::default());
     }
 }

@@ -4,6 +4,7 @@
 //! drops them. Of two records for one partition, the later one in the log counts, in whichever order
 //! their transactions end. Compaction decides in the same way.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use varve_protocol::vocabulary::ProducerId;
@@ -28,6 +29,12 @@ struct Entry {
     order: u64,
 }
 
+impl Borrow<Committed> for Entry {
+    fn borrow(&self) -> &Committed {
+        &self.committed
+    }
+}
+
 impl PendingOffsets {
     /// Whether an open transaction may still change the committed offset of a partition.
     #[must_use]
@@ -50,6 +57,14 @@ impl PendingOffsets {
     pub fn iter(&self) -> impl Iterator<Item = (&str, i32, &Committed)> {
         let entries = self.producers.values().flat_map(Offsets::iter);
         entries.map(|(topic, partition, entry)| (topic, partition, &entry.committed))
+    }
+
+    pub(super) fn offset_count(&self) -> usize {
+        self.producers.values().map(Offsets::len).sum()
+    }
+
+    pub(super) fn text_bytes(&self) -> usize {
+        self.producers.values().map(Offsets::text_bytes).sum()
     }
 
     /// The pending offsets of all producers for one partition.

@@ -177,7 +177,7 @@ impl Coordinator {
         }
     }
 
-    /// Charges a group with its size. It takes time in proportion to that size.
+    /// Charges a group with its size. It visits its members and its open transactions.
     pub(super) fn recount(&mut self, group_id: &str) {
         let released = self.groups.get_mut(group_id).map_or(0, Group::recount);
         self.on_released(released);
@@ -239,9 +239,10 @@ impl Group {
                     + windows.sum::<usize>()
             }
         };
-        let offsets = self.offsets.iter().chain(self.pending_offsets.iter());
-        let offsets: usize =
-            offsets.map(|(topic, _, offset)| offset_bytes(&self.id, topic, &offset.metadata)).sum();
+        let offset_count = self.offsets.len() + self.pending_offsets.offset_count();
+        let offsets = offset_count * (OFFSET_BYTES + self.id.len())
+            + self.offsets.text_bytes()
+            + self.pending_offsets.text_bytes();
         let pending = self.classic().map_or(0, |group| group.pending_members.len());
         // The timers and the records of a member have the ID of the group.
         let maps = match self.member_count() + pending {
