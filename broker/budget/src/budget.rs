@@ -211,10 +211,16 @@ impl BudgetUsage {
     /// Whether the largest owner will soon be rejected, or is already.
     #[must_use]
     pub fn is_nearly_full(&self) -> bool {
+        self.is_nearly_full_after_growth(1)
+    }
+
+    /// The same, if an owner needs room for `factor` times what it holds.
+    #[must_use]
+    pub fn is_nearly_full_after_growth(&self, factor: u32) -> bool {
         let Some((_, own)) = self.largest.first() else { return false };
         let available = u128::from(self.limit.saturating_sub(self.held - own));
         let own_max = available * u128::from(FREE_FACTOR) / u128::from(FREE_FACTOR + 1);
-        100 * u128::from(*own) >= NEARLY_FULL_PERCENT * own_max
+        100 * u128::from(factor) * u128::from(*own) >= NEARLY_FULL_PERCENT * own_max
     }
 }
 

@@ -7,6 +7,7 @@ use varve_runtime::metrics::{Exposition, Kind};
 
 /// The partitions of all share sessions. It allows 250 in each of Kafka's 2,000 sessions.
 const SHARE_PARTITIONS_MAX: u64 = 500_000;
+const TRANSACTION_BYTES_KEY: &str = "memory.transaction_bytes_max";
 
 /// Clones share the budgets.
 #[derive(Clone, Debug)]
@@ -48,26 +49,28 @@ impl StateBudgets {
     }
 
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {
-        type Read = fn(&BudgetUsage) -> u64;
+        type Read = fn(&NamedBudget<'_>, &BudgetUsage) -> u64;
         let families: [(&str, &str, Read); 3] = [
             (
                 "varve_budget_used",
                 "Bytes or entries that clients hold of the budget with this configuration `key`.",
-                |usage| usage.held,
+                |_, usage| usage.held,
             ),
-            ("varve_budget_limit", "Bytes or entries that the budget allows.", |usage| usage.limit),
+            ("varve_budget_limit", "Bytes or entries that the budget allows.", |_, usage| {
+                usage.limit
+            }),
             (
                 "varve_budget_nearly_full",
                 "1 if the largest owner holds 80 % of what the budget allows it.",
-                |usage| usage.is_nearly_full().into(),
+                |named, usage| named.is_nearly_full(usage).into(),
             ),
         ];
         let list = self.list();
-        let usages: Vec<_> = list.iter().map(|named| (named.key, named.budget.usage())).collect();
+        let usages: Vec<_> = list.iter().map(|named| (named, named.budget.usage())).collect();
         for (name, help, read) in families {
             out.family(name, Kind::Gauge, help);
-            for (key, usage) in &usages {
-                out.count(name, &[("key", *key)], read(usage));
+            for (named, usage) in &usages {
+                out.count(name, &[("key", named.key)], read(named, usage));
             }
         }
     }
@@ -88,7 +91,7 @@ impl StateBudgets {
         let table = [
             ("memory.group_bytes_max", StateKind::Groups, groups),
             ("groups.groups_max", StateKind::Groups, group_count),
-            ("memory.transaction_bytes_max", StateKind::Transactions, transactions),
+            (TRANSACTION_BYTES_KEY, StateKind::Transactions, transactions),
             ("transactions.ids_max", StateKind::Transactions, transactional_id_count),
             ("memory.fetch_session_bytes_max", StateKind::Sessions, fetch_sessions),
             ("groups.share_sessions_max", StateKind::Sessions, share_session_count),
@@ -106,8 +109,16 @@ struct NamedBudget<'a> {
 }
 
 impl NamedBudget<'_> {
+    /// An owner gets a new transactional ID only if it can still double its bytes.
+    fn is_nearly_full(&self, usage: &BudgetUsage) -> bool {
+        match self.key {
+            TRANSACTION_BYTES_KEY => usage.is_nearly_full_after_growth(2),
+            _ => usage.is_nearly_full(),
+        }
+    }
+
     fn condition(&self) -> Option<Condition> {
-        let usage = Some(self.budget.usage()).filter(BudgetUsage::is_nearly_full)?;
+        let usage = Some(self.budget.usage()).filter(|usage| self.is_nearly_full(usage))?;
         let owners = usage.largest.iter().map(|(owner, amount)| OwnerUsage::new(owner, *amount));
         Some(Condition::BudgetNearlyFull {
             state: self.state,
@@ -142,6 +153,18 @@ mod tests {
             owners: vec![OwnerUsage::new("User:ann", 60)],
         };
         assert_eq!(budgets.conditions(), [expected]);
+    }
+
+    /// Regression: IDs stop at three eighths of the bytes, which was below the threshold.
+    #[test]
+    fn transactional_ids_are_reported_before_they_are_displaced() {
+        let budgets = StateBudgets::new(&BrokerConfig::default());
+        let owner = Owner::Principal("User:ann".into());
+        let limit = budgets.transactions.limit();
+        let mut charge = budgets.transactions.hold(&owner, limit / 4);
+        assert_eq!(budgets.conditions(), []);
+        charge.set(limit / 3);
+        assert_eq!(budgets.conditions().len(), 1);
     }
 
     #[test]
