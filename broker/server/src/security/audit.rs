@@ -16,7 +16,8 @@ use varve_protocol::vocabulary::TimestampMs;
 use varve_runtime::clock;
 use varve_runtime::metrics::{Exposition, Kind};
 
-/// The events with one outcome that wait to be written. A flood of denials displaces no change.
+/// The events with one outcome that wait to be written, for a user who is alone. Each user gets half
+/// of what the others leave of twice this number. So a flood displaces no event of another user.
 const PENDING_MAX: usize = 10_000;
 /// The denials that are kept after they are written.
 const RECENT_MAX: usize = 1_000;
@@ -84,12 +85,21 @@ pub(crate) struct Lines {
 struct State {
     /// By outcome.
     pending: [BTreeMap<Event, Tally>; Outcome::ALL.len()],
+    /// How many of `pending` each user has. Failed logins count as one user.
+    pending_counts: [BTreeMap<String, usize>; Outcome::ALL.len()],
     totals: [u64; Outcome::ALL.len()],
     recent: Vec<(Event, Tally)>,
     /// How many of the dropped events the log has reported.
     reported: u64,
     /// Why the last write has failed.
     error: Option<String>,
+}
+
+impl State {
+    fn take_pending(&mut self) -> [BTreeMap<Event, Tally>; Outcome::ALL.len()] {
+        self.pending_counts = Default::default();
+        std::mem::take(&mut self.pending)
+    }
 }
 
 impl Audit {
@@ -99,12 +109,20 @@ impl Audit {
         let mut state = self.state.lock();
         state.totals[index] += 1;
         let number = state.totals.iter().sum();
-        let pending = &mut state.pending[index];
-        if pending.len() >= PENDING_MAX && !pending.contains_key(&event) {
+        if let Some(tally) = state.pending[index].get_mut(&event) {
+            *tally = Tally { number, time, count: tally.count + 1 };
+            return;
+        }
+        let user = if event.outcome == Outcome::Failed { "" } else { event.principal.as_str() };
+        let own = state.pending_counts[index].get(user).copied().unwrap_or(0);
+        if state.pending[index].len() + own >= 2 * PENDING_MAX {
             return self.on_dropped(1);
         }
-        let tally = pending.entry(event).or_insert(Tally { number, time, count: 0 });
-        *tally = Tally { number, time, count: tally.count + 1 };
+        match state.pending_counts[index].get_mut(user) {
+            Some(count) => *count += 1,
+            None => _ = state.pending_counts[index].insert(user.to_owned(), 1),
+        }
+        state.pending[index].insert(event, Tally { number, time, count: 1 });
     }
 
     pub(super) fn on_dropped(&self, count: u64) {
@@ -118,7 +136,7 @@ impl Audit {
     /// Takes the waiting events.
     pub(crate) fn take_lines(&self) -> Lines {
         let mut state = self.state.lock();
-        let pending = std::mem::take(&mut state.pending);
+        let pending = state.take_pending();
         let dropped = self.dropped.load(Ordering::Relaxed);
         let dropped = dropped - std::mem::replace(&mut state.reported, dropped);
         drop(state);
@@ -252,6 +270,28 @@ mod tests {
         let denials = audit.denials();
         assert_eq!((denials.len(), &*denials[0].principal), (RECENT_MAX, "writer"));
         assert_eq!(denials[RECENT_MAX - 1].reason, (2 * RECENT_MAX - 1).to_string());
+    }
+
+    /// Regression: the deletion of many unknown groups kept the operations of others out of the log.
+    #[test]
+    fn a_user_cannot_displace_the_operations_of_another() {
+        let audit = Audit::default();
+        let floods = (0..2 * PENDING_MAX).map(|index| ("guest", index));
+        for (user, index) in floods.chain([("admin", 0)]) {
+            audit.record(Event {
+                outcome: Outcome::Allowed,
+                principal: user.to_owned(),
+                host: [10, 0, 0, 1].into(),
+                listener: "kafka".into(),
+                api: "",
+                action: index.to_string(),
+                denied: None,
+                reason: String::new(),
+            });
+        }
+        let changes = audit.take_lines().changes;
+        assert_eq!(changes.len(), PENDING_MAX + 1);
+        assert!(changes[PENDING_MAX].contains("admin"));
     }
 
     #[test]
