@@ -193,6 +193,8 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
         &self,
         partition: PartitionIndex,
     ) -> Result<Arc<CoordinatorShard<K>>, ErrorCode> {
+        // Every item of a request passes here, so a request with many items yields to other tasks.
+        tokio::task::coop::consume_budget().await;
         let (name, epoch) = {
             let image = self.metadata().committed();
             let topic = image.topic(K::TOPIC.name()).ok_or(ErrorCode::CoordinatorNotAvailable)?;

@@ -310,10 +310,14 @@ impl Gate {
     /// Keeps the table of permissions true. It is too slow for release builds, so it runs only in
     /// those with deliberate bugs.
     fn assert_documented(&self, operation: Operation, kind: ResourceType) {
+        // Allocates nothing, because those builds count the allocations of requests.
+        let is_documented = || {
+            self.needs.split(operation.name()).skip(1).any(|rest| {
+                rest.strip_prefix(' ').is_some_and(|rest| rest.starts_with(kind.name()))
+            })
+        };
         assert!(
-            !sabotage::IS_AVAILABLE
-                || self.caller.mode() == AclMode::Off
-                || self.needs.contains(&format!("{operation} {kind}")),
+            !sabotage::IS_AVAILABLE || self.caller.mode() == AclMode::Off || is_documented(),
             "{} does not document {operation} {kind}",
             self.api
         );

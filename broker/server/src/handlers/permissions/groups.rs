@@ -15,6 +15,7 @@ use varve_protocol::messages::*;
 use super::hidden_topics::{Layout, UserData, hide_topics};
 use super::verdict::{Permissions, Verdict, take_denied, whole_requests};
 use crate::handlers::context::RequestContext;
+use crate::handlers::repeats::retain_first;
 use crate::security::{Denial, Gate};
 
 whole_requests! {
@@ -230,6 +231,8 @@ impl Permissions for DeleteGroupsRequest {
     const NEEDS: &'static str = "Delete Group";
 
     fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        // As in Kafka, the response has each group once.
+        retain_first(&mut self.groups_names, String::clone);
         let check = |id: &String| context.gate.check(Delete, Resource::group(id));
         let denied = take_denied(&mut self.groups_names, check, |id, error_code, error_message| {
             delete_groups::DeletableGroupResult { group_id: id.clone(), error_code, error_message }
