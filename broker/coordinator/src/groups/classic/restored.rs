@@ -1,5 +1,6 @@
 //! Restores a classic group from its record.
 
+use bytes::Bytes;
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::group::{ClassicGroup, GENERATION_STRIDE, State, SyncPhase};
@@ -36,7 +37,9 @@ impl ClassicGroup {
         };
         for member in members {
             let id: MemberId = member.member_id.into();
-            let protocols = vec![Protocol { name: name.clone(), metadata: member.subscription }];
+            // Without copies, the last member would keep the record of all members in memory.
+            let metadata = Bytes::copy_from_slice(&member.subscription);
+            let protocols = vec![Protocol { name: name.clone(), metadata }];
             group.add_member(Member {
                 id: id.clone(),
                 instance_id: member.group_instance_id,
@@ -45,7 +48,7 @@ impl ClassicGroup {
                 rebalance_timeout_ms: member.rebalance_timeout_ms,
                 session_timeout_ms: member.session_timeout_ms,
                 protocols,
-                assignment: member.assignment,
+                assignment: Bytes::copy_from_slice(&member.assignment),
                 awaiting_join: None,
                 awaiting_sync: None,
                 is_new: false,

@@ -14,6 +14,7 @@ use super::super::commit::Commit;
 use super::super::group::{Group, GroupKind};
 use super::super::modern::member::ModernMember;
 use super::super::modern::request::MemberHeartbeat;
+use super::super::names::GroupType;
 use super::super::pending::{Pending, Reservation};
 use super::Coordinator;
 
@@ -30,7 +31,7 @@ const OFFSET_BYTES: usize = 128;
 /// partition, and of a range in it.
 const NAME_BYTES: usize = 48;
 const PARTITION_BYTES: usize = 192;
-const WINDOW_BYTES: usize = 128;
+const WINDOW_BYTES: usize = 256;
 const RANGE_BYTES: usize = 16;
 /// Limits the records of whole groups that wait for the log, beyond one for each group.
 const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
@@ -45,9 +46,9 @@ impl Coordinator {
             let replaced = join.instance_id.as_ref().and_then(|id| group.static_members.get(id));
             group.members.get(replaced.map_or(join.member_id.as_str(), |id| id))
         });
-        let names = join.client_id.len() + join.instance_id.as_ref().map_or(0, String::len);
         let known = known.map(size_of_member).or(modern.map(size_of_modern)).unwrap_or(0);
-        let growth = member_bytes(names, &join.protocols).saturating_sub(known);
+        let growth = member_bytes(&join.client_id, join.instance_id.as_deref(), &join.protocols)
+            .saturating_sub(known);
         self.reserve(&join.owner, &join.group_id, growth)
     }
 
@@ -69,7 +70,19 @@ impl Coordinator {
             + NAME_BYTES * beat.topics.as_ref().map_or(0, Vec::len);
         let is_matched = |text| group.is_some_and(|group| group.matched_topics(text).is_some());
         let regex = beat.regex.as_ref().filter(|regex| !is_matched(&regex.text));
+        let has_no_windows = |name: &&String| {
+            let topic = self.context.image.topic(name);
+            topic.zip(group).is_none_or(|(topic, group)| !group.has_windows_in(topic.id))
+        };
+        let windows: usize = beat
+            .topic_names()
+            .filter(|_| beat.group_type == GroupType::Share)
+            .filter(has_no_windows)
+            .filter_map(|name| self.context.image.topic(name))
+            .map(|topic| topic.partitions.len())
+            .sum();
         let growth = bytes.saturating_sub(known.map_or(0, size_of_modern))
+            + windows * window_bytes(&beat.group_id)
             + regex.map_or(0, |regex| names_bytes(&regex.topics))
             + added * PARTITION_BYTES;
         self.reserve(&beat.owner, &beat.group_id, growth)
@@ -92,7 +105,7 @@ impl Coordinator {
         group_id: &str,
         count: usize,
     ) -> Result<Reservation, ErrorCode> {
-        self.reserve(sender, group_id, count * WINDOW_BYTES)
+        self.reserve(sender, group_id, count * window_bytes(group_id))
     }
 
     /// A small join can cause a record with all members. Clients repeat a rejected one.
@@ -229,12 +242,13 @@ impl Group {
             GroupKind::Modern(group) => {
                 let members: usize = group.members().map(size_of_modern).sum();
                 let matched: usize = group.all_matched_topics().map(names_bytes).sum();
-                let windows = group
-                    .windows()
-                    .map(|(_, window)| WINDOW_BYTES + RANGE_BYTES * window.unfinished.len());
+                let windows = group.windows().map(|(_, window)| {
+                    window_bytes(&self.id) + RANGE_BYTES * window.unfinished.len()
+                });
+                let names = group.read_topics().chain(group.awaited_topics());
                 members
                     + matched
-                    + group.read_topics().map(|name| NAME_BYTES + name.len()).sum::<usize>()
+                    + names.map(|name| NAME_BYTES + name.len()).sum::<usize>()
                     + group.partition_count() * PARTITION_BYTES
                     + windows.sum::<usize>()
             }
@@ -278,16 +292,22 @@ fn size_of_modern(member: &ModernMember) -> usize {
 }
 
 fn size_of_member(member: &Member) -> usize {
-    let names = member.client_id.len() + member.instance_id.as_ref().map_or(0, String::len);
-    member_bytes(names, &member.protocols)
+    member_bytes(&member.client_id, member.instance_id.as_deref(), &member.protocols)
 }
 
-/// The ID of a member repeats one of its names, and the group has a copy of its subscription.
-fn member_bytes(names: usize, protocols: &[Protocol]) -> usize {
+/// The ID of a member repeats one of its names. The group has copies of its subscription and of its
+/// instance ID.
+fn member_bytes(client_id: &str, instance_id: Option<&str>, protocols: &[Protocol]) -> usize {
     let protocols = protocols
         .iter()
         .map(|protocol| PROTOCOL_BYTES + protocol.name.len() + protocol.metadata.len());
-    MEMBER_BYTES + 2 * (names + protocols.sum::<usize>())
+    let instance = instance_id.map_or(0, str::len);
+    MEMBER_BYTES + 2 * (client_id.len() + protocols.sum::<usize>()) + 3 * instance
+}
+
+/// The record of each window has the ID of the group, and a reset writes all of them at once.
+fn window_bytes(group_id: &str) -> usize {
+    WINDOW_BYTES + group_id.len()
 }
 
 /// The record of each offset has the ID of the group, and a deletion writes all of them at once.

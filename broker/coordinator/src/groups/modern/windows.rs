@@ -26,6 +26,10 @@ impl ModernGroup {
         self.read_topics.keys().map(String::as_str)
     }
 
+    pub(crate) fn awaited_topics(&self) -> impl Iterator<Item = &str> {
+        self.awaited_topics.iter().map(String::as_str)
+    }
+
     pub(crate) fn has_windows_in(&self, topic_id: TopicId) -> bool {
         self.windows.contains_key(&TopicIdPartition { topic_id, partition: PartitionIndex(0) })
     }

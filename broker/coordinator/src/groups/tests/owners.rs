@@ -166,3 +166,13 @@ fn a_group_without_clients_wakes_its_coordinator_seldom() {
     core.on_tick(NOW);
     assert_eq!(core.next_deadline(), Some(MonotonicMs(6_000)));
 }
+
+/// The member, its ID and the index of static members each have a copy.
+#[test]
+fn an_instance_id_is_charged_for_each_copy() {
+    let bytes = Budget::new(1 << 20);
+    let mut core = start(&bytes);
+    core.on_join(NOW, Join { instance_id: Some("i".repeat(30_000)), ..join("a") }, Token(0));
+    finish(&mut core);
+    assert!(bytes.held_by(&user("guest")) > 90_000);
+}
