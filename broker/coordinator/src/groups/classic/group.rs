@@ -513,8 +513,14 @@ impl ClassicGroup {
         Some(topics.into_iter().map(str::to_owned).collect())
     }
 
+    /// As in Kafka, consumers with unknown subscriptions count as subscribed to every topic.
     pub(crate) fn is_subscribed(&self, topic: &str) -> bool {
-        self.subscribed.as_ref().is_some_and(|topics| topics.contains(topic))
+        match &self.subscribed {
+            Some(topics) => topics.contains(topic),
+            None => {
+                !self.members.is_empty() && self.protocol_type.as_deref() == Some(PROTOCOL_TYPE)
+            }
+        }
     }
 
     /// The group as it is stored, with these assignments; members that are not in them have none.

@@ -176,3 +176,12 @@ fn an_instance_id_is_charged_for_each_copy() {
     finish(&mut core);
     assert!(bytes.held_by(&user("guest")) > 90_000);
 }
+
+/// Regression: OffsetDelete removed offsets that a member with too many names was using.
+#[test]
+fn an_unknown_subscription_protects_all_offsets() {
+    let mut core = start(&Budget::new(1 << 20));
+    core.on_join(NOW, Join { requires_known_member_id: false, ..join("a") }, Token(0));
+    finish(&mut core);
+    assert!(core.is_subscribed("guest", "orders"));
+}
