@@ -14,7 +14,8 @@ use varve_protocol::vocabulary::MonotonicMs;
 const WRITE_RATE_MAX: f64 = (32 << 20) as f64;
 /// A user's `producer_byte_rate` lowers the rate, but not below this. Its consumers must keep working.
 const WRITE_RATE_MIN: f64 = (1 << 20) as f64;
-/// After a pause, an owner may write this much at once.
+/// After a pause, an owner may write at once what its rate allows in this time, up to this size.
+const WRITE_BURST_MS: f64 = 4_000.0;
 const WRITE_BURST_BYTES: f64 = (16 << 20) as f64;
 /// How often the owners without a debt are removed.
 const SWEEP_INTERVAL_MS: i64 = 1_000;
@@ -66,7 +67,8 @@ impl Bucket {
     }
 
     fn wait_ms(&self, now: MonotonicMs) -> i64 {
-        ((self.bytes_at(now) - WRITE_BURST_BYTES).max(0.0) / self.rate).ceil() as i64
+        let burst = (self.rate * WRITE_BURST_MS).min(WRITE_BURST_BYTES);
+        ((self.bytes_at(now) - burst).max(0.0) / self.rate).ceil() as i64
     }
 }
 
@@ -93,7 +95,7 @@ mod tests {
         let mut rates = WriteRates::default();
         rates.on_written(user("User:small"), 1 << 20, 1_024_000.0, MonotonicMs(0));
         assert!(!rates.is_blocking(MonotonicMs(0)));
-        rates.on_written(user("User:large"), 17 << 20, 1_024_000.0, MonotonicMs(0));
+        rates.on_written(user("User:large"), 4_096_000 + (1 << 20), 1_024_000.0, MonotonicMs(0));
         assert_eq!(rates.wait_ms(&user("User:small"), MonotonicMs(24)), 0);
         assert_eq!(rates.wait_ms(&user("User:large"), MonotonicMs(24)), 1_000);
         assert!(rates.is_blocking(MonotonicMs(1_023)));
