@@ -107,6 +107,11 @@ pub struct Broker {
 }
 
 impl Broker {
+    /// Frees the audit events that wait to be written. A simulated broker has no thread that writes them.
+    pub fn discard_audit_events(&self) {
+        self.security.audit.discard_pending();
+    }
+
     /// The state of this broker's disk and links. Does not use the disk.
     pub(crate) fn health_report(&self) -> HealthReport {
         let unfinished = self.vitals.syncs.unfinished();

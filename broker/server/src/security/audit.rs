@@ -133,6 +133,10 @@ impl Audit {
         self.overwritten_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
+    pub(crate) fn discard_pending(&self) {
+        self.state.lock().take_pending();
+    }
+
     /// Takes the waiting events.
     pub(crate) fn take_lines(&self) -> Lines {
         let mut state = self.state.lock();

@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use varve_protocol::ErrorCode;
+use varve_protocol::{ApiKey, ErrorCode};
 use varve_test::simulation::panic_message;
 
 use crate::cases::{Case, PATIENCE, Repetition};
@@ -42,6 +42,9 @@ const RESTART_BYTES_MIN: u64 = 64 << 10;
 const QUOTA_BYTES_PER_SECOND: u64 = 4 << 10;
 /// A quota allows a burst of this time.
 const QUOTA_WINDOW: Duration = Duration::from_secs(11);
+/// No quota slows coordinators below this rate and its burst, so that consumers keep working.
+const COORDINATOR_BYTES_PER_SECOND: u64 = 1 << 20;
+const COORDINATOR_BURST: Duration = Duration::from_secs(4);
 const THROTTLED_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// After each such number of rounds, an attack ends unless the broker has kept something.
@@ -88,7 +91,7 @@ impl Check {
             Self { template: Template::prepare(), usual: Costs::default(), usual_left_bytes: 0 };
         check.usual = check.observe(&mut check.template.start());
         assert_eq!(check.usual.rejection, None, "a script is not valid");
-        check.usual_left_bytes = left_bytes(check.template.start());
+        check.usual_left_bytes = left_bytes(check.template.start(), false);
         check
     }
 
@@ -252,26 +255,38 @@ impl Check {
         testbed.set_quota(self.template.attacker, QUOTA_BYTES_PER_SECOND);
         self.attack_with_all(&mut testbed, cases, Some(THROTTLED_TIME_MAX));
         let quota_bytes = QUOTA_BYTES_PER_SECOND * (testbed.now() + QUOTA_WINDOW).as_secs();
+        let allowed_bytes = if cases.iter().any(|case| sends(case, ApiKey::Produce)) {
+            WRITE_FACTOR * quota_bytes
+        } else {
+            let time_ms = (testbed.now() + COORDINATOR_BURST).as_millis() as u64;
+            COORDINATOR_BYTES_PER_SECOND * time_ms / 1_000
+        };
         testbed.wait(SETTLING_TIME);
         let written_bytes = testbed.meter.written_bytes;
-        (written_bytes > self.written_bytes_max(testbed.meter) + WRITE_FACTOR * quota_bytes).then(
-            || {
-                format!(
-                    "written: {} KiB with a quota of {} KiB",
-                    written_bytes >> 10,
-                    quota_bytes >> 10
-                )
-            },
-        )
+        (written_bytes > self.written_bytes_max(testbed.meter) + allowed_bytes).then(|| {
+            format!(
+                "written: {} KiB with a quota of {} KiB",
+                written_bytes >> 10,
+                quota_bytes >> 10
+            )
+        })
     }
 
     /// Repeats the attack, because measuring the memory has ended the broker.
     fn judge_expiry(&self, cases: &[Case]) -> Option<String> {
         let mut testbed = self.template.start();
         self.attack_with_all(&mut testbed, cases, None);
-        let left_bytes = left_bytes(testbed).saturating_sub(self.usual_left_bytes);
+        let has_share_groups = cases.iter().all(|case| {
+            sends(case, ApiKey::ShareGroupHeartbeat) || sends(case, ApiKey::AlterShareGroupOffsets)
+        });
+        let left_bytes =
+            left_bytes(testbed, has_share_groups).saturating_sub(self.usual_left_bytes);
         (left_bytes > SLACK_BYTES).then(|| format!("left after expiry: {} KiB", left_bytes >> 10))
     }
+}
+
+fn sends(case: &Case, api: ApiKey) -> bool {
+    case.steps.iter().any(|step| step.api == api)
 }
 
 /// Repeats the steps of a case for as long as the broker keeps something.
@@ -346,7 +361,7 @@ fn choose_rounds(case: &Case, before: &Meter, after: &Meter) -> usize {
 }
 
 /// The memory of the broker after its clients have left, and their state has expired.
-fn left_bytes(mut testbed: Testbed) -> u64 {
+fn left_bytes(mut testbed: Testbed, has_share_groups: bool) -> u64 {
     testbed.disconnect();
     for _ in 0..EXPIRY_ROUNDS {
         testbed.wait(SETTLING_TIME);
@@ -354,6 +369,9 @@ fn left_bytes(mut testbed: Testbed) -> u64 {
     }
     testbed.wait(SETTLING_TIME);
     // As in Kafka, a fetch session stays until another one needs its place.
-    let session_bytes = CHARGE_FACTOR * testbed.charges().fetch_session_bytes;
-    testbed.kill().held_bytes.saturating_sub(session_bytes)
+    // A share group stays until it is deleted. Only their charges excuse memory.
+    let charges = testbed.charges();
+    let group_bytes = if has_share_groups { charges.group_bytes } else { 0 };
+    let lasting_bytes = CHARGE_FACTOR * (charges.fetch_session_bytes + group_bytes);
+    testbed.kill().held_bytes.saturating_sub(lasting_bytes)
 }

@@ -122,6 +122,8 @@ pub(crate) struct Charges {
     pub(crate) bytes: u64,
     /// A part of `bytes`.
     pub(crate) fetch_session_bytes: u64,
+    /// Another part of `bytes`.
+    pub(crate) group_bytes: u64,
 }
 
 /// The memory of a broker that has ended.
@@ -236,6 +238,7 @@ impl Testbed {
                 let bytes = line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64;
                 charges.bytes += bytes;
                 charges.fetch_session_bytes += if line.contains("fetch") { bytes } else { 0 };
+                charges.group_bytes += if line.contains("group_bytes") { bytes } else { 0 };
             }
         }
         charges
@@ -243,6 +246,11 @@ impl Testbed {
 
     pub(crate) fn wait(&mut self, time: Duration) {
         self.run(time, std::future::pending::<()>());
+        // A real broker writes them twice a second. Until then, they count for the peak.
+        let _context = self.runtime.enter();
+        if let Some(broker) = self.cluster.simulation().broker(0) {
+            self.meter.measure(|| broker.discard_audit_events());
+        }
     }
 
     /// Lets time pass in which the broker does not run, which is much faster.
