@@ -34,11 +34,13 @@ macro_rules! setting {
 const SETTINGS: &[Setting] = &[
     // The shares of users add as much again, decoding a half, and waiting buffers an eighth.
     setting!(memory.request_bytes_max, Size::Transient(112, 128), 263),
-    setting!(memory.response_bytes_max, Size::Transient(64, 64), 100),
+    // Responses that are being built may fill it twice.
+    setting!(memory.response_bytes_max, Size::Transient(64, 64), 200),
     // Waiting buffers add an eighth.
     setting!(memory.replication_bytes_max, Size::Transient(64, 64), 113),
     setting!(memory.fetch_session_bytes_max, Size::Transient(32, 32), 100),
-    setting!(storage.compaction_bytes_max, Size::Transient(64, 128), 100),
+    // It grows with the memory, because it limits what a batch may expand to.
+    setting!(storage.compaction_bytes_max, Size::Stored(64), 100),
     setting!(memory.group_bytes_max, Size::Stored(224), 100),
     setting!(memory.producer_bytes_max, Size::Stored(200), 100),
     // The last commits of evicted IDs add as much again.
