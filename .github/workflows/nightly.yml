@@ -16,12 +16,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [seeds, sabotages, costs, assertions, coverage, release, package, bed, engines, loom, fuzz, advisories]
+        step: [seeds, sabotages, costs, assertions, coverage, release, package, bed, engines, tenants, loom, fuzz, advisories]
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
-      - if: matrix.step != 'bed'
+      - if: matrix.step != 'bed' && matrix.step != 'tenants'
         run: .ci/nightly ${{ matrix.step }}
-      # The fault bed creates namespaces and mounts file systems.
-      - if: matrix.step == 'bed'
-        run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/nightly bed
+      # The fault bed creates namespaces and mounts file systems. The suite of tenants creates cgroups.
+      - if: matrix.step == 'bed' || matrix.step == 'tenants'
+        run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/nightly ${{ matrix.step }}
