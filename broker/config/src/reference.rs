@@ -18,6 +18,8 @@ const FILE_HEAD: &str = "\
 #
 # The first value of a cluster setting applies only when the cluster is created. Later, change the
 # setting with `varve cluster config set`.
+#
+# The sizes for memory are examples. Unless you set them, they follow from `memory.bytes_max`.
 ";
 
 const PAGE_HEAD: &str = "\

@@ -100,9 +100,9 @@ fn misplaced_batches_are_not_compacted() {
     run.check("the segment is what it was");
 }
 
-/// Regression: `compression.type` can compress a batch by a factor of more than 512, which clients
-/// are not allowed to do. Compaction and searches by timestamp rejected such a batch, so the log
-/// was never compacted again. Every stored batch must be readable.
+/// Regression: `compression.type` can compress a batch by a factor of more than 512. Compaction and
+/// searches by timestamp rejected such a batch, so the log was never compacted again. Every stored
+/// batch must be readable.
 #[test]
 fn what_the_broker_compressed_itself_is_compacted() {
     let mut run = Run::new(SimDisk::new(5)).unwrap();
@@ -112,8 +112,7 @@ fn what_the_broker_compressed_itself_is_compacted() {
         let plain = keyed(std::slice::from_ref(&record), None, run.now);
         assert_eq!(plain.compression(), Compression::None);
         let packed = plain.recompressed(Compression::Zstd, None, &limits.decompress).unwrap();
-        let rejected = validate_batch(packed.bytes.clone(), &limits);
-        assert!(rejected.is_err(), "a client may not send this: {} bytes", packed.bytes.len());
+        assert!(packed.bytes.len() * 512 < plain.bytes.len());
         run.append_batch(&packed, vec![record], None).unwrap();
         run.flush().unwrap();
     }
