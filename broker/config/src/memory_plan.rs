@@ -54,6 +54,7 @@ const CONNECTIONS: Size = Size::Transient(240, 400);
 const LOGINS: Size = Size::Transient(128, 416);
 const UNREAD_HTTP: Size = Size::Transient(16, 128);
 const TIERING: Size = Size::Transient(64, 128);
+const DECODED: Size = Size::Transient(32, 32);
 const HISTORY: Size = Size::Transient(16, 16);
 /// Stays free for topics and partitions, and for what the allocator keeps.
 const RESERVE: Size = Size::Stored(88);
@@ -159,6 +160,13 @@ impl MemoryConfig {
         LOGINS.within(self.bytes_max).as_usize() / LOGIN.as_usize()
     }
 
+    /// The limit for the decoded arrays of one request, and for its items. From 2 GiB on, that is half a
+    /// million items, and more than a hundred thousand partitions.
+    #[must_use]
+    pub fn decoded_bytes_max(&self) -> usize {
+        DECODED.within(self.bytes_max).as_usize()
+    }
+
     /// The memory for unread responses of the HTTP port. The console gets as much again.
     #[must_use]
     pub fn unread_http_bytes_max(&self) -> ByteSize {
@@ -215,6 +223,13 @@ mod tests {
         }
         assert_eq!(large.limits, default.limits);
         assert_eq!(large.memory.page_cache_bytes_max, default.memory.page_cache_bytes_max);
+    }
+
+    /// Regression: one request of 2 MB could use a quarter of a small broker's memory.
+    #[test]
+    fn a_small_broker_decodes_smaller_requests() {
+        let mib = |total_mib| load(total_mib, "").memory.decoded_bytes_max() >> 20;
+        assert_eq!([512, 2_048, 65_536].map(mib), [7, 32, 32]);
     }
 
     #[test]

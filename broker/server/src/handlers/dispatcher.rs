@@ -39,14 +39,10 @@ use crate::broker::Broker;
 use crate::forward::{self, ForwardError, Forwarder, SMALL_FORWARD_BYTES_MAX};
 use crate::security::{Caller, Gate, Login, Principal, quota_client_id};
 
-/// The limit for the decoded arrays of one request: enough for more than a hundred thousand partitions.
-const DECODED_BYTES_MAX: usize = 32 << 20;
 /// The limit for the tagged fields of one request. Clients send a few at most.
 const TAGS_MAX: usize = 10_000;
 /// The memory for handling a request and for its response, per byte of the decoded arrays.
 const HANDLED_FACTOR: u64 = 4;
-/// The limit for [`Reader::item_bytes`]: half a million items, or fewer with long names.
-const ITEM_BYTES_MAX: usize = 32 << 20;
 /// The memory for handling a request and for its response, per byte of its items.
 const ITEM_FACTOR: u64 = 2;
 /// A request with items of this size is costly, whatever its API.
@@ -246,7 +242,7 @@ impl Dispatcher {
     ) -> Result<(Route, IncomingRequest), String> {
         let size = frame.len();
         let began = clock::now();
-        let mut body = reader_of(frame);
+        let mut body = reader_of(frame, &caller);
         let header = RequestHeader::decode(&mut body)
             .map_err(|error| format!("invalid request header: {error}"))?;
         let RequestHeader { api_key, api_version, correlation_id, client_id } = header;
@@ -374,7 +370,7 @@ impl Route {
     /// Whether the client may do nothing of the request in `frame`. This has no effects.
     fn denies_all(self, context: &RequestContext, frame: Bytes) -> bool {
         let trial = RequestContext::new(context.api_version, None, context.gate.trial());
-        let mut body = reader_of(frame);
+        let mut body = reader_of(frame, &trial.gate.caller);
         if RequestHeader::decode(&mut body).is_ok() {
             (self.authorize)(&mut body, &trial);
         }
@@ -388,14 +384,18 @@ fn decode_and_authorize<R: Handler<M>, M: Message + 'static>(
 ) {
     let decoded: Result<R, _> = Message::decode(body, context.api_version);
     if let Ok(mut request) = decoded
-        && body.item_bytes() <= ITEM_BYTES_MAX
+        && body.item_bytes() <= decoded_bytes_max(&context.gate.caller)
     {
         request.authorize(context);
     }
 }
 
-fn reader_of(frame: Bytes) -> Reader {
-    Reader::new(frame).with_memory_max(DECODED_BYTES_MAX).with_tags_max(TAGS_MAX)
+fn decoded_bytes_max(caller: &Caller) -> usize {
+    caller.security.config.memory.decoded_bytes_max()
+}
+
+fn reader_of(frame: Bytes, caller: &Caller) -> Reader {
+    Reader::new(frame).with_memory_max(decoded_bytes_max(caller)).with_tags_max(TAGS_MAX)
 }
 
 /// Two requests have no [`Handler`]. Produce starts before the next request is read, and
@@ -471,7 +471,7 @@ impl IncomingRequest {
 
     fn check_items(&self) -> Result<(), String> {
         let api = self.api.name();
-        match self.body.item_bytes() <= ITEM_BYTES_MAX {
+        match self.body.item_bytes() <= decoded_bytes_max(&self.context.gate.caller) {
             true => Ok(()),
             false => Err(format!(
                 "{api} has too many items for the length of their names; split the request"
