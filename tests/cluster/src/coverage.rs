@@ -294,8 +294,12 @@ branches! {
 
 impl Branch {
     /// These occur in only a few of 1,000 seeds. Each has a stored seed in the simulator.
-    pub const RARE: [Self; 3] =
-        [Self::LastCopySetAside, Self::UnrecognisedCopy, Self::LossBeyondPromise];
+    pub const RARE: [Self; 4] = [
+        Self::LastCopySetAside,
+        Self::UnrecognisedCopy,
+        Self::LossBeyondPromise,
+        Self::RetainedWithoutTime,
+    ];
     /// This many seeds must reach the rare branches too.
     pub const RARE_SEEDS: u64 = 8_000;
 }

@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use varve_test::coverage::Branch;
 
-use crate::profile::{Length, PROFILE_PERIOD, Profile, Scenario};
+use crate::profile::{Length, PROFILE_PERIOD, Profile, Scenario, Timestamps};
 use crate::sabotage::Bug;
 use crate::world::{RunOptions, simulate};
 
@@ -173,6 +173,9 @@ impl Target {
             Self::Branch(Branch::LastCopySetAside) => profile.may_outvote_last_copy(),
             Self::Branch(Branch::UnrecognisedCopy | Branch::LossBeyondPromise) => {
                 profile.repeats_damage
+            }
+            Self::Branch(Branch::RetainedWithoutTime) => {
+                matches!(profile.timestamps, Timestamps::Missing | Timestamps::Odd)
             }
             Self::Branch(_) => true,
         }
