@@ -352,7 +352,7 @@ settings! {
         /// Memory for the whole broker, with its page cache. The keys of this section,
         /// `storage.compaction_bytes_max`, `limits.request_bytes_max` and `limits.connections_max`
         /// follow from it, unless they are set. Their sum fits from 512 MiB up. 0: the memory limit of
-        /// the broker's cgroup. Without one, half of the machine up to 2 GiB, or a quarter if that is
+        /// the broker's cgroup. Without one, half of the machine up to 2 GiB, or a sixth if that is
         /// more.
         bytes_max: ByteSize = ByteSize(0);
         /// Memory for client requests while they are received and handled, including the memory for

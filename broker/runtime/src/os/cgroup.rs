@@ -17,8 +17,9 @@ pub fn available_memory() -> Option<u64> {
 }
 
 /// Without a limit, the broker shares the machine with other programs, maybe with other brokers.
+/// Most of a large machine stays free for them and for the page cache.
 fn choose_memory(limit: Option<u64>, machine: Option<u64>) -> Option<u64> {
-    let share = machine.map(|bytes| (bytes / 2).min(SMALL_MACHINE_SHARE_BYTES_MAX).max(bytes / 4));
+    let share = machine.map(|bytes| (bytes / 2).min(SMALL_MACHINE_SHARE_BYTES_MAX).max(bytes / 6));
     let limit = limit.filter(|limit| *limit <= machine.unwrap_or(LIMIT_BYTES_MAX));
     limit.or(share.map(|bytes| bytes >> 20 << 20))
 }
@@ -62,7 +63,7 @@ mod tests {
         let machine = machine_bytes("MemTotal:       25165824 kB\nMemFree:  1 kB\n");
         let unlimited = Some(9_223_372_036_854_771_712);
         assert_eq!(choose_memory(Some(20 << 30), machine), Some(20 << 30));
-        assert_eq!(choose_memory(unlimited, machine), Some(6 << 30));
+        assert_eq!(choose_memory(unlimited, machine), Some(4 << 30));
         assert_eq!(choose_memory(None, Some(6 << 30)), Some(2 << 30));
         assert_eq!(choose_memory(None, Some(1 << 30)), Some(512 << 20));
         assert_eq!(choose_memory(unlimited, None), None);
