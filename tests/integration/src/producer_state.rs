@@ -166,8 +166,7 @@ fn late_markers_are_rejected() {
     broker.restart();
     copier.connection = broker.connect();
     assert_eq!(copier.send_marker(OFFSETS, true, 0), ErrorCode::TransactionCoordinatorFenced);
-    // The first offsets, the owner of their group and a marker come before.
-    assert_eq!(producers(&mut copier.connection, OFFSETS)[0].current_txn_start_offset, 3);
+    assert_eq!(producers(&mut copier.connection, OFFSETS)[0].current_txn_start_offset, 2);
     assert_eq!(copier.send_marker(OFFSETS, false, 1), ErrorCode::None);
     assert_eq!(copier.committed(), 10);
 }

@@ -101,10 +101,18 @@ impl Coordinator {
         }
     }
 
-    /// Stores the owner of a group that has records, unless the log has it.
+    /// Stores the owner of a group that has records, unless the log has it or the owner is small.
     fn store_owner(&mut self, now: Now, id: GroupId) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        if !group.is_owner_stored && !group.is_dead && *group.owner() != Owner::Unknown {
+        if group.is_owner_stored || group.is_dead || *group.owner() == Owner::Unknown {
+            return;
+        }
+        let settings = &self.context.settings;
+        let is_large = [&settings.bytes, &settings.count].into_iter().any(|budget| {
+            100 * budget.held_by(group.owner())
+                >= budget.limit().saturating_mul(settings.stored_owner_percent_min)
+        });
+        if is_large {
             group.is_owner_stored = true;
             let owner = group.owner().clone();
             self.write_owner(now, id, Some(owner));

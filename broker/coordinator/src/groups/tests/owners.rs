@@ -115,8 +115,17 @@ fn a_user_at_its_limit_keeps_no_other_user_out() {
 }
 
 #[test]
-fn the_log_has_the_owner_as_long_as_the_group() {
-    let bytes = Budget::new(1 << 20);
+fn the_log_does_not_name_a_small_owner() {
+    let mut core = start(&Budget::new(1 << 20));
+    let mut log = Replay::default();
+    core.on_join(NOW, Join { requires_known_member_id: false, ..join("a") }, Token(0));
+    finish_into(&mut core, &mut log);
+    assert_eq!((log.groups.len(), log.owners.len()), (1, 0));
+}
+
+#[test]
+fn the_log_has_a_large_owner_as_long_as_the_group() {
+    let bytes = Budget::new(100_000);
     let mut core = start(&bytes);
     let mut log = Replay::default();
     core.on_join(NOW, Join { requires_known_member_id: false, ..join("a") }, Token(0));
