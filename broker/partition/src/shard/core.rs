@@ -475,6 +475,11 @@ impl<D: Disk, A> ShardCore<D, A> {
         {
             return Err(error.clone());
         }
+        if partition.rejections.may_follow_evicted(&batch.header, now.monotonic)
+            && !self.logs.log(&tp).is_some_and(|log| log.continues_producer(&batch.header))
+        {
+            return Err(AppendError::UnknownProducer { found: batch.header.base_sequence }.into());
+        }
         let mut grows_producer = false;
         if origin == AppendOrigin::Client
             && batch.header.has_producer()

@@ -565,6 +565,27 @@ fn the_largest_owner_of_producers_waits_until_they_expire() {
     assert_eq!(world.send_as("eve", 27, 0), "7:[28]");
 }
 
+/// Regression: the flood removed the rejection of the first batch. The log then accepted the second
+/// one, and the repeated first one could look like a duplicate.
+#[test]
+fn no_batch_overtakes_a_rejected_one_during_a_flood_of_rejections() {
+    let budget = Budget::new(1 << 20);
+    let mut world = TestShard::with_budget(SimDisk::new(1), budget.clone());
+    world.create(0, LogConfig { producers_max: 1, ..LogConfig::default() });
+    assert_eq!(world.send_as("ann", 1, 0), "7:[0]");
+    assert_eq!(world.send_as("ann", 2, 0), "7:[1]", "the log forgets the first producer");
+    let full = budget.hold(&user("ann"), budget.limit());
+    let rejected = format!("7:[{}]", ProduceError::ProducerMemoryFull);
+    for producer in 3..1_010 {
+        assert_eq!(world.send_as("ann", producer, 0), rejected);
+    }
+    drop(full);
+    let unknown = ProduceError::from(AppendError::UnknownProducer { found: 1 });
+    assert_eq!(world.send_as("ann", 3, 1), format!("7:[{unknown}]"));
+    assert_eq!(world.send_as("ann", 3, 0), "7:[2]");
+    assert_eq!(world.send_as("ann", 3, 1), "7:[3]");
+}
+
 #[test]
 fn recovered_producers_count_and_lock_no_small_owner_out() {
     let mut world = world();

@@ -5,6 +5,9 @@
 //! an unknown one at any sequence, so the rejected batch would be missing and look like a duplicate
 //! later. Otherwise the next batch would get an out-of-order error. After that, librdkafka starts a
 //! new epoch and sends batches again that are already in the log.
+//!
+//! The number of rejections is limited, but the order does not rest on that limit. While one may be
+//! missing, every unknown producer must begin with sequence 0.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +28,8 @@ const EXPIRY_MS: i64 = 150_000;
 #[derive(Debug, Default)]
 pub(crate) struct Rejections {
     producers: BTreeMap<i64, Rejection>,
+    /// The time of the newest rejection that was removed for lack of room.
+    evicted_until: Option<MonotonicMs>,
 }
 
 /// The rejected batches of one producer.
@@ -54,6 +59,13 @@ impl Rejections {
         let is_later = rejection.epoch == header.producer_epoch.0
             && is_after(header.base_sequence, rejection.first);
         (is_later && !rejection.is_expired(now)).then_some(&rejection.error)
+    }
+
+    /// Whether an earlier batch of the same producer can be among the evicted rejections.
+    pub(crate) fn may_follow_evicted(&self, header: &BatchHeader, now: MonotonicMs) -> bool {
+        self.evicted_until.is_some_and(|rejected_at| now - rejected_at < EXPIRY_MS)
+            && header.has_producer()
+            && header.base_sequence > 0
     }
 
     /// A batch was rejected with a retriable error. `is_next` means that the log has all earlier
@@ -117,9 +129,9 @@ impl Rejections {
 
     fn remove_oldest(&mut self) {
         let oldest = self.producers.iter().min_by_key(|(_, rejection)| rejection.rejected_at);
-        if let Some(producer) = oldest.map(|(producer, _)| *producer) {
-            self.producers.remove(&producer);
-        }
+        let Some((&producer, rejection)) = oldest else { return };
+        self.evicted_until = self.evicted_until.max(Some(rejection.rejected_at));
+        self.producers.remove(&producer);
     }
 }
 
@@ -224,5 +236,8 @@ mod tests {
         assert_eq!(rejections.producers.len(), PRODUCERS_MAX);
         assert_eq!(rejections.error_for(&header(0, 0, 1), MonotonicMs(1_000)), None);
         assert_eq!(rejections.error_for(&header(1, 0, 1), MonotonicMs(1_000)), Some(&ERROR));
+        assert!(rejections.may_follow_evicted(&header(0, 0, 1), MonotonicMs(1_000)));
+        assert!(!rejections.may_follow_evicted(&header(0, 0, 0), MonotonicMs(1_000)));
+        assert!(!rejections.may_follow_evicted(&header(0, 0, 1), MonotonicMs(EXPIRY_MS)));
     }
 }
