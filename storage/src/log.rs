@@ -279,6 +279,13 @@ impl<D: Disk> Log<D> {
         self.producers.assign(producer, account);
     }
 
+    /// Forgets up to half of the producers, the least recently used first. Those with an open
+    /// transaction stay, and so do all from the first one that has written since `protected_since`.
+    pub fn evict_producers(&mut self, protected_since: Option<TimestampMs>) {
+        let count = self.producers.len().div_ceil(2);
+        self.producers.evict(count, protected_since.map(|since| since.0));
+    }
+
     /// Whether the log has nearly [`LogConfig::producers_max`] producers. `false` after an eviction.
     #[must_use]
     pub fn is_producer_eviction_near(&self) -> bool {

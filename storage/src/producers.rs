@@ -20,7 +20,6 @@ mod history;
 mod table;
 mod transactions;
 
-use std::borrow::Cow;
 use std::num::NonZeroU64;
 use std::ops::Range;
 
@@ -127,6 +126,18 @@ impl ProducerEntry {
             last_offset: header.last_offset().0,
             timestamp: header.max_timestamp.0,
         });
+    }
+
+    fn summary(&self, producer_id: ProducerId) -> ProducerSummary {
+        ProducerSummary {
+            producer_id,
+            epoch: ProducerEpoch(self.epoch),
+            last_sequence: self.batches().last().map_or(-1, |batch| batch.last_sequence),
+            last_write_ms: self.last_write_ms,
+            last_timestamp: self.last_timestamp,
+            open_transaction: (self.open_transaction >= 0).then_some(Offset(self.open_transaction)),
+            coordinator_epoch: self.last_marker.map(|last| last.coordinator_epoch),
+        }
     }
 
     fn batches(&self) -> &[BatchMetadata] {
@@ -545,19 +556,27 @@ impl ProducerStates {
             return;
         }
         let keep = producers_max - producers_max / EVICTED_DIVISOR;
+        self.evict(count - keep, None);
+    }
+
+    /// Removes up to `count` producers without an open transaction, the least recently used first.
+    /// Stops at one that has written since `protected_since_ms`.
+    pub(crate) fn evict(&mut self, count: usize, protected_since_ms: Option<i64>) {
         // Offsets are the same on all replicas. A replica that has just copied the log has one time for all.
         let mut by_age: Vec<_> = self
             .producers
             .iter()
             .filter(|(_, entry)| entry.open_transaction < 0)
-            .map(|(producer, entry)| (entry.last_offset(), producer))
+            .map(|(producer, entry)| (entry.last_offset(), producer, entry.last_write_ms))
             .collect();
         by_age.sort_unstable();
-        let surplus = count - keep;
-        for (_, producer) in by_age.into_iter().take(surplus) {
+        for (_, producer, last_write_ms) in by_age.into_iter().take(count) {
+            if protected_since_ms.is_some_and(|since_ms| last_write_ms >= since_ms) {
+                break;
+            }
             self.producers.remove(producer);
+            self.complete_end = self.complete_end.min(0);
         }
-        self.complete_end = self.complete_end.min(0);
     }
 
     /// If producers with an open transaction counted, every append would search while there are
@@ -675,17 +694,7 @@ impl ProducerStates {
     }
 
     pub(crate) fn summaries(&self) -> Vec<ProducerSummary> {
-        let summary = |(producer, entry): (i64, Cow<'_, ProducerEntry>)| ProducerSummary {
-            producer_id: ProducerId(producer),
-            epoch: ProducerEpoch(entry.epoch),
-            last_sequence: entry.batches().last().map_or(-1, |batch| batch.last_sequence),
-            last_write_ms: entry.last_write_ms,
-            last_timestamp: entry.last_timestamp,
-            open_transaction: (entry.open_transaction >= 0)
-                .then_some(Offset(entry.open_transaction)),
-            coordinator_epoch: entry.last_marker.map(|last| last.coordinator_epoch),
-        };
-        self.producers.iter().map(summary).collect()
+        self.producers.iter().map(|(producer, entry)| entry.summary(ProducerId(producer))).collect()
     }
 }
 

@@ -374,7 +374,8 @@ settings! {
         /// much again.
         transaction_bytes_max: ByteSize = ByteSize::mib(128);
         /// Memory for the state of idempotent producers: 100 to 350 bytes for each producer in each
-        /// partition. When it is nearly used up, new producers of the largest user must wait.
+        /// partition. Above half of it, the largest user's producers are forgotten after two idle
+        /// minutes. When it is nearly used up, that user's new producers must wait.
         producer_bytes_max: ByteSize = ByteSize::mib(256);
         /// Memory for the requests of one connection. One request is always accepted.
         connection_bytes_max: ByteSize = ByteSize::mib(16);

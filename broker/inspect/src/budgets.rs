@@ -57,8 +57,8 @@ fn full_budget(
             format!("varve config explain {key}"),
         ),
         StateKind::Producers => finding.next(
-            "make the application reuse its producers; unused ones expire after \
-             limits.producer_id_expiration_ms; or raise the limit",
+            "make the application reuse its producers, or raise the limit; at this size, the broker \
+             forgets them after two idle minutes",
             format!("varve config explain {key}"),
         ),
     })

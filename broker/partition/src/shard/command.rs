@@ -187,8 +187,8 @@ pub enum ProduceError {
     LoadingProducers,
     /// The owner may hold no more producer state on this broker. The batch is not written.
     #[error(
-        "the broker has no memory for more producers of this user; reuse producers, lower \
-         producer.id.expiration.ms, or raise memory.producer_bytes_max"
+        "this user starts new producers too quickly for the broker's memory; send the batch again, \
+         and reuse producers or raise memory.producer_bytes_max"
     )]
     ProducerMemoryFull,
     /// The log would soon forget an active producer of another owner. The batch is not written.

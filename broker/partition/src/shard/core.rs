@@ -318,6 +318,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         for log in self.logs.visited_logs().iter().filter_map(|tp| self.logs.log(tp)) {
             self.producer_budget.update(log);
         }
+        self.producer_budget.evict(&mut self.logs, now);
         self.note_changed_logs(
             self.logs
                 .logs_with_new_start()

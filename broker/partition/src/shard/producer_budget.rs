@@ -1,7 +1,9 @@
 //! Charges the producer state of a shard's logs to its owners, and admits new state (compare KIP-936).
 //!
-//! Only a leader's admission depends on the budget. A follower applies every batch, and no log
-//! forgets a producer because of the budget. So replicas agree, whatever IDs clients invent.
+//! Above half of the budget, the largest topics of the largest owner forget their idle producers, as
+//! if they had expired. A leader admits new producers only while their owner has room. So a flood
+//! is admitted as fast as its own producers become idle. A follower applies every batch, whatever
+//! IDs clients invent.
 //!
 //! An entry belongs to the client whose batch has last enlarged it. Logs do not store owners, so
 //! copied and recovered entries belong to [`Owner::Unknown`].
@@ -9,19 +11,23 @@
 use std::collections::BTreeMap;
 
 use varve_budget::{Budget, Charge, Owner};
-use varve_protocol::vocabulary::{MonotonicMs, Now, ProducerId, TimestampMs, TopicIdPartition};
-use varve_storage::{Disk, Log, ProducerAccount, ProducerGrowth};
+use varve_protocol::vocabulary::{
+    MonotonicMs, Now, ProducerId, TimestampMs, TopicId, TopicIdPartition,
+};
+use varve_storage::{Disk, Log, LogShard, ProducerAccount, ProducerGrowth};
 
 use super::command::ProduceError;
 
 /// Followers cannot reject state, so it can fill the budget. Each owner may still hold this
 /// fraction of the limit.
 const OWNER_RESERVE_DIVISOR: u64 = 256;
-/// For this long after its last write, a producer is protected against eviction by another owner.
+/// For this long after its last write, a producer is protected against eviction.
 /// It is the default of `delivery.timeout.ms`, so a delayed producer of the Java client still succeeds.
 const EVICTION_PROTECTION_MS: i64 = 120_000;
 /// The search for protected producers visits all entries of a log, so its result is kept this long.
 const EVICTION_CHECK_INTERVAL_MS: i64 = 1_000;
+/// One round of evictions visits about this much state, which takes a few milliseconds for each MiB.
+const ROUND_BYTES_MAX: u64 = 8 << 20;
 /// The memory that each owner takes in a log, without its entries.
 const ACCOUNT_BYTES: u64 = 256;
 
@@ -31,6 +37,8 @@ pub(super) struct ProducerBudget {
     budget: Budget,
     /// Only logs that have producers.
     logs: BTreeMap<TopicIdPartition, LogAccounts>,
+    /// The next round of evictions continues after this log.
+    last_visited: Option<TopicIdPartition>,
 }
 
 #[derive(Debug)]
@@ -57,7 +65,7 @@ struct EvictionCheck {
 
 impl ProducerBudget {
     pub(super) fn new(budget: Budget) -> Self {
-        Self { budget, logs: BTreeMap::new() }
+        Self { budget, logs: BTreeMap::new(), last_visited: None }
     }
 
     /// Decides whether a client's batch may enlarge the producer state of a log.
@@ -127,6 +135,51 @@ impl ProducerBudget {
     pub(super) fn remove(&mut self, partition: &TopicIdPartition) {
         self.logs.remove(partition);
     }
+
+    /// Runs one round of evictions. Protected producers go only while the whole budget is exceeded,
+    /// which copied state can cause.
+    pub(super) fn evict<D: Disk>(&mut self, logs: &mut LogShard<D>, now: Now) {
+        let mut visited_bytes = 0;
+        for tp in self.choose_evicting_logs() {
+            if !self.is_half_full() || visited_bytes >= ROUND_BYTES_MAX {
+                return;
+            }
+            let Some(log) = logs.log_mut(&tp) else { continue };
+            visited_bytes += log.producer_bytes();
+            self.last_visited = Some(tp);
+            log.evict_producers(self.budget.has_room(0).then(|| protected_since(now)));
+            self.update(log);
+        }
+    }
+
+    fn is_half_full(&self) -> bool {
+        self.budget.held() > self.budget.limit() / 2
+    }
+
+    /// The logs of the largest owner, in the topics where it holds at least half as much as in its
+    /// largest one. Copied state has no owner, so only its topic shows who has caused it.
+    fn choose_evicting_logs(&self) -> Vec<TopicIdPartition> {
+        if !self.is_half_full() {
+            return Vec::new();
+        }
+        let Some((owner, _)) = self.budget.usage().largest.into_iter().next() else {
+            return Vec::new();
+        };
+        let mut topics: BTreeMap<TopicId, u64> = BTreeMap::new();
+        let mut chosen = Vec::new();
+        for (tp, accounts) in &self.logs {
+            let bytes = accounts.held_by(&owner);
+            if bytes > 0 {
+                *topics.entry(tp.topic_id).or_default() += bytes;
+                chosen.push(*tp);
+            }
+        }
+        let largest = topics.values().copied().max().unwrap_or(0);
+        chosen.retain(|tp| 2 * topics[&tp.topic_id] >= largest);
+        let visited = chosen.partition_point(|tp| Some(*tp) <= self.last_visited);
+        chosen.rotate_left(visited);
+        chosen
+    }
 }
 
 impl LogAccounts {
@@ -136,6 +189,13 @@ impl LogAccounts {
             owners: BTreeMap::new(),
             last_id: ProducerAccount::NONE,
             eviction_check: None,
+        }
+    }
+
+    fn held_by(&self, owner: &Owner) -> u64 {
+        match owner {
+            Owner::Unknown => self.unknown.amount(),
+            _ => self.owners.get(owner).map_or(0, |account| account.charge.amount()),
         }
     }
 
@@ -153,11 +213,14 @@ impl LogAccounts {
         let is_fresh =
             |check: &EvictionCheck| now.monotonic - check.checked_at < EVICTION_CHECK_INTERVAL_MS;
         let check = self.eviction_check.filter(is_fresh).unwrap_or_else(|| {
-            let since = TimestampMs(now.wall.0.saturating_sub(EVICTION_PROTECTION_MS));
-            let evicts_others = log.evicts_other_producers(id, since);
+            let evicts_others = log.evicts_other_producers(id, protected_since(now));
             EvictionCheck { checked_at: now.monotonic, evicts_others }
         });
         self.eviction_check = Some(check);
         check.evicts_others
     }
+}
+
+fn protected_since(now: Now) -> TimestampMs {
+    TimestampMs(now.wall.0.saturating_sub(EVICTION_PROTECTION_MS))
 }

@@ -586,6 +586,50 @@ fn no_batch_overtakes_a_rejected_one_during_a_flood_of_rejections() {
     assert_eq!(world.send_as("ann", 3, 1), "7:[3]");
 }
 
+/// Regression: a job that starts producers all the time stalled for a day once it had its share.
+#[test]
+fn idle_producers_of_the_largest_owner_make_room_for_its_new_ones() {
+    let mut world = TestShard::with_budget(SimDisk::new(1), Budget::new(8_000));
+    world.create(0, LogConfig::default());
+    world.create(1, LogConfig::default());
+    let append_as_ann = |world: &mut TestShard| {
+        world.owner = user("ann");
+        world.append(7, Acks::Leader, vec![(1, batch_of(100, 0))]);
+        world.output()
+    };
+    assert_eq!(append_as_ann(&mut world), "7:[0]");
+    let rejected = format!("7:[{}]", ProduceError::ProducerMemoryFull);
+    let admitted = (0..80).find(|producer| world.send_as("eve", *producer, 0) == rejected).unwrap();
+    world.flush();
+    world.maintain();
+    world.output();
+    assert_eq!(world.send_as("eve", 0, 0), "7:[0]", "a recent producer is protected");
+    assert_eq!(world.send_as("eve", admitted, 0), rejected);
+
+    world.now_ms += 120_001;
+    world.maintain();
+    world.output();
+    assert_eq!(world.send_as("eve", admitted, 0), format!("7:[{admitted}]"));
+    assert_eq!(world.send_as("eve", admitted - 1, 0), format!("7:[{}]", admitted - 1));
+    assert_eq!(append_as_ann(&mut world), "7:[0]", "the retry is a duplicate");
+}
+
+/// Regression: nothing limited copied and recovered producers for the whole broker.
+#[test]
+fn producers_without_an_owner_are_evicted_above_the_limit() {
+    let mut world = world();
+    for producer in 0..40 {
+        world.send_as("eve", producer, 0);
+    }
+    world.flush();
+    let budget = Budget::new(3_000);
+    let mut world = TestShard::with_budget(world.disk.after_kill(), budget.clone());
+    assert_eq!(budget.held(), 4_000);
+    world.maintain();
+    world.maintain();
+    assert_eq!(budget.held(), 2_000, "within the limit, recent producers stay");
+}
+
 #[test]
 fn recovered_producers_count_and_lock_no_small_owner_out() {
     let mut world = world();
