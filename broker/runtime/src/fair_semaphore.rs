@@ -8,8 +8,11 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 use varve_budget::Owner;
 
-/// A waiter waits for one permit of each other owner at most, however many waiters that owner has.
+/// A waiter waits for one waiter of each other owner at most, however many that owner has.
 /// The waiters of one owner keep their order. Clones share the permits.
+///
+/// A [`Permit`] can count as several, for example one for each byte. A small waiter does not overtake
+/// a large one whose turn it is.
 ///
 /// One client can have many addresses. So while users wait, all addresses together get every second
 /// permit.
@@ -25,13 +28,15 @@ pub struct FairSemaphore {
 pub struct Permit {
     state: Arc<Mutex<State>>,
     owner: Owner,
+    count: usize,
     /// The permit is not granted while its owner has a waiter with this number.
     number: u64,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Invariant: 0, unless both `rounds` are empty.
+    total: usize,
+    /// Invariant: less than `total`, unless both `rounds` are empty.
     free: usize,
     owner_permits_max: usize,
     /// The owners that hold a permit or wait for one.
@@ -46,11 +51,19 @@ struct State {
 
 #[derive(Debug, Default)]
 struct OwnerQueue {
+    /// Each [`Permit`] counts as one.
     held: usize,
-    /// By number. A waiter has no waker before its first poll.
-    waiters: BTreeMap<u64, Option<Waker>>,
+    /// By number.
+    waiters: BTreeMap<u64, Waiter>,
     /// The key of the owner in its round.
     position: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    count: usize,
+    /// `None` before the first poll.
+    waker: Option<Waker>,
 }
 
 impl FairSemaphore {
@@ -63,20 +76,31 @@ impl FairSemaphore {
     /// One owner may hold only `owner_permits_max` of the permits.
     #[must_use]
     pub fn with_owner_limit(permits: usize, owner_permits_max: usize) -> Self {
-        let state = State { free: permits.max(1), owner_permits_max, ..State::default() };
+        let total = permits.max(1);
+        let state = State { total, free: total, owner_permits_max, ..State::default() };
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
     /// Waits for a permit. Cancelling the wait gives up the place in the queue.
     pub async fn acquire(&self, owner: &Owner) -> Permit {
-        let permit = self.enqueue(&mut self.state.lock(), owner);
+        self.acquire_many(owner, 1).await
+    }
+
+    /// Waits for `count` permits, or for all of them if there are fewer. A count of 0 never waits.
+    pub async fn acquire_many(&self, owner: &Owner, count: usize) -> Permit {
+        let permit = self.enqueue(&mut self.state.lock(), owner, count);
         permit.granted().await
     }
 
     /// Like [`Self::acquire`], if that would not wait.
     pub fn try_acquire(&self, owner: &Owner) -> Option<Permit> {
+        self.try_acquire_many(owner, 1)
+    }
+
+    /// Like [`Self::acquire_many`], if that would not wait.
+    pub fn try_acquire_many(&self, owner: &Owner, count: usize) -> Option<Permit> {
         let mut state = self.state.lock();
-        state.has_permit_for(owner).then(|| self.enqueue(&mut state, owner))
+        state.grants_at_once(owner, count).then(|| self.enqueue(&mut state, owner, count))
     }
 
     /// Like [`Self::acquire`], but joins the queue at once. `None` if the owner holds a permit or
@@ -87,12 +111,13 @@ impl FairSemaphore {
     ) -> Option<impl Future<Output = Permit> + Send + use<>> {
         let mut state = self.state.lock();
         let is_idle = !state.owners.contains_key(owner);
-        is_idle.then(|| self.enqueue(&mut state, owner).granted())
+        is_idle.then(|| self.enqueue(&mut state, owner, 1).granted())
     }
 
-    fn enqueue(&self, state: &mut State, owner: &Owner) -> Permit {
-        let number = state.enqueue(owner);
-        Permit { state: Arc::clone(&self.state), owner: owner.clone(), number }
+    fn enqueue(&self, state: &mut State, owner: &Owner, count: usize) -> Permit {
+        let count = count.min(state.total);
+        let number = state.enqueue(owner, count);
+        Permit { state: Arc::clone(&self.state), owner: owner.clone(), count, number }
     }
 }
 
@@ -106,10 +131,10 @@ impl Permit {
 
     fn poll_granted(&self, context: &Context<'_>) -> Poll<()> {
         let mut state = self.state.lock();
-        let Some(waker) = state.queue_of(&self.owner).waiters.get_mut(&self.number) else {
+        let Some(waiter) = state.queue_of(&self.owner).waiters.get_mut(&self.number) else {
             return Poll::Ready(());
         };
-        let previous = waker.replace(context.waker().clone());
+        let previous = waiter.waker.replace(context.waker().clone());
         // Dropping a waker can drop its task, and the permits of that task.
         drop(state);
         drop(previous);
@@ -123,21 +148,20 @@ impl Drop for Permit {
         let cancelled = state.queue_of(&self.owner).waiters.remove(&self.number);
         if cancelled.is_none() {
             state.queue_of(&self.owner).held -= 1;
-            state.free += 1;
+            state.free += self.count;
         }
         state.update_position(&self.owner);
         let woken = state.grant();
         drop(state);
-        if let Some(waker) = woken {
-            waker.wake();
-        }
+        woken.into_iter().for_each(Waker::wake);
     }
 }
 
 impl State {
-    fn has_permit_for(&self, owner: &Owner) -> bool {
+    fn grants_at_once(&self, owner: &Owner, count: usize) -> bool {
         let held = self.owners.get(owner).map_or(0, |queue| queue.held);
-        self.free > 0 && held < self.owner_permits_max
+        let is_next = held < self.owner_permits_max && self.rounds.iter().all(BTreeMap::is_empty);
+        count == 0 || (is_next && count.min(self.total) <= self.free)
     }
 
     fn queue_of(&mut self, owner: &Owner) -> &mut OwnerQueue {
@@ -145,16 +169,16 @@ impl State {
     }
 
     /// Grants a permit or adds a waiter. Returns its number.
-    fn enqueue(&mut self, owner: &Owner) -> u64 {
+    fn enqueue(&mut self, owner: &Owner, count: usize) -> u64 {
         self.last_number += 1;
         let number = self.last_number;
-        let is_granted = self.has_permit_for(owner);
+        let is_granted = self.grants_at_once(owner, count);
         let queue = self.owners.entry(owner.clone()).or_default();
         if is_granted {
             queue.held += 1;
-            self.free -= 1;
+            self.free -= count;
         } else {
-            queue.waiters.insert(number, None);
+            queue.waiters.insert(number, Waiter { count, waker: None });
             self.update_position(owner);
         }
         number
@@ -178,22 +202,30 @@ impl State {
         }
     }
 
-    /// Grants a free permit to the next waiter, and returns its waker.
-    fn grant(&mut self) -> Option<Waker> {
-        if self.free == 0 {
-            return None;
+    /// Grants the free permits to the next waiters, and returns their wakers.
+    fn grant(&mut self) -> Vec<Waker> {
+        let mut wakers = Vec::new();
+        while let Some(waiter) = self.grant_next() {
+            wakers.extend(waiter.waker);
         }
+        wakers
+    }
+
+    /// `None` if nobody waits, or if the next waiter needs more than is free.
+    fn grant_next(&mut self) -> Option<Waiter> {
         let order = [self.next_round, 1 - self.next_round];
         let round = order.into_iter().find(|round| !self.rounds[*round].is_empty())?;
-        let (_, owner) = self.rounds[round].pop_first()?;
-        self.next_round = 1 - round;
-        self.free -= 1;
-        let queue = self.queue_of(&owner);
+        let next = self.rounds[round].first_entry()?;
+        let queue = self.owners.get_mut(next.get()).expect("an owner in a round has a queue");
+        let first = queue.waiters.first_entry().expect("an owner in a round has a waiter");
+        self.free = self.free.checked_sub(first.get().count)?;
+        let waiter = first.remove();
         queue.held += 1;
         queue.position = None;
-        let (_, waker) = queue.waiters.pop_first().expect("an owner in a round has a waiter");
+        let owner = next.remove();
+        self.next_round = 1 - round;
         self.update_position(&owner);
-        waker
+        Some(waiter)
     }
 }
 
@@ -212,7 +244,7 @@ mod tests {
     }
 
     fn join(semaphore: &FairSemaphore, name: char) -> Permit {
-        semaphore.enqueue(&mut semaphore.state.lock(), &owner(name))
+        semaphore.enqueue(&mut semaphore.state.lock(), &owner(name), 1)
     }
 
     fn is_granted(permit: &Permit) -> bool {
@@ -255,6 +287,39 @@ mod tests {
         assert!(semaphore.try_acquire(&owner('b')).is_some());
         drop(first);
         assert!(is_granted(&second));
+    }
+
+    /// Regression: a batch waited for the queue of its shard behind all batches of another user.
+    #[test]
+    fn owners_of_several_permits_take_turns() {
+        let semaphore = FairSemaphore::new(100);
+        let join =
+            |name, count| semaphore.enqueue(&mut semaphore.state.lock(), &owner(name), count);
+        let held = join('a', 60);
+        let second = join('a', 60);
+        let third = join('a', 30);
+        let other = join('b', 30);
+        assert_eq!([&second, &third, &other].map(is_granted), [false; 3]);
+        drop(held);
+        assert_eq!([&second, &third, &other].map(is_granted), [true, false, true]);
+    }
+
+    #[test]
+    fn a_waiter_for_more_than_all_permits_is_not_overtaken() {
+        let semaphore = FairSemaphore::new(100);
+        let join =
+            |name, count| semaphore.enqueue(&mut semaphore.state.lock(), &owner(name), count);
+        let half = join('a', 50);
+        let cancelled = join('b', 500);
+        let small = join('c', 1);
+        assert!(!is_granted(&small));
+        assert!(semaphore.try_acquire_many(&owner('d'), 0).is_some());
+        drop(cancelled);
+        assert!(is_granted(&small));
+        let large = join('b', 500);
+        drop((half, small));
+        assert!(is_granted(&large));
+        assert!(semaphore.try_acquire(&owner('a')).is_none());
     }
 
     #[tokio::test]

@@ -39,8 +39,9 @@ pub struct StartedAppend {
 struct UnsentAppend {
     handle: PartitionHandle,
     command: Command<Responder>,
+    owner: Owner,
     /// What it counts in the queue.
-    bytes: u64,
+    bytes: usize,
 }
 
 impl PartitionHandle {
@@ -107,7 +108,7 @@ pub fn start_append(
     }
     for (handle, items, indexes) in by_shard {
         let bytes = if origin == AppendOrigin::Client {
-            items.iter().map(|item| item.batch.bytes.len().max(BATCH_BYTES_MIN) as u64).sum()
+            items.iter().map(|item| item.batch.bytes.len().max(BATCH_BYTES_MIN)).sum()
         } else {
             0
         };
@@ -115,21 +116,27 @@ pub fn start_append(
         let command =
             Command::Append { items, origin, owner: owner.clone(), acks, deadline, response };
         started.parts.push((responded, indexes));
-        started.send(handle, command, bytes);
+        started.send(handle, command, owner, bytes);
     }
     started
 }
 
 impl StartedAppend {
-    fn send(&mut self, handle: PartitionHandle, command: Command<Responder>, bytes: u64) {
-        let Some(queued) = handle.queue_capacity().try_take(bytes) else {
-            return self.unsent.push(UnsentAppend { handle, command, bytes });
+    fn send(
+        &mut self,
+        handle: PartitionHandle,
+        command: Command<Responder>,
+        owner: &Owner,
+        bytes: usize,
+    ) {
+        let Some(queued) = handle.queue_capacity().try_acquire_many(owner, bytes) else {
+            return self.unsent.push(UnsentAppend { handle, command, owner: owner.clone(), bytes });
         };
         // If the shard has stopped, the command is dropped, and the response channel closes.
         let message = Message::Append(command, Arc::clone(&self.stamps), queued);
         let sent = handle.queue().try_send(message);
         if let Err(TrySendError::Full(Message::Append(command, ..))) = sent {
-            self.unsent.push(UnsentAppend { handle, command, bytes });
+            self.unsent.push(UnsentAppend { handle, command, owner: owner.clone(), bytes });
         }
     }
 
@@ -151,8 +158,8 @@ impl StartedAppend {
 
     /// Waits for all results, and returns them in the order of the batches.
     pub async fn wait(mut self) -> Vec<Result<AppendResponse, ProduceError>> {
-        for UnsentAppend { handle, command, bytes } in self.unsent {
-            let queued = handle.queue_capacity().take(bytes).await;
+        for UnsentAppend { handle, command, owner, bytes } in self.unsent {
+            let queued = handle.queue_capacity().acquire_many(&owner, bytes).await;
             let message = Message::Append(command, Arc::clone(&self.stamps), queued);
             // An error means that the shard has stopped, as in `Self::send`.
             let _ = handle.queue().send(message).await;

@@ -18,6 +18,7 @@ use varve_replication::{
     ReplicateError, RoleView,
 };
 use varve_runtime::Executor;
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::metrics::{Metrics, TopicMetrics};
 use varve_storage::config::LogConfig;
 use varve_storage::{AnyDisk, LogSetError, ProducerSummary, ReadError, shard_of};
@@ -27,7 +28,6 @@ use super::bucket_requests::BucketRequests;
 use super::command::{Command, FollowerLag, NewLog, Outcome, ProduceError};
 use super::message::{Message, PendingResponse, Responder};
 use super::outboxes::Outboxes;
-use super::queue_capacity::QueueCapacity;
 use super::replica::{
     BucketResponse, FollowerProgress, Outbox, PartitionRole, ReplicaAppend, ReplicaEvents,
 };
@@ -54,7 +54,7 @@ struct PartitionShared {
     watch: Watch,
     outboxes: Outboxes,
     queue: mpsc::Sender<Message>,
-    queue_capacity: Arc<QueueCapacity>,
+    queue_capacity: FairSemaphore,
     /// The index of the shard.
     shard: usize,
     metrics: OnceLock<Arc<TopicMetrics>>,
@@ -69,7 +69,9 @@ impl Wake for PartitionShared {
 /// The way to the shard that owns a partition.
 pub(super) struct ShardQueue {
     pub(super) queue: mpsc::Sender<Message>,
-    pub(super) queue_capacity: Arc<QueueCapacity>,
+    /// A permit for each record byte from clients in `queue` (`memory.shard_queue_bytes_max`).
+    /// Appends by the broker itself have other limits, and take none.
+    pub(super) queue_capacity: FairSemaphore,
     pub(super) shard: usize,
 }
 
@@ -315,7 +317,7 @@ impl PartitionHandle {
     }
 
     /// The capacity for records in the queue of the shard.
-    pub(super) fn queue_capacity(&self) -> &Arc<QueueCapacity> {
+    pub(super) fn queue_capacity(&self) -> &FairSemaphore {
         &self.shared.queue_capacity
     }
 

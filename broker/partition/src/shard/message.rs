@@ -4,11 +4,11 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
+use varve_runtime::fair_semaphore::Permit;
 use varve_storage::{AnyDisk, FlushDone, MaintenanceDone};
 
 use super::command::{Command, Outcome};
 use super::flush_history::FlushTime;
-use super::queue_capacity::QueuedRecords;
 use super::stamps::AppendStamps;
 use crate::shard::typed_response::TypedResponse;
 
@@ -42,7 +42,7 @@ pub(crate) enum Message {
     Command(Command<Responder>),
     /// An append, its latency measurements, and the queue capacity that its records hold until the
     /// append.
-    Append(Command<Responder>, Arc<AppendStamps>, QueuedRecords),
+    Append(Command<Responder>, Arc<AppendStamps>, Permit),
     /// From the sync thread. The time is `None` if there were no records to sync.
     Flushed(FlushDone, Option<FlushTime>),
     /// From a thread that ran maintenance.

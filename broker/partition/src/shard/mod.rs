@@ -6,7 +6,6 @@
 //! - `handle`: the API for handlers. `watch`: long polls.
 //! - `responses`: passes responses to the tasks of the network runtime.
 //! - `producer_budget`: charges producer state to its owners, and admits new producers.
-//! - `queue_capacity`: limits the record bytes from clients that wait for a shard.
 //!
 //! ```text
 //! handlers ── bounded queue ──► shard thread ── FlushJob ───► sync thread
@@ -28,7 +27,6 @@ mod observer;
 mod outboxes;
 mod partition;
 mod producer_budget;
-mod queue_capacity;
 mod replica;
 mod requests;
 mod responses;

@@ -7,6 +7,7 @@ use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 use varve_budget::Budget;
 use varve_protocol::vocabulary::BrokerId;
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::metrics::{CrcSource, Metrics};
 use varve_runtime::spawn::Thread;
 use varve_runtime::vitals::Vitals;
@@ -19,13 +20,12 @@ use super::flush_history::FlushHistory;
 use super::handle::Partitions;
 use super::message::Message;
 use super::observer::ShardObserver;
-use super::queue_capacity::QueueCapacity;
 use super::responses::Responses;
 use super::thread::{ShardThread, run_compaction, run_flushes};
 use crate::cluster_clock::ClusterClock;
 use crate::metadata_lease::MetadataLease;
 
-/// The maximum number of messages in a shard's queue. [`QueueCapacity`] and the memory for requests
+/// The maximum number of messages in a shard's queue. Its capacity in bytes and the memory for requests
 /// limit their size.
 const QUEUE_MAX: usize = 1 << 16;
 
@@ -101,7 +101,9 @@ impl Shards {
                 core: ShardCore::new(core_settings, logs, settings.producers.clone()),
                 queue,
                 own_queue: queues[number].clone(),
-                queue_capacity: QueueCapacity::new(settings.queue_bytes_max),
+                queue_capacity: FairSemaphore::new(
+                    usize::try_from(settings.queue_bytes_max).unwrap_or(usize::MAX),
+                ),
                 partitions: partitions.clone(),
                 clock: Arc::clone(&settings.clock),
                 metadata_lease: Arc::clone(&settings.metadata_lease),

@@ -7,10 +7,10 @@ use varve_protocol::vocabulary::{
     LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
 };
 use varve_replication::{Positions, ReplicaRole, RoleView};
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_storage::{AnyDisk, LogConfig, LogShard, ShardId, ShardOptions, SimDisk};
 
 use super::handle::{PartitionHandle, Partitions, ShardQueue};
-use super::queue_capacity::QueueCapacity;
 
 pub(crate) const TP: TopicIdPartition =
     TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(0) };
@@ -52,7 +52,7 @@ pub(crate) fn lead(logs: &LogShard<AnyDisk>) -> Partitions {
         ..RoleView::default()
     };
     let positions = Positions::recovered(Offset(0), Offset(1), Offset(4));
-    let queue = ShardQueue { queue, queue_capacity: QueueCapacity::new(1), shard: 0 };
+    let queue = ShardQueue { queue, queue_capacity: FairSemaphore::new(1), shard: 0 };
     let reader = logs.log(&TP).unwrap().reader();
     partitions.insert(PartitionHandle::new(reader, role, &positions, None, queue));
     partitions

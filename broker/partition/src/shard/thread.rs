@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use varve_protocol::vocabulary::{MonotonicMs, Now, TopicIdPartition};
 use varve_replication::{FollowerPosition, LogError, ReplicateError};
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::metrics::{CrcSource, Metrics};
 use varve_runtime::vitals::Vitals;
 use varve_runtime::{Executor, clock, spawn};
@@ -38,7 +39,6 @@ use super::flush_history::{FlushHistory, FlushTime};
 use super::handle::{PartitionHandle, Partitions, ShardQueue};
 use super::message::{Message, Responder};
 use super::observer::{Replicas, ShardObserver};
-use super::queue_capacity::QueueCapacity;
 use super::responses::{Response, Responses};
 use super::stamps::AppendStamps;
 use crate::cluster_clock::ClusterClock;
@@ -61,7 +61,7 @@ pub(super) struct ShardThread {
     pub(super) queue: mpsc::Receiver<Message>,
     /// Cloned for the threads that send results to this shard.
     pub(super) own_queue: mpsc::Sender<Message>,
-    pub(super) queue_capacity: Arc<QueueCapacity>,
+    pub(super) queue_capacity: FairSemaphore,
     pub(super) partitions: Partitions,
     pub(super) clock: Arc<ClusterClock>,
     pub(super) metadata_lease: Arc<MetadataLease>,
@@ -397,7 +397,7 @@ impl ShardThread {
         };
         let queue = ShardQueue {
             queue: self.own_queue.clone(),
-            queue_capacity: Arc::clone(&self.queue_capacity),
+            queue_capacity: self.queue_capacity.clone(),
             shard: self.number,
         };
         let config = core.config(&partition);

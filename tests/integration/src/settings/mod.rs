@@ -290,7 +290,7 @@ static UNSEEN: &[(&str, &str, &str)] = &[
     ),
     (
         "memory.shard_queue_bytes_max",
-        "it decides only where batches wait; `queue_capacity` tests the limit",
+        "it decides only where batches wait; `fair_semaphore` tests the limit",
         "broker/server/src/lifecycle/start.rs",
     ),
     (
