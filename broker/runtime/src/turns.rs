@@ -8,11 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use varve_budget::Owner;
 
 use crate::clock;
-use crate::fair_semaphore::FairSemaphore;
+use crate::fair_semaphore::{FairSemaphore, Permit};
 
 /// After calls of this total duration, the caller yields to other tasks and keeps its place meanwhile.
 const BUSY_MAX: Duration = Duration::from_micros(500);
@@ -56,17 +55,14 @@ impl Turns {
 /// with [`Turns`], a call waits for nothing until the user has used up all its places.
 #[derive(Debug)]
 pub struct CallQueue {
-    places: Arc<Semaphore>,
-    /// Decides which call waits for `places` next.
-    next: FairSemaphore,
-    count: usize,
+    places: FairSemaphore,
     busy_ns: AtomicU64,
 }
 
 /// The right to one [`CallQueue::run`].
 #[derive(Debug)]
 pub struct Place {
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
     bytes: usize,
 }
 
@@ -74,31 +70,26 @@ impl CallQueue {
     /// Other tasks wait for about `count` times half a millisecond, or for `count` longer calls.
     #[must_use]
     pub fn new(count: usize) -> Arc<Self> {
-        let places = Arc::new(Semaphore::new(count.max(1)));
-        Arc::new(Self {
-            places,
-            next: FairSemaphore::new(1),
-            count: count.max(1),
-            busy_ns: AtomicU64::new(0),
-        })
+        Arc::new(Self { places: FairSemaphore::new(count), busy_ns: AtomicU64::new(0) })
     }
 
     /// Waits for a place for a request of this size. Addresses take turns, because all clients
     /// without a login have one queue.
     pub async fn enter(&self, address: IpAddr, bytes: usize) -> Place {
-        let _next = self.next.acquire(&Owner::of_address(address)).await;
-        let permit = Arc::clone(&self.places).acquire_many_owned(self.places_for(bytes)).await;
-        Place { _permit: permit.expect("the semaphore is never closed"), bytes }
+        let permit =
+            self.places.acquire_many(&Owner::of_address(address), Self::places_for(bytes)).await;
+        Place { _permit: permit, bytes }
     }
 
     /// Like [`Self::enter`], if that would not wait.
-    pub fn try_enter(&self, bytes: usize) -> Option<Place> {
-        let permit = Arc::clone(&self.places).try_acquire_many_owned(self.places_for(bytes));
-        Some(Place { _permit: permit.ok()?, bytes })
+    pub fn try_enter(&self, address: IpAddr, bytes: usize) -> Option<Place> {
+        let permit =
+            self.places.try_acquire_many(&Owner::of_address(address), Self::places_for(bytes))?;
+        Some(Place { _permit: permit, bytes })
     }
 
-    fn places_for(&self, bytes: usize) -> u32 {
-        (bytes / PLACE_BYTES).clamp(1, self.count) as u32
+    fn places_for(bytes: usize) -> usize {
+        (bytes / PLACE_BYTES).max(1)
     }
 
     /// Receiving the request counts as a nanosecond for each of its bytes.

@@ -385,10 +385,12 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 self.idle = Duration::ZERO;
             }
             match event {
-                Event::Frame(frame) => match self.calls.try_enter(frame.bytes.len()) {
-                    Some(place) => self.on_frame(frame, place).await?,
-                    None => self.queued = Some(frame),
-                },
+                Event::Frame(frame) => {
+                    match self.calls.try_enter(self.peer.remote.ip(), frame.bytes.len()) {
+                        Some(place) => self.on_frame(frame, place).await?,
+                        None => self.queued = Some(frame),
+                    }
+                }
                 Event::Muted(until) => self.muted_until = self.muted_until.max(Some(until)),
                 Event::Place(place) => {
                     let frame = self.queued.take().expect("it has waited for the place");
