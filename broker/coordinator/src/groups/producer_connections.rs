@@ -5,11 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use varve_budget::{Evictable, Owner, choose_evicted};
 use varve_protocol::vocabulary::{MonotonicMs, ProducerEpoch, ProducerId};
 
 use crate::transactions::{ConnectionOrder, ProducerIdentity};
 
-/// At this number, a partition forgets the half of its producers that has been idle for longer. Kafka remembers none.
+/// At this number, a partition forgets half of its producers: the largest owners lose their idlest ones.
+/// Kafka remembers none.
 const PRODUCERS_MAX: usize = 10_000;
 
 /// The newest connection of each producer.
@@ -23,6 +25,7 @@ pub(super) struct ProducerConnections {
 
 #[derive(Debug)]
 struct Newest {
+    owner: Owner,
     epoch: ProducerEpoch,
     connection: ConnectionOrder,
     used_at: MonotonicMs,
@@ -44,6 +47,7 @@ impl ProducerConnections {
         &mut self,
         (id, epoch): ProducerIdentity,
         connection: ConnectionOrder,
+        owner: &Owner,
         now: MonotonicMs,
     ) -> bool {
         match self.newest.get(&id) {
@@ -53,7 +57,8 @@ impl ProducerConnections {
             }
             None if Some(connection) < self.forgotten => false,
             _ => {
-                self.newest.insert(id, Newest { epoch, connection, used_at: now });
+                self.newest
+                    .insert(id, Newest { owner: owner.clone(), epoch, connection, used_at: now });
                 if self.newest.len() >= PRODUCERS_MAX {
                     self.forget_idle();
                 }
@@ -63,12 +68,16 @@ impl ProducerConnections {
     }
 
     fn forget_idle(&mut self) {
-        let mut by_age: Vec<_> =
-            self.newest.iter().map(|(id, newest)| (newest.used_at, *id)).collect();
-        by_age.sort_unstable();
-        for (_, id) in &by_age[..by_age.len() / 2] {
+        let entries = self.newest.iter().map(|(id, newest)| Evictable {
+            key: *id,
+            owner: &newest.owner,
+            amount: 1,
+            used_at: newest.used_at.0,
+        });
+        let evicted = choose_evicted(entries.collect(), PRODUCERS_MAX as u64 / 2);
+        for id in evicted {
             self.forgotten =
-                self.forgotten.max(self.newest.remove(id).map(|newest| newest.connection));
+                self.forgotten.max(self.newest.remove(&id).map(|newest| newest.connection));
         }
     }
 }
@@ -86,6 +95,7 @@ mod tests {
             connections.on_commit(
                 (ProducerId(id), ProducerEpoch(epoch)),
                 connection,
+                &Owner::Unknown,
                 MonotonicMs(id),
             )
         };
@@ -94,5 +104,19 @@ mod tests {
         assert!(commit(0, 0, 2));
         assert!(commit(9_000, 1, 1), "a new epoch names its transaction");
         assert!(connections.newest.len() < PRODUCERS_MAX);
+    }
+
+    /// Regression: the producers of one user made those of all others reconnect.
+    #[test]
+    fn the_largest_owner_loses_its_producers() {
+        let mut connections = ProducerConnections::default();
+        let mut commit = |user, id, number| {
+            let connection = ConnectionOrder { opened_at: MonotonicMs(0), number };
+            let producer = (ProducerId(id), ProducerEpoch(0));
+            connections.on_commit(producer, connection, &Owner::parse(user), MonotonicMs(id))
+        };
+        assert!(commit("User:small", 0, 1));
+        assert!((1..).take(PRODUCERS_MAX).all(|id| commit("User:large", id, 2)));
+        assert!(commit("User:small", 0, 1));
     }
 }

@@ -67,7 +67,12 @@ impl Coordinator {
             return Err(ErrorCode::NetworkException);
         }
         let producer = (request.producer_id, request.producer_epoch);
-        let is_newest = self.producer_connections.on_commit(producer, connection, now.monotonic);
+        let is_newest = self.producer_connections.on_commit(
+            producer,
+            connection,
+            &request.commit.owner,
+            now.monotonic,
+        );
         if is_newest { Ok(()) } else { Err(ErrorCode::NetworkException) }
     }
 
