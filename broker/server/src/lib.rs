@@ -46,6 +46,7 @@ mod security;
 mod share;
 pub mod start_error;
 mod tiering;
+mod token_bucket;
 
 pub use handlers::permissions_table;
 pub use secrets::check_files;

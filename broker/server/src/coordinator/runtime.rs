@@ -279,6 +279,8 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
     }
 
     /// Waits while too much has been written for the owner of an ID. `owner_of` finds that owner.
+    ///
+    /// A later commit of the same connection cannot overtake: a connection polls only its oldest request.
     pub(crate) async fn wait_to_write(&self, id: &str, owner_of: impl Fn(&K::Machine) -> Owner) {
         let writes = &self.shared.context.writes;
         while writes.lock().is_blocking(clock::monotonic()) {

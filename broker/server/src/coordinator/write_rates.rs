@@ -10,44 +10,37 @@ use varve_protocol::acl::USER_PREFIX;
 use varve_protocol::quota::{QuotaEntity, QuotaKey};
 use varve_protocol::vocabulary::MonotonicMs;
 
+use crate::token_bucket::TokenBucket;
+
 /// The bytes a second for one owner on one broker. That is about 200,000 committed offsets. Kafka has no limit.
 const WRITE_RATE_MAX: f64 = (32 << 20) as f64;
 /// A user's `producer_byte_rate` lowers the rate, but not below this. Its consumers must keep working.
 const WRITE_RATE_MIN: f64 = (1 << 20) as f64;
 /// After a pause, an owner may write at once what its rate allows in this time, up to this size.
-const WRITE_BURST_MS: f64 = 4_000.0;
+const WRITE_BURST_SECONDS: f64 = 4.0;
 const WRITE_BURST_BYTES: f64 = (16 << 20) as f64;
 /// How often the owners without a debt are removed.
 const SWEEP_INTERVAL_MS: i64 = 1_000;
 
-/// A leaky bucket for each owner that has written recently.
+/// A token bucket for each owner that has written recently.
 #[derive(Debug, Default)]
 pub(super) struct WriteRates {
-    by_owner: BTreeMap<Owner, Bucket>,
+    by_owner: BTreeMap<Owner, TokenBucket>,
     swept_at: MonotonicMs,
     /// Invariant: no owner waits beyond this.
     blocked_until: MonotonicMs,
-}
-
-#[derive(Debug)]
-struct Bucket {
-    bytes: f64,
-    /// Per millisecond.
-    rate: f64,
-    at: MonotonicMs,
 }
 
 impl WriteRates {
     /// Counts an append. `rate` is in bytes a second.
     pub(super) fn on_written(&mut self, owner: Owner, bytes: usize, rate: f64, now: MonotonicMs) {
         if now - self.swept_at >= SWEEP_INTERVAL_MS {
-            self.by_owner.retain(|_, bucket| bucket.bytes_at(now) > 0.0);
+            self.by_owner.retain(|_, bucket| !bucket.is_full(now));
             self.swept_at = now;
         }
-        let rate = rate / 1_000.0;
-        let bucket = self.by_owner.entry(owner).or_insert(Bucket { bytes: 0.0, rate, at: now });
-        *bucket = Bucket { bytes: bucket.bytes_at(now) + bytes as f64, rate, at: now };
-        self.blocked_until = self.blocked_until.max(now.after(bucket.wait_ms(now)));
+        let bucket = self.by_owner.entry(owner).or_default();
+        bucket.take(bytes as f64, rate, now);
+        self.blocked_until = self.blocked_until.max(now.after(wait_ms_of(bucket, now)));
     }
 
     /// Whether any owner must wait.
@@ -57,19 +50,13 @@ impl WriteRates {
 
     /// How long the next request of this owner waits.
     pub(super) fn wait_ms(&self, owner: &Owner, now: MonotonicMs) -> i64 {
-        self.by_owner.get(owner).map_or(0, |bucket| bucket.wait_ms(now))
+        self.by_owner.get(owner).map_or(0, |bucket| wait_ms_of(bucket, now))
     }
 }
 
-impl Bucket {
-    fn bytes_at(&self, now: MonotonicMs) -> f64 {
-        (self.bytes - self.rate * (now - self.at).max(0) as f64).max(0.0)
-    }
-
-    fn wait_ms(&self, now: MonotonicMs) -> i64 {
-        let burst = (self.rate * WRITE_BURST_MS).min(WRITE_BURST_BYTES);
-        ((self.bytes_at(now) - burst).max(0.0) / self.rate).ceil() as i64
-    }
+fn wait_ms_of(bucket: &TokenBucket, now: MonotonicMs) -> i64 {
+    let burst = (bucket.rate_per_second() * WRITE_BURST_SECONDS).min(WRITE_BURST_BYTES);
+    bucket.wait_ms(burst, now).ceil() as i64
 }
 
 /// The bytes a second for an owner.

@@ -8,6 +8,8 @@ use varve_metadata::SecurityImage;
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_protocol::vocabulary::MonotonicMs;
 
+use crate::token_bucket::TokenBucket;
+
 /// After a pause, a client may use its quota of this many seconds at once. Kafka's 11 windows of a
 /// second behave alike.
 const BURST_SECONDS: f64 = 10.0;
@@ -26,23 +28,8 @@ pub(crate) struct Quotas {
 
 #[derive(Debug, Default)]
 struct Buckets {
-    by_entity: BTreeMap<(QuotaKey, QuotaEntity), Bucket>,
+    by_entity: BTreeMap<(QuotaKey, QuotaEntity), TokenBucket>,
     swept_at: MonotonicMs,
-}
-
-#[derive(Debug)]
-struct Bucket {
-    /// What is missing from a full bucket.
-    used: f64,
-    /// Per second.
-    rate: f64,
-    at: MonotonicMs,
-}
-
-impl Bucket {
-    fn used_at(&self, now: MonotonicMs) -> f64 {
-        (self.used - self.rate * (now - self.at).max(0) as f64 / 1_000.0).max(0.0)
-    }
 }
 
 impl Quotas {
@@ -57,14 +44,13 @@ impl Quotas {
         let Some((rate, entity)) = image.quota(key, client) else { return Duration::ZERO };
         let mut state = self.state.lock();
         let name = state.with_room((key, entity), now);
-        let bucket = state.by_entity.entry(name).or_insert(Bucket { used: 0.0, rate, at: now });
-        let mut used = bucket.used_at(now) + amount;
+        let bucket = state.by_entity.entry(name).or_default();
+        bucket.take(amount, rate, now);
         // A short throttle cannot repay a long debt.
         if key == QuotaKey::RequestPercentage {
-            used = used.min(rate * (BURST_SECONDS + SHORT_THROTTLE_MAX.as_secs_f64()));
+            bucket.limit_debt(BURST_SECONDS + SHORT_THROTTLE_MAX.as_secs_f64());
         }
-        *bucket = Bucket { used, rate, at: now };
-        let over_ms = 1_000.0 * (used / rate - BURST_SECONDS);
+        let over_ms = bucket.wait_ms(rate * BURST_SECONDS, now);
         Duration::from_millis(over_ms.round().clamp(0.0, i32::MAX.into()) as u64)
     }
 }
@@ -77,7 +63,7 @@ impl Buckets {
         now: MonotonicMs,
     ) -> (QuotaKey, QuotaEntity) {
         if self.by_entity.len() >= BUCKETS_MAX && now - self.swept_at >= SWEEP_INTERVAL_MS {
-            self.by_entity.retain(|_, bucket| bucket.used_at(now) > 0.0);
+            self.by_entity.retain(|_, bucket| !bucket.is_full(now));
             self.swept_at = now;
         }
         if self.by_entity.len() < BUCKETS_MAX || self.by_entity.contains_key(&name) {
