@@ -9,6 +9,8 @@
 //! All requests share one connection to the controller, which responds in their order. So users
 //! take turns before it, and the controller has only a few requests of each broker in memory.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -42,7 +44,8 @@ use crate::metadata_log::{ControllerGateway, MetadataHandle};
 
 /// How long a request waits until a controller is known.
 const CONTROLLER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The limit for a forwarded request, over all controllers that it is sent to.
+/// The limit for a forwarded request, over all controllers that it is sent to. It may wait as long
+/// for its turn.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
 /// The backoff before the next attempt, if a controller did not respond or no longer is one.
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
@@ -54,17 +57,18 @@ const CONDITIONS_TIMEOUT: Duration = Duration::from_millis(300);
 /// rest of the 64 requests of a connection is for the broker's own.
 const FORWARDS_MAX: usize = 48;
 const USER_FORWARDS_MAX: usize = 16;
-/// A broker checks the rights for a larger request before it forwards it, and forwards one at a
-/// time. A smaller one costs the controller about as much as [`Forwarder::catch_up`].
-pub(crate) const SMALL_FORWARD_BYTES_MAX: usize = 16 << 10;
+/// Larger requests count towards [`LARGE_FORWARDS_MAX`] instead.
+const SMALL_FORWARD_BYTES_MAX: usize = 16 << 10;
+/// The large requests that a broker forwards at once. One user gets only one of these turns.
+const LARGE_FORWARDS_MAX: usize = 2;
 
 /// Forwards requests to the controller. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Forwarder {
     peers: Peers,
     metadata: MetadataHandle,
-    small_turns: FairSemaphore,
-    large_turns: FairSemaphore,
+    turns: ForwardTurns,
+    catch_up: Arc<SharedCheck>,
 }
 
 /// Why a request could not be forwarded.
@@ -83,23 +87,23 @@ pub(crate) enum ForwardError {
 
 impl Forwarder {
     pub(crate) fn new(peers: Peers, metadata: MetadataHandle) -> Forwarder {
-        let small_turns = FairSemaphore::with_owner_limit(FORWARDS_MAX, USER_FORWARDS_MAX);
-        Forwarder { peers, metadata, small_turns, large_turns: FairSemaphore::new(1) }
+        Forwarder { peers, metadata, turns: ForwardTurns::new(), catch_up: Arc::default() }
     }
 
-    /// Waits until a client may forward a request of this size.
-    pub(crate) async fn turn(&self, owner: &Owner, bytes: usize) -> Permit {
-        let is_small = bytes <= SMALL_FORWARD_BYTES_MAX;
-        let turns = if is_small { &self.small_turns } else { &self.large_turns };
-        match turns.try_acquire(owner) {
-            Some(turn) => turn,
-            None => turns.acquire(owner).await,
-        }
+    /// Waits until a client may forward a request of this size. `None` after [`FORWARD_TIMEOUT`].
+    pub(crate) async fn turn(&self, owner: &Owner, bytes: usize) -> Option<Permit> {
+        self.turns.acquire(owner, bytes).await
     }
 
     /// Waits until this broker's metadata has every change that the controller has confirmed so far,
     /// such as a grant through another broker. Returns whether it has.
+    ///
+    /// However many callers wait, the controller has one request of this broker for them.
     pub(crate) async fn catch_up(&self) -> bool {
+        self.catch_up.run(self.catch_up_alone()).await
+    }
+
+    async fn catch_up_alone(&self) -> bool {
         let Some(request) = own_request(&DescribeQuorumRequest::default()) else { return false };
         self.forward_to_controller(&request).await.is_ok_and(|response| {
             let index = u64::try_from(response.applied_index);
@@ -268,6 +272,57 @@ impl ControllerGateway for Forwarder {
     }
 }
 
+#[derive(Clone, Debug)]
+struct ForwardTurns {
+    small: FairSemaphore,
+    large: FairSemaphore,
+}
+
+impl ForwardTurns {
+    fn new() -> Self {
+        Self {
+            small: FairSemaphore::with_owner_limit(FORWARDS_MAX, USER_FORWARDS_MAX),
+            large: FairSemaphore::with_owner_limit(LARGE_FORWARDS_MAX, 1),
+        }
+    }
+
+    async fn acquire(&self, owner: &Owner, bytes: usize) -> Option<Permit> {
+        let turns = if bytes <= SMALL_FORWARD_BYTES_MAX { &self.small } else { &self.large };
+        match turns.try_acquire(owner) {
+            Some(turn) => Some(turn),
+            None => tokio::time::timeout(FORWARD_TIMEOUT, turns.acquire(owner)).await.ok(),
+        }
+    }
+}
+
+/// Runs one check at a time. Each caller gets the result of a check that began after its call.
+#[derive(Debug, Default)]
+struct SharedCheck {
+    begun_count: AtomicU64,
+    /// Held during a check.
+    last: tokio::sync::Mutex<CompletedCheck>,
+}
+
+#[derive(Debug, Default)]
+struct CompletedCheck {
+    /// The first check has the number 1.
+    number: u64,
+    has_passed: bool,
+}
+
+impl SharedCheck {
+    async fn run(&self, check: impl Future<Output = bool>) -> bool {
+        let begun_before = self.begun_count.load(Ordering::SeqCst);
+        let mut last = self.last.lock().await;
+        if last.number <= begun_before {
+            let number = self.begun_count.fetch_add(1, Ordering::SeqCst) + 1;
+            let has_passed = check.await;
+            *last = CompletedCheck { number, has_passed };
+        }
+        last.has_passed
+    }
+}
+
 const SIZE_BYTES: usize = 4;
 
 /// The response to the client. `None` if the controller sent none.
@@ -357,6 +412,33 @@ pub(crate) fn not_controller() -> ForwardResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression: one user held the only turn for large requests, and others waited without a limit.
+    #[tokio::test(start_paused = true)]
+    async fn one_user_leaves_a_turn_for_large_requests() {
+        let turns = ForwardTurns::new();
+        let first = Owner::parse("User:first");
+        let held = turns.acquire(&first, 1 << 20).await;
+        assert!(held.is_some());
+        assert!(turns.acquire(&first, 1 << 20).await.is_none());
+        assert!(turns.acquire(&Owner::parse("User:second"), 1 << 20).await.is_some());
+    }
+
+    #[tokio::test]
+    async fn callers_share_a_check_that_began_after_their_calls() {
+        let shared = SharedCheck::default();
+        let check = |result: bool| async move {
+            tokio::task::yield_now().await;
+            result
+        };
+        let results = tokio::join!(
+            shared.run(check(false)),
+            shared.run(check(true)),
+            shared.run(check(true))
+        );
+        assert_eq!(results, (false, true, true));
+        assert_eq!(shared.begun_count.load(Ordering::SeqCst), 2);
+    }
 
     #[test]
     fn forwarded_response_mutes_the_client() {

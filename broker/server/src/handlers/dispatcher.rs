@@ -36,7 +36,7 @@ use super::permissions::{Permissions, Verdict};
 use super::records::produce::{self, StartedProduce};
 use super::session::Session;
 use crate::broker::Broker;
-use crate::forward::{self, ForwardError, Forwarder, SMALL_FORWARD_BYTES_MAX};
+use crate::forward::{self, ForwardError, Forwarder};
 use crate::security::{Caller, Gate, Login, Principal, quota_client_id};
 
 /// The limit for the tagged fields of one request. Clients send a few at most.
@@ -279,7 +279,7 @@ impl Dispatcher {
     }
 
     /// Forwards a request to the controller. If there is none, or if this broker has become the controller,
-    /// the request is handled here. So is a large request of which the client may do nothing.
+    /// the request is handled here. So is a request of which the client may do nothing.
     fn forward(
         &self,
         forwarder: &Arc<Forwarder>,
@@ -290,29 +290,25 @@ impl Dispatcher {
         let forwarder = Arc::clone(forwarder);
         let dispatcher = Dispatcher { broker: Arc::clone(&self.broker) };
         Handled::Later(Box::pin(async move {
-            // The turn also limits the requests that are decoded here.
+            // The turn also limits the requests that are decoded here. So a request that gets none
+            // has no response, and its connection closes.
             let owner = incoming.context.gate.caller.owner();
-            let _turn = forwarder.turn(&owner, request.frame.len()).await;
-            if request.frame.len() > SMALL_FORWARD_BYTES_MAX
-                && !incoming.context.gate.allows_everything()
-                && forwarder.catch_up().await
-            {
+            let _turn = forwarder.turn(&owner, request.frame.len()).await?;
+            let is_denied = || {
                 let trial = async { route.denies_all(&incoming.context, request.frame.clone()) };
-                if dispatcher.broker.costly_requests.run(owner, trial).await {
-                    return response_of((route.serve)(&dispatcher, incoming)).await;
-                }
+                dispatcher.broker.costly_requests.run(owner.clone(), trial)
+            };
+            // A denial is final only with the newest ACLs: the client may just have got the right.
+            if !incoming.context.gate.allows_everything()
+                && is_denied().await
+                && route.wait_for_controller(forwarder.catch_up()).await == Some(true)
+                && is_denied().await
+            {
+                return response_of((route.serve)(&dispatcher, incoming)).await;
             }
             let queued = clock::since(incoming.began);
-            let forwarded = forwarder.forward(&request);
-            let forwarded = async {
-                if route.handled_by != HandledBy::ControllerIfKnown {
-                    return forwarded.await;
-                }
-                // The controller may have died a moment ago.
-                let forwarded = tokio::time::timeout(CONTROLLER_READ_TIMEOUT, forwarded).await;
-                forwarded.unwrap_or(Err(ForwardError::NoController))
-            };
-            match forwarded.await {
+            let forwarded = route.wait_for_controller(forwarder.forward(&request)).await;
+            match forwarded.unwrap_or(Err(ForwardError::NoController)) {
                 Ok(response) => {
                     incoming.context.note_queued(queued);
                     incoming
@@ -365,6 +361,15 @@ impl Route {
     fn with_session<R: Permissions>() -> Self {
         let serve = |_: &_, _| Err("the request needs a connection".to_owned());
         Self { handled_by: HandledBy::AnyBroker, needs: R::NEEDS, serve, authorize: |_, _| {} }
+    }
+
+    /// `None` if the request only reads and the controller is slow. It may have died a moment ago.
+    async fn wait_for_controller<T>(self, response: impl Future<Output = T>) -> Option<T> {
+        if self.handled_by == HandledBy::ControllerIfKnown {
+            tokio::time::timeout(CONTROLLER_READ_TIMEOUT, response).await.ok()
+        } else {
+            Some(response.await)
+        }
     }
 
     /// Whether the client may do nothing of the request in `frame`. This has no effects.
