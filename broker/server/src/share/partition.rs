@@ -47,6 +47,8 @@ const FAILED_RUNS_MAX: usize = 1_000;
 pub(crate) struct SharePartition {
     context: Arc<ShareContext>,
     group: Arc<str>,
+    /// Whose turns its searches and dead letters use: the session that opened it, if there was one.
+    owner: Owner,
     log: PartitionHandle,
     leader_epoch: LeaderEpoch,
     /// Held for one input of the window.
@@ -105,11 +107,16 @@ impl StoredVersion {
 
 impl SharePartition {
     /// It has one session.
-    pub(super) fn new(context: Arc<ShareContext>, group: Arc<str>, log: PartitionHandle) -> Self {
+    pub(super) fn new(
+        context: Arc<ShareContext>,
+        group: Arc<str>,
+        owner: Owner,
+        log: PartitionHandle,
+    ) -> Self {
         let leader_epoch = log.leader_epoch();
         let state = Mutex::new(State { sessions: 1, ..State::default() });
         let (changed, available, reading) = Default::default();
-        Self { context, group, log, leader_epoch, state, changed, available, reading }
+        Self { context, group, owner, log, leader_epoch, state, changed, available, reading }
     }
 
     pub(crate) fn log(&self) -> &PartitionHandle {
@@ -438,7 +445,7 @@ impl SharePartition {
             OffsetReset::ByDuration { ms } => {
                 let time = TimestampMs((self.context.metadata.now().wall.0 - ms).max(0));
                 let reader = self.reader();
-                let found = reader.search(Some(time), end, &varve_budget::Owner::Unknown).await;
+                let found = reader.search(Some(time), end, &self.owner).await;
                 let found = found.map_err(|failure| reader.error_code(&failure, false))?;
                 Ok(found.map_or(end, |record| record.offset))
             }
@@ -595,7 +602,7 @@ impl SharePartition {
         };
         let now = self.context.metadata.now().wall;
         // A build decompresses a batch, like a search by time.
-        let turn = self.context.remote.searches().acquire(&Owner::Unknown).await;
+        let turn = self.context.remote.searches().acquire(&self.owner).await;
         let built = spawn::blocking(move || {
             let _turn = turn;
             ReadError::catch_panic(name, || dead_letters::build(&source, &failed, now))

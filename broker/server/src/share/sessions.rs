@@ -133,7 +133,9 @@ impl ShareLeader {
         log: Result<PartitionHandle, ErrorCode>,
     ) -> Result<Arc<SharePartition>, ErrorCode> {
         let Table { sessions, partitions, tasks, .. } = &mut *self.table.lock();
-        let slot = sessions.get_mut(id).and_then(|session| session.partitions.get_mut(&name));
+        let session = sessions.get_mut(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
+        let owner = session.count.owner();
+        let slot = session.partitions.get_mut(&name);
         let (slot, tasks) = slot.zip(tasks.as_mut()).ok_or(ErrorCode::NotLeaderOrFollower)?;
         slot.take_if(|partition| log.is_err() || partition.check().is_err())
             .inspect(|partition| partition.remove_session());
@@ -145,7 +147,7 @@ impl ShareLeader {
                 .filter(|partition| partition.check().is_ok() && partition.add_session())
                 .cloned()
         });
-        let partition = running.unwrap_or_else(|| self.start(key, log, partitions, tasks));
+        let partition = running.unwrap_or_else(|| self.start(key, owner, log, partitions, tasks));
         Ok(Arc::clone(slot.insert(partition)))
     }
 
@@ -153,12 +155,14 @@ impl ShareLeader {
     fn start(
         &self,
         key: Key,
+        owner: &Owner,
         log: PartitionHandle,
         running: &mut BTreeMap<Key, Arc<SharePartition>>,
         tasks: &mut Tasks,
     ) -> Arc<SharePartition> {
+        let context = Arc::clone(&self.context);
         let partition =
-            Arc::new(SharePartition::new(Arc::clone(&self.context), Arc::clone(&key.0), log));
+            Arc::new(SharePartition::new(context, Arc::clone(&key.0), owner.clone(), log));
         running.insert(key.clone(), Arc::clone(&partition));
         tasks.spawn_critical(
             "share partition",
@@ -195,7 +199,7 @@ impl ShareLeader {
         {
             let key = (window.group_id.as_str().into(), log.partition());
             if partitions.get(&key).is_none_or(|partition| partition.check().is_err()) {
-                self.start(key, log, partitions, tasks).remove_session();
+                self.start(key, &Owner::Unknown, log, partitions, tasks).remove_session();
             }
         }
     }
