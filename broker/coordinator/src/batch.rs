@@ -2,15 +2,17 @@
 //! appended together.
 
 use bytes::Bytes;
+use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::records::{
-    BatchBuilder, BatchOrigin, Compression, NewRecord, ValidatedBatch, ValidationLimits,
+    BatchBuilder, BatchOrigin, Compression, Header, NewRecord, ValidatedBatch, ValidationLimits,
     validate_batch,
 };
 use varve_protocol::vocabulary::TimestampMs;
 use varve_storage::{AppendOrigin, TransactionCheck};
 
 use super::marker::TransactionMarker;
+use super::owner_header;
 use super::state_machine::{AppendId, LogRecord, VerifiedTransaction};
 
 /// Bytes of records in one append. The records of one operation are never divided, even if they
@@ -31,6 +33,8 @@ pub struct Operation {
     id: AppendId,
     kind: OperationKind,
     records: Vec<(Bytes, Option<Bytes>)>,
+    /// The header of each record with a value.
+    owner: Option<Header>,
     size: usize,
 }
 
@@ -54,11 +58,26 @@ impl Operation {
         });
         let size = size.sum();
         let kind = transaction.map_or(OperationKind::Plain, OperationKind::InTransaction);
-        Self { id, kind, records, size }
+        Self { id, kind, records, owner: None, size }
     }
 
     pub fn marker(id: AppendId, marker: TransactionMarker) -> Self {
-        Self { id, kind: OperationKind::Marker(marker), records: Vec::new(), size: MARKER_BYTES }
+        Self {
+            id,
+            kind: OperationKind::Marker(marker),
+            records: Vec::new(),
+            owner: None,
+            size: MARKER_BYTES,
+        }
+    }
+
+    /// Stores the owner with its records.
+    #[must_use]
+    pub fn with_owner(self, owner: &Owner) -> Self {
+        let owner = owner_header::encode(owner);
+        let value_count = self.records.iter().filter(|(_, value)| value.is_some()).count();
+        let size = self.size + value_count * owner.as_ref().map_or(0, owner_header::size);
+        Self { owner, size, ..self }
     }
 
     pub(crate) fn id(&self) -> AppendId {
@@ -154,11 +173,14 @@ fn build_batch(
     if let Some(VerifiedTransaction { producer_id, producer_epoch, .. }) = transaction {
         builder.set_producer(producer_id, producer_epoch, NO_SEQUENCE).set_transactional(true);
     }
-    for (key, value) in operations.iter().flat_map(|operation| &operation.records) {
-        let value = value.as_deref();
-        builder
-            .push(NewRecord { timestamp, key: Some(key), value, headers: &[] })
-            .map_err(|_| ErrorCode::MessageTooLarge)?;
+    for operation in operations {
+        for (key, value) in &operation.records {
+            let value = value.as_deref();
+            let headers = if value.is_some() { operation.owner.as_slice() } else { &[] };
+            builder
+                .push(NewRecord { timestamp, key: Some(key), value, headers })
+                .map_err(|_| ErrorCode::MessageTooLarge)?;
+        }
     }
     let bytes = builder.build().map_err(|_| ErrorCode::MessageTooLarge)?;
     let limits = ValidationLimits { origin: BatchOrigin::Coordinator, ..Default::default() };

@@ -155,12 +155,14 @@ impl<M: StateMachine, R> CoordinatorCore<M, R> {
                 }
                 Effect::AppendMarker { id, marker } => Operation::marker(id, marker),
             };
-            let owner = self.machine.owner_of(operation.id());
-            let written = owner.map(|owner| Output::Written(owner.clone(), operation.size()));
+            let Some(owner) = self.machine.owner_of(operation.id()) else {
+                self.queue.push_back(operation);
+                continue;
+            };
+            let operation = operation.with_owner(owner);
+            let written = Output::Written(owner.clone(), operation.size());
             self.queue.push_back(operation);
-            if written.is_some() {
-                return written;
-            }
+            return Some(written);
         }
         None
     }

@@ -13,6 +13,7 @@ mod batch;
 mod core;
 pub mod groups;
 mod marker;
+pub mod owner_header;
 mod placement;
 mod state_machine;
 mod timers;

@@ -91,7 +91,8 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
         i64::MAX
     }
 
-    /// Whom the records of a pending append are charged to. `None` if they need no limit.
+    /// Whom the records of a pending append are charged to. They get a header with this owner.
+    /// `None` if they need no limit.
     fn owner_of(&self, _id: AppendId) -> Option<&Owner> {
         None
     }
@@ -196,6 +197,9 @@ pub trait LogRecord: Sized {
 /// The state that the records of a log leave, from the first to the last.
 pub trait LogReplay: Default + Send + 'static {
     type Record: LogRecord;
+
+    /// The next record has a header with this owner. The record itself is applied afterwards.
+    fn apply_owner(&mut self, _record: &Self::Record, _owner: Owner) {}
 
     /// Applies the next record.
     fn apply(&mut self, record: Self::Record);

@@ -305,8 +305,7 @@ impl Inner {
             ..ShardOptions::default()
         };
 
-        let mut setup =
-            Setup { storage, reserve_bytes: 0, stored_owner_percent_min: 0, ..Setup::default() };
+        let mut setup = Setup { storage, reserve_bytes: 0, ..Setup::default() };
         (self.configure)(&mut config, &mut setup);
         let machine = &mut self.state.lock().machines[index];
         machine.config = config;

@@ -47,7 +47,6 @@ pub(super) fn new_machine(
         config.limits.fetch_sessions_max = 1;
     }
     setup.reserve_bytes = 64 << 10;
-    setup.stored_owner_percent_min = 0;
     setup.snapshot_bytes_min = 4_096;
     setup.storage = ShardOptions {
         journal_flush_bytes_max: 8 << 10,

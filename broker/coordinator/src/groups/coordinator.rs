@@ -69,12 +69,10 @@ impl Coordinator {
         self.phase.require_active()
     }
 
-    fn activate(&mut self, now: Now, mut replay: Replay) {
+    fn activate(&mut self, now: Now, replay: Replay) {
         self.phase = Phase::Active;
         self.producer_connections.on_loaded(now.monotonic);
         for (id, replayed) in replay.groups {
-            let owner = replay.owners.remove(&id);
-            let is_owner_stored = owner.is_some();
             let id = GroupId::from(id);
             let mut step = step(&self.context, &mut self.out, now);
             let kind = match ModernGroup::restored(&id, replayed.modern, &mut step) {
@@ -87,8 +85,8 @@ impl Coordinator {
             };
             let offsets = replayed.offsets;
             let pending_offsets = replayed.pending_offsets;
-            let new = Group::new(id, &owner.unwrap_or_default(), &self.context.settings, now);
-            let group = Group { kind, offsets, pending_offsets, is_owner_stored, ..new };
+            let new = Group::new(id, &replayed.owner, &self.context.settings, now);
+            let group = Group { kind, offsets, pending_offsets, ..new };
             self.context.members_here += group.modern().map_or(0, |modern| modern.members().len());
             for producer_id in group.pending_offsets.producers() {
                 let charge = self.context.settings.transaction_count.hold(group.owner(), 1);
@@ -96,32 +94,6 @@ impl Coordinator {
             }
             self.groups.insert(group.id.clone(), group);
         }
-        for id in replay.owners.into_keys() {
-            self.write_owner(now, id.into(), None);
-        }
-    }
-
-    /// Stores the owner of a group that has records, unless the log has it or the owner is small.
-    fn store_owner(&mut self, now: Now, id: GroupId) {
-        let Some(group) = self.groups.get_mut(&id) else { return };
-        if group.is_owner_stored || group.is_dead || *group.owner() == Owner::Unknown {
-            return;
-        }
-        let settings = &self.context.settings;
-        let is_large = [&settings.bytes, &settings.count].into_iter().any(|budget| {
-            100 * budget.held_by(group.owner())
-                >= budget.limit().saturating_mul(settings.stored_owner_percent_min)
-        });
-        if is_large {
-            group.is_owner_stored = true;
-            let owner = group.owner().clone();
-            self.write_owner(now, id, Some(owner));
-        }
-    }
-
-    fn write_owner(&mut self, now: Now, group: GroupId, value: Option<Owner>) {
-        let record = CoordinatorRecord::Owner { group: group.to_string(), value };
-        step(&self.context, &mut self.out, now).append(Pending::Owner { group }, vec![record]);
     }
 
     /// The group with this ID. A new one is charged to `owner`.
@@ -151,12 +123,9 @@ impl Coordinator {
         self.groups.values()
     }
 
-    fn drop_if_unused(&mut self, now: Now, id: &str) {
-        if self.groups.get(id).is_some_and(Group::is_unused)
-            && let Some(group) = self.take_group(id)
-            && group.is_owner_stored
-        {
-            self.write_owner(now, group.id, None);
+    fn drop_if_unused(&mut self, id: &str) {
+        if self.groups.get(id).is_some_and(Group::is_unused) {
+            self.take_group(id);
         }
     }
 
@@ -176,7 +145,7 @@ impl Coordinator {
         if outline(group) != before {
             self.recount(id);
         }
-        self.drop_if_unused(now, id);
+        self.drop_if_unused(id);
         Some(result)
     }
 
@@ -283,7 +252,6 @@ impl StateMachine for Coordinator {
         let Some(first) = self.out.appends.keys().next().copied() else { return };
         let Some(pending) = self.out.appends.remove(&id) else { return };
         assert_eq!(first, id, "appends complete in their order");
-        let written = pending.group().filter(|_| result.is_ok()).cloned();
         let mut step = step(&self.context, &mut self.out, now);
         match pending {
             Pending::Commit { group, producer_id, offsets, token, reserved } => {
@@ -303,7 +271,7 @@ impl StateMachine for Coordinator {
                 let error = result.map_or_else(commit_error, |()| ErrorCode::None);
                 step.respond(token, Response::Commit(error));
                 if result.is_ok() {
-                    self.on_marker_durable(now, marker);
+                    self.on_marker_durable(marker);
                 }
             }
             Pending::Reserve { group, generation } => {
@@ -327,12 +295,6 @@ impl StateMachine for Coordinator {
                 self.with_classic(now, &group, |classic, _| {
                     classic.persisted_generation = classic.persisted_generation.max(generation);
                 });
-            }
-            Pending::Owner { group } => {
-                if let (Some(group), Err(_)) = (self.groups.get_mut(&group), result) {
-                    group.is_owner_stored = false;
-                }
-                return;
             }
             Pending::Changes { group } => {
                 self.with_modern(now, &group, |modern, step| modern.on_written(step, result));
@@ -371,7 +333,6 @@ impl StateMachine for Coordinator {
                 self.recount(&group);
             }
         }
-        written.into_iter().for_each(|id| self.store_owner(now, id));
     }
 
     fn next_deadline(&self) -> Option<MonotonicMs> {

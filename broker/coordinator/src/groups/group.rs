@@ -39,8 +39,6 @@ pub struct Group {
     pub(super) bytes: Charge,
     /// Its place among the groups of the broker. It has the same owner.
     pub(super) count: Charge,
-    /// Whether the log has the owner, or gets it with a pending append.
-    pub(super) is_owner_stored: bool,
 }
 
 /// The members of a group.
@@ -64,7 +62,6 @@ impl Group {
             was_modern: false,
             bytes: settings.bytes.hold(owner, 0),
             count: settings.count.hold(owner, 1),
-            is_owner_stored: false,
         }
     }
 

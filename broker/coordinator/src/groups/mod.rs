@@ -47,7 +47,7 @@ pub use offsets::{Committed, Offsets};
 pub use pending_offsets::PendingOffsets;
 pub use replay::Replay;
 pub use session::{Disconnect, reconnect_ms};
-pub use settings::{GroupSettings, STORED_OWNER_PERCENT_MIN, TEXT_BYTES_MAX};
+pub use settings::{GroupSettings, TEXT_BYTES_MAX};
 
 pub use super::placement::partition_of;
 pub use super::state_machine::{AppendId, Token};

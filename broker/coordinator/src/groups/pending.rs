@@ -40,8 +40,6 @@ pub(crate) enum Pending {
     Changes { group: GroupId },
     /// A consumer group becomes this classic group.
     Conversion { group: GroupId, metadata: Box<GroupMetadata> },
-    /// The owner of a group is stored or deleted.
-    Owner { group: GroupId },
     /// The group is removed.
     DeleteGroup { group: GroupId, token: Option<Token> },
     /// These offsets are removed.
@@ -57,7 +55,6 @@ impl Pending {
             | Self::Assignment { group, .. }
             | Self::Emptied { group, .. }
             | Self::Changes { group }
-            | Self::Owner { group }
             | Self::Conversion { group, .. }
             | Self::DeleteGroup { group, .. }
             | Self::RemoveOffsets { group, .. } => Some(group),

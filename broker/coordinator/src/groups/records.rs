@@ -4,8 +4,7 @@
 //! |---|---|---|---|---|
 //! | 0, 1 | group, topic, partition | OffsetCommitValue | 0 to 4 | 1 with an expiry, 4 with a topic id, else 3 |
 //! | 2 | group | GroupMetadataValue | 0 to 4 | 3 |
-//! | 1002 | group | its owner | 0 | 0 |
-//! | 3 to 16, and others from 1000 | those of modern groups, see [`ModernKey`] | | 0 | 0 |
+//! | 3 to 16, and from 1000 | those of modern groups, see [`ModernKey`] | | 0 | 0 |
 //!
 //! Offsets of a transaction are ordinary commits in a transactional batch.
 //!
@@ -18,21 +17,17 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use thiserror::Error;
-use varve_budget::Owner;
 use varve_protocol::codec::{DecodeError, NEVER, message};
 use varve_protocol::vocabulary::{Offset, TimestampMs, TopicId};
 
-use super::modern::records::GroupKey;
 pub use super::modern::records::{ModernKey, ModernRecord, ModernValue};
 use super::offsets::Committed;
-use super::settings::TEXT_BYTES_MAX;
 use crate::state_machine::LogRecord;
 use crate::versioned;
 
 const OFFSET_COMMIT_KEY: i16 = 1;
 const GROUP_METADATA_KEY: i16 = 2;
 const GROUP_METADATA_VALUE: i16 = 3;
-const OWNER_KEY: i16 = 1_002;
 
 /// The time in a record that has none.
 pub(super) const NO_TIME: TimestampMs = TimestampMs(-1);
@@ -53,11 +48,6 @@ pub enum CoordinatorRecord {
         value: Option<GroupMetadata>,
     },
     Modern(ModernRecord),
-    /// Whom a group is charged to. This record alone is no group.
-    Owner {
-        group: String,
-        value: Option<Owner>,
-    },
 }
 
 message! {
@@ -79,11 +69,6 @@ message! {
 
     pub struct GroupMetadataKey, versions 2..=2, flexible NEVER {
         group: String = String::new(), 2..;
-    }
-
-    pub struct OwnerValue, versions 0..=0, flexible 0 {
-        /// A principal, or an address.
-        owner: String = String::new(), 0..;
     }
 
     /// A stored generation.
@@ -139,9 +124,6 @@ impl LogRecord for CoordinatorRecord {
                 versioned::encode(GROUP_METADATA_KEY, &GroupMetadataKey { group: group.clone() })
             }
             Self::Modern(record) => record.encode_key(),
-            Self::Owner { group, .. } => {
-                versioned::encode(OWNER_KEY, &GroupKey { group: group.clone() })
-            }
         }
     }
 
@@ -152,7 +134,6 @@ impl LogRecord for CoordinatorRecord {
                 value.as_ref().map(|group| versioned::encode(GROUP_METADATA_VALUE, group))
             }
             Self::Modern(record) => record.value.as_ref().map(ModernValue::encode),
-            Self::Owner { value, .. } => value.as_ref().map(encode_owner),
         }
     }
 
@@ -168,23 +149,9 @@ impl LogRecord for CoordinatorRecord {
                 let value = value.map(decode_group).transpose()?;
                 Ok(Some(Self::GroupMetadata { group, value }))
             }
-            OWNER_KEY => {
-                let GroupKey { group } = versioned::decode(key)?;
-                let value: Option<OwnerValue> = value.map(versioned::decode).transpose()?;
-                Ok(Some(Self::Owner {
-                    group,
-                    value: value.map(|value| Owner::parse(&value.owner)),
-                }))
-            }
             _ => Ok(ModernRecord::decode(key, value)?.map(Self::Modern)),
         }
     }
-}
-
-fn encode_owner(owner: &Owner) -> Bytes {
-    let mut owner = owner.to_string();
-    owner.truncate(owner.floor_char_boundary(TEXT_BYTES_MAX));
-    versioned::encode(0, &OwnerValue { owner })
 }
 
 fn encode_committed(committed: &Committed) -> Bytes {

@@ -18,8 +18,6 @@ use crate::state_machine::LogReplay;
 #[derive(Debug, Default)]
 pub struct Replay {
     pub(super) groups: BTreeMap<String, ReplayedGroup>,
-    /// An owner can outlast its group, if an earlier release has deleted that.
-    pub(super) owners: BTreeMap<String, Owner>,
     /// The groups for which each open transaction has committed offsets.
     transactions: BTreeMap<ProducerId, BTreeSet<String>>,
 }
@@ -27,6 +25,8 @@ pub struct Replay {
 /// One group's share of it.
 #[derive(Debug, Default)]
 pub(super) struct ReplayedGroup {
+    /// The last one that a record has named.
+    pub(super) owner: Owner,
     pub(super) metadata: Option<GroupMetadata>,
     /// The last value of each key. So the result does not depend on what compaction has removed.
     pub(super) modern: BTreeMap<(GroupType, ModernKey), ModernValue>,
@@ -36,6 +36,13 @@ pub(super) struct ReplayedGroup {
 
 impl LogReplay for Replay {
     type Record = CoordinatorRecord;
+
+    fn apply_owner(&mut self, record: &CoordinatorRecord, owner: Owner) {
+        let (CoordinatorRecord::OffsetCommit { group, .. }
+        | CoordinatorRecord::GroupMetadata { group, .. }
+        | CoordinatorRecord::Modern(ModernRecord { group, .. })) = record;
+        self.groups.entry(group.clone()).or_default().owner = owner;
+    }
 
     fn apply(&mut self, record: CoordinatorRecord) {
         match record {
@@ -59,12 +66,6 @@ impl LogReplay for Replay {
                     known.metadata = None;
                     self.remove_if_empty(&group);
                 }
-            }
-            CoordinatorRecord::Owner { group, value: Some(owner) } => {
-                self.owners.insert(group, owner);
-            }
-            CoordinatorRecord::Owner { group, value: None } => {
-                self.owners.remove(&group);
             }
             CoordinatorRecord::Modern(ModernRecord { group, group_type, key, value }) => {
                 let known = &mut self.groups.entry(group.clone()).or_default().modern;
@@ -103,7 +104,11 @@ impl Replay {
     /// Members and pending offsets are left out. No position stays beyond the end of its partition
     /// in the restored `image`, because new records get those offsets. Offsets expire as if they were committed `now`.
     #[must_use]
-    pub fn into_restored(self, now: TimestampMs, image: &MetadataImage) -> Vec<CoordinatorRecord> {
+    pub fn into_restored(
+        self,
+        now: TimestampMs,
+        image: &MetadataImage,
+    ) -> Vec<(CoordinatorRecord, Owner)> {
         let end_of = |topic: Option<&Arc<TopicImage>>, partition: PartitionIndex| {
             let end = topic?.partition(partition)?.remote.end;
             Some(if sabotage::is_on(Sabotage::RestoreLaterOffsets) {
@@ -125,12 +130,13 @@ impl Replay {
                     committed_at: now,
                     ..old.clone()
                 });
-                records.push(CoordinatorRecord::OffsetCommit {
+                let record = CoordinatorRecord::OffsetCommit {
                     group: group.clone(),
                     topic: topic.to_owned(),
                     partition,
                     value,
-                });
+                };
+                records.push((record, known.owner.clone()));
             }
             for ((group_type, key), mut value) in known.modern {
                 match (group_type, &key, &mut value) {
@@ -149,7 +155,7 @@ impl Replay {
                 }
                 let record =
                     ModernRecord { group: group.clone(), group_type, key, value: Some(value) };
-                records.push(CoordinatorRecord::Modern(record));
+                records.push((CoordinatorRecord::Modern(record), known.owner.clone()));
             }
         }
         records

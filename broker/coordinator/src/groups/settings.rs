@@ -8,9 +8,6 @@ pub const TEXT_BYTES_MAX: usize = i16::MAX as usize - 64;
 /// The open transactions with offsets on one broker. Kafka has no limit.
 const GROUP_TRANSACTIONS_MAX: u64 = 100_000;
 
-/// The default of [`GroupSettings::stored_owner_percent_min`].
-pub const STORED_OWNER_PERCENT_MIN: u64 = 5;
-
 /// Bounds and delays of the group protocol.
 #[derive(Clone, Debug)]
 pub struct GroupSettings {
@@ -28,9 +25,6 @@ pub struct GroupSettings {
     pub count: Budget,
     /// Bytes of these groups, with their members and offsets.
     pub bytes: Budget,
-    /// The log names the owner of a group once that holds this much of either budget. Tools that read the
-    /// offsets topic warn about records that Kafka does not have, and small owners displace nobody.
-    pub stored_owner_percent_min: u64,
     /// Open transactions with offsets in these groups. Each counts once for the owner of each of its
     /// groups.
     pub transaction_count: Budget,
@@ -51,7 +45,6 @@ impl Default for GroupSettings {
             members_max: 10_000,
             count: Budget::new(100_000),
             bytes: Budget::new(256 << 20),
-            stored_owner_percent_min: STORED_OWNER_PERCENT_MIN,
             transaction_count: Budget::new(GROUP_TRANSACTIONS_MAX),
             member_metadata_bytes_max: 4 << 20,
             offsets_retention_ms: 7 * 24 * 3_600_000,

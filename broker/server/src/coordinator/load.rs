@@ -7,7 +7,7 @@
 use std::io;
 
 use thiserror::Error;
-use varve_coordinator::{LogRecord, LogReplay};
+use varve_coordinator::{LogRecord, LogReplay, owner_header};
 use varve_protocol::records::{
     BatchError, Batches, DecompressLimits, EndTransactionMarker, RecordBatch,
 };
@@ -80,7 +80,7 @@ impl<R: LogReplay> LoadedLog<R> {
         let header = batch.header();
         let offset = header.base_offset;
         let failed = |source| LoadError::Batch { offset, source };
-        for record in batch.records(&DecompressLimits::STORED).map_err(failed)?.headers_max(0) {
+        for record in batch.records(&DecompressLimits::STORED).map_err(failed)?.headers_max(1) {
             let record = record.map_err(failed)?;
             if header.attributes.is_control() {
                 // Other control records do not change the state.
@@ -91,9 +91,13 @@ impl<R: LogReplay> LoadedLog<R> {
             }
             let at = batch.offset_of(&record);
             let Some(key) = record.key.as_deref().filter(|_| at >= start) else { continue };
+            let owner = record.headers.first().and_then(owner_header::decode);
             match R::Record::decode(key, record.value.as_deref()) {
                 Ok(Some(record)) => {
                     self.records += 1;
+                    if let Some(owner) = owner {
+                        self.replay.apply_owner(&record, owner);
+                    }
                     if header.attributes.is_transactional() {
                         self.replay.apply_in_transaction(header.producer_id, record);
                     } else {
@@ -111,5 +115,42 @@ impl<R: LogReplay> LoadedLog<R> {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use varve_budget::Owner;
+    use varve_coordinator::groups::records::{CoordinatorRecord, GroupMetadata};
+    use varve_coordinator::groups::{Coordinator, Replay};
+    use varve_coordinator::{AppendId, LogAppend, Operation, StateMachine};
+    use varve_protocol::vocabulary::{MonotonicMs, Now, TimestampMs};
+
+    use super::*;
+
+    #[test]
+    fn groups_that_share_a_batch_keep_their_owners() {
+        let now = Now { monotonic: MonotonicMs(0), wall: TimestampMs(0) };
+        let names = ["User:ann", "10.0.0.1", "unknown"];
+        let mut append = LogAppend::default();
+        for name in names {
+            let value = Some(GroupMetadata::default());
+            let record = CoordinatorRecord::GroupMetadata { group: name.to_owned(), value };
+            append.push(
+                Operation::encode(AppendId(0), None, &[record]).with_owner(&Owner::parse(name)),
+            );
+        }
+        let mut log = LoadedLog::<Replay>::default();
+        for (built, _) in append.build(now.wall).unwrap() {
+            log.apply(&built.batch(), Offset(0)).unwrap();
+        }
+        let mut core = Coordinator::new(Arc::default());
+        core.on_elected();
+        core.on_loaded(now, log.replay, |_, _| true);
+        for name in names {
+            assert_eq!(core.group(name).unwrap().unwrap().owner().to_string(), name);
+        }
     }
 }

@@ -82,8 +82,6 @@ pub struct Setup {
     pub storage: ShardOptions,
     /// The disk space that is allocated in advance for a full disk.
     pub reserve_bytes: u64,
-    /// The owner of groups is stored once it holds this much of a budget.
-    pub stored_owner_percent_min: u64,
     /// A snapshot of the metadata is due after at least this many bytes of entries.
     pub snapshot_bytes_min: u64,
     /// Replaces `security.admin_password_file`.
@@ -101,7 +99,6 @@ impl Default for Setup {
             release: Release::default(),
             storage: ShardOptions::default(),
             reserve_bytes: RESERVE_BYTES,
-            stored_owner_percent_min: varve_coordinator::groups::STORED_OWNER_PERCENT_MIN,
             snapshot_bytes_min: SNAPSHOT_ENTRY_BYTES_MIN,
             admin_password: None,
             metadata_observer: None,
@@ -388,7 +385,6 @@ impl Joined {
         let groups = GroupCoordinator::start(
             config,
             &budgets,
-            bound.setup.stored_owner_percent_min,
             metadata.clone(),
             partitions.clone(),
             metrics.clone(),

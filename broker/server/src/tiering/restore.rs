@@ -12,10 +12,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use varve_budget::Owner;
 use varve_controller::{Restore, check_restore};
-use varve_coordinator::LogRecord;
 use varve_coordinator::groups::Replay;
 use varve_coordinator::groups::records::CoordinatorRecord;
+use varve_coordinator::{LogRecord, owner_header};
 use varve_metadata::CONSUMER_OFFSETS;
 use varve_metadata::record::BucketRecord;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
@@ -159,7 +160,7 @@ async fn read_offsets(
 async fn write_offsets(
     store: &Store,
     old: &RemotePartition,
-    records: Vec<CoordinatorRecord>,
+    records: Vec<(CoordinatorRecord, Owner)>,
     limits: &TierLimits,
     now: TimestampMs,
 ) -> Result<RemoteLog, BackupError> {
@@ -205,21 +206,24 @@ async fn write_offsets(
 /// Returns the number of records that it has added.
 fn fill(
     builder: &mut BatchBuilder,
-    records: &mut impl Iterator<Item = CoordinatorRecord>,
+    records: &mut impl Iterator<Item = (CoordinatorRecord, Owner)>,
     bytes_max: usize,
     timestamp: TimestampMs,
 ) -> i64 {
     let mut count = 0;
     let mut size = 0;
     while size < bytes_max
-        && let Some(record) = records.next()
+        && let Some((record, owner)) = records.next()
     {
         let key = record.encode_key();
         let value = record.encode_value();
-        let new = NewRecord { timestamp, key: Some(&key), value: value.as_deref(), headers: &[] };
+        let header = owner_header::encode(&owner);
+        let headers = header.as_slice();
+        let new = NewRecord { timestamp, key: Some(&key), value: value.as_deref(), headers };
         builder.push(new).expect("it was in a batch before");
         count += 1;
         size = size + key.len() + value.map_or(0, |value| value.len());
+        size += header.as_ref().map_or(0, owner_header::size);
     }
     count
 }

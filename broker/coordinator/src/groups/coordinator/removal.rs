@@ -53,9 +53,6 @@ impl Coordinator {
             doomed.into_iter().map(|(topic, partition)| tombstone(id, topic, partition)).collect();
         records.extend(group.modern().into_iter().flat_map(ModernGroup::tombstones));
         records.push(CoordinatorRecord::GroupMetadata { group: id.to_string(), value: None });
-        if group.is_owner_stored {
-            records.push(CoordinatorRecord::Owner { group: id.to_string(), value: None });
-        }
         group.is_dead = true;
         let pending = Pending::DeleteGroup { group: id.clone(), token };
         step(&self.context, &mut self.out, now).append(pending, records);

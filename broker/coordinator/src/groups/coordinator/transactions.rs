@@ -131,14 +131,14 @@ impl Coordinator {
         match active {
             Ok(()) if sabotage::is_on(Sabotage::KeepMarkersInMemory) => {
                 step.respond(token, Response::Commit(ErrorCode::None));
-                self.on_marker_durable(now, marker);
+                self.on_marker_durable(marker);
             }
             Ok(()) => step.append_marker(marker, token),
             Err(error) => step.respond(token, Response::Commit(error)),
         }
     }
 
-    pub(super) fn on_marker_durable(&mut self, now: Now, marker: TransactionMarker) {
+    pub(super) fn on_marker_durable(&mut self, marker: TransactionMarker) {
         let TransactionMarker { producer_id, is_commit, .. } = marker;
         let ended: Vec<(ProducerId, GroupId)> = self
             .transactions
@@ -155,7 +155,7 @@ impl Coordinator {
                 count +=
                     group.pending_offsets.on_marker(producer_id, is_commit, &mut group.offsets);
             }
-            self.drop_if_unused(now, &id);
+            self.drop_if_unused(&id);
         }
         if count > 0 {
             self.out.effects.push_back(Effect::Event(GroupEvent::OffsetsCommitted { count }));

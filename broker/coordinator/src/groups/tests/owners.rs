@@ -6,12 +6,11 @@ use varve_budget::{Budget, Owner};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Now, Offset, TimestampMs, TopicId};
 
-use crate::groups::records::CoordinatorRecord;
 use crate::groups::{
     Commit, CommitOffset, Coordinator, Effect, GroupSettings, Join, LeavingMember, Protocol,
     Replay, Response, Token,
 };
-use crate::state_machine::{LogRecord, LogReplay, StateMachine};
+use crate::state_machine::{LogReplay, StateMachine};
 
 const NOW: Now = Now { monotonic: MonotonicMs(0), wall: TimestampMs(0) };
 
@@ -42,9 +41,8 @@ fn finish_into(core: &mut Coordinator, log: &mut Replay) -> Option<Response> {
         match effect {
             Effect::Append { id, records } => {
                 for record in records {
-                    let value = record.encode_value();
-                    let read = CoordinatorRecord::decode(&record.encode_key(), value.as_deref());
-                    log.apply(read.unwrap().unwrap());
+                    log.apply_owner(&record, core.owner_of(id).unwrap().clone());
+                    log.apply(record);
                 }
                 core.on_appended(NOW, id, Ok(()));
             }
@@ -56,6 +54,11 @@ fn finish_into(core: &mut Coordinator, log: &mut Replay) -> Option<Response> {
 }
 
 fn can_commit(core: &mut Coordinator, owner: &str, group_id: &str) -> bool {
+    core.on_commit(NOW, commit(owner, group_id), Token(0));
+    finish(core) == Some(Response::Commit(ErrorCode::None))
+}
+
+fn commit(owner: &str, group_id: &str) -> Commit {
     let offset = CommitOffset {
         topic: "orders".to_owned(),
         topic_id: TopicId(1),
@@ -64,7 +67,7 @@ fn can_commit(core: &mut Coordinator, owner: &str, group_id: &str) -> bool {
         leader_epoch: -1,
         metadata: String::new(),
     };
-    let commit = Commit {
+    Commit {
         owner: user(owner),
         group_id: group_id.to_owned(),
         member_id: String::new(),
@@ -73,9 +76,7 @@ fn can_commit(core: &mut Coordinator, owner: &str, group_id: &str) -> bool {
         offsets: vec![offset],
         retention_ms: None,
         knows_member_epochs: false,
-    };
-    core.on_commit(NOW, commit, Token(0));
-    finish(core) == Some(Response::Commit(ErrorCode::None))
+    }
 }
 
 fn join(member: &str) -> Join {
@@ -114,32 +115,24 @@ fn a_user_at_its_limit_keeps_no_other_user_out() {
     assert_eq!(bytes.usage().held, 0);
 }
 
+/// Regression: after a failover, the next user got the groups of a small owner.
 #[test]
-fn the_log_does_not_name_a_small_owner() {
-    let mut core = start(&Budget::new(1 << 20));
-    let mut log = Replay::default();
-    core.on_join(NOW, Join { requires_known_member_id: false, ..join("a") }, Token(0));
-    finish_into(&mut core, &mut log);
-    assert_eq!((log.groups.len(), log.owners.len()), (1, 0));
-}
-
-#[test]
-fn the_log_has_a_large_owner_as_long_as_the_group() {
-    let bytes = Budget::new(100_000);
+fn a_group_keeps_its_creator_through_a_failover() {
+    let bytes = Budget::new(1 << 30);
     let mut core = start(&bytes);
     let mut log = Replay::default();
     core.on_join(NOW, Join { requires_known_member_id: false, ..join("a") }, Token(0));
     finish_into(&mut core, &mut log);
+    for sender in ["billing", "admin"] {
+        core.on_commit(NOW, commit(sender, "only offsets"), Token(0));
+        finish_into(&mut core, &mut log);
+    }
     core.on_elected();
     core.on_loaded(NOW, log, |_, _| true);
+    assert!(can_commit(&mut core, "admin", "only offsets"));
     assert_eq!(*core.group("guest").unwrap().unwrap().owner(), user("guest"));
-    assert!(bytes.held_by(&user("guest")) > 0);
-
-    let mut log = Replay::default();
-    log.owners.insert("guest".to_owned(), user("guest"));
-    core.on_delete_group(NOW, "guest", Token(0));
-    finish_into(&mut core, &mut log);
-    assert!(log.owners.is_empty());
+    assert_eq!(*core.group("only offsets").unwrap().unwrap().owner(), user("billing"));
+    assert_eq!(bytes.held_by(&user("admin")), 0);
 }
 
 /// Regression: the timer of each departed member kept its names for half an hour.

@@ -532,7 +532,6 @@ fn show_record(record: &CoordinatorRecord) -> String {
             None => format!("{group} gone"),
         },
         CoordinatorRecord::Modern(record) => format!("{record:?}"),
-        CoordinatorRecord::Owner { .. } => format!("{record:?}"),
     }
 }
 

@@ -63,13 +63,11 @@ impl GroupCoordinator {
     pub fn start(
         config: &BrokerConfig,
         budgets: &StateBudgets,
-        stored_owner_percent_min: u64,
         metadata: MetadataHandle,
         partitions: Partitions,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let settings = GroupSettings { stored_owner_percent_min, ..settings_of(config, budgets) };
-        let groups = ConsumerGroups::new(settings, metrics);
+        let groups = ConsumerGroups::new(settings_of(config, budgets), metrics);
         let offset_metadata_bytes_max =
             config.groups.offset_metadata_bytes_max.as_usize().min(TEXT_BYTES_MAX);
         let runtime = CoordinatorRuntime::start(groups, metadata, partitions);
