@@ -35,7 +35,9 @@ pub struct Group {
     pub(super) is_dead: bool,
     /// Whether this coordinator has converted it to a classic group.
     pub(super) was_modern: bool,
-    /// Its size when it was last counted.
+    /// Its size without its offsets, when it was last counted.
+    pub(super) counted_bytes: usize,
+    /// `counted_bytes` and the size of its offsets.
     pub(super) bytes: Charge,
     /// Its place among the groups of the broker. It has the same owner.
     pub(super) count: Charge,
@@ -60,6 +62,7 @@ impl Group {
             pending_offsets: PendingOffsets::default(),
             is_dead: false,
             was_modern: false,
+            counted_bytes: 0,
             bytes: settings.bytes.hold(owner, 0),
             count: settings.count.hold(owner, 1),
         }

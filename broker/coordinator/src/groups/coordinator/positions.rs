@@ -51,6 +51,7 @@ impl Coordinator {
             group.offsets.insert(&topic, partition, committed);
             group.pending_offsets.on_replaced(&topic, partition);
         }
+        group.recharge();
     }
 
     fn accept_commit(&mut self, now: Now, commit: &Commit) -> Result<(), ErrorCode> {

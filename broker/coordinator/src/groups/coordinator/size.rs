@@ -226,12 +226,23 @@ impl Group {
             GroupKind::Modern(group) => group.free_empty_maps(),
         }
         let before = self.bytes.amount();
-        let bytes = self.size() as u64;
-        self.bytes.set(bytes);
-        before.saturating_sub(bytes)
+        self.counted_bytes = self.size_without_offsets();
+        self.recharge();
+        before.saturating_sub(self.bytes.amount())
     }
 
-    fn size(&self) -> usize {
+    /// Must follow each change of the offsets. It visits the open transactions, but no members.
+    pub(super) fn recharge(&mut self) {
+        let count = self.offsets.len() + self.pending_offsets.offset_count();
+        let topics = self.offsets.topic_count() + 2 * self.pending_offsets.producers().count();
+        let offsets = count * (OFFSET_BYTES + self.id.len())
+            + topics * TOPIC_BYTES
+            + self.offsets.text_bytes()
+            + self.pending_offsets.text_bytes();
+        self.bytes.set((self.counted_bytes + offsets) as u64);
+    }
+
+    fn size_without_offsets(&self) -> usize {
         let members = match &self.kind {
             GroupKind::Classic(group) => {
                 let pending: usize =
@@ -253,19 +264,14 @@ impl Group {
                     + windows.sum::<usize>()
             }
         };
-        let offset_count = self.offsets.len() + self.pending_offsets.offset_count();
-        let offsets = offset_count * (OFFSET_BYTES + self.id.len())
-            + self.offsets.text_bytes()
-            + self.pending_offsets.text_bytes();
         let pending = self.classic().map_or(0, |group| group.pending_members.len());
         // The timers and the records of a member have the ID of the group.
         let maps = match self.member_count() + pending {
             0 => 0,
             count => MEMBER_MAPS_BYTES + count * self.id.len(),
         };
-        let topics = self.offsets.topic_count() + 2 * self.pending_offsets.producers().count();
         let names = self.id.len() + self.protocol_type().map_or(0, str::len);
-        GROUP_BYTES + names + maps + members + topics * TOPIC_BYTES + offsets
+        GROUP_BYTES + names + maps + members
     }
 }
 

@@ -118,6 +118,7 @@ impl Coordinator {
             }
             group.pending_offsets.insert(producer_id, &topic, partition, committed);
         }
+        group.recharge();
         let charge = self.context.settings.transaction_count.hold(group.owner(), 1);
         self.transactions.insert((producer_id, id.clone()), charge);
     }
@@ -154,6 +155,7 @@ impl Coordinator {
             if let Some(group) = self.groups.get_mut(&id) {
                 count +=
                     group.pending_offsets.on_marker(producer_id, is_commit, &mut group.offsets);
+                group.recharge();
             }
             self.drop_if_unused(&id);
         }

@@ -135,6 +135,26 @@ fn a_group_keeps_its_creator_through_a_failover() {
     assert_eq!(bytes.held_by(&user("admin")), 0);
 }
 
+/// Regression: a commit that had reserved nothing was not charged, although a deletion came first.
+#[test]
+fn the_charge_follows_each_commit() {
+    let bytes = Budget::new(1 << 20);
+    let mut core = start(&bytes);
+    let mut large = commit("guest", "g");
+    large.offsets[0].metadata = "m".repeat(4_000);
+    core.on_commit(NOW, large.clone(), Token(0));
+    finish(&mut core);
+    let held = bytes.held();
+
+    core.on_delete_offsets(NOW, "g", vec![("orders".to_owned(), 0)], Token(0));
+    core.on_commit(NOW, large, Token(1));
+    finish(&mut core);
+    assert_eq!(bytes.held(), held);
+
+    assert!(can_commit(&mut core, "guest", "g"));
+    assert_eq!(bytes.held(), held - 4_000);
+}
+
 /// Regression: the timer of each departed member kept its names for half an hour.
 #[test]
 fn departed_members_leave_few_names_and_no_charge() {
