@@ -63,7 +63,10 @@ impl ClassicGroup {
             step.join(token, JoinResponse::error(error, &join.member_id));
         } else if join.member_id.is_empty() {
             self.join_new(step, join, token);
-        } else if self.pending_members.contains_key(join.member_id.as_str()) {
+        } else if join.instance_id.is_none()
+            && self.pending_members.contains_key(join.member_id.as_str())
+        {
+            // A static member is never pending. So only `join_new` adds an instance ID.
             let member_id = join.member_id.clone();
             self.add_and_rebalance(step, join, member_id, token);
         } else {

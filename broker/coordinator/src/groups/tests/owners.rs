@@ -199,6 +199,20 @@ fn an_instance_id_is_charged_for_each_copy() {
     assert!(bytes.held_by(&user("guest")) > 90_000);
 }
 
+/// Regression: the second member needed no room in the budget, and the group's record could not be read.
+#[test]
+fn a_pending_member_cannot_share_an_instance_id() {
+    let mut core = start(&Budget::new(1 << 20));
+    let instance_id = Some("i".to_owned());
+    core.on_join(NOW, Join { instance_id: instance_id.clone(), ..join("a") }, Token(0));
+    finish(&mut core);
+    core.on_join(NOW, join("b"), Token(1));
+    core.on_join(NOW, Join { member_id: "b".to_owned(), instance_id, ..join("c") }, Token(2));
+    let Some(Response::Join(response)) = finish(&mut core) else { panic!("no response") };
+    assert_eq!(response.error, ErrorCode::FencedInstanceId);
+    assert_eq!(core.group("guest").unwrap().unwrap().member_count(), 1);
+}
+
 /// Regression: OffsetDelete removed offsets that a member with too many names was using.
 #[test]
 fn an_unknown_subscription_protects_all_offsets() {
