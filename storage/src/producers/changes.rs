@@ -8,6 +8,7 @@
 //! Expiry and eviction remove the oldest entries, so the oldest remaining ones show which are gone.
 
 use varve_protocol::vocabulary::TopicIdPartition;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::{ProducerEntry, ProducerStates, unstable_transactions};
 use crate::format::fields::{
@@ -88,6 +89,9 @@ impl ProducerStates {
         if reader.raw(expected.len())? != expected.as_slice() {
             return Err(reader.error().into());
         }
+        if sabotage::is_on(Sabotage::IgnoreProducerChanges) {
+            return Ok(self.clone());
+        }
         let oldest = Oldest {
             write_ms: reader.i64()?,
             offset: reader.i64()?,
@@ -96,14 +100,19 @@ impl ProducerStates {
         let checksum = reader.u32()?;
         let mut states = Self::decode_body(&mut reader)?;
         reader.end()?;
+        let is_sabotaged = sabotage::is_on(Sabotage::RestoreRemovedProducers);
         for (producer, entry) in self.producers.iter() {
-            if oldest.covers(&entry) && !states.producers.contains(producer) {
+            if (oldest.covers(&entry) || is_sabotaged) && !states.producers.contains(producer) {
                 states.producers.insert(producer, entry.into_owned());
             }
         }
         states.aborted = [self.aborted.as_slice(), states.aborted.as_slice()].concat();
         states.unstable = unstable_transactions(&states.producers);
-        if states.checksum() == checksum { Ok(states) } else { Err(reader.error().into()) }
+        if states.checksum() == checksum || is_sabotaged {
+            Ok(states)
+        } else {
+            Err(reader.error().into())
+        }
     }
 
     fn checksum(&self) -> u32 {

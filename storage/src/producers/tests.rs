@@ -380,6 +380,12 @@ fn a_snapshot_contains_transactions() {
 }
 
 #[test]
+fn restored_producers_that_were_removed_are_found() {
+    let bug = varve_sabotage::Sabotage::RestoreRemovedProducers;
+    varve_sabotage::assert_found(bug, changes_restore_the_states_or_are_rejected, "left == right");
+}
+
+#[test]
 fn changes_restore_the_states_or_are_rejected() {
     let mut states = ended(ABORT, 3);
     states.apply(&transactional(2, 0, 0, 21), None, 2);

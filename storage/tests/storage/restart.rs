@@ -2,6 +2,7 @@
 //! record is lost, whatever the settings of the next start are.
 
 use varve_protocol::vocabulary::{BrokerEpoch, TimestampMs};
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::config::{ShardId, ShardOptions};
 use varve_storage::{LogShard, SimDisk};
 
@@ -118,4 +119,53 @@ fn a_checkpoint_writes_only_the_changed_producers_of_a_large_log() {
     let mut replayed = producers(&mut fixture);
     replayed.iter_mut().chain(&mut expected).for_each(|producer| producer.last_write_ms = 0);
     assert_eq!(replayed, expected);
+}
+
+#[test]
+fn a_snapshot_and_its_changes_restore_the_producers_after_a_power_failure() {
+    let producers = |fixture: &mut Fixture| fixture.shard().log(&partition(0)).unwrap().producers();
+    for seed in 0..6 {
+        let mut random = Random(seed);
+        let mut write_some = |fixture: &mut Fixture| {
+            for _ in 0..=random.below(5) {
+                fixture.write(0, 1, 10, Some(i64::try_from(random.below(1_200)).unwrap()));
+            }
+        };
+        let mut fixture = Fixture::open(SimDisk::new(seed), tiny_options()).unwrap();
+        fixture.config.segment_bytes = 1 << 20;
+        fixture.create(0).unwrap();
+        for producer in 0..900 {
+            fixture.append(0, 1, 10, Some(producer)).unwrap();
+        }
+        fixture.flush().unwrap();
+        fixture.maintain(5_000).unwrap();
+        for _ in 0..=seed {
+            write_some(&mut fixture);
+            fixture.maintain(5_000).unwrap();
+        }
+        let has_later_batches = seed % 2 == 1;
+        if has_later_batches {
+            write_some(&mut fixture);
+        }
+
+        let mut expected = producers(&mut fixture);
+        fixture.restart_after_power_cut(seed);
+        let mut recovered = producers(&mut fixture);
+        if has_later_batches {
+            // Recovery replays them, which restores no times of writes.
+            let all = recovered.iter_mut().chain(&mut expected);
+            all.for_each(|producer| producer.last_write_ms = 0);
+        }
+        let difference = recovered.iter().zip(&expected).find(|(found, known)| found != known);
+        assert!(recovered == expected, "producers survive a crash: seed {seed}, {difference:?}");
+    }
+}
+
+#[test]
+fn ignored_producer_changes_are_found() {
+    sabotage::assert_found(
+        Sabotage::IgnoreProducerChanges,
+        a_snapshot_and_its_changes_restore_the_producers_after_a_power_failure,
+        "producers survive a crash",
+    );
 }

@@ -31,6 +31,25 @@ pub fn is_on(sabotage: Sabotage) -> bool {
     IS_AVAILABLE && ACTIVE.get() == Some(sabotage)
 }
 
+/// Runs a test with a bug that has no stored seed in the simulator. Does nothing unless
+/// [`IS_AVAILABLE`].
+///
+/// # Panics
+/// Unless the test fails with a message that contains `expected`.
+#[track_caller]
+pub fn assert_found(sabotage: Sabotage, test: fn(), expected: &str) {
+    if !IS_AVAILABLE {
+        return;
+    }
+    set(Some(sabotage));
+    let outcome = std::panic::catch_unwind(test);
+    set(None);
+    let Err(payload) = outcome else { panic!("{sabotage:?} was not found") };
+    let formatted = payload.downcast_ref::<String>().map(String::as_str);
+    let message = formatted.or(payload.downcast_ref::<&str>().copied()).unwrap_or_default();
+    assert!(message.contains(expected), "{sabotage:?} caused another failure: {message}");
+}
+
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sabotage {
@@ -251,6 +270,10 @@ pub enum Sabotage {
     ReshardWithoutJournals,
     /// A log that knows all its producers accepts any first sequence of a new one.
     AnyFirstSequence,
+    /// Recovery takes the producers of the snapshot for those of a later checkpoint.
+    IgnoreProducerChanges,
+    /// Recovery restores producers that expired or were evicted after the snapshot.
+    RestoreRemovedProducers,
 
     // The client crate.
     /// A batch that may be written is sent again with another epoch.
