@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::owner::Owner;
 
@@ -98,7 +99,7 @@ impl Budget {
         let accounts = self.accounts.lock();
         let own = accounts.held_by(owner).saturating_add(amount);
         let (largest, held) = accounts.by_owner.iter().max_by_key(|(_, held)| **held)?;
-        (*held > own).then(|| largest.clone())
+        (*held > own && !sabotage::is_on(Sabotage::KeepLargestOwner)).then(|| largest.clone())
     }
 
     /// Visits all owners.
@@ -119,6 +120,9 @@ impl Accounts {
     }
 
     fn admits(&self, limit: u64, owner: &Owner, amount: u64) -> bool {
+        if sabotage::is_on(Sabotage::LeaveNoReserve) {
+            return amount <= limit.saturating_sub(self.held);
+        }
         let own = self.held_by(owner).saturating_add(amount);
         let fits = |held: u64| {
             own <= limit.saturating_sub(held.saturating_add(amount)).saturating_mul(FREE_FACTOR)
@@ -194,7 +198,9 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.set(0);
+        if !sabotage::is_on(Sabotage::KeepCharges) {
+            self.set(0);
+        }
     }
 }
 

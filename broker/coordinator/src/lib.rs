@@ -10,6 +10,8 @@
 #![forbid(unsafe_code)]
 
 mod batch;
+#[cfg(test)]
+mod budget_tests;
 mod core;
 pub mod groups;
 mod marker;

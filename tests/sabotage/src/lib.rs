@@ -235,6 +235,22 @@ pub enum Sabotage {
     /// A repeated marker ends the producer's next transaction.
     IgnoreMarkerNumbers,
 
+    // Budgets of owners.
+    /// A dropped charge stays in its budget.
+    KeepCharges,
+    /// A group is not charged for what a request has added.
+    SkipRecount,
+    /// A transactional ID stays charged for a change whose append has failed.
+    ChargeFailedChanges,
+    /// A new coordinator ignores the stored owners of groups and transactional IDs.
+    ForgetOwners,
+    /// One owner may fill a budget of stored state.
+    LeaveNoReserve,
+    /// The largest owner loses no session for another owner.
+    KeepLargestOwner,
+    /// A commit that exceeds the budget evicts a group with its offsets.
+    EvictOffsets,
+
     // Storage. The simulated disk has the switches for missing syncs.
     /// Only a producer's last batch is detected as a duplicate.
     DedupWindowOfOne,

@@ -11,6 +11,7 @@ use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::ConfigLayers;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{MonotonicMs, Now, ProducerId, TopicId};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::classic::group::ClassicGroup;
 use super::effect::{Effect, GroupEvent, Response};
@@ -72,6 +73,9 @@ impl Coordinator {
     fn activate(&mut self, now: Now, replay: Replay) {
         self.phase = Phase::Active;
         self.producer_connections.on_loaded(now.monotonic);
+        if sabotage::is_on(Sabotage::ForgetOwners) {
+            replay.owners.clear();
+        }
         for (id, replayed) in replay.groups {
             let id = GroupId::from(id);
             let mut step = step(&self.context, &mut self.out, now);

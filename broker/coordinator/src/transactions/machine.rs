@@ -389,7 +389,9 @@ impl TransactionMachine {
             entry.deadline = Some(now.monotonic.after(RETRY_MS));
             self.arm(id);
         }
-        self.recharge(id);
+        if !sabotage::is_on(Sabotage::ChargeFailedChanges) {
+            self.recharge(id);
+        }
     }
 
     fn respond(&mut self, tokens: impl IntoIterator<Item = Token>, response: Response) {
@@ -422,6 +424,8 @@ impl StateMachine for TransactionMachine {
         self.phase = Phase::Active;
         for (id, (transaction, owner)) in replay.transactions {
             let id = TransactionalId::from(id);
+            let owner =
+                if sabotage::is_on(Sabotage::ForgetOwners) { Owner::Unknown } else { owner };
             if transaction.state == TransactionState::Dead {
                 self.last_commits.insert(id, &transaction, owner);
             } else {

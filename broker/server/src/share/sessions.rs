@@ -451,6 +451,13 @@ mod tests {
         table.on_request(&SessionId::new("group", user, member), request, 100).is_ok()
     }
 
+    #[test]
+    fn an_owner_that_keeps_all_sessions_is_found() {
+        use varve_sabotage::{Sabotage, assert_found};
+        let test: fn() = the_largest_owner_loses_a_session_for_another;
+        assert_found(Sabotage::KeepLargestOwner, test, "User:ann");
+    }
+
     /// Regression: one user could keep all sessions, or all their partitions.
     #[tokio::test]
     async fn the_largest_owner_loses_a_session_for_another() {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use varve_protocol::consumer_protocol::PROTOCOL_TYPE;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Now, ProducerId, TopicId};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::super::commit::Commit;
 use super::super::effect::{Effect, GroupEvent, Response};
@@ -31,7 +32,14 @@ impl Coordinator {
                 step(&self.context, &mut self.out, now).append(pending, records);
             }
             other => {
-                self.out.respond(token, Response::Commit(other.err().unwrap_or(ErrorCode::None)));
+                let error = other.err().unwrap_or(ErrorCode::None);
+                self.out.respond(token, Response::Commit(error));
+                if sabotage::is_on(Sabotage::EvictOffsets)
+                    && error == ErrorCode::PolicyViolation
+                    && let Some(id) = self.groups.keys().next().cloned()
+                {
+                    self.remove_group(now, &id, None);
+                }
             }
         }
     }

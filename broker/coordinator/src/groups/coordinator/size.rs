@@ -5,6 +5,7 @@
 
 use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::super::classic::group::ClassicGroup;
 use super::super::classic::join::Join;
@@ -183,7 +184,8 @@ impl Coordinator {
 
     /// The request with this reservation has been applied or rejected.
     pub(super) fn on_added(&mut self, group_id: &str, reserved: Reservation) {
-        if reserved.bytes.amount() > 0 || reserved.count.amount() > 0 {
+        let has_grown = reserved.bytes.amount() > 0 || reserved.count.amount() > 0;
+        if has_grown && !sabotage::is_on(Sabotage::SkipRecount) {
             self.recount(group_id);
         } else {
             self.on_released(0);

@@ -331,6 +331,12 @@ fn the_largest_owner_loses_a_session_for_another() {
 }
 
 #[test]
+fn an_owner_that_keeps_all_sessions_is_found() {
+    let bug = varve_sabotage::Sabotage::KeepLargestOwner;
+    varve_sabotage::assert_found(bug, the_largest_owner_loses_a_session_for_another, "right: 3");
+}
+
+#[test]
 fn epochs_wrap_to_one() {
     assert_eq!(next_epoch(0), 1);
     assert_eq!(next_epoch(i32::MAX), 1);
