@@ -118,11 +118,12 @@ impl SecurityImage {
             || self.acls.allow_any(principals, requester.host, operation, kind)
     }
 
-    /// Whether everybody whom the ACLs allow to read the topic `target` may read `source` too.
+    /// A principal whom the ACLs allow to read the topic `target`, but not `source`.
     ///
-    /// A token can have any role, so the members of a role are unknown. In doubt, this is false.
+    /// A token can have any role, so the members of a role are unknown. In doubt, it is
+    /// returned.
     #[must_use]
-    pub fn readers_may_read(&self, target: &str, source: &str) -> bool {
+    pub fn unauthorized_reader(&self, target: &str, source: &str) -> Option<String> {
         let [on_target, on_source] = [target, source]
             .map(|topic| self.acls.on_reading(Resource::topic(topic)).collect::<Vec<_>>());
         let has = |acls: &[&Acl], permission: Permission, clients: &Acl| {
@@ -138,13 +139,15 @@ impl SecurityImage {
             .filter(|acl| acl.permission == Permission::Deny)
             .filter(|acl| !has(&on_target, Permission::Deny, acl))
             .collect();
-        on_target.iter().filter(|acl| acl.permission == Permission::Allow).all(|reader| {
+        let is_authorized = |reader: &Acl| {
             let user = reader.principal.strip_prefix(USER_PREFIX).unwrap_or_default();
             let is_allowed = reader.covers(source) || has(&on_source, Permission::Allow, reader);
             (is_allowed && !only_on_source.iter().any(|denied| may_overlap(denied, reader)))
                 || self.has_role(user, ADMINISTRATORS)
                 || has(&on_target, Permission::Deny, reader)
-        })
+        };
+        let mut readers = on_target.iter().filter(|acl| acl.permission == Permission::Allow);
+        readers.find(|reader| !is_authorized(reader)).map(|reader| reader.principal.clone())
     }
 
     /// Whether `outer` applies to every client that `inner` applies to.
@@ -253,7 +256,8 @@ mod tests {
             let mut image = SecurityImage::default();
             Arc::make_mut(&mut image.roles).insert("a".to_owned(), ["r".to_owned()].into());
             acls.iter().for_each(|acl| Arc::make_mut(&mut image.acls).set(acl, true));
-            assert_eq!(image.readers_may_read("copy", "source"), expected, "{acls:?}");
+            let reader = (!expected).then(|| acls[0].principal.clone());
+            assert_eq!(image.unauthorized_reader("copy", "source"), reader, "{acls:?}");
         }
     }
 

@@ -476,13 +476,9 @@ impl SharePartition {
     async fn write_dead_letters(&self) -> ErrorCode {
         let mut backoff = DEAD_LETTER_BACKOFF;
         let mut from = 0;
-        let mut warned_at = None;
-        let mut may_warn = || {
-            warned_at
-                .is_none_or(|at| clock::since(at) >= WARNING_INTERVAL)
-                .then(|| warned_at = Some(clock::now()))
-                .is_some()
-        };
+        let mut may_warn = warning_limit();
+        // It has its own limit, so that it cannot hide a failed write.
+        let mut may_warn_of_reader = warning_limit();
         let group = &self.group;
         let partition = self.log.partition();
         loop {
@@ -507,14 +503,22 @@ impl SharePartition {
             let copies =
                 image.group_values(group).boolean("errors.deadletterqueue.copy.record.enable");
             // Whoever may change the settings of the group need not be allowed to read its topics.
-            let is_withheld = copies
-                && image
-                    .topic_by_id(partition.topic_id)
-                    .is_some_and(|source| !image.security().readers_may_read(topic, &source.name));
-            if is_withheld && may_warn() {
-                tracing::warn!(%group, %partition, topic, "left records out of dead letters, because a reader of the dead-letter topic may not read their topic");
+            let reader = image
+                .topic_by_id(partition.topic_id)
+                .filter(|_| copies)
+                .and_then(|source| image.security().unauthorized_reader(topic, &source.name));
+            if let Some(reader) = reader.as_deref().filter(|_| may_warn_of_reader()) {
+                tracing::warn!(
+                    %group,
+                    %partition,
+                    topic,
+                    reader,
+                    "left records out of dead letters, because a reader of the dead-letter topic \
+                     may not read their topic; grant it Read on that topic, or use a dead-letter \
+                     topic that it cannot read"
+                );
             }
-            let target = Target { topic, copies_records: copies && !is_withheld };
+            let target = Target { topic, copies_records: copies && reader.is_none() };
             let Err(error) = self.write_letters(&image, target, failed, &mut from).await else {
                 backoff.reset();
                 continue;
@@ -627,4 +631,15 @@ impl SharePartition {
 struct Target<'a> {
     topic: &'a str,
     copies_records: bool,
+}
+
+/// Returns a function that is true at most once in a [`WARNING_INTERVAL`].
+fn warning_limit() -> impl FnMut() -> bool {
+    let mut warned_at = None;
+    move || {
+        warned_at
+            .is_none_or(|at| clock::since(at) >= WARNING_INTERVAL)
+            .then(|| warned_at = Some(clock::now()))
+            .is_some()
+    }
 }
