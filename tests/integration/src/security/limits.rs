@@ -91,6 +91,8 @@ fn decompression_is_limited_for_the_whole_request() {
         accepted < 500 && tenant.broker.figures().cpu - before < Duration::from_secs(5),
         "{accepted}"
     );
+    // Regression: MESSAGE_TOO_LARGE is final for a batch with one record.
+    assert!(codes[accepted..].iter().all(|code| *code == 7), "{codes:?}");
 }
 
 /// Regression: the ratio was limited. That rejected honest records, and accepted batches that

@@ -7,6 +7,7 @@
 //! transactional batches first.
 
 use std::cell::Cell;
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -57,7 +58,7 @@ const BYTES_PER_REQUEST_BYTE: usize = 32;
 const QUICK_FREE_BYTES: usize = 1 << 20;
 /// The free bytes of a request with a turn.
 const FREE_BYTES: usize = 256 << 20;
-/// No request decompresses to more. Kafka has no limit.
+/// A request that has decompressed to this size begins no further batch. Kafka has no limit.
 const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
 
 /// Why a batch is rejected before it is appended.
@@ -86,16 +87,7 @@ impl From<Denial> for PartitionError {
 
 impl From<BatchError> for PartitionError {
     fn from(error: BatchError) -> Self {
-        let is_too_costly =
-            matches!(error, BatchError::Decompress(DecompressError::TooLarge { .. }));
-        let message = match is_too_costly {
-            true => format!(
-                "{error}; send smaller batches and requests, or raise max.message.bytes and \
-                 storage.compaction_bytes_max"
-            ),
-            false => error.to_string(),
-        };
-        Self { is_too_costly, ..Self::new(batch_error(&error), message) }
+        Self::new(batch_error(&error), error.to_string())
     }
 }
 
@@ -469,6 +461,13 @@ impl ProduceValidator<'_> {
                            yet";
             PartitionError::new(ErrorCode::NotLeaderOrFollower, message)
         })?;
+        if self.effort == Effort::Full && self.limits.decompressed_left.get() == 0 {
+            // The batch may be valid, so the error is retriable. Each request makes progress.
+            self.note_rejection(&name, records.as_deref());
+            let message = "the earlier batches of the request decompress to too many bytes; send \
+                           this batch again, and use smaller requests";
+            return Err(PartitionError::new(ErrorCode::RequestTimedOut, message));
+        }
         let batch = self.validate(request, records.unwrap_or_default(), &config)?;
         if topic.is_internal && batch.header.attributes.is_transactional() {
             // The coordinator of the partition would not know these records when their marker comes.
@@ -479,8 +478,7 @@ impl ProduceValidator<'_> {
         Ok((handle, batch))
     }
 
-    /// Reports a rejected batch to its shard. It is rejected because this broker does not lead the
-    /// partition yet.
+    /// Reports a batch that its producer will repeat to its shard, so that later ones cannot pass it.
     fn note_rejection(&self, partition: &TopicIdPartition, records: Option<&[u8]>) {
         if let Some(handle) = self.broker.partitions.get(partition)
             && let Some(Ok(header)) = records.map(BatchHeader::parse)
@@ -511,7 +509,12 @@ impl ProduceValidator<'_> {
             let message = "a partition needs exactly one record batch, found none";
             return Err(PartitionError::new(ErrorCode::InvalidRecord, message));
         }
-        let batch = self.decode(records, is_compressed, config)?;
+        let batch = self.decode(records, is_compressed, config).map_err(|error| match error {
+            BatchError::Decompress(DecompressError::TooLarge { .. }) => {
+                self.expansion_error(config)
+            }
+            error => error.into(),
+        })?;
         let is_old = self.context.api_version < ZSTD_VERSION_MIN;
         if is_old && batch.compression() == Compression::Zstd {
             let message = "zstd needs version 7 of Produce";
@@ -538,13 +541,30 @@ impl ProduceValidator<'_> {
         Ok(batch)
     }
 
-    /// The size to which a stored batch may expand. Every reader of the batch needs this memory, so
-    /// the owner of a topic cannot raise it beyond what the broker allows.
-    fn expanded_bytes_max(&self, config: &LogConfig) -> usize {
+    /// The size to which a stored batch may expand, and the keys that raise it. Every reader of the
+    /// batch needs this memory, so the owner of a topic cannot exceed what the broker allows.
+    fn expansion_limit(&self, config: &LogConfig) -> (usize, &'static str) {
         let compaction_bytes_max = self.broker.config.storage.compaction_bytes_max.0;
-        (config.max_message_bytes as usize)
-            .max(CompactionMemory::EXPANDED_BYTES_MIN)
-            .min(CompactionMemory::expanded_bytes_max(compaction_bytes_max))
+        let of_broker = CompactionMemory::expanded_bytes_max(compaction_bytes_max);
+        let of_topic =
+            (config.max_message_bytes as usize).max(CompactionMemory::EXPANDED_BYTES_MIN);
+        match of_topic.cmp(&of_broker) {
+            Ordering::Less => (of_topic, "max.message.bytes of the topic"),
+            Ordering::Equal => (of_topic, "max.message.bytes and storage.compaction_bytes_max"),
+            Ordering::Greater => (of_broker, "storage.compaction_bytes_max of the brokers"),
+        }
+    }
+
+    fn expansion_error(&self, config: &LogConfig) -> PartitionError {
+        let (bytes_max, keys) = self.expansion_limit(config);
+        let message = format!(
+            "the batch decompresses to more than {bytes_max} bytes; send smaller batches, or \
+             raise {keys}"
+        );
+        PartitionError {
+            is_too_costly: true,
+            ..PartitionError::new(ErrorCode::MessageTooLarge, message)
+        }
     }
 
     /// Validates the format of a batch, and charges its decompression to the request.
@@ -555,7 +575,9 @@ impl ProduceValidator<'_> {
         config: &LogConfig,
     ) -> Result<ValidatedBatch, BatchError> {
         let left = self.limits.decompressed_left.get();
-        let output_max = self.expanded_bytes_max(config).min(left);
+        let (batch_max, _) = self.expansion_limit(config);
+        // With a full effort, only its own size rejects a batch finally.
+        let output_max = if self.effort == Effort::Full { batch_max } else { batch_max.min(left) };
         let decompress = DecompressLimits { output_max, ..DecompressLimits::STORED };
         let limits = ValidationLimits { decompress, origin: BatchOrigin::Client };
         let validated = validate_batch(records, &limits);
@@ -580,9 +602,9 @@ impl ProduceValidator<'_> {
         config: &LogConfig,
     ) -> Result<ValidatedBatch, PartitionError> {
         // A batch that arrives without compression has not met this limit yet.
-        let output_max = self.expanded_bytes_max(config);
+        let (output_max, _) = self.expansion_limit(config);
         if batch.expanded_bytes > output_max {
-            return Err(BatchError::Decompress(DecompressError::TooLarge { output_max }).into());
+            return Err(self.expansion_error(config));
         }
         let held = self.limits.recompressed.get();
         if held >= self.broker.config.limits.request_bytes_max.as_usize() {
