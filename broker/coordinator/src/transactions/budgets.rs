@@ -32,6 +32,15 @@ impl TransactionBudgets {
         self.id_count.admits(owner, 1) && self.bytes.admits(owner, growth)
     }
 
+    /// Whether an owner may add these partitions to any transaction, even to a new one.
+    #[must_use]
+    pub fn admits_partitions(&self, partitions: &[(String, i32)], owner: &Owner) -> bool {
+        let sizes = partitions
+            .iter()
+            .map(|(topic, _)| TOPIC_BYTES + PARTITION_BYTES + 2 * topic.len() as u64);
+        self.bytes.admits(owner, TRANSACTION_BYTES + sizes.sum::<u64>())
+    }
+
     /// Charges the growth of a transaction. The IDs without an owner belong to many users, so the
     /// share of one user does not limit them.
     pub(super) fn take_growth(&self, owner: &Owner, growth: u64) -> Result<Charge, OverBudget> {

@@ -84,6 +84,17 @@ impl TransactionMachine {
         self.entries.iter().filter_map(unused_since).collect()
     }
 
+    /// The transactional IDs of `owner` that are not in use, with the time of their last use.
+    pub fn unused_of(&self, owner: &Owner) -> Vec<(TimestampMs, TransactionalId)> {
+        let own = self.entries.iter().filter(|(_, entry)| entry.owner() == owner);
+        own.filter_map(|(id, entry)| Some((entry.unused_since()?, Arc::clone(id)))).collect()
+    }
+
+    /// Whom the transactions of this ID are charged to. `None` if the ID has no known owner.
+    pub fn owner(&self, id: &str) -> Option<Owner> {
+        self.entries.get(id).map(Entry::owner).filter(|owner| **owner != Owner::Unknown).cloned()
+    }
+
     fn find(&self, id: &str) -> Result<Option<(&TransactionalId, &Transaction)>, ErrorCode> {
         self.phase.require_active()?;
         Ok(self.entries.get_key_value(id).and_then(present))

@@ -12,7 +12,7 @@ use varve_coordinator::transactions::{
 };
 use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::ProducerId;
+use varve_protocol::vocabulary::{ProducerId, TimestampMs};
 use varve_runtime::clock;
 use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::metrics::Metrics;
@@ -28,8 +28,8 @@ use crate::metadata_log::{MetadataHandle, ProducerIds};
 /// An owner at its limit displaces a hundredth of the unused transactional IDs at once, so that the
 /// coordinator rarely has to search for them.
 const REMOVED_DIVISOR: usize = 100;
-/// How often InitProducerId tries to get room for a new transactional ID.
-const INIT_ATTEMPTS_MAX: u32 = 8;
+/// How often a request tries to get room for a new transactional ID, or for partitions.
+const ATTEMPTS_MAX: u32 = 8;
 const REMEDY: &str = "raise transactions.ids_max and memory.transaction_bytes_max";
 
 /// The transactions of this broker. Clones share the same state.
@@ -120,7 +120,7 @@ impl TransactionCoordinator {
         init: Init,
         may_use: impl Fn(&str) -> bool,
     ) -> Result<ProducerIdentity, ErrorCode> {
-        for _ in 0..INIT_ATTEMPTS_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             let response = self.ask(id, Request::Init(init.clone())).await?;
             if response != Response::Failed(ErrorCode::PolicyViolation)
                 || !self.make_room(id, &init.owner, &may_use).await
@@ -148,7 +148,24 @@ impl TransactionCoordinator {
         let now = self.runtime.metadata().now().wall;
         // Errors come from partitions that another broker coordinates, or whose log is loading.
         let unused = self.runtime.each(|machine| machine.unused(owner, now)).into_iter().flatten();
-        let mut unused: Vec<_> = unused.flatten().filter(|(_, id)| may_use(id)).collect();
+        self.remove_oldest(unused.flatten().filter(|(_, id)| may_use(id)).collect(), owner)
+    }
+
+    /// Like [`Self::make_room`], for the partitions of a transaction. A broker can add them for the
+    /// producer, so the client is unknown. Only other IDs of the same owner are removed.
+    async fn make_room_for_partitions(&self, id: &str, partitions: &[(String, i32)]) -> bool {
+        let owner = self.runtime.step(id, |machine, _| machine.owner(id)).await;
+        let Ok(Some(owner)) = owner else { return false };
+        let _removing = self.removing.lock().await;
+        if self.budgets.admits_partitions(partitions, &owner) {
+            return true;
+        }
+        let unused = self.runtime.each(|machine| machine.unused_of(&owner)).into_iter().flatten();
+        self.remove_oldest(unused.flatten().filter(|(_, other)| **other != *id).collect(), &owner)
+    }
+
+    /// Removes the oldest of these transactional IDs for `owner`. Returns false if there are none.
+    fn remove_oldest(&self, mut unused: Vec<(TimestampMs, Arc<str>)>, owner: &Owner) -> bool {
         let removed_max = (unused.len() / REMOVED_DIVISOR).max(1);
         if unused.len() > removed_max {
             unused.select_nth_unstable(removed_max);
@@ -180,15 +197,25 @@ impl TransactionCoordinator {
     }
 
     /// Adds partitions to the producer's transaction. Starts a transaction if there is none. The
-    /// offsets of a group are a partition of `__consumer_offsets`.
+    /// offsets of a group are a partition of `__consumer_offsets`. If the owner of the ID is at its
+    /// limit, removes its unused IDs as [`TransactionCoordinator::init`] does.
     ///
     /// # Errors
     /// CONCURRENT_TRANSACTIONS while the last transaction ends; INVALID_PRODUCER_ID_MAPPING;
     /// PRODUCER_FENCED; POLICY_VIOLATION if the owner of the ID may hold no more memory;
     /// NETWORK_EXCEPTION as for [`TransactionCoordinator::end`].
     pub async fn add_partitions(&self, id: &str, add: AddPartitions) -> Result<(), ErrorCode> {
-        let added = done(self.ask(id, Request::AddPartitions(add)).await?);
-        added.map(|_| ()).inspect_err(|error| self.limit_warning.on_error(id, *error))
+        for _ in 0..ATTEMPTS_MAX {
+            let response = self.ask(id, Request::AddPartitions(add.clone())).await?;
+            if response != Response::Failed(ErrorCode::PolicyViolation)
+                || !self.make_room_for_partitions(id, &add.partitions).await
+            {
+                let added = done(response).map(|_| ());
+                return added.inspect_err(|error| self.limit_warning.on_error(id, *error));
+            }
+        }
+        self.limit_warning.on_error(id, ErrorCode::PolicyViolation);
+        Err(ErrorCode::ConcurrentTransactions)
     }
 
     /// Returns for each partition whether it belongs to the ongoing transaction: no error, or
