@@ -251,10 +251,10 @@ groups:
           runbook_url: file:///usr/share/doc/varve/monitoring.md#varvecertificateexpiring
 
       - alert: VarveAuditEventsDropped
-        expr: increase(varve_audit_dropped_total[15m]) > 0
+        expr: increase(varve_audit_dropped_changes_total[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: Broker {{ $labels.instance }} has dropped events of the audit log.
+          summary: Broker {{ $labels.instance }} has dropped administrative operations from the audit log.
           runbook_url: file:///usr/share/doc/varve/monitoring.md#varveauditeventsdropped
 
   - name: varve-tiering

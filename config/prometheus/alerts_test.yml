@@ -319,8 +319,8 @@ tests:
 
   - interval: 1m
     input_series:
-      - {series: 'varve_audit_dropped_total{cluster="c", instance="a"}', values: 0 5x20}
-      - {series: 'varve_audit_dropped_total{cluster="c", instance="b"}', values: 5x20}
+      - {series: 'varve_audit_dropped_changes_total{cluster="c", instance="a"}', values: 0 5x20}
+      - {series: 'varve_audit_dropped_changes_total{cluster="c", instance="b"}', values: 5x20}
     alert_rule_test: [{alertname: VarveAuditEventsDropped, eval_time: 0m, exp_alerts: []}]
     promql_expr_test:
       - expr: count without (alertname, alertstate) (ALERTS{alertname="VarveAuditEventsDropped", alertstate="firing"})

@@ -67,6 +67,8 @@ pub(crate) struct Audit {
     state: Mutex<State>,
     /// The events that the log lacks.
     dropped: AtomicU64,
+    /// Those of `dropped` that are administrative operations.
+    dropped_changes: AtomicU64,
     /// The size of the old files that newer ones have replaced.
     overwritten_bytes: AtomicU64,
 }
@@ -79,6 +81,8 @@ pub(crate) struct Lines {
     pub(crate) changes: Vec<String>,
     /// A line can stand for many events.
     event_count: u64,
+    /// The events of `changes`.
+    change_count: u64,
 }
 
 #[derive(Debug, Default)]
@@ -116,6 +120,7 @@ impl Audit {
         let user = if event.outcome == Outcome::Failed { "" } else { event.principal.as_str() };
         let own = state.pending_counts[index].get(user).copied().unwrap_or(0);
         if state.pending[index].len() + own >= 2 * PENDING_MAX {
+            self.dropped_changes.fetch_add(event.is_change().into(), Ordering::Relaxed);
             return self.on_dropped(1);
         }
         match state.pending_counts[index].get_mut(user) {
@@ -154,19 +159,21 @@ impl Audit {
             );
         }
         let changes = events.iter().filter(|(event, _)| event.is_change());
+        let change_count = changes.clone().map(|(_, tally)| tally.count.unsigned_abs()).sum();
         let changes = changes.map(|(event, tally)| line(event, tally)).collect();
         let event_count = events.iter().map(|(_, tally)| tally.count.unsigned_abs()).sum();
         events.retain(|(event, _)| event.is_denial());
         let recent = &mut self.state.lock().recent;
         recent.extend(events);
         trim_fairly(recent);
-        Lines { all: lines, changes, event_count }
+        Lines { all: lines, changes, event_count, change_count }
     }
 
     /// Notes the result of writing `lines`. Returns the error if it is a new one.
     pub(crate) fn on_written(&self, lines: &Lines, error: Option<String>) -> Option<String> {
         if error.is_some() {
             self.on_dropped(lines.event_count);
+            self.dropped_changes.fetch_add(lines.change_count, Ordering::Relaxed);
         }
         let mut state = self.state.lock();
         let previous = std::mem::replace(&mut state.error, error.clone());
@@ -213,6 +220,9 @@ impl Audit {
             "Events that the audit log lacks, because there were too many or its file failed.",
         );
         out.count(name, &[], self.dropped.load(Ordering::Relaxed));
+        let name = "varve_audit_dropped_changes_total";
+        out.family(name, Kind::Counter, "Administrative operations among the dropped events.");
+        out.count(name, &[], self.dropped_changes.load(Ordering::Relaxed));
         let name = "varve_audit_overwritten_bytes_total";
         out.family(name, Kind::Counter, "Bytes of old audit files that newer ones have replaced.");
         out.count(name, &[], self.overwritten_bytes.load(Ordering::Relaxed));
@@ -296,6 +306,7 @@ mod tests {
         let changes = audit.take_lines().changes;
         assert_eq!(changes.len(), PENDING_MAX + 1);
         assert!(changes[PENDING_MAX].contains("admin"));
+        assert_eq!(audit.dropped_changes.load(Ordering::Relaxed), PENDING_MAX as u64);
     }
 
     #[test]
@@ -331,7 +342,9 @@ mod tests {
         );
         assert_eq!(lines.changes, std::slice::from_ref(change));
         assert_eq!((audit.denials().len(), audit.take_lines().all.len()), (RECENT_MAX, 0));
+        assert_eq!(audit.dropped_changes.load(Ordering::Relaxed), 0);
         audit.on_written(&lines, Some("the disk is full".to_owned()));
+        assert_eq!(audit.dropped_changes.load(Ordering::Relaxed), 1);
         assert_eq!(audit.dropped.load(Ordering::Relaxed), PENDING_MAX as u64 + 7);
     }
 }
