@@ -42,6 +42,7 @@ const SETTINGS: &[Setting] = &[
     // It grows with the memory, because it limits what a batch may expand to.
     setting!(storage.compaction_bytes_max, Size::Stored(64), 100),
     setting!(memory.group_bytes_max, Size::Stored(224), 100),
+    setting!(memory.share_session_bytes_max, Size::Stored(32), 100),
     setting!(memory.producer_bytes_max, Size::Stored(200), 100),
     // The last commits of evicted IDs add as much again.
     setting!(memory.transaction_bytes_max, Size::Stored(64), 200),

@@ -366,6 +366,9 @@ settings! {
         /// Memory for the partitions in fetch sessions, 384 bytes each. When it is used up, further
         /// clients of the user with the most fetch without a session.
         fetch_session_bytes_max: ByteSize = ByteSize::mib(32);
+        /// Memory for share sessions, and for the partitions that share groups read on this broker.
+        /// When it is used up, the user with the most loses a session for another user.
+        share_session_bytes_max: ByteSize = ByteSize::mib(64);
         /// Memory for the members and the offsets of consumer groups. When it is used up, groups keep
         /// working, but cannot grow.
         group_bytes_max: ByteSize = ByteSize::mib(256);

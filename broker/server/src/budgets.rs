@@ -5,8 +5,6 @@ use varve_config::BrokerConfig;
 use varve_protocol::condition::{Condition, OwnerUsage, StateKind};
 use varve_runtime::metrics::{Exposition, Kind};
 
-/// The partitions of all share sessions. It allows 250 in each of Kafka's 2,000 sessions.
-const SHARE_PARTITIONS_MAX: u64 = 500_000;
 const TRANSACTION_BYTES_KEY: &str = "memory.transaction_bytes_max";
 
 /// Clones share the budgets.
@@ -23,8 +21,8 @@ pub struct StateBudgets {
     /// The bytes of fetch sessions.
     pub fetch_sessions: Budget,
     pub share_session_count: Budget,
-    /// The partitions of all share sessions.
-    pub share_partition_count: Budget,
+    /// The bytes of share sessions, and of the share partitions that they have started.
+    pub share_sessions: Budget,
 }
 
 impl StateBudgets {
@@ -39,7 +37,7 @@ impl StateBudgets {
             producers: Budget::new(memory.producer_bytes_max.0),
             fetch_sessions: Budget::new(memory.fetch_session_bytes_max.0),
             share_session_count: Budget::new(config.groups.share_sessions_max.into()),
-            share_partition_count: Budget::new(SHARE_PARTITIONS_MAX),
+            share_sessions: Budget::new(memory.share_session_bytes_max.0),
         }
     }
 
@@ -76,8 +74,7 @@ impl StateBudgets {
     }
 
     fn list(&self) -> Vec<NamedBudget<'_>> {
-        // Without `..`, a new budget does not compile until it is listed. The partitions of share
-        // sessions have no key that an operator could raise.
+        // Without `..`, a new budget does not compile until it is listed.
         let Self {
             groups,
             group_count,
@@ -86,7 +83,7 @@ impl StateBudgets {
             producers,
             fetch_sessions,
             share_session_count,
-            share_partition_count: _,
+            share_sessions,
         } = self;
         let table = [
             ("memory.group_bytes_max", StateKind::Groups, groups),
@@ -95,6 +92,7 @@ impl StateBudgets {
             ("transactions.ids_max", StateKind::Transactions, transactional_id_count),
             ("memory.fetch_session_bytes_max", StateKind::Sessions, fetch_sessions),
             ("groups.share_sessions_max", StateKind::Sessions, share_session_count),
+            ("memory.share_session_bytes_max", StateKind::Sessions, share_sessions),
             ("memory.producer_bytes_max", StateKind::Producers, producers),
         ];
         table.into_iter().map(|(key, state, budget)| NamedBudget { key, state, budget }).collect()

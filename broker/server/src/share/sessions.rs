@@ -4,7 +4,7 @@
 //! the member's records. The connection of its fetches is the sign of life. If that closes, the session ends unless
 //! a request arrives soon: franz-go cancels a fetch by closing its connection, and then acknowledges on another.
 //!
-//! A user who is alone may have all sessions and all their partitions. At a limit, the largest owner loses a session
+//! A user who is alone may have all sessions and all their memory. At a limit, the largest owner loses a session
 //! for a smaller one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +36,11 @@ pub(crate) const CLOSE: i32 = -1;
 const UNKNOWN_PARTITIONS_MAX: usize = 1_000;
 /// The windows whose dead letters one call resumes.
 const RESUMED_MAX: usize = 1_000;
+/// The estimated memory of a session without its names, and of each partition in it.
+const SESSION_BYTES: u64 = 1_024;
+const ENTRY_BYTES: u64 = 64;
+/// The estimated memory of a running [`SharePartition`] with its task, without the group's name.
+const PARTITION_BYTES: u64 = 4_096;
 
 /// A group and a partition.
 type Key = (Arc<str>, TopicIdPartition);
@@ -53,6 +58,12 @@ impl SessionId {
             group: group.into(),
             holder: format!("{}:{principal}{member}", principal.len()).into(),
         }
+    }
+
+    /// The memory of this session with so many partitions. Two maps contain its names.
+    fn session_bytes(&self, partition_count: usize) -> u64 {
+        let names = 2 * (self.group.len() + self.holder.len());
+        SESSION_BYTES + names as u64 + ENTRY_BYTES * partition_count as u64
     }
 }
 
@@ -81,9 +92,9 @@ struct Table {
     by_connection: BTreeMap<ConnectionId, BTreeSet<SessionId>>,
     /// The closed connections whose sessions have not ended yet.
     closed: BTreeSet<ConnectionId>,
-    /// Invariant: only `sessions` hold charges of these two budgets.
     session_budget: Budget,
-    partition_budget: Budget,
+    /// For `sessions` and `partitions`. A partition is charged to the owner of its first session.
+    byte_budget: Budget,
     /// Those whose tasks run. A partition outlives its sessions while it has locks or unstored changes.
     partitions: BTreeMap<Key, Arc<SharePartition>>,
     /// `None` after the shutdown.
@@ -97,14 +108,13 @@ struct Session {
     /// `None` until a fetch has found that this broker leads the partition.
     partitions: BTreeMap<TopicIdPartition, Option<Arc<SharePartition>>>,
     count: Charge,
-    /// Invariant: the number of `partitions`.
-    partition_count: Charge,
+    /// Invariant: [`SessionId::session_bytes`] for `partitions`.
+    bytes: Charge,
 }
 
 impl ShareLeader {
     pub(crate) fn new(context: ShareContext, budgets: &StateBudgets) -> Self {
-        let table =
-            Table::new(budgets.share_session_count.clone(), budgets.share_partition_count.clone());
+        let table = Table::new(budgets.share_session_count.clone(), budgets.share_sessions.clone());
         Self { context: Arc::new(context), table: Arc::new(Mutex::new(table)) }
     }
 
@@ -132,11 +142,10 @@ impl ShareLeader {
         name: TopicIdPartition,
         log: Result<PartitionHandle, ErrorCode>,
     ) -> Result<Arc<SharePartition>, ErrorCode> {
-        let Table { sessions, partitions, tasks, .. } = &mut *self.table.lock();
-        let session = sessions.get_mut(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
-        let owner = session.count.owner();
-        let slot = session.partitions.get_mut(&name);
-        let (slot, tasks) = slot.zip(tasks.as_mut()).ok_or(ErrorCode::NotLeaderOrFollower)?;
+        let mut table = self.table.lock();
+        let Table { sessions, partitions, tasks, .. } = &mut *table;
+        let slot = sessions.get_mut(id).and_then(|session| session.partitions.get_mut(&name));
+        let slot = slot.filter(|_| tasks.is_some()).ok_or(ErrorCode::NotLeaderOrFollower)?;
         slot.take_if(|partition| log.is_err() || partition.check().is_err())
             .inspect(|partition| partition.remove_session());
         let log = log?;
@@ -147,26 +156,32 @@ impl ShareLeader {
                 .filter(|partition| partition.check().is_ok() && partition.add_session())
                 .cloned()
         });
-        let partition = running.unwrap_or_else(|| self.start(key, owner, log, partitions, tasks));
-        Ok(Arc::clone(slot.insert(partition)))
+        if let Some(partition) = running {
+            return Ok(Arc::clone(slot.insert(partition)));
+        }
+        // Clients accept only a few errors for a partition. They repeat the fetch after this one.
+        let charge = table.charge_partition(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
+        let partition = self.start(&mut table, key, log, charge);
+        let session = table.sessions.get_mut(id).expect("an owner displaces only larger ones");
+        session.partitions.insert(name, Some(Arc::clone(&partition)));
+        Ok(partition)
     }
 
-    /// Starts a partition with one session.
+    /// Starts a partition with one session. The table must have its tasks.
     fn start(
         &self,
+        table: &mut Table,
         key: Key,
-        owner: &Owner,
         log: PartitionHandle,
-        running: &mut BTreeMap<Key, Arc<SharePartition>>,
-        tasks: &mut Tasks,
+        charge: Charge,
     ) -> Arc<SharePartition> {
         let context = Arc::clone(&self.context);
         let partition =
-            Arc::new(SharePartition::new(context, Arc::clone(&key.0), owner.clone(), log));
-        running.insert(key.clone(), Arc::clone(&partition));
-        tasks.spawn_critical(
+            Arc::new(SharePartition::new(context, Arc::clone(&key.0), charge.owner().clone(), log));
+        table.partitions.insert(key.clone(), Arc::clone(&partition));
+        table.tasks.as_mut().expect("the caller has checked it").spawn_critical(
             "share partition",
-            run(Arc::downgrade(&self.table), key, Arc::clone(&partition)),
+            run(Arc::downgrade(&self.table), key, Arc::clone(&partition), charge),
         );
         partition
     }
@@ -193,13 +208,17 @@ impl ShareLeader {
 
     /// They close again when they have nothing to do.
     pub(crate) fn open_windows(&self, windows: Vec<WindowName>) {
-        let Table { partitions, tasks: Some(tasks), .. } = &mut *self.table.lock() else { return };
+        let mut table = self.table.lock();
+        if table.tasks.is_none() {
+            return;
+        }
         for (window, log) in
             windows.iter().filter_map(|window| Some((window, self.context.log_of(window)?)))
         {
-            let key = (window.group_id.as_str().into(), log.partition());
-            if partitions.get(&key).is_none_or(|partition| partition.check().is_err()) {
-                self.start(key, &Owner::Unknown, log, partitions, tasks).remove_session();
+            let key: Key = (window.group_id.as_str().into(), log.partition());
+            if table.partitions.get(&key).is_none_or(|partition| partition.check().is_err()) {
+                let charge = table.byte_budget.hold(&Owner::Unknown, partition_bytes(&key.0));
+                self.start(&mut table, key, log, charge).remove_session();
             }
         }
     }
@@ -256,13 +275,13 @@ impl ShareLeader {
 }
 
 impl Table {
-    fn new(session_budget: Budget, partition_budget: Budget) -> Self {
+    fn new(session_budget: Budget, byte_budget: Budget) -> Self {
         Self {
             sessions: BTreeMap::new(),
             by_connection: BTreeMap::new(),
             closed: BTreeSet::new(),
             session_budget,
-            partition_budget,
+            byte_budget,
             partitions: BTreeMap::new(),
             tasks: Some(Tasks::new()),
         }
@@ -298,7 +317,7 @@ impl Table {
                     return Err(ErrorCode::ShareSessionLimitReached);
                 }
                 let owner = session.count.owner().clone();
-                self.make_room(&self.partition_budget.clone(), &owner, added as u64)?;
+                self.make_room(&self.byte_budget.clone(), &owner, ENTRY_BYTES * added as u64)?;
             }
             if request.is_fetch || has_lost_connection {
                 self.move_to(id, request.connection);
@@ -317,7 +336,7 @@ impl Table {
                 .flatten()
                 .inspect(|partition| partition.remove_session());
         }
-        session.partition_count.set(session.partitions.len() as u64);
+        session.bytes.set(id.session_bytes(session.partitions.len()));
         let mut names: Vec<_> = session.partitions.keys().copied().collect();
         let first = (session.next_epoch.unsigned_abs() as usize).checked_rem(names.len());
         names.rotate_left(first.unwrap_or(0));
@@ -329,22 +348,30 @@ impl Table {
         // The member keeps its locks, also if its old connection closes later (KAFKA-19950).
         self.remove(id);
         let owner = &request.owner;
-        let added = request.added.len() as u64;
-        if !self.session_budget.has_room(1) || !self.partition_budget.has_room(added) {
+        let bytes = id.session_bytes(request.added.len());
+        if !self.session_budget.has_room(1) || !self.byte_budget.has_room(bytes) {
             self.close_disconnected(owner);
         }
         self.make_room(&self.session_budget.clone(), owner, 1)?;
-        self.make_room(&self.partition_budget.clone(), owner, added)?;
+        self.make_room(&self.byte_budget.clone(), owner, bytes)?;
         self.by_connection.entry(request.connection).or_default().insert(id.clone());
         let session = Session {
             connection: request.connection,
             next_epoch: OPEN,
             partitions: BTreeMap::new(),
             count: self.session_budget.hold(owner, 1),
-            partition_count: self.partition_budget.hold(owner, 0),
+            bytes: self.byte_budget.hold(owner, 0),
         };
         self.sessions.insert(id.clone(), session);
         Ok(())
+    }
+
+    /// Charges a partition that a session starts. `None` if its owner gets no more memory.
+    fn charge_partition(&mut self, id: &SessionId) -> Option<Charge> {
+        let owner = self.sessions.get(id)?.count.owner().clone();
+        let bytes = partition_bytes(&id.group);
+        self.make_room(&self.byte_budget.clone(), &owner, bytes).ok()?;
+        Some(self.byte_budget.hold(&owner, bytes))
     }
 
     /// Ends the sessions of an owner whose connections are closed.
@@ -370,7 +397,10 @@ impl Table {
                 self.sessions.iter().filter(|(_, session)| *session.count.owner() == larger);
             let mut owned: Vec<(usize, SessionId)> =
                 owned.map(|(id, session)| (session.partitions.len(), id.clone())).collect();
-            assert!(!owned.is_empty(), "only sessions hold charges");
+            if owned.is_empty() {
+                // The larger owner has only partitions, which end soon after their last session.
+                return Err(ErrorCode::ShareSessionLimitReached);
+            }
             owned.sort_by_key(|(partition_count, _)| *partition_count);
             while !budget.has_room(amount)
                 && budget.held_by(&larger) > own
@@ -421,8 +451,13 @@ impl Table {
     }
 }
 
-async fn run(table: Weak<Mutex<Table>>, key: Key, partition: Arc<SharePartition>) {
+fn partition_bytes(group: &str) -> u64 {
+    PARTITION_BYTES + group.len() as u64
+}
+
+async fn run(table: Weak<Mutex<Table>>, key: Key, partition: Arc<SharePartition>, charge: Charge) {
     partition.run().await;
+    drop(charge);
     let Some(table) = table.upgrade() else { return };
     let partitions = &mut table.lock().partitions;
     if partitions.get(&key).is_some_and(|current| Arc::ptr_eq(current, &partition)) {
@@ -461,16 +496,36 @@ mod tests {
     /// Regression: one user could keep all sessions, or all their partitions.
     #[tokio::test]
     async fn the_largest_owner_loses_a_session_for_another() {
-        for (sessions_max, partitions_max) in [(2, 100), (100, 10)] {
-            let mut table = Table::new(Budget::new(sessions_max), Budget::new(partitions_max));
+        let bytes = |partition_count| {
+            SessionId::new("group", "User:bob", "a").session_bytes(partition_count)
+        };
+        for (sessions_max, bytes_max) in [(2, 100 * bytes(5)), (100, 2 * bytes(5))] {
+            let mut table = Table::new(Budget::new(sessions_max), Budget::new(bytes_max));
             let opened = ["a", "b", "c"].map(|member| open(&mut table, "User:bob", member, 5));
             assert_eq!(opened, [true, true, false]);
             assert!(open(&mut table, "User:ann", "a", 1));
             assert!(!open(&mut table, "User:bob", "c", 5));
-            assert_eq!(table.partition_budget.usage().held, 6);
+            assert_eq!(table.byte_budget.usage().held, bytes(5) + bytes(1));
             table.close_all(ConnectionId(1));
             assert_eq!(table.session_budget.usage().held, 0);
-            assert_eq!(table.partition_budget.usage().held, 0);
+            assert_eq!(table.byte_budget.usage().held, 0);
         }
+    }
+
+    /// Regression: each group that a user invented started a task for each partition, at no charge.
+    #[tokio::test]
+    async fn running_partitions_are_charged() {
+        let id = |user| SessionId::new("group", user, "a");
+        let bytes_max = 3 * id("User:bob").session_bytes(1) + 2 * partition_bytes("group");
+        let mut table = Table::new(Budget::new(100), Budget::new(bytes_max));
+        assert!(open(&mut table, "User:bob", "a", 1));
+        let charges = [(); 3].map(|()| table.charge_partition(&id("User:bob")));
+        assert_eq!(charges.each_ref().map(Option::is_some), [true, true, false]);
+
+        assert!(open(&mut table, "User:ann", "a", 1));
+        assert!(table.charge_partition(&id("User:ann")).is_none());
+        assert!(!table.sessions.contains_key(&id("User:bob")));
+        drop(charges);
+        assert!(table.charge_partition(&id("User:ann")).is_some());
     }
 }

@@ -240,6 +240,7 @@ static EFFECTS: &[Effect] = &[
         disconnected_member,
         ("removed", "kept"),
     ),
+    effect(&[("memory.share_session_bytes_max", "2000")], second_share_session, ("0", "133")),
     effect(&[("groups.share_sessions_max", "1")], second_share_session, ("0", "133")),
     effect(&[("groups.offsets_partitions", "3")], offsets_partitions, ("2", "3")),
     effect(&[("groups.offset_metadata_bytes_max", "\"1KiB\"")], long_metadata, ("0", "12")),
