@@ -18,6 +18,8 @@ const PLAIN_CONNECTION: ByteSize = ByteSize::kib(8);
 const TLS_CONNECTION: ByteSize = ByteSize::kib(40);
 /// A TLS connection with the largest frame before a login.
 const LOGIN: ByteSize = ByteSize::kib(104);
+/// So that buffers for decompression take about a sixteenth of the memory.
+const MEMORY_PER_VALIDATION: ByteSize = ByteSize::mib(512);
 
 macro_rules! setting {
     ($section:ident.$key:ident, $size:expr, $cost_percent:literal) => {
@@ -161,6 +163,16 @@ impl MemoryConfig {
         LOGINS.within(self.bytes_max).as_usize() / LOGIN.as_usize()
     }
 
+    /// How many Produce requests may decompress much at once. Each can use twice what a batch
+    /// expands to.
+    #[must_use]
+    pub fn validations_max(&self) -> usize {
+        match self.bytes_max.as_usize() {
+            0 => usize::MAX,
+            total => (total / MEMORY_PER_VALIDATION.as_usize()).max(2),
+        }
+    }
+
     /// The limit for the decoded arrays of one request, and for its items. From 2 GiB on, that is half a
     /// million items, and more than a hundred thousand partitions.
     #[must_use]
@@ -231,6 +243,13 @@ mod tests {
     fn a_small_broker_decodes_smaller_requests() {
         let mib = |total_mib| load(total_mib, "").memory.decoded_bytes_max() >> 20;
         assert_eq!([512, 2_048, 65_536].map(mib), [7, 32, 32]);
+    }
+
+    /// Regression: on a machine with 64 processors, a small broker decompressed 64 batches at once.
+    #[test]
+    fn a_small_broker_decompresses_few_batches_at_once() {
+        let count = |total_mib| load(total_mib, "").memory.validations_max();
+        assert_eq!([512, 2_048, 16_384].map(count), [2, 4, 32]);
     }
 
     #[test]
