@@ -20,6 +20,11 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// A thread reuses its zstd contexts, unless a frame with a large window made them larger than
 /// this.
 const KEPT_CONTEXT_BYTES_MAX: usize = 16 << 20;
+/// From this level on, zstd's two tables can have more than 2^[`TABLE_LOG_MAX`] entries. At level 22,
+/// they would take 256 MiB for an input of 16 MiB.
+const LARGE_TABLES_LEVEL_MIN: i32 = 10;
+/// 8 MiB for a table. zstd itself chooses no more for an input of up to 1 MiB.
+const TABLE_LOG_MAX: u32 = 21;
 
 /// Limits for the output of decompression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -210,12 +215,25 @@ thread_local! {
     static DECOMPRESS_CONTEXT: Cell<Option<DCtx<'static>>> = const { Cell::new(None) };
 }
 
-fn zstd(level: Option<i32>, input: &[u8]) -> Vec<u8> {
+/// Prepares a context for an input of this size.
+fn zstd_context(level: Option<i32>, input_bytes: usize) -> CCtx<'static> {
     let mut context = COMPRESS_CONTEXT.take().unwrap_or_default();
     let level = level.unwrap_or(zstd_safe::CLEVEL_DEFAULT).clamp(-7, 22);
+    let is_large = level >= LARGE_TABLES_LEVEL_MIN && input_bytes > 1 << 20;
+    // With 0, the level decides.
+    let table_log = if is_large { TABLE_LOG_MAX } else { 0 };
+    for parameter in [
+        CParameter::CompressionLevel(level),
+        CParameter::HashLog(table_log),
+        CParameter::ChainLog(table_log),
+    ] {
+        context.set_parameter(parameter).expect("the parameter is within zstd's range");
+    }
     context
-        .set_parameter(CParameter::CompressionLevel(level))
-        .expect("the level is within zstd's range");
+}
+
+fn zstd(level: Option<i32>, input: &[u8]) -> Vec<u8> {
+    let mut context = zstd_context(level, input.len());
     let mut out = Vec::with_capacity(zstd_safe::compress_bound(input.len()));
     context.compress2(&mut out, input).expect("the output holds compress_bound of the input");
     if context.sizeof() <= KEPT_CONTEXT_BYTES_MAX {
@@ -290,4 +308,19 @@ impl Drop for ZstdStream<'_> {
 
 fn zstd_malformed(code: zstd_safe::ErrorCode) -> DecompressError {
     DecompressError::malformed(Compression::Zstd, zstd_safe::get_error_name(code))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: the owner of a topic could make the broker allocate 256 MiB for one batch.
+    #[test]
+    fn a_high_level_of_zstd_needs_little_memory() {
+        let input = vec![0; 8 << 20];
+        let mut context = zstd_context(Some(22), input.len());
+        let mut out: Vec<u8> = Vec::with_capacity(zstd_safe::compress_bound(input.len()));
+        context.compress2(&mut out, &input).unwrap();
+        assert!(context.sizeof() < 24 << 20, "{}", context.sizeof());
+    }
 }
