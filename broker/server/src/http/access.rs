@@ -10,7 +10,9 @@ use varve_net::listener::PeerCertificate;
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::codec::Secret;
 
-use crate::security::{Caller, Entrance, Evidence, Gate, Principal, Proof, Refusal, Security};
+use crate::security::{
+    AuthPolicy, Authentication, Caller, Gate, Principal, Proof, Refusal, Security,
+};
 
 const NEEDS: &str = "Describe Cluster. Shows the names with Describe Topic and Describe Group";
 
@@ -29,42 +31,42 @@ pub(super) struct Admitted {
 }
 
 impl Visitor {
-    pub(super) fn entrance(&self, config: &BrokerConfig) -> Entrance {
-        Entrance::of_http(config, self.address, self.certificate.is_some())
+    pub(super) fn auth_policy(&self, config: &BrokerConfig) -> AuthPolicy {
+        AuthPolicy::of_http(config, self.address, self.certificate.is_some())
     }
 
     /// Admits this visitor by the credentials of a form, by its header `Authorization`, by its
     /// certificate, or as the anonymous `client`. `None` if it has to log in.
     pub(super) async fn enter(
         &self,
-        entrance: Entrance,
+        auth_policy: AuthPolicy,
         client: &Caller,
         form: Option<Credentials>,
     ) -> Result<Option<Admitted>, Refusal> {
         let security = &client.security;
-        let admit = |evidence: Evidence<'_>, proof: &Proof| {
-            let caller = entrance.admit(client, "HTTP", evidence)?;
+        let admit = |authentication: Authentication<'_>, proof: &Proof| {
+            let caller = auth_policy.admit(client, "HTTP", authentication)?;
             Some(Admitted { caller, proof: proof.clone() })
         };
         let header = || self.authorization.as_ref().map(Credentials::parse);
-        let chain = self.certificate.as_ref().filter(|_| entrance.accepts_certificates);
+        let chain = self.certificate.as_ref().filter(|_| auth_policy.accepts_certificates);
         let admitted = match form.map(Ok).or_else(header) {
-            Some(Ok(Credentials::Password { user, password })) if entrance.accepts_passwords => {
+            Some(Ok(Credentials::Password { user, password })) if auth_policy.accepts_passwords => {
                 let checked = security.check_password(&user, password, self.address).await;
-                checked.map(|proof| admit(Evidence::Password(&proof), &proof))
+                checked.map(|proof| admit(Authentication::Password(&proof), &proof))
             }
-            Some(Ok(Credentials::Token(token))) if entrance.accepts_tokens => {
+            Some(Ok(Credentials::Token(token))) if auth_policy.accepts_tokens => {
                 let checked = security.check_token(&String::from_utf8_lossy(token.expose())).await;
-                checked.map(|proof| admit(Evidence::Token(&proof), &proof))
+                checked.map(|proof| admit(Authentication::Token(&proof), &proof))
             }
             Some(Ok(_)) => Err(Refusal::new("", "no listener accepts such a login")),
             Some(Err(refusal)) => Err(refusal),
             None => match chain {
                 Some(chain) => {
                     let checked = security.check_certificate(chain);
-                    checked.map(|proof| admit(Evidence::Certificate(&proof), &proof))
+                    checked.map(|proof| admit(Authentication::Certificate(&proof), &proof))
                 }
-                None => Ok(admit(Evidence::None, &Proof::default())),
+                None => Ok(admit(Authentication::None, &Proof::default())),
             },
         };
         admitted.inspect_err(|refusal| client.on_refused("HTTP", refusal))
@@ -85,9 +87,9 @@ impl Viewer {
     ) -> Result<Self, Rejection> {
         let client = Caller::anonymous(&security, "http".into(), visitor.address);
         // `http.tls.client_ca` lets monitoring use certificates, also if no listener accepts them.
-        let entrance =
-            Entrance { accepts_certificates: true, ..visitor.entrance(&security.config) };
-        match visitor.enter(entrance, &client, None).await {
+        let auth_policy =
+            AuthPolicy { accepts_certificates: true, ..visitor.auth_policy(&security.config) };
+        match visitor.enter(auth_policy, &client, None).await {
             Ok(Some(admitted)) => Self::of(Arc::new(admitted.caller)),
             Ok(None) => Err(login_required()),
             Err(refusal) => Err((StatusCode::UNAUTHORIZED, refusal.reason)),

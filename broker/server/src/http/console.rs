@@ -20,7 +20,7 @@ use super::monitored_broker::MonitoredBroker;
 use super::tunnel;
 use crate::broker::Broker;
 use crate::overview::ClusterOverview;
-use crate::security::{CONSOLE_LISTENER, Caller, Entrance, Gate, Principal, Proof};
+use crate::security::{AuthPolicy, CONSOLE_LISTENER, Caller, Gate, Principal, Proof};
 
 /// The broker, for one request to the console.
 #[derive(Clone)]
@@ -68,8 +68,8 @@ impl ConsoleAccess {
     /// The console accepts what a listener would accept from this visitor.
     #[must_use]
     pub fn methods(&self) -> LoginMethods {
-        let entrance = self.entrance();
-        LoginMethods { password: entrance.accepts_passwords, token: entrance.accepts_tokens }
+        let auth_policy = self.auth_policy();
+        LoginMethods { password: auth_policy.accepts_passwords, token: auth_policy.accepts_tokens }
     }
 
     /// # Errors
@@ -88,18 +88,18 @@ impl ConsoleAccess {
         self.enter(None).await
     }
 
-    fn entrance(&self) -> Entrance {
+    fn auth_policy(&self) -> AuthPolicy {
         let http = &self.broker.config.http;
         let is_wanted =
             http.console != "auto" || http.bind.is_some_and(|address| address.ip().is_loopback());
-        let entrance = self.visitor.entrance(&self.broker.config);
-        Entrance { accepts_anonymous: entrance.accepts_anonymous && is_wanted, ..entrance }
+        let auth_policy = self.visitor.auth_policy(&self.broker.config);
+        AuthPolicy { accepts_anonymous: auth_policy.accepts_anonymous && is_wanted, ..auth_policy }
     }
 
     async fn enter(&self, form: Option<Credentials>) -> Result<Option<ConsoleUser>, String> {
         let client =
             Caller::anonymous(&self.broker.security, CONSOLE_LISTENER.into(), self.visitor.address);
-        match self.visitor.enter(self.entrance(), &client, form).await {
+        match self.visitor.enter(self.auth_policy(), &client, form).await {
             Ok(admitted) => Ok(admitted.map(|admitted| self.user_of(admitted))),
             Err(refusal) => Err(refusal.reason),
         }

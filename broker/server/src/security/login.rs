@@ -11,9 +11,9 @@ use varve_protocol::error_code::ErrorCode;
 use varve_runtime::clock;
 use varve_sabotage::{self as sabotage, Sabotage};
 
+use super::auth_policy::{AuthPolicy, Authentication};
 use super::authority::{Proof, Refusal};
 use super::caller::Caller;
-use super::entrance::{Entrance, Evidence};
 use super::mechanism::{Mechanism, Progress, Step};
 
 /// A failure is reported after this time, as in Kafka. That slows down guessing.
@@ -23,7 +23,7 @@ const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Login {
-    entrance: Entrance,
+    auth_policy: AuthPolicy,
     mechanisms: Vec<Mechanism>,
     certificate: PeerCertificate,
     /// Anonymous until the client has proven a name.
@@ -77,14 +77,15 @@ impl Login {
         anonymous: Caller,
         certificate: PeerCertificate,
     ) -> Self {
-        let entrance = Entrance::of_listener(listener);
-        let chain = certificate.as_ref().filter(|_| entrance.accepts_certificates);
+        let auth_policy = AuthPolicy::of_listener(listener);
+        let chain = certificate.as_ref().filter(|_| auth_policy.accepts_certificates);
         let mut stage = Stage::Start;
         let admitted =
             match chain.map(|chain| anonymous.security.check_certificate(chain)).transpose() {
                 Ok(proof) => {
-                    let evidence = proof.as_ref().map_or(Evidence::None, Evidence::Certificate);
-                    entrance.admit(&anonymous, "certificate", evidence)
+                    let authentication =
+                        proof.as_ref().map_or(Authentication::None, Authentication::Certificate);
+                    auth_policy.admit(&anonymous, "certificate", authentication)
                 }
                 Err(refusal) => {
                     anonymous.on_refused("certificate", &refusal);
@@ -93,7 +94,7 @@ impl Login {
                 }
             };
         Self {
-            entrance,
+            auth_policy,
             mechanisms: Mechanism::of_listener(listener),
             certificate,
             is_admitted: admitted.is_some(),
@@ -106,7 +107,7 @@ impl Login {
     /// The login of a console user, which another broker may have checked.
     pub(crate) fn of_console(caller: Arc<Caller>) -> Self {
         Self {
-            entrance: Entrance::default(),
+            auth_policy: AuthPolicy::default(),
             mechanisms: Vec::new(),
             certificate: None,
             caller,
@@ -262,11 +263,11 @@ impl Login {
             return Err(Refusal::new(&proof.user, "a connection cannot change its user"));
         }
         let lifetime = self.caller.security.lifetime(&proof);
-        let evidence = match mechanism {
-            Mechanism::Plain | Mechanism::Scram(_) => Evidence::Password(&proof),
-            Mechanism::OAuthBearer => Evidence::Token(&proof),
+        let authentication = match mechanism {
+            Mechanism::Plain | Mechanism::Scram(_) => Authentication::Password(&proof),
+            Mechanism::OAuthBearer => Authentication::Token(&proof),
         };
-        let admitted = self.entrance.admit(&self.caller, mechanism.name(), evidence);
+        let admitted = self.auth_policy.admit(&self.caller, mechanism.name(), authentication);
         let refuse = || Refusal::new(&proof.user, "the listener does not accept such a login");
         self.caller = Arc::new(admitted.ok_or_else(refuse)?);
         let renewed_at = self.session.take().and_then(|old| old.renewed_at);

@@ -1,6 +1,6 @@
 //! Who a client is, and what it may do.
 //!
-//! - `authority`: what all connections share. `entrance`: who is admitted.
+//! - `authority`: what all connections share. `auth_policy`: who is admitted.
 //! - `login`: the SASL states of one connection. `mechanism`: the steps of PLAIN, SCRAM and
 //!   OAUTHBEARER. `token`: verifies JWTs. `provider`: fetches their keys. `subject`: maps
 //!   certificates to users.
@@ -9,9 +9,9 @@
 //! - `audit`: logins, denials and changes.
 
 mod audit;
+mod auth_policy;
 mod authority;
 mod caller;
-mod entrance;
 mod gate;
 mod login;
 mod mechanism;
@@ -22,9 +22,9 @@ mod tenants;
 mod token;
 
 pub(crate) use audit::Audit;
+pub(crate) use auth_policy::{AuthPolicy, Authentication};
 pub(crate) use authority::{AclMode, Proof, Refusal, Security, SecurityFiles};
 pub(crate) use caller::{CONSOLE_LISTENER, Caller, Principal, QuotaReservation, quota_client_id};
-pub(crate) use entrance::{Entrance, Evidence};
 pub(crate) use gate::{Denial, Gate};
 pub(crate) use login::{Login, SaslReply};
 pub(crate) use provider::Provider;

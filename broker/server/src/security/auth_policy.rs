@@ -1,6 +1,6 @@
-//! Who may enter a broker: through a listener, the HTTP port or the console.
+//! The authentication methods that a listener, the HTTP port or the console accepts.
 //!
-//! [`Entrance::admit`] is the only function that logs a client in, or serves one without a login.
+//! [`AuthPolicy::admit`] is the only function that logs a client in, or serves one without a login.
 //! ACLs apply after it. So `User:*` includes no client that the listeners would reject.
 
 use std::net::IpAddr;
@@ -11,9 +11,9 @@ use varve_config::{BrokerConfig, KafkaListenerConfig};
 use super::authority::Proof;
 use super::caller::Caller;
 
-/// The logins that one entrance accepts. The default admits nobody.
+/// The logins that one listener or HTTP path accepts. The default admits nobody.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Entrance {
+pub(crate) struct AuthPolicy {
     pub(crate) accepts_passwords: bool,
     pub(crate) accepts_tokens: bool,
     pub(crate) accepts_certificates: bool,
@@ -22,14 +22,14 @@ pub(crate) struct Entrance {
 
 /// How a client has proven its name.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Evidence<'a> {
+pub(crate) enum Authentication<'a> {
     None,
     Password(&'a Proof),
     Token(&'a Proof),
     Certificate(&'a Proof),
 }
 
-impl Entrance {
+impl AuthPolicy {
     pub(super) fn of_listener(listener: &KafkaListenerConfig) -> Self {
         Self {
             accepts_passwords: listener.accepts_passwords(),
@@ -59,24 +59,24 @@ impl Entrance {
         all
     }
 
-    /// Who `client` is from now on. `None` if this entrance does not accept the evidence. `method`
+    /// Who `client` is from now on. `None` if this policy does not accept the authentication. `method`
     /// names the login in the audit log.
     pub(crate) fn admit(
         self,
         client: &Caller,
         method: &'static str,
-        evidence: Evidence<'_>,
+        authentication: Authentication<'_>,
     ) -> Option<Caller> {
-        let proof = match evidence {
-            Evidence::None if self.accepts_anonymous => {
+        let proof = match authentication {
+            Authentication::None if self.accepts_anonymous => {
                 let listener = Arc::clone(&client.listener);
                 let mut admitted = Caller::anonymous(&client.security, listener, client.host);
                 admitted.tenant.clone_from(&client.tenant);
                 return Some(admitted);
             }
-            Evidence::Password(proof) if self.accepts_passwords => proof,
-            Evidence::Token(proof) if self.accepts_tokens => proof,
-            Evidence::Certificate(proof) if self.accepts_certificates => proof,
+            Authentication::Password(proof) if self.accepts_passwords => proof,
+            Authentication::Token(proof) if self.accepts_tokens => proof,
+            Authentication::Certificate(proof) if self.accepts_certificates => proof,
             _ => return None,
         };
         Some(client.log_in(method, proof))
@@ -96,8 +96,8 @@ mod tests {
             let security = Arc::new(Security::new(Arc::default(), metadata, <_>::default(), 1));
             let host = IpAddr::from([10, 0, 0, 1]);
             let client = Caller::connected(&security, "kafka".into(), host);
-            let entrance = Entrance::of_listener(&security.config.listeners.kafka);
-            let admitted = entrance.admit(&client, "test", Evidence::None).unwrap();
+            let auth_policy = AuthPolicy::of_listener(&security.config.listeners.kafka);
+            let admitted = auth_policy.admit(&client, "test", Authentication::None).unwrap();
             assert!(Arc::ptr_eq(&admitted.tenant.unwrap(), &security.tenants.of_address(host)));
         });
     }
@@ -107,7 +107,7 @@ mod tests {
         let local = IpAddr::from([127, 0, 0, 1]);
         let remote = IpAddr::from([10, 0, 0, 1]);
         let is_open = |config: &BrokerConfig| {
-            [local, remote].map(|host| Entrance::of_http(config, host, false).accepts_anonymous)
+            [local, remote].map(|host| AuthPolicy::of_http(config, host, false).accepts_anonymous)
         };
         let mut config = BrokerConfig::default();
         config.listeners.kafka.bind.set_ip(local);
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(is_open(&config), [true, false]);
 
         config.listeners.kafka.tls.client_ca = Some("ca.pem".into());
-        assert!(!Entrance::of_http(&config, remote, false).accepts_passwords);
-        assert!(Entrance::of_http(&config, remote, true).accepts_passwords);
+        assert!(!AuthPolicy::of_http(&config, remote, false).accepts_passwords);
+        assert!(AuthPolicy::of_http(&config, remote, true).accepts_passwords);
     }
 }
