@@ -15,14 +15,16 @@ use varve_harness::connection::{
 use varve_harness::scenarios::hostile;
 use varve_harness::secured::ADMIN;
 use varve_protocol::acl::{Operation, Resource, ResourceType};
+use varve_protocol::messages::add_partitions_to_txn::AddPartitionsToTxnTopic;
 use varve_protocol::messages::fetch::ForgottenTopic;
 use varve_protocol::messages::join_group::JoinGroupRequestProtocol;
 use varve_protocol::messages::offset_fetch::OffsetFetchRequestGroup;
 use varve_protocol::messages::produce::PartitionProduceData;
 use varve_protocol::messages::sync_group::SyncGroupRequestAssignment;
 use varve_protocol::messages::{
-    FetchRequest, FindCoordinatorRequest, InitProducerIdRequest, JoinGroupRequest,
-    JoinGroupResponse, ListTransactionsRequest, OffsetFetchRequest, SyncGroupRequest,
+    AddPartitionsToTxnRequest, FetchRequest, FindCoordinatorRequest, InitProducerIdRequest,
+    JoinGroupRequest, JoinGroupResponse, ListTransactionsRequest, OffsetFetchRequest,
+    SyncGroupRequest,
 };
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 
@@ -171,6 +173,37 @@ fn groups_and_transactions_are_limited_in_bytes() {
         let remedies = ["and memory.group_bytes_max", "and memory.transaction_bytes_max"];
         remedies.iter().all(|remedy| log.contains(remedy)).then_some(())
     });
+}
+
+/// Regression: the IDs of Flink's old checkpoints left no room for a large transaction.
+#[test]
+fn a_transaction_displaces_unused_ids() {
+    let mut tenant = Tenant::start(&[("memory.transaction_bytes_max", "\"128KiB\"")]);
+    let topic = "t".repeat(200);
+    tenant.admin.create_topic(&topic, 200, &[]).unwrap();
+    let id = |number: usize| format!("{number:01000}");
+    let init = |number| InitProducerIdRequest {
+        transactional_id: Some(id(number)),
+        transaction_timeout_ms: 60_000,
+        ..Default::default()
+    };
+    for number in 0..40 {
+        let call =
+            |connection: &mut Connection| connection.call(4, &init(number)).unwrap().error_code;
+        assert_eq!(when_loaded(&mut tenant.admin, 1, call), 0);
+    }
+    let producer = tenant.admin.call(4, &init(39)).unwrap();
+    let topic = AddPartitionsToTxnTopic { name: topic, partitions: (0..200).collect() };
+    let request = AddPartitionsToTxnRequest {
+        v3_and_below_transactional_id: id(39),
+        v3_and_below_producer_id: producer.producer_id,
+        v3_and_below_producer_epoch: producer.producer_epoch,
+        v3_and_below_topics: vec![topic],
+        ..Default::default()
+    };
+    let response = tenant.admin.call(3, &request).unwrap();
+    let results = &response.results_by_topic_v3_and_below[0].results_by_partition;
+    assert_eq!(results[0].partition_error_code, 0);
 }
 
 #[test]
