@@ -16,6 +16,9 @@ const FIXED_MIB: u64 = 80;
 
 const PLAIN_CONNECTION: ByteSize = ByteSize::kib(8);
 const TLS_CONNECTION: ByteSize = ByteSize::kib(40);
+/// A QUIC connection and each of its streams count as a connection. The first covers the smallest
+/// send window, and a stream the smallest receive window.
+const QUIC_CONNECTION: ByteSize = ByteSize(TLS_CONNECTION.0 + MemoryConfig::QUIC_WINDOW_MIN.0);
 /// A TLS connection with the largest frame before a login.
 const LOGIN: ByteSize = ByteSize::kib(104);
 /// So that buffers for decompression take about a sixteenth of the memory.
@@ -41,6 +44,8 @@ const SETTINGS: &[Setting] = &[
     // Waiting buffers add an eighth.
     setting!(memory.replication_bytes_max, Size::Transient(64, 64), 113),
     setting!(memory.fetch_session_bytes_max, Size::Transient(32, 32), 100),
+    // It grows with the memory, because a QUIC connection keeps its windows until it closes.
+    setting!(memory.window_bytes_max, Size::Stored(32), 100),
     // It grows with the memory, because it limits what a batch may expand to.
     setting!(storage.compaction_bytes_max, Size::Stored(64), 100),
     setting!(memory.group_bytes_max, Size::Stored(224), 100),
@@ -53,7 +58,7 @@ const SETTINGS: &[Setting] = &[
     setting!(memory.shard_queue_bytes_max, Size::Transient(64, 64), 0),
 ];
 
-const CONNECTIONS: Size = Size::Transient(240, 400);
+const CONNECTIONS: Size = Size::Transient(208, 400);
 const LOGINS: Size = Size::Transient(128, 416);
 const UNREAD_HTTP: Size = Size::Transient(16, 128);
 const TIERING: Size = Size::Transient(64, 128);
@@ -151,12 +156,21 @@ impl BrokerConfig {
     }
 
     fn connection_size(&self) -> ByteSize {
-        let has_tls = self.listeners.for_clients().any(|(_, listener)| listener.tls.cert.is_some());
-        if has_tls { TLS_CONNECTION } else { PLAIN_CONNECTION }
+        let listeners = || self.listeners.for_clients().map(|(_, listener)| listener);
+        if listeners().any(|listener| listener.quic) {
+            QUIC_CONNECTION
+        } else if listeners().any(|listener| listener.tls.cert.is_some()) {
+            TLS_CONNECTION
+        } else {
+            PLAIN_CONNECTION
+        }
     }
 }
 
 impl MemoryConfig {
+    /// What a QUIC connection may buffer in each direction without `memory.window_bytes_max`.
+    pub const QUIC_WINDOW_MIN: ByteSize = ByteSize::kib(64);
+
     /// How many connections without a login fit, on all ports together.
     #[must_use]
     pub fn logins_max(&self) -> usize {
@@ -212,9 +226,10 @@ mod tests {
     #[test]
     fn the_sum_of_all_budgets_fits() {
         for total_mib in (SMALLEST_MIB..5_000).chain([24 << 10, 1 << 20]) {
-            for cert in [None, Some("broker.pem".into())] {
+            for (has_tls, has_quic) in [(false, false), (true, false), (true, true)] {
                 let mut config = BrokerConfig::default();
-                config.listeners.kafka.tls.cert = cert;
+                config.listeners.kafka.tls.cert = has_tls.then(|| "broker.pem".into());
+                config.listeners.kafka.quic = has_quic;
                 config.memory.bytes_max = ByteSize::mib(total_mib);
                 config.divide_memory(|_| false);
                 assert_eq!(config.overcommitted_memory(), None, "{total_mib} MiB");

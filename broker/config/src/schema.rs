@@ -363,6 +363,9 @@ settings! {
         response_bytes_max: ByteSize = ByteSize::mib(64);
         /// Memory for data from other brokers: replicated records and forwarded requests.
         replication_bytes_max: ByteSize = ByteSize::mib(64);
+        /// Memory for buffers that make connections of clients faster: the windows of QUIC, and bytes
+        /// that TLS reads ahead. When it is used up, further connections are slower.
+        window_bytes_max: ByteSize = ByteSize::mib(64);
         /// Memory for the partitions in fetch sessions, 384 bytes each. When it is used up, further
         /// clients of the user with the most fetch without a session.
         fetch_session_bytes_max: ByteSize = ByteSize::mib(32);

@@ -23,6 +23,8 @@ pub struct StateBudgets {
     pub share_session_count: Budget,
     /// The bytes of share sessions, and of the share partitions that they have started.
     pub share_sessions: Budget,
+    /// The bytes of QUIC windows, and of the buffers into which TLS reads ahead.
+    pub windows: Budget,
 }
 
 impl StateBudgets {
@@ -38,6 +40,7 @@ impl StateBudgets {
             fetch_sessions: Budget::new(memory.fetch_session_bytes_max.0),
             share_session_count: Budget::new(config.groups.share_sessions_max.into()),
             share_sessions: Budget::new(memory.share_session_bytes_max.0),
+            windows: Budget::new(memory.window_bytes_max.0),
         }
     }
 
@@ -84,6 +87,7 @@ impl StateBudgets {
             fetch_sessions,
             share_session_count,
             share_sessions,
+            windows,
         } = self;
         let table = [
             ("memory.group_bytes_max", StateKind::Groups, groups),
@@ -95,14 +99,18 @@ impl StateBudgets {
             ("memory.share_session_bytes_max", StateKind::Sessions, share_sessions),
             ("memory.producer_bytes_max", StateKind::Producers, producers),
         ];
-        table.into_iter().map(|(key, state, budget)| NamedBudget { key, state, budget }).collect()
+        let stored =
+            table.map(|(key, state, budget)| NamedBudget { key, state: Some(state), budget });
+        let windows = NamedBudget { key: "memory.window_bytes_max", state: None, budget: windows };
+        stored.into_iter().chain([windows]).collect()
     }
 }
 
 struct NamedBudget<'a> {
     /// The configuration key of its limit. It contains `bytes` unless the budget counts entries.
     key: &'static str,
-    state: StateKind,
+    /// `None` if the budget rejects no client. It then never counts as nearly full.
+    state: Option<StateKind>,
     budget: &'a Budget,
 }
 
@@ -111,7 +119,7 @@ impl NamedBudget<'_> {
     fn is_nearly_full(&self, usage: &BudgetUsage) -> bool {
         match self.key {
             TRANSACTION_BYTES_KEY => usage.is_nearly_full_after_growth(2),
-            _ => usage.is_nearly_full(),
+            _ => self.state.is_some() && usage.is_nearly_full(),
         }
     }
 
@@ -119,7 +127,7 @@ impl NamedBudget<'_> {
         let usage = Some(self.budget.usage()).filter(|usage| self.is_nearly_full(usage))?;
         let owners = usage.largest.iter().map(|(owner, amount)| OwnerUsage::new(owner, *amount));
         Some(Condition::BudgetNearlyFull {
-            state: self.state,
+            state: self.state?,
             key: self.key.to_owned(),
             held: usage.held,
             limit: usage.limit,
@@ -163,6 +171,13 @@ mod tests {
         assert_eq!(budgets.conditions(), []);
         charge.set(limit / 3);
         assert_eq!(budgets.conditions().len(), 1);
+    }
+
+    #[test]
+    fn connections_may_use_all_windows_without_a_warning() {
+        let budgets = StateBudgets::new(&BrokerConfig::default());
+        let _charge = budgets.windows.hold(&Owner::Unknown, budgets.windows.limit());
+        assert_eq!(budgets.conditions(), []);
     }
 
     #[test]

@@ -292,8 +292,9 @@ async fn serve_tcp<S: Service>(
             let _open = OpenConnection::new(&shared.metrics, TransportKind::Tcp);
             connection::run_plain(shared, socket, peer, ticket, stop).await;
         }
-        Ok(Secured::Tls(stream, certificate)) => {
+        Ok(Secured::Tls(mut stream, certificate)) => {
             let _open = OpenConnection::new(&shared.metrics, TransportKind::Tls);
+            stream.get_mut().0.allow_read_ahead(shared.memory.windows.clone(), ticket.watch());
             let client =
                 Client::pinned(over_tls, shared.service.open(&over_tls, certificate), ticket);
             let threshold = Arc::clone(&stream.get_ref().0.wake_threshold);

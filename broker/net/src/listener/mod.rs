@@ -44,7 +44,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use varve_budget::Owner;
+use varve_budget::{Budget, Owner};
 use varve_protocol::wire::EncodedFrame;
 use varve_runtime::Executor;
 
@@ -242,14 +242,16 @@ pub struct ServerMemory {
     pub responses: MemoryBudget,
     /// The part of `responses` that reads of the bucket wait for.
     pub remote_records: MemoryBudget,
+    /// For QUIC windows above the smallest, and for reading ahead below TLS. Nothing waits for it.
+    pub windows: Budget,
 }
 
 impl ServerMemory {
     /// The budgets of the listener for clients.
     #[must_use]
-    pub fn for_clients(memory: &Memory) -> ServerMemory {
+    pub fn for_clients(memory: &Memory, windows: Budget) -> ServerMemory {
         let Memory { requests, decoded, responses, remote_records, .. } = memory.clone();
-        ServerMemory { requests, decoded, responses, remote_records }
+        ServerMemory { requests, decoded, responses, remote_records, windows }
     }
 
     /// The budgets of the listener for other brokers. Responses to brokers are counted, but never
@@ -262,6 +264,7 @@ impl ServerMemory {
             decoded: MemoryBudget::unlimited(),
             responses: MemoryBudget::unlimited(),
             remote_records: MemoryBudget::unlimited(),
+            windows: Budget::new(u64::MAX),
         }
     }
 }

@@ -21,7 +21,8 @@ use quinn::{
 use rustls::pki_types::CertificateDer;
 use thiserror::Error;
 use tokio::sync::watch;
-use varve_budget::Owner;
+use varve_budget::{Budget, Charge, Owner};
+use varve_config::MemoryConfig;
 use varve_protocol::tls;
 use varve_runtime::metrics::TransportKind;
 use varve_runtime::spawn::Tasks;
@@ -32,18 +33,22 @@ use super::connection::{self, Ended, ListenerContext};
 use super::open_connection::OpenConnection;
 use super::slots::Ticket;
 use super::tls::Tls;
-use super::{LOGIN_FRAME_BYTES_MAX, Peer, PeerCertificate, Service};
+use super::{Peer, PeerCertificate, Service};
 
 /// The maximum number of clients whose first packet waits to be accepted.
 const INCOMING_MAX: usize = 1_024;
 /// Bytes buffered for one client that is not accepted yet, and for all of them together.
 const INCOMING_BYTES_MAX: u64 = 64 << 10;
 const INCOMING_BYTES_TOTAL_MAX: u64 = 8 << 20;
-/// Bytes of one stream, and of one connection after its login, that are received but not yet read.
+/// Bytes of one stream that are received but not yet read.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// Bytes of one connection that are sent but not yet acknowledged.
-const SEND_WINDOW_BYTES: u64 = 8 << 20;
+/// Bytes of one connection that are received but not yet read, and as many that are sent but not yet
+/// acknowledged. Before its login, a connection has the smallest windows.
+const WINDOW_BYTES_MIN: u32 = MemoryConfig::QUIC_WINDOW_MIN.0 as u32;
+const WINDOW_BYTES_MAX: u32 = 8 << 20;
+/// An owner must have room for this many connections with the same windows. Otherwise its first two
+/// connections could leave only the smallest windows for the others.
+const WINDOW_HEADROOM: u64 = 4;
 /// A connection that receives nothing for this long is closed. Clients send keepalives.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The largest datagram that path MTU discovery tries: the payload of an Ethernet jumbo frame over
@@ -183,14 +188,19 @@ impl IncomingConnection {
             shared.service.owner(&peer, &shared.service.open(&peer, certificate.clone()));
         let (logged_in, mut owner) = watch::channel(first_owner);
         let mut streams = Tasks::new();
+        let mut windows = None;
         let end = loop {
             let accepted = tokio::select! {
                 Ok(owner) = owner.wait_for(Option::is_some), if !ticket.is_logged_in() => {
-                    if !owner.clone().is_some_and(|owner| ticket.log_in(owner)) {
+                    let admitted = owner.clone().filter(|owner| ticket.log_in(owner.clone()));
+                    let Some(owner) = admitted else {
                         shared.on_ended(&peer, &Ended::ConnectionsMax);
                         break code::CONNECTIONS_MAX;
-                    }
-                    connection.set_receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES));
+                    };
+                    let (bytes, charge) = take_windows(&shared.memory.windows, &owner);
+                    connection.set_receive_window(VarInt::from_u32(bytes));
+                    connection.set_send_window(bytes.into());
+                    windows = charge;
                     continue;
                 }
                 accepted = connection.accept_bi() => accepted,
@@ -230,6 +240,7 @@ impl IncomingConnection {
             streams.join_all().await;
         }
         connection.close(VarInt::from_u32(end), b"");
+        drop(windows);
     }
 
     async fn accept_handshake(
@@ -243,6 +254,20 @@ impl IncomingConnection {
             .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
         Ok((connection, chain.and_then(|chain| PeerChain::new(&chain, files))))
     }
+}
+
+/// Returns the size of each of the two windows of a connection. The smallest need no charge.
+fn take_windows(budget: &Budget, owner: &Owner) -> (u32, Option<Charge>) {
+    let mut bytes = WINDOW_BYTES_MAX;
+    while bytes > WINDOW_BYTES_MIN {
+        let amount = 2 * u64::from(bytes - WINDOW_BYTES_MIN);
+        if let Ok(mut charge) = budget.take(owner, WINDOW_HEADROOM * amount) {
+            charge.set(amount);
+            return (bytes, Some(charge));
+        }
+        bytes /= 2;
+    }
+    (WINDOW_BYTES_MIN, None)
 }
 
 fn explain(error: ConnectionError) -> String {
@@ -264,10 +289,29 @@ fn transport(streams_max: u32) -> TransportConfig {
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None)
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
-        .receive_window(VarInt::from_u32(LOGIN_FRAME_BYTES_MAX as u32))
-        .send_window(SEND_WINDOW_BYTES)
+        .receive_window(VarInt::from_u32(WINDOW_BYTES_MIN))
+        .send_window(WINDOW_BYTES_MIN.into())
         .max_idle_timeout(Some(silence))
         .ack_frequency_config(Some(AckFrequencyConfig::default()))
         .mtu_discovery_config(Some(mtu));
     transport
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: every connection got 8 MiB in each direction, so 30 could fill a small broker.
+    #[test]
+    fn the_windows_of_one_owner_shrink_and_leave_room_for_another() {
+        let budget = Budget::new(128 << 20);
+        let ann = Owner::Principal("User:ann".into());
+        let windows: Vec<_> = (0..100).map(|_| take_windows(&budget, &ann)).collect();
+        assert_eq!(windows[0].0, WINDOW_BYTES_MAX);
+        assert_eq!(windows[99].0, WINDOW_BYTES_MIN);
+        assert!(budget.held() <= 96 << 20);
+        assert_eq!(take_windows(&budget, &Owner::Principal("User:bob".into())).0, 2 << 20);
+        drop(windows);
+        assert_eq!(budget.held(), 0);
+    }
 }

@@ -163,6 +163,14 @@ impl TicketWatch {
         if let Stage::LoggedIn(owner) = &*stage { Some(owner.clone()) } else { None }
     }
 
+    /// `None` unless the connection is logged in now.
+    pub(super) fn current_owner(&self) -> Option<Owner> {
+        match &*self.0.borrow() {
+            Stage::LoggedIn(owner) => Some(owner.clone()),
+            _ => None,
+        }
+    }
+
     /// Never returns once the ticket is dropped, because the connection is ending then.
     async fn until(&mut self, condition: impl Fn(&Stage) -> bool) {
         if self.0.wait_for(condition).await.is_err() {

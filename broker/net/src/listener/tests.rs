@@ -101,6 +101,7 @@ fn memory(request_bytes: u64, response_bytes: u64) -> ServerMemory {
         decoded: MemoryBudget::unlimited(),
         responses: MemoryBudget::new(response_bytes),
         remote_records: MemoryBudget::unlimited(),
+        windows: Budget::new(u64::MAX),
     }
 }
 

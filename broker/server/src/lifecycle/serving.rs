@@ -96,7 +96,10 @@ impl Serving {
         let serve = |(listener, service)| {
             let options = ServeOptions {
                 limits: ServerLimits::for_clients(config),
-                memory: ServerMemory::for_clients(&self.broker.memory),
+                memory: ServerMemory::for_clients(
+                    &self.broker.memory,
+                    self.broker.budgets.windows.clone(),
+                ),
                 metrics: Arc::clone(&self.broker.metrics.connections),
                 admission: self.broker.admission.clone(),
                 shutdown_max,

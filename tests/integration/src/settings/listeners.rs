@@ -102,3 +102,21 @@ pub(super) fn third_stream(trial: &Trial<'_>) -> String {
     });
     word(opened, "open", "held back")
 }
+
+/// Returns whether a QUIC connection gets memory for its windows.
+pub(super) fn quic_windows(trial: &Trial<'_>) -> String {
+    let limit = limit_for(trial, "enlarged", QUIET);
+    let series = "varve_budget_used{key=\"memory.window_bytes_max\"}";
+    let is_enlarged = block_on(async {
+        let alpn: &[&[u8]] = &[b"varve-kafka/1"];
+        let (_endpoint, _connection) =
+            raw(trial.broker.address(), trial.certificates, alpn).await.unwrap();
+        let charged = async {
+            while trial.broker.metric(series) == 0 {
+                tokio::time::sleep(QUIET / 100).await;
+            }
+        };
+        tokio::time::timeout(limit, charged).await.is_ok()
+    });
+    word(is_enlarged, "enlarged", "smallest")
+}

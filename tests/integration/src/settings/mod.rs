@@ -197,6 +197,7 @@ static EFFECTS: &[Effect] = &[
     .with(MEMBER),
     effect(&[("memory.bytes_max", "\"512MiB\"")], response_budget_mib, ("64", "14"))
         .instead_of(&[("memory.bytes_max", "\"4GiB\"")]),
+    effect(&[("memory.window_bytes_max", "1")], quic_windows, ("enlarged", "smallest")).with(QUIC),
     effect(&[("memory.fetch_session_bytes_max", "1")], fetch_session, ("given", "none")),
     effect(
         &[("memory.connection_bytes_max", "\"1KiB\"")],
