@@ -18,7 +18,7 @@ use varve_runtime::memory::MemoryBudget;
 use varve_runtime::metrics::{Exposition, Gauge, Kind, seconds};
 use varve_runtime::spawn::Thread;
 use varve_runtime::{ThreadKind, clock};
-use varve_tier::{Bucket, RemoteReader, SEARCHES_MAX, Store, TierLimits, TierMetrics, open_bucket};
+use varve_tier::{Bucket, RemoteReader, Store, TierLimits, TierMetrics, open_bucket};
 
 use crate::metadata_log::MetadataHandle;
 
@@ -140,7 +140,7 @@ impl RemoteStorage {
             metadata,
             limits,
             memory,
-            searches: FairSemaphore::new(SEARCHES_MAX),
+            searches: FairSemaphore::new(limits.searches_max),
             inspections: FairSemaphore::new(INSPECTIONS_MAX),
             simulated,
             metrics,

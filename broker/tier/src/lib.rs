@@ -39,6 +39,6 @@ pub use cloud::open_bucket;
 pub use download::{Continuation, DOWNLOAD_BLOCKS_MAX, Verified};
 pub use format::{Backup, Extent, Manifest, directory_of};
 pub use rate::Rate;
-pub use reader::{RemoteReader, RemoteRecords, SEARCHES_MAX};
+pub use reader::{RemoteReader, RemoteRecords};
 pub use store::{RemoteError, RemotePartition, Store, TierLimits, TierMetrics};
 pub use upload::{NewSegment, Retention, RetentionPlan, Upload};

@@ -35,8 +35,6 @@ const REQUEST_BLOCKS_MAX: usize = 8;
 const WINDOW_REQUESTS_MIN: usize = 4;
 /// The factor by which a window grows when its reader has had to wait.
 const WINDOW_GROWTH: usize = 4;
-/// The searches by time that read a batch at once, in each tier. Each needs the memory of its decompressed records.
-pub const SEARCHES_MAX: usize = 4;
 /// How long free memory waits for readers that were woken, and may have left.
 const TURN_MS_MAX: usize = 100;
 /// How often a download checks whether the cache has room.
@@ -108,13 +106,8 @@ impl RemoteReader {
             shortage: None,
             logged_at: None,
         };
-        Self {
-            store,
-            executor,
-            memory,
-            state: Mutex::new(state),
-            searches: FairSemaphore::new(SEARCHES_MAX),
-        }
+        let searches = FairSemaphore::new(store.limits.searches_max);
+        Self { store, executor, memory, state: Mutex::new(state), searches }
     }
 
     /// Runs the requests to the bucket.

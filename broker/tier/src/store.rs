@@ -35,6 +35,8 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// The memory of a cached list without its entries, and of one entry.
 const LIST_BYTES: usize = 256;
 const ENTRY_BYTES: usize = 64;
+/// A broker allows one search in each tier for this much of its memory for downloads.
+const BYTES_PER_SEARCH: usize = 32 << 20;
 
 /// The sizes and times of tiering. A simulator makes them tiny.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +53,8 @@ pub struct TierLimits {
     /// The memory for manifests, pages and indexes.
     pub list_bytes_max: usize,
     pub read_ahead_blocks_max: usize,
+    /// The searches by time and builds of dead letters that decompress a batch at once, in each tier.
+    pub searches_max: usize,
     /// The deadline of a small request.
     pub request_timeout: Duration,
     pub backups_kept: usize,
@@ -70,6 +74,7 @@ impl TierLimits {
             cache_bytes_max,
             list_bytes_max,
             read_ahead_blocks_max: default.read_ahead_blocks_max.min(cached_blocks / 2),
+            searches_max: (bytes_max / BYTES_PER_SEARCH).clamp(2, default.searches_max),
             ..default
         }
     }
@@ -85,6 +90,7 @@ impl Default for TierLimits {
             cache_bytes_max: 112 << 20,
             list_bytes_max: 16 << 20,
             read_ahead_blocks_max: 48,
+            searches_max: 4,
             request_timeout: Duration::from_secs(20),
             backups_kept: 12,
         }
@@ -632,5 +638,12 @@ mod tests {
         let upload = || store.put("segment", vec![part.clone()], PutMode::Overwrite);
         let (first, second) = tokio::join!(retry(upload), retry(upload));
         assert!(first.is_ok() && second.is_ok());
+    }
+
+    /// Regression: the smallest broker decompressed eight stored batches at once.
+    #[test]
+    fn a_small_broker_runs_fewer_searches() {
+        let count = |mib: usize| TierLimits::within(mib << 20).searches_max;
+        assert_eq!([14, 64, 128].map(count), [2, 2, 4]);
     }
 }

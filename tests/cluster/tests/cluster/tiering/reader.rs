@@ -145,7 +145,7 @@ fn only_a_few_searches_by_time_read_at_once() {
             });
         }
         sleep(SECOND / 4).await;
-        assert_eq!(bucket.request_count("get") - before, varve_tier::SEARCHES_MAX as u64);
+        assert_eq!(bucket.request_count("get") - before, TierLimits::default().searches_max as u64);
         for found in searches.join_all().await {
             assert_eq!(found.unwrap().unwrap().offset, Offset(0));
         }

@@ -29,6 +29,7 @@ pub(super) const LIMITS: TierLimits = TierLimits {
     cache_bytes_max: 2_048,
     list_bytes_max: 4 << 10,
     read_ahead_blocks_max: 8,
+    searches_max: 4,
     request_timeout: SECOND,
     backups_kept: 3,
 };
