@@ -177,7 +177,7 @@ impl MemoryConfig {
         LOGINS.within(self.bytes_max).as_usize() / LOGIN.as_usize()
     }
 
-    /// How many Produce requests may decompress much at once. Each can use twice what a batch
+    /// How many Produce requests may expand unusually at once. Each can use twice what a batch
     /// expands to.
     #[must_use]
     pub fn validations_max(&self) -> usize {

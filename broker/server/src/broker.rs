@@ -104,6 +104,8 @@ pub struct Broker {
     /// Limits the threads that decompress large requests in addition to the network workers, because
     /// each of them needs memory.
     pub(crate) long_validations: FairSemaphore,
+    /// Limits the memory of those that expand unusually.
+    pub(crate) large_expansions: FairSemaphore,
 }
 
 impl Broker {

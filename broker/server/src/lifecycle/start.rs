@@ -471,7 +471,8 @@ impl Joined {
             admission: Admission::new(descriptors.logins_max, descriptors.connections_max, turns()),
             costly_requests: turns(),
             patterns: FairSemaphore::new(1),
-            long_validations: FairSemaphore::new(
+            long_validations: FairSemaphore::new(processors.max(2)),
+            large_expansions: FairSemaphore::new(
                 processors.clamp(2, config.memory.validations_max()),
             ),
         });

@@ -54,9 +54,13 @@ const ADMIN_CLIENT_ID: &str = "__admin_client";
 const LARGE_REQUEST_BYTES: usize = 128 << 10;
 /// All batches of a request together may decompress to this many times its size, plus free bytes.
 const BYTES_PER_REQUEST_BYTE: usize = 32;
-/// The free bytes of a smaller request without a turn.
+/// The free bytes of a request without a turn for memory.
 const QUICK_FREE_BYTES: usize = 1 << 20;
-/// The free bytes of a request with a turn.
+/// What a batch may expand to without a turn for memory: as much as a whole small request. Clients
+/// send at most 1 MiB by default.
+const ORDINARY_BATCH_BYTES_MAX: usize =
+    LARGE_REQUEST_BYTES * BYTES_PER_REQUEST_BYTE + QUICK_FREE_BYTES;
+/// The free bytes of a request with a turn for memory.
 const FREE_BYTES: usize = 256 << 20;
 /// A request that has decompressed to this size begins no further batch. Kafka has no limit.
 const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
@@ -143,7 +147,7 @@ pub(crate) fn try_start(
     };
     let started = start(&quick, &request).or_else(|| {
         let _turn = broker.long_validations.try_acquire(&context.gate.caller.owner())?;
-        Some(start_slowly(broker, context, &request))
+        start_with_free_memory(broker, context, &request)
     });
     started.ok_or(request)
 }
@@ -154,26 +158,51 @@ pub(crate) async fn start_in_turn(
     context: &RequestContext,
     request: ProduceRequest,
 ) -> StartedProduce {
-    let _turn = broker.long_validations.acquire(&context.gate.caller.owner()).await;
+    let owner = context.gate.caller.owner();
+    {
+        let _turn = broker.long_validations.acquire(&owner).await;
+        if let Some(started) =
+            charge_time(context, || start_with_free_memory(broker, context, &request))
+        {
+            return started;
+        }
+    }
+    // No request waits for memory while it has a processor, so ordinary ones can pass.
+    let _memory = broker.large_expansions.acquire(&owner).await;
+    let _turn = broker.long_validations.acquire(&owner).await;
+    charge_time(context, || start_slowly(broker, context, &request, Effort::Full))
+        .expect("a full effort rejects what is too costly")
+}
+
+fn charge_time<T>(context: &RequestContext, work: impl FnOnce() -> T) -> T {
     let began = clock::now();
-    let started = start_slowly(broker, context, &request);
+    let result = work();
     context.charge(QuotaKey::RequestPercentage, 100.0 * clock::since(began).as_secs_f64());
-    started
+    result
+}
+
+/// Returns `None` if the request expands unusually, and no turn for memory is free. It takes a free
+/// turn first, so that a request is rarely decompressed twice.
+fn start_with_free_memory(
+    broker: &Arc<Broker>,
+    context: &RequestContext,
+    request: &ProduceRequest,
+) -> Option<StartedProduce> {
+    let memory = broker.large_expansions.try_acquire(&context.gate.caller.owner());
+    let effort = if memory.is_some() { Effort::Full } else { Effort::Ordinary };
+    start_slowly(broker, context, request, effort)
 }
 
 fn start_slowly(
     broker: &Arc<Broker>,
     context: &RequestContext,
     request: &ProduceRequest,
-) -> StartedProduce {
-    let validator = ProduceValidator {
-        broker,
-        context,
-        limits: shared_limits(request, FREE_BYTES),
-        effort: Effort::Full,
-    };
+    effort: Effort,
+) -> Option<StartedProduce> {
+    let free_bytes = if effort == Effort::Full { FREE_BYTES } else { QUICK_FREE_BYTES };
+    let validator =
+        ProduceValidator { broker, context, limits: shared_limits(request, free_bytes), effort };
     spawn::long_work(|| start(&validator, request))
-        .expect("a full effort rejects what is too costly")
 }
 
 fn batches(request: &ProduceRequest) -> impl Iterator<Item = &Bytes> {
@@ -421,6 +450,9 @@ struct ProduceValidator<'a> {
 enum Effort {
     None,
     Quick,
+    /// With a turn for a processor.
+    Ordinary,
+    /// With a turn for a processor, and one for memory.
     Full,
 }
 
@@ -497,7 +529,7 @@ impl ProduceValidator<'_> {
         let received = BatchHeader::parse(&records).ok().and_then(|header| header.compression());
         let is_recompressed = config.compression.is_some_and(|own| Some(own) != received);
         let is_compressed = received.is_some_and(|codec| codec != Compression::None);
-        if (is_recompressed && self.effort != Effort::Full)
+        if (is_recompressed && matches!(self.effort, Effort::None | Effort::Quick))
             || (is_compressed && self.effort == Effort::None)
         {
             return Err(PartitionError {
@@ -555,6 +587,16 @@ impl ProduceValidator<'_> {
         }
     }
 
+    /// The size to which this validator expands a batch.
+    fn batch_bytes_max(&self, config: &LogConfig) -> usize {
+        let (bytes_max, _) = self.expansion_limit(config);
+        if self.effort == Effort::Full {
+            bytes_max
+        } else {
+            bytes_max.min(ORDINARY_BATCH_BYTES_MAX)
+        }
+    }
+
     fn expansion_error(&self, config: &LogConfig) -> PartitionError {
         let (bytes_max, keys) = self.expansion_limit(config);
         let message = format!(
@@ -575,7 +617,7 @@ impl ProduceValidator<'_> {
         config: &LogConfig,
     ) -> Result<ValidatedBatch, BatchError> {
         let left = self.limits.decompressed_left.get();
-        let (batch_max, _) = self.expansion_limit(config);
+        let batch_max = self.batch_bytes_max(config);
         // With a full effort, only its own size rejects a batch finally.
         let output_max = if self.effort == Effort::Full { batch_max } else { batch_max.min(left) };
         let decompress = DecompressLimits { output_max, ..DecompressLimits::STORED };
@@ -602,8 +644,7 @@ impl ProduceValidator<'_> {
         config: &LogConfig,
     ) -> Result<ValidatedBatch, PartitionError> {
         // A batch that arrives without compression has not met this limit yet.
-        let (output_max, _) = self.expansion_limit(config);
-        if batch.expanded_bytes > output_max {
+        if batch.expanded_bytes > self.batch_bytes_max(config) {
             return Err(self.expansion_error(config));
         }
         let held = self.limits.recompressed.get();
