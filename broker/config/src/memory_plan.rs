@@ -21,6 +21,8 @@ const TLS_CONNECTION: ByteSize = ByteSize::kib(40);
 const QUIC_CONNECTION: ByteSize = ByteSize(TLS_CONNECTION.0 + MemoryConfig::QUIC_WINDOW_MIN.0);
 /// A TLS connection with the largest frame before a login.
 const LOGIN: ByteSize = ByteSize::kib(104);
+/// One partition of one group in a measurement of the lag.
+const LAG_ENTRY_BYTES: usize = 100;
 /// So that buffers for decompression take about a sixteenth of the memory.
 const MEMORY_PER_VALIDATION: ByteSize = ByteSize::mib(512);
 
@@ -64,13 +66,14 @@ const UNREAD_HTTP: Size = Size::Transient(16, 128);
 const TIERING: Size = Size::Transient(64, 128);
 const DECODED: Size = Size::Transient(32, 32);
 const HISTORY: Size = Size::Transient(16, 16);
+const LAG: Size = Size::Transient(20, 48);
 /// Stays free for topics and partitions, and for what the allocator keeps.
 const RESERVE: Size = Size::Stored(88);
 
 /// The parts without a key. The console and the other HTTP paths have one `UNREAD_HTTP` each, and
 /// uploads and downloads one `TIERING` each.
 const OTHER_PARTS: &[Size] =
-    &[LOGINS, UNREAD_HTTP, UNREAD_HTTP, TIERING, TIERING, HISTORY, RESERVE];
+    &[LOGINS, UNREAD_HTTP, UNREAD_HTTP, TIERING, TIERING, HISTORY, LAG, RESERVE];
 
 /// A key that follows from `memory.bytes_max` unless it is set.
 struct Setting {
@@ -211,6 +214,12 @@ impl MemoryConfig {
     pub fn history_bytes_max(&self) -> ByteSize {
         HISTORY.within(self.bytes_max)
     }
+
+    /// How many partitions of all groups a measurement of the lag lists.
+    #[must_use]
+    pub fn lag_partitions_max(&self) -> usize {
+        LAG.within(self.bytes_max).as_usize() / LAG_ENTRY_BYTES
+    }
 }
 
 #[cfg(test)]
@@ -265,6 +274,13 @@ mod tests {
     fn a_small_broker_decompresses_few_batches_at_once() {
         let count = |total_mib| load(total_mib, "").memory.validations_max();
         assert_eq!([512, 2_048, 16_384].map(count), [2, 4, 32]);
+    }
+
+    /// Regression: the lag of one user's offsets could use a tenth of a small broker's memory.
+    #[test]
+    fn a_small_broker_measures_the_lag_of_fewer_partitions() {
+        let thousands = |total_mib| load(total_mib, "").memory.lag_partitions_max() / 1_000;
+        assert_eq!([512, 2_048, 65_536].map(thousands), [41, 209, 503]);
     }
 
     #[test]

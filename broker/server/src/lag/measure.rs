@@ -27,8 +27,6 @@ use crate::metadata_log::MetadataHandle;
 
 /// How long a measurement waits for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The partitions of one measurement. Further ones count as unknown.
-const PARTITIONS_MAX: usize = 500_000;
 /// A network worker handles this many partitions without passing its other tasks on.
 const SHORT_WORK_MAX: usize = 1_000;
 /// The limit for each list of names in a [`GroupLag`].
@@ -47,6 +45,8 @@ pub(crate) struct LagMeter {
     links: Mutex<BTreeMap<BrokerId, PrivateLink>>,
     counter: UnreadCounter,
     latest: ArcSwap<Measurement>,
+    /// The partitions of one measurement. Further ones count as unknown.
+    partitions_max: usize,
 }
 
 /// The lag of all groups at one time.
@@ -92,9 +92,10 @@ impl LagMeter {
         groups: GroupCoordinator,
         logs: Partitions,
         peers: Option<Peers>,
+        partitions_max: usize,
     ) -> Self {
         let (links, counter, latest) = Default::default();
-        Self { metadata, groups, logs, peers, links, counter, latest }
+        Self { metadata, groups, logs, peers, links, counter, latest, partitions_max }
     }
 
     /// The result of the last [`Self::measure_all`].
@@ -111,9 +112,9 @@ impl LagMeter {
         let coordinator = self.groups.clone();
         let image = self.metadata.image();
         let listed = Arc::clone(&image);
+        let mut room = self.partitions_max;
         let mut groups = spawn::blocking(move || {
             let mut groups = Vec::new();
-            let mut room = PARTITIONS_MAX;
             coordinator.each(|core| {
                 groups.extend(core.groups().map(|group| list(group, &listed, &mut room)))
             });
@@ -141,7 +142,7 @@ impl LagMeter {
         let image = self.metadata.image();
         let listed = self.groups.step(name, |coordinator, _| {
             let group = coordinator.group(name)?.ok_or(ErrorCode::GroupIdNotFound)?;
-            Ok::<_, ErrorCode>(list(group, &image, &mut { PARTITIONS_MAX }))
+            Ok::<_, ErrorCode>(list(group, &image, &mut { self.partitions_max }))
         });
         let mut group = listed.await??;
         self.complete(std::slice::from_mut(&mut group), &image).await;

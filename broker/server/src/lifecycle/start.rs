@@ -396,8 +396,13 @@ impl Joined {
             verified: Arc::default(),
         };
         let peers = forwarder.as_ref().map(|forwarder| forwarder.peers().clone());
-        let lag =
-            LagMeter::new(metadata.clone(), groups.clone(), partitions.clone(), peers.clone());
+        let lag = LagMeter::new(
+            metadata.clone(),
+            groups.clone(),
+            partitions.clone(),
+            peers.clone(),
+            config.memory.lag_partitions_max(),
+        );
         let remote = Arc::new(RemoteStorage::new(
             metadata.clone(),
             bound.setup.tier,
