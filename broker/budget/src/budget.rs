@@ -16,6 +16,8 @@ use crate::owner::Owner;
 
 /// An owner may hold this many times what is free.
 const FREE_FACTOR: u64 = 3;
+/// A limit grows at most by this factor, which is enough if one of two brokers fails.
+const SCALE_MAX: u64 = 2;
 /// A budget is nearly full when its largest owner holds this much of what it may hold.
 const NEARLY_FULL_PERCENT: u128 = 80;
 /// How many owners [`BudgetUsage`] lists.
@@ -24,13 +26,15 @@ const LISTED_OWNERS_MAX: usize = 5;
 /// The limit for one kind of state, in bytes or in entries. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Budget {
-    limit: u64,
+    configured_limit: u64,
     /// Held while one amount changes, or while the amounts are listed.
     accounts: Arc<Mutex<Accounts>>,
 }
 
 #[derive(Debug, Default)]
 struct Accounts {
+    /// The configured limit, after [`Budget::scale`].
+    limit: u64,
     /// Invariant: the sum of `by_owner`.
     held: u64,
     /// Invariant: no amount is 0.
@@ -44,12 +48,22 @@ pub struct OverBudget;
 impl Budget {
     #[must_use]
     pub fn new(limit: u64) -> Self {
-        Self { limit, accounts: Arc::default() }
+        let accounts = Accounts { limit, ..Accounts::default() };
+        Self { configured_limit: limit, accounts: Arc::new(Mutex::new(accounts)) }
     }
 
     #[must_use]
     pub fn limit(&self) -> u64 {
-        self.limit
+        self.accounts.lock().limit
+    }
+
+    /// The broker has `count` of the partitions that hold this state, and normally `usual_count`.
+    /// The limit grows with them, so that a failover leaves each owner the same part of it.
+    pub fn scale(&self, count: u64, usual_count: u64) {
+        let usual_count = usual_count.max(1);
+        let extra_count = count.saturating_sub(usual_count).min(usual_count * (SCALE_MAX - 1));
+        let extra = self.configured_limit.saturating_mul(extra_count) / usual_count;
+        self.accounts.lock().limit = self.configured_limit.saturating_add(extra);
     }
 
     /// Charges state that exists already, even above the limit.
@@ -72,7 +86,7 @@ impl Budget {
     /// Whether [`Self::take`] would succeed now.
     #[must_use]
     pub fn admits(&self, owner: &Owner, amount: u64) -> bool {
-        self.accounts.lock().admits(self.limit, owner, amount)
+        self.accounts.lock().admits(owner, amount)
     }
 
     /// What all owners hold together.
@@ -90,7 +104,8 @@ impl Budget {
     /// others take it back from [`Self::larger_owner`].
     #[must_use]
     pub fn has_room(&self, amount: u64) -> bool {
-        self.accounts.lock().held.saturating_add(amount) <= self.limit
+        let accounts = self.accounts.lock();
+        accounts.held.saturating_add(amount) <= accounts.limit
     }
 
     /// The largest owner, if it holds more than `owner` would with `amount`. Visits all owners.
@@ -110,7 +125,7 @@ impl Budget {
         owners.sort_by_key(|(_, amount)| Reverse(**amount));
         let largest = owners.into_iter().take(LISTED_OWNERS_MAX);
         let largest = largest.map(|(owner, amount)| (owner.clone(), *amount)).collect();
-        BudgetUsage { held: accounts.held, limit: self.limit, largest }
+        BudgetUsage { held: accounts.held, limit: accounts.limit, largest }
     }
 }
 
@@ -119,22 +134,21 @@ impl Accounts {
         self.by_owner.get(owner).copied().unwrap_or(0)
     }
 
-    fn admits(&self, limit: u64, owner: &Owner, amount: u64) -> bool {
+    fn admits(&self, owner: &Owner, amount: u64) -> bool {
         if sabotage::is_on(Sabotage::LeaveNoReserve) {
-            return amount <= limit.saturating_sub(self.held);
+            return amount <= self.limit.saturating_sub(self.held);
         }
         let own = self.held_by(owner).saturating_add(amount);
-        let fits = |held: u64| {
-            own <= limit.saturating_sub(held.saturating_add(amount)).saturating_mul(FREE_FACTOR)
-        };
-        amount == 0 || fits(self.held) || fits(self.held - self.excess(limit))
+        let held = self.held.saturating_add(amount);
+        let fits = |limit: u64| own <= limit.saturating_sub(held).saturating_mul(FREE_FACTOR);
+        amount == 0 || fits(self.limit) || fits(self.limit_of_largest())
     }
 
-    /// What the largest owner holds beyond its share, such as the state of a failed broker. It does not
-    /// take the reserve from others.
-    fn excess(&self, limit: u64) -> u64 {
+    /// The limit at which the largest owner would have exactly its share. It is higher than the real
+    /// one if that was lowered, for example. The others then keep the reserve that they had.
+    fn limit_of_largest(&self) -> u64 {
         let largest = self.by_owner.values().copied().max().unwrap_or(0);
-        largest.saturating_sub(limit - limit / (FREE_FACTOR + 1))
+        largest.saturating_add(largest / FREE_FACTOR)
     }
 
     fn replace(&mut self, owner: &Owner, old: u64, new: u64) {
@@ -174,7 +188,7 @@ impl Charge {
             return Ok(());
         }
         let mut accounts = self.budget.accounts.lock();
-        if !accounts.admits(self.budget.limit, &self.owner, amount) {
+        if !accounts.admits(&self.owner, amount) {
             return Err(OverBudget);
         }
         accounts.replace(&self.owner, 0, amount);
@@ -254,8 +268,23 @@ mod tests {
         let budget = Budget::new(1_600);
         let _loaded = budget.hold(&user("first"), 2_400);
         assert!(!budget.admits(&user("first"), 1));
-        assert!(budget.admits(&user("second"), 300));
-        assert!(!budget.admits(&user("second"), 301));
+        assert!(budget.admits(&user("second"), 600));
+        assert!(!budget.admits(&user("second"), 601));
+    }
+
+    /// Regression: after one of three brokers had failed, the others rejected both owners.
+    #[test]
+    fn a_failover_leaves_each_owner_its_part() {
+        let budget = Budget::new(1_000);
+        budget.scale(6, 4);
+        let _large = budget.hold(&user("large"), 900);
+        let _small = budget.hold(&user("small"), 300);
+        assert!(!budget.admits(&user("large"), 1));
+        assert!(budget.admits(&user("small"), 150));
+        for (count, limit) in [(0, 1_000), (4, 1_000), (5, 1_250), (12, 2_000)] {
+            budget.scale(count, 4);
+            assert_eq!(budget.limit(), limit);
+        }
     }
 
     #[test]

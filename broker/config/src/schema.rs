@@ -372,8 +372,8 @@ settings! {
         /// Memory for share sessions, and for the partitions that share groups read on this broker.
         /// When it is used up, the user with the most loses a session for another user.
         share_session_bytes_max: ByteSize = ByteSize::mib(64);
-        /// Memory for the members and the offsets of consumer groups. When it is used up, groups keep
-        /// working, but cannot grow.
+        /// Memory for the members and the offsets of consumer groups. When it is nearly used up, the
+        /// largest user can add no groups, members or partitions; its running members keep working.
         group_bytes_max: ByteSize = ByteSize::mib(256);
         /// Memory for transactional ids and their partitions. One user gets three quarters of what
         /// others leave, and half of that for ids. The last commits of evicted ids take up to as

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use varve_budget::Budget;
 use varve_coordinator::StateMachine;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::PartitionIndex;
@@ -21,6 +22,9 @@ pub(crate) trait CoordinatorKind: fmt::Debug + Send + Sync + 'static {
 
     /// A state machine for a partition that another broker leads.
     fn new_machine(&self) -> Self::Machine;
+
+    /// The budgets that the state machines of a broker share.
+    fn budgets(&self) -> Vec<&Budget>;
 
     /// Handles an event of a state machine. Called under the lock of its coordinator: it must not
     /// wait, and must not call the coordinator.

@@ -4,7 +4,7 @@
 //! broker leads has a [`CoordinatorShard`]. Coordinators follow the leaders in the metadata, so a
 //! coordinator fails over together with its partition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,6 +14,7 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use varve_budget::Owner;
 use varve_coordinator::{StateMachine, Token, partition_of};
+use varve_metadata::TopicImage;
 use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
@@ -126,6 +127,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
             stays
         });
         let Some(topic) = topic else { return };
+        self.scale_budgets(topic);
         for (name, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
             if partition.leader == Some(me) {
                 let coordinator = coordinators
@@ -137,6 +139,18 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
             }
         }
         coordinators.values().for_each(|coordinator| coordinator.follow_metadata());
+    }
+
+    /// A broker that leads more than its part of the topic has more of the state, too.
+    fn scale_budgets(&self, topic: &TopicImage) {
+        let me = Some(self.metadata().broker_id());
+        let partitions = topic.partitions.iter();
+        let led_count = partitions.clone().filter(|partition| partition.leader == me).count();
+        let brokers: BTreeSet<_> = partitions.flat_map(|partition| &partition.replicas).collect();
+        let usual_count = topic.partitions.len().div_ceil(brokers.len().max(1));
+        for budget in self.shared.context.kind.budgets() {
+            budget.scale(led_count as u64, usual_count as u64);
+        }
     }
 
     fn start_coordinator(&self, partition: TopicIdPartition) -> Arc<CoordinatorShard<K>> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use varve_budget::Budget;
 use varve_coordinator::groups::{Coordinator, GroupEvent, GroupSettings};
 use varve_protocol::vocabulary::PartitionIndex;
 use varve_runtime::metrics::Metrics;
@@ -29,6 +30,10 @@ impl CoordinatorKind for ConsumerGroups {
 
     fn new_machine(&self) -> Coordinator {
         Coordinator::new(Arc::clone(&self.settings))
+    }
+
+    fn budgets(&self) -> Vec<&Budget> {
+        vec![&self.settings.bytes, &self.settings.count, &self.settings.transaction_count]
     }
 
     fn on_event(&self, event: GroupEvent) {

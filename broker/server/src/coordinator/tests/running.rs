@@ -43,6 +43,10 @@ impl CoordinatorKind for Counters {
         Counter::new()
     }
 
+    fn budgets(&self) -> Vec<&varve_budget::Budget> {
+        Vec::new()
+    }
+
     fn on_event(&self, total: i64) {
         let _ = self.0.send(Report::Total(total));
     }

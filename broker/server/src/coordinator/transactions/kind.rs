@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
+use varve_budget::Budget;
 use varve_coordinator::transactions::{
     MarkerWork, TransactionBudgets, TransactionEvent, TransactionMachine, TransactionSettings,
 };
@@ -40,6 +41,10 @@ impl CoordinatorKind for Transactions {
 
     fn new_machine(&self) -> TransactionMachine {
         TransactionMachine::new(Arc::clone(&self.settings), self.budgets.clone())
+    }
+
+    fn budgets(&self) -> Vec<&Budget> {
+        vec![&self.budgets.bytes, &self.budgets.id_count]
     }
 
     fn on_event(&self, event: TransactionEvent) {
