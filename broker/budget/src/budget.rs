@@ -140,7 +140,7 @@ impl Accounts {
         }
         let own = self.held_by(owner).saturating_add(amount);
         let held = self.held.saturating_add(amount);
-        let fits = |limit: u64| own <= limit.saturating_sub(held).saturating_mul(FREE_FACTOR);
+        let fits = |limit: u64| leaves_reserve(own, held, limit);
         amount == 0 || fits(self.limit) || fits(self.limit_of_largest())
     }
 
@@ -158,6 +158,13 @@ impl Accounts {
             own => self.by_owner.insert(owner.clone(), own),
         };
     }
+}
+
+/// Whether an owner may grow to `own`, if all owners together then hold `held`. For state whose
+/// amounts are stored, and not counted by a [`Budget`].
+#[must_use]
+pub fn leaves_reserve(own: u64, held: u64, limit: u64) -> bool {
+    own <= limit.saturating_sub(held).saturating_mul(FREE_FACTOR)
 }
 
 /// What one piece of state holds of a [`Budget`], until it is dropped.

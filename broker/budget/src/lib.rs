@@ -11,6 +11,6 @@ mod budget;
 mod eviction;
 mod owner;
 
-pub use budget::{Budget, BudgetUsage, Charge, OverBudget};
+pub use budget::{Budget, BudgetUsage, Charge, OverBudget, leaves_reserve};
 pub use eviction::{Evictable, choose_evicted};
 pub use owner::Owner;

@@ -37,7 +37,7 @@ pub fn diff(old: &MetadataImage, new: &MetadataImage) -> Delta {
         broker_epoch_last: _,
         topics_created: _,
         security: _,
-        group_configs: _,
+        group_settings: _,
         bucket: _,
         session_timeout_ms: _,
     } = new;

@@ -18,6 +18,7 @@ use varve_replication::{AckRule, Assignment};
 use super::broker_image::BrokerImage;
 use super::topic_image::{PartitionImage, TopicImage};
 use crate::bucket::BucketRecord;
+use crate::group_settings::GroupSettings;
 use crate::security_image::SecurityImage;
 use crate::shared_list::SharedList;
 use crate::topic_config::{
@@ -43,12 +44,11 @@ pub struct MetadataImage {
     pub(crate) ids_by_folded_name: OrdMap<Arc<str>, TopicId>,
     /// Invariant: the sum of the partitions of `topics`.
     pub(crate) partition_count: usize,
-    /// Invariant: the sum of [`setting_size`] for all settings of topics and groups.
+    /// Invariant: the sum of [`setting_size`] for all settings of topics.
     pub(crate) setting_bytes: usize,
     pub(crate) broker_configs: BTreeMap<BrokerId, Arc<ConfigMap>>,
     pub(crate) cluster_configs: Arc<ConfigMap>,
-    /// Invariant: no map is empty.
-    pub(crate) group_configs: Arc<BTreeMap<Arc<str>, Arc<ConfigMap>>>,
+    pub(crate) group_settings: GroupSettings,
     /// `None` until the first broker has registered.
     pub(crate) cluster_settings: Option<Arc<ConfigMap>>,
     pub(crate) producer_ids: Option<ProducerIdsImage>,
@@ -242,16 +242,29 @@ impl MetadataImage {
         static EMPTY: ConfigMap = ConfigMap::new();
         // A broker's file has no defaults of groups.
         static NO_FILE: StaticConfig = StaticConfig::EMPTY;
-        let overrides = self.group_configs.get(group).map_or(&EMPTY, Arc::as_ref);
+        let overrides = self.group_settings.configs(group).unwrap_or(&EMPTY);
         GroupValues { overrides, layers: self.config_layers(None, &NO_FILE) }
     }
 
     /// The groups that have settings, sorted by name.
-    pub fn configured_groups(&self) -> impl ExactSizeIterator<Item = &str> {
-        self.group_configs.keys().map(|group| &**group)
+    pub fn configured_groups(&self) -> impl Iterator<Item = &str> {
+        self.group_settings.groups()
     }
 
-    /// Checks that a topic or a group may get `changes`. Every broker keeps the settings in memory, and every backup has them.
+    /// Checks that `owner` may make `changes` to the settings of a group, which are then charged to it.
+    ///
+    /// # Errors
+    /// [`AlterError::NoRoomForGroup`] if they grow, and the owner would leave too little for others.
+    pub fn check_group_setting_room(
+        &self,
+        group: &str,
+        owner: &str,
+        changes: &[(String, Option<String>)],
+    ) -> Result<(), AlterError> {
+        self.group_settings.check_room(group, owner, changes)
+    }
+
+    /// Checks that a topic may get `changes`. Every broker keeps the settings in memory, and every backup has them.
     ///
     /// # Errors
     /// [`AlterError::NoRoom`] if the settings have reached their limit, and a change adds one or makes one longer.
@@ -358,7 +371,7 @@ impl MetadataImage {
             self.ids_by_folded_name.remove(&folded);
         }
         self.partition_count -= topic.partitions.len();
-        let sizes = topic.configs.iter().map(|(name, value)| setting_size("", name, Some(value)));
+        let sizes = topic.configs.iter().map(|(name, value)| setting_size(name, Some(value)));
         self.setting_bytes -= sizes.sum::<usize>();
         Some(topic)
     }
@@ -416,9 +429,9 @@ impl MetadataImage {
     }
 }
 
-/// About the bytes that a setting has in a snapshot. `group` is empty for that of a topic.
-pub(crate) fn setting_size(group: &str, name: &str, value: Option<&String>) -> usize {
-    value.map_or(0, |value| SETTING_OVERHEAD_BYTES + group.len() + name.len() + value.len())
+/// About the bytes that a setting has in a snapshot.
+pub(crate) fn setting_size(name: &str, value: Option<&String>) -> usize {
+    value.map_or(0, |value| SETTING_OVERHEAD_BYTES + name.len() + value.len())
 }
 
 /// Kafka's rule: `.` and `_` are the same in metric names.

@@ -20,6 +20,7 @@ mod delta;
 mod diff;
 pub mod events;
 mod fenced_since;
+mod group_settings;
 mod image;
 pub mod record;
 mod security_image;

@@ -8,9 +8,9 @@ use super::codec::encode_batch;
 use super::image::{MetadataImage, ProducerIdsImage};
 use super::record::{
     AclRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord, ConfigRecord,
-    ConfigTarget, GroupConfigRecord, LostDirectoriesRecord, MetadataRecord, PartitionRecord,
-    ProducerIdBlockRecord, QuotaRecord, RemoteLogRecord, RoleMemberRecord, SecretRecord,
-    SessionTimeoutRecord, TopicRecord, TopicsCreatedRecord,
+    ConfigTarget, LostDirectoriesRecord, MetadataRecord, PartitionRecord, ProducerIdBlockRecord,
+    QuotaRecord, RemoteLogRecord, RoleMemberRecord, SecretRecord, SessionTimeoutRecord,
+    TopicRecord, TopicsCreatedRecord,
 };
 use super::topic_image::{PartitionImage, TopicImage};
 use crate::security_image::{SecurityImage, User};
@@ -30,7 +30,7 @@ impl MetadataImage {
             topics,
             broker_configs,
             cluster_configs,
-            group_configs,
+            group_settings,
             cluster_settings,
             producer_ids,
             topics_created,
@@ -81,14 +81,7 @@ impl MetadataImage {
         records.extend(
             session_timeout_ms.map(|timeout_ms| SessionTimeoutRecord { timeout_ms }.into()),
         );
-        for (group, configs) in group_configs.iter() {
-            records.extend(configs.iter().map(|(name, value)| {
-                let group = group.to_string();
-                let name = name.clone();
-                let value = Some(value.clone());
-                MetadataRecord::from(GroupConfigRecord { group, name, value })
-            }));
-        }
+        records.extend(group_settings.records().map(MetadataRecord::from));
         records
     }
 

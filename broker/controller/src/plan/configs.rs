@@ -22,9 +22,9 @@ use super::broker_state::plan_maintenance;
 use super::partition_changes::apply_topic_rules;
 use super::topics::{CLEANUP_POLICY, COMPACT};
 
-/// Every broker keeps the settings of all groups in memory.
-const CONFIGURED_GROUPS_MAX: usize = 10_000;
 const GROUP_NAME_BYTES_MAX: usize = 1_024;
+/// Users whose names agree in this many bytes have one share of the settings of groups.
+const OWNER_BYTES_MAX: usize = 128;
 const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
 
 /// What a configuration value belongs to.
@@ -44,6 +44,8 @@ pub enum ConfigResource {
 pub struct ConfigChange {
     pub resource: ConfigResource,
     pub edits: ConfigEdits,
+    /// The user or address that asks. The settings of a group are charged to it.
+    pub owner: String,
 }
 
 /// Edits of one resource.
@@ -87,10 +89,6 @@ pub enum ConfigError {
     #[error("A group with settings needs a name of 1 to {GROUP_NAME_BYTES_MAX} bytes.")]
     InvalidGroupName,
     #[error(
-        "At most {CONFIGURED_GROUPS_MAX} groups can have settings. Delete those of unused groups."
-    )]
-    TooManyGroups,
-    #[error(
         "{REMOTE_URL} cannot change while topic {0} is tiered. Keep the bucket at its former place, or turn tiering off for \
          all topics that are not internal, which deletes uploaded records."
     )]
@@ -128,7 +126,6 @@ impl ConfigError {
             | Self::NotForOneBroker(_) => ErrorCode::InvalidRequest,
             Self::NeedsVersion(_) => ErrorCode::UnsupportedVersion,
             Self::CompactionAfterTiering => ErrorCode::InvalidConfig,
-            Self::TooManyGroups => ErrorCode::PolicyViolation,
             Self::Rejected(error) => error.code(),
             Self::Unavailable(code, _) => *code,
         }
@@ -179,7 +176,7 @@ pub fn plan_config_change(
             }
             (ConfigTarget::Topic(topic.id), changes)
         }
-        ConfigResource::Group(group) => return plan_group_change(image, group, &change.edits),
+        ConfigResource::Group(group) => return plan_group_change(image, group, change),
         ConfigResource::Broker(id) => {
             image.broker(*id).ok_or(ConfigError::UnknownBroker(*id))?;
             let current = image.broker_configs(*id).unwrap_or(&empty);
@@ -211,7 +208,7 @@ pub fn plan_config_change(
 fn plan_group_change(
     image: &MetadataImage,
     group: &str,
-    edits: &ConfigEdits,
+    change: &ConfigChange,
 ) -> Result<Vec<MetadataRecord>, ConfigError> {
     if image.cluster_version() < ClusterVersion::GROUPS {
         return Err(ConfigError::NeedsVersion(ClusterVersion::GROUPS));
@@ -220,13 +217,15 @@ fn plan_group_change(
         return Err(ConfigError::InvalidGroupName);
     }
     let current = image.group_values(group).overrides;
-    let changes = alter_group_configs(current, &edits_of(edits, current))?;
-    image.check_setting_room(current, &changes)?;
-    let is_new = current.is_empty() && !changes.is_empty();
-    if is_new && image.configured_groups().len() >= CONFIGURED_GROUPS_MAX {
-        return Err(ConfigError::TooManyGroups);
-    }
-    let record = |(name, value)| GroupConfigRecord { group: group.to_owned(), name, value }.into();
+    let changes = alter_group_configs(current, &edits_of(&change.edits, current))?;
+    // The records of earlier cluster versions have no owner.
+    let owner =
+        if image.cluster_version() < ClusterVersion::TIERING { "" } else { change.owner.as_str() };
+    let owner = &owner[..owner.floor_char_boundary(OWNER_BYTES_MAX)];
+    image.check_group_setting_room(group, owner, &changes)?;
+    let record = |(name, value)| {
+        GroupConfigRecord { group: group.to_owned(), name, value, owner: owner.to_owned() }.into()
+    };
     Ok(changes.into_iter().map(record).collect())
 }
 

@@ -50,8 +50,12 @@ fn plan(image: &MetadataImage, operation: &Operation, id: u128) -> Vec<MetadataR
         ConfigEdits::Incremental(vec![if set { set_to } else { ConfigEdit::delete(key) }])
     };
     let configure = |resource, edits| {
-        plan_config_change(image, &StaticConfig::default(), &ConfigChange { resource, edits })
-            .unwrap_or_default()
+        plan_config_change(
+            image,
+            &StaticConfig::default(),
+            &ConfigChange { resource, edits, owner: String::new() },
+        )
+        .unwrap_or_default()
     };
     match *operation {
         Operation::Create(topic, partitions) => {

@@ -1,6 +1,7 @@
 //! The controller's decisions, by tables. Codes and messages are those of Apache Kafka 4.3.
 
-use varve_metadata::record::{ClusterVersionRecord, GroupConfigRecord};
+use varve_metadata::MetadataImage;
+use varve_metadata::record::{ClusterVersionRecord, ConfigRecord, ConfigTarget};
 use varve_metadata::topic_config::{AlterOperation, ConfigEdit, StaticConfig};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::release::ClusterVersion;
@@ -334,7 +335,11 @@ fn incremental(resource: ConfigResource, edits: &[(&str, AlterOperation, &str)])
         operation: *operation,
         value: Some((*value).to_owned()),
     };
-    ConfigChange { resource, edits: ConfigEdits::Incremental(edits.iter().map(edit).collect()) }
+    ConfigChange {
+        resource,
+        edits: ConfigEdits::Incremental(edits.iter().map(edit).collect()),
+        owner: String::new(),
+    }
 }
 
 #[test]
@@ -426,9 +431,9 @@ fn the_size_of_all_settings_is_limited() {
     // As many short values would.
     while create(&image, "short", "0:1", 9_999).is_ok() {
         count += 1;
-        let group = count.to_string();
-        let name = KEY.to_owned();
-        apply(&mut image, &[GroupConfigRecord { group, name, value: Some(long.clone()) }.into()]);
+        let target = ConfigTarget::Topic(TopicId(2));
+        let name = count.to_string();
+        apply(&mut image, &[ConfigRecord { target, name, value: Some(long.clone()) }.into()]);
         assert!(count < 2_200);
     }
     assert!((63 << 20..65 << 20).contains(&image.to_snapshot().len()));
@@ -442,18 +447,45 @@ fn the_size_of_all_settings_is_limited() {
     };
     let topic = ConfigResource::Topic("t0".into());
     let group = ConfigResource::Group("g".into());
-    let additions = [(&topic, "retention.ms"), (&group, "consumer.session.timeout.ms")];
-    for (resource, name) in additions {
-        assert_eq!(set(&image, resource.clone(), name, "50000"), Err(ErrorCode::PolicyViolation));
-    }
+    assert!(set(&image, group, "consumer.session.timeout.ms", "50000").is_ok());
+    let add = |image: &_| set(image, topic.clone(), "retention.ms", "50000");
+    assert_eq!(add(&image), Err(ErrorCode::PolicyViolation));
     let mut shortened = image.clone();
     apply(&mut shortened, &set(&image, topic.clone(), KEY, "0:1").unwrap());
     let (deletion, _) = plan_delete_topic(&image, &TopicSelector::Name("t1".into())).unwrap();
     apply(&mut image, &deletion);
-    for (resource, name) in additions {
-        assert!(set(&shortened, resource.clone(), name, "50000").is_ok());
-        assert!(set(&image, resource.clone(), name, "50000").is_ok());
+    assert!(add(&shortened).is_ok());
+    assert!(add(&image).is_ok());
+}
+
+/// Regression: one user could use up the limit for the settings of groups, and that of topics.
+#[test]
+fn one_user_leaves_room_for_the_group_settings_of_others() {
+    fn alter(image: &mut MetadataImage, owner: &str, group: usize, edit: AlterOperation) -> bool {
+        let resource = ConfigResource::Group(group.to_string());
+        let change = incremental(resource, &[("consumer.session.timeout.ms", edit, "50000")]);
+        let change = ConfigChange { owner: owner.to_owned(), ..change };
+        let Ok(records) = plan_config_change(image, &StaticConfig::default(), &change) else {
+            return false;
+        };
+        apply(image, &records);
+        true
     }
+    let mut image = image_with(1, &[]);
+    apply(&mut image, &[ClusterVersionRecord { version: ClusterVersion::NEWEST }.into()]);
+    let count = (0..20_000)
+        .take_while(|group| alter(&mut image, "User:a", *group, AlterOperation::Set))
+        .count();
+    assert!((10_000..20_000).contains(&count), "{count}");
+
+    // A snapshot keeps the owners.
+    let mut loaded = MetadataImage::default();
+    loaded.apply_all(&varve_metadata::decode_batch(&image.to_snapshot()).unwrap()).unwrap();
+    assert!(!alter(&mut loaded, "User:a", count, AlterOperation::Set));
+    assert!(alter(&mut loaded, "User:b", count, AlterOperation::Set));
+
+    assert!(alter(&mut image, "User:a", count - 1, AlterOperation::Delete));
+    assert!(alter(&mut image, "User:a", count - 1, AlterOperation::Set));
 }
 
 #[test]
@@ -466,7 +498,11 @@ fn replacing_returns_the_rest_to_defaults() {
     let records = plan_config_change(&image, &fixed, &incremental(resource(), &edits)).unwrap();
     apply(&mut image, &records);
     let values = vec![("segment.ms".to_owned(), Some("9".to_owned()))];
-    let replace = ConfigChange { resource: resource(), edits: ConfigEdits::Replace(values) };
+    let replace = ConfigChange {
+        resource: resource(),
+        edits: ConfigEdits::Replace(values),
+        owner: String::new(),
+    };
     let records = plan_config_change(&image, &fixed, &replace).unwrap();
     let delta = apply(&mut image, &records);
     assert!(delta.topic_configs_changed.contains(&TopicId(1)));
@@ -612,7 +648,7 @@ fn an_upgrade_needs_all_brokers_to_run_the_new_release() {
     assert_eq!(plan_upgrade(&image, first), Err(UpgradeError::Downgrade(next)));
     let old = check_registration(&image, &registration(1, None));
     assert!(matches!(old, Err(RegistrationError::OldRelease(_))));
-    let mut restored = varve_metadata::MetadataImage::default();
+    let mut restored = MetadataImage::default();
     apply(&mut restored, &image.to_records());
     assert_eq!(restored.cluster_version(), next);
 }

@@ -59,11 +59,13 @@ message! {
 
     /// One setting of a group.
     #[derive(Eq)]
-    pub struct GroupConfigRecord, versions 0..=0, flexible NEVER {
+    pub struct GroupConfigRecord, versions 0..=1, flexible NEVER {
         group: String = String::new(), 0..;
         name: String = String::new(), 0..;
         /// The value; none removes it.
         value: Option<String> = None, 0..;
+        /// The user or address that all settings of the group are now charged to. Empty if unknown.
+        owner: String = String::new(), 1..;
     }
 }
 
@@ -75,8 +77,8 @@ impl RecordKind for ConfigRecord {
         match self.target {
             ConfigTarget::Topic(id) => {
                 let old = self.set_in(&mut image.topic_mut(id, "config")?.configs);
-                image.setting_bytes += setting_size("", &self.name, self.value.as_ref());
-                image.setting_bytes -= setting_size("", &self.name, old.as_ref());
+                image.setting_bytes += setting_size(&self.name, self.value.as_ref());
+                image.setting_bytes -= setting_size(&self.name, old.as_ref());
                 if !delta.topics_created.contains(&id) {
                     delta.topic_configs_changed.insert(id);
                 }
@@ -100,20 +102,10 @@ impl RecordKind for ConfigRecord {
 
 impl RecordKind for GroupConfigRecord {
     const KIND: i16 = 25;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::GROUPS];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::GROUPS, ClusterVersion::TIERING];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
-        let all = Arc::make_mut(&mut image.group_configs);
-        let mut configs = all.remove(self.group.as_str()).unwrap_or_default();
-        let old = match &self.value {
-            Some(value) => Arc::make_mut(&mut configs).insert(self.name.clone(), value.clone()),
-            None => Arc::make_mut(&mut configs).remove(&self.name),
-        };
-        image.setting_bytes += setting_size(&self.group, &self.name, self.value.as_ref());
-        image.setting_bytes -= setting_size(&self.group, &self.name, old.as_ref());
-        if !configs.is_empty() {
-            all.insert(self.group.as_str().into(), configs);
-        }
+        image.group_settings.apply(self);
         Ok(())
     }
 }

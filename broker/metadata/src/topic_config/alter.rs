@@ -13,10 +13,11 @@ use super::group::group_config;
 use super::topic::topic_config;
 use super::value::{ConfigValue, InvalidValue};
 use super::{broker::REMOTE_URL, topic::REMOTE_ENABLE};
+use crate::group_settings::GROUP_SETTING_BYTES_MAX;
 
 /// The maximum length of a value, as in Kafka.
 const VALUE_BYTES_MAX: usize = 32_767;
-/// The settings of all topics and groups together.
+/// The settings of all topics together.
 pub(crate) const SETTING_BYTES_MAX: usize = 64 << 20;
 
 /// How to change a key (KIP-339).
@@ -113,10 +114,15 @@ pub enum AlterError {
     )]
     TooLong,
     #[error(
-        "The settings of all topics and groups have reached their limit of {} MiB, or half of it for a long value. Delete long values, or unused topics.",
+        "The settings of all topics have reached their limit of {} MiB, or half of it for a long value. Delete long values, or unused topics.",
         SETTING_BYTES_MAX >> 20
     )]
     NoRoom,
+    #[error(
+        "This user has reached its share of the {} MiB for the settings of groups. Delete the settings of unused groups.",
+        GROUP_SETTING_BYTES_MAX >> 20
+    )]
+    NoRoomForGroup,
     /// Two values conflict with each other.
     #[error("conflict topic config setting {0}")]
     Conflict(String),
@@ -159,7 +165,7 @@ impl AlterError {
             | Self::InvalidBrokerValue(_)
             | Self::UnknownBrokerConfig(_)
             | Self::ReadOnly(_) => ErrorCode::InvalidRequest,
-            Self::NoRoom => ErrorCode::PolicyViolation,
+            Self::NoRoom | Self::NoRoomForGroup => ErrorCode::PolicyViolation,
             Self::NotAList { .. }
             | Self::UnknownTopicConfig(_)
             | Self::UnknownGroupConfig(_)

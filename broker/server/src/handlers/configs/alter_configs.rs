@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use varve_budget::Owner;
 use varve_controller::ConfigEdits;
 use varve_metadata::topic_config::{AlterOperation, ConfigEdit};
 use varve_protocol::messages::alter_configs::{
@@ -23,7 +24,9 @@ impl Handler for AlterConfigsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let response = context.remotely(respond(&broker.metadata, Some(broker), self)).await;
+        let owner = context.gate.caller.owner();
+        let response =
+            context.remotely(respond(&broker.metadata, Some(broker), &owner, self)).await;
         context.note_codes(response.responses.iter().map(|resource| resource.error_code));
         response
     }
@@ -32,6 +35,7 @@ impl Handler for AlterConfigsRequest {
 pub(crate) async fn respond(
     metadata: &MetadataHandle,
     broker: Option<&Broker>,
+    owner: &Owner,
     request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
     let change = |resource: varve_protocol::messages::alter_configs::AlterConfigsResource| {
@@ -43,7 +47,7 @@ pub(crate) async fn respond(
         }
     };
     let changes = request.resources.into_iter().map(change).collect();
-    let outcomes = apply_changes(metadata, broker, changes, request.validate_only).await;
+    let outcomes = apply_changes(metadata, broker, owner, changes, request.validate_only).await;
     let responses = outcomes.into_iter().map(|outcome| AlterConfigsResourceResponse {
         error_code: outcome.error_code,
         error_message: outcome.error_message,
@@ -57,8 +61,10 @@ impl Handler for IncrementalAlterConfigsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let response =
-            context.remotely(respond_incremental(&broker.metadata, Some(broker), self)).await;
+        let owner = context.gate.caller.owner();
+        let response = context
+            .remotely(respond_incremental(&broker.metadata, Some(broker), &owner, self))
+            .await;
         context.note_codes(response.responses.iter().map(|resource| resource.error_code));
         response
     }
@@ -67,6 +73,7 @@ impl Handler for IncrementalAlterConfigsRequest {
 pub(crate) async fn respond_incremental(
     metadata: &MetadataHandle,
     broker: Option<&Broker>,
+    owner: &Owner,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
     let change = |resource: incremental::AlterConfigsResource| {
@@ -78,7 +85,7 @@ pub(crate) async fn respond_incremental(
         }
     };
     let changes = request.resources.into_iter().map(change).collect();
-    let outcomes = apply_changes(metadata, broker, changes, request.validate_only).await;
+    let outcomes = apply_changes(metadata, broker, owner, changes, request.validate_only).await;
     let responses = outcomes.into_iter().map(|outcome| incremental::AlterConfigsResourceResponse {
         error_code: outcome.error_code,
         error_message: outcome.error_message,

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 
+use varve_budget::Owner;
 use varve_controller::plan::plan_config_change;
 use varve_controller::{AlterConfigs, ConfigChange, ConfigEdits, ConfigError, ConfigResource};
 use varve_metadata::record::{ConfigRecord, MetadataRecord};
@@ -35,6 +36,7 @@ pub(crate) struct ResourceOutcome {
 pub(crate) async fn apply_changes(
     metadata: &MetadataHandle,
     broker: Option<&Broker>,
+    owner: &Owner,
     resources: Vec<ResourceChange>,
     validate_only: bool,
 ) -> Vec<ResourceOutcome> {
@@ -51,7 +53,8 @@ pub(crate) async fn apply_changes(
             Err(ResourceError::Repeated)
         } else {
             edits.and_then(|edits| {
-                Ok(ConfigChange { resource: parse_resource(kind, &name)?, edits })
+                let resource = parse_resource(kind, &name)?;
+                Ok(ConfigChange { resource, edits, owner: owner.to_string() })
             })
         };
         let change = match (change, broker) {

@@ -1,6 +1,7 @@
 //! Compares the handlers for configurations with Apache Kafka 4.3.1. The expected responses were
 //! recorded from a Kafka cluster of three brokers. The tests use a single broker.
 
+use varve_budget::Owner;
 use varve_protocol::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult,
 };
@@ -98,7 +99,7 @@ fn messages_fit_every_version() {
             resources: vec![replace(2, "odd-a", &[(&long, Some("1"))])],
             validate_only: false,
         };
-        let response = alter_configs::respond(&handle, None, request).await;
+        let response = alter_configs::respond(&handle, None, &Owner::Unknown, request).await;
         let message = response.responses[0].error_message.clone().unwrap();
         assert!(message.starts_with("Unknown topic config name: ä") && message.len() < 2_100);
     });
@@ -152,7 +153,7 @@ fn configurations_are_replaced() {
         let respond = async |resource| {
             let request =
                 alter::AlterConfigsRequest { resources: vec![resource], validate_only: false };
-            let response = alter_configs::respond(&handle, None, request).await;
+            let response = alter_configs::respond(&handle, None, &Owner::Unknown, request).await;
             let reported = &response.responses[0];
             (reported.error_code, reported.error_message.clone())
         };
@@ -199,7 +200,8 @@ fn configurations_are_edited() {
         };
         let respond = async |resources, validate_only| {
             let request = incremental::IncrementalAlterConfigsRequest { resources, validate_only };
-            let response = alter_configs::respond_incremental(&handle, None, request).await;
+            let response =
+                alter_configs::respond_incremental(&handle, None, &Owner::Unknown, request).await;
             let reported = response.responses.into_iter();
             reported
                 .map(|reported| (reported.error_code, reported.error_message))

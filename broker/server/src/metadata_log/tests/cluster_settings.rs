@@ -39,7 +39,8 @@ fn only_the_first_file_supplies_the_settings_of_the_cluster() {
         assert_eq!(handle.layers(&image).log_config(&topic.configs).retention_ms, -1);
         // AlterConfigs removes all dynamic values that it does not name, but not the first values.
         let edits = ConfigEdits::Replace(vec![("num.partitions".to_owned(), Some("3".to_owned()))]);
-        let changes = vec![ConfigChange { resource: ConfigResource::Cluster, edits }];
+        let changes =
+            vec![ConfigChange { resource: ConfigResource::Cluster, edits, owner: String::new() }];
         let results = handle.submit(AlterConfigs { changes, validate_only: false }).await;
         assert_eq!(results, Ok(vec![Ok(())]));
         assert_eq!(values(&handle), [-1, 3, 7]);

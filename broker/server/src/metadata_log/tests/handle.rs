@@ -96,7 +96,7 @@ fn configs_reach_the_logs() {
         handle.create_topics(vec![topic("a", 1), topic("b", 1)], false).await.unwrap();
         let set = async |resource, key: &str, value: &str| {
             let edits = ConfigEdits::Incremental(vec![ConfigEdit::set(key, value)]);
-            let changes = vec![ConfigChange { resource, edits }];
+            let changes = vec![ConfigChange { resource, edits, owner: String::new() }];
             let results = handle.submit(AlterConfigs { changes, validate_only: false }).await;
             results.unwrap().remove(0).unwrap();
         };

@@ -44,6 +44,7 @@ fn step_records(image: &MetadataImage, step: u128) -> Vec<MetadataRecord> {
             let change = ConfigChange {
                 resource: ConfigResource::Topic(name),
                 edits: ConfigEdits::Incremental(vec![edit]),
+                owner: String::new(),
             };
             plan_config_change(image, &StaticConfig::default(), &change).unwrap()
         }
