@@ -313,7 +313,8 @@ impl Admin {
                 let result: DescribeConfigsResult = response.results.pop().ok_or_else(missing)?;
                 let message = result.error_message.as_deref();
                 check(WHAT, result.error_code, message, context(resource))?;
-                let entries = result.configs.into_iter().map(entry_from_wire).collect();
+                let entries =
+                    result.configs.into_value().into_iter().map(entry_from_wire).collect();
                 Ok(ResponseOutcome::Done((entries, response.conditions)))
             },
         )
@@ -348,7 +349,8 @@ impl Admin {
                 let message = result.error_message.as_deref();
                 let context = ErrorContext::topic(&result.resource_name);
                 let checked = check(WHAT, result.error_code, message, context);
-                let value = result.configs.into_iter().find(|config| config.name == key);
+                let value =
+                    result.configs.into_value().into_iter().find(|config| config.name == key);
                 let value = checked.map(|()| value.and_then(|config| config.value));
                 results.push((result.resource_name, value));
             }

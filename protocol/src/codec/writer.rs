@@ -194,7 +194,7 @@ impl Writer {
         Ok(EncodedFrame { pieces: self.finish(), len })
     }
 
-    fn put_piece(&mut self, piece: FramePiece) {
+    pub(super) fn put_piece(&mut self, piece: FramePiece) {
         self.flush();
         self.finished += piece.len();
         self.parts.push(Part::Kept(piece));

@@ -1,6 +1,6 @@
 //! DescribeConfigs (API key 32). Returns settings and the sources of their values.
 
-use crate::codec::message;
+use crate::codec::{MaybeEncoded, message};
 use crate::condition::Condition;
 
 /// The `resource_type` of a broker.
@@ -41,7 +41,7 @@ message! {
         error_message: Option<String> = Some(Default::default()), 1..;
         resource_type: i8 = 0, 1..;
         resource_name: String = String::new(), 1..;
-        configs: Vec<DescribeConfigsResourceResult> = Vec::new(), 1..;
+        configs: MaybeEncoded<Vec<DescribeConfigsResourceResult>> = MaybeEncoded::default(), 1..;
     }
 
     /// Part of [`DescribeConfigsResponse`].

@@ -4,9 +4,6 @@ use varve_protocol::messages::consumer_group_describe::{
     DescribedAssignment, DescribedConsumerGroup, DescribedConsumerMember,
 };
 use varve_protocol::messages::create_topics::CreatableTopicConfigs;
-use varve_protocol::messages::describe_configs::{
-    DescribeConfigsResourceResult, DescribeConfigsSynonym,
-};
 use varve_protocol::messages::describe_groups::{DescribedGroup, DescribedGroupMember};
 
 #[cfg(doc)]
@@ -27,18 +24,6 @@ fn of_optional(text: Option<&str>) -> usize {
 /// `of_item` returns what an item owns.
 pub(super) fn of_list<T>(items: &[T], of_item: impl FnMut(&T) -> usize) -> usize {
     size_of_val(items) + items.iter().map(of_item).sum::<usize>()
-}
-
-pub(super) fn of_configs(configs: &[DescribeConfigsResourceResult]) -> usize {
-    let of_synonym = |synonym: &DescribeConfigsSynonym| {
-        of_text(&synonym.name) + of_optional(synonym.value.as_deref())
-    };
-    of_list(configs, |config| {
-        of_text(&config.name)
-            + of_optional(config.value.as_deref())
-            + of_optional(config.documentation.as_deref())
-            + of_list(&config.synonyms, of_synonym)
-    })
 }
 
 pub(super) fn of_created_configs(configs: &[CreatableTopicConfigs]) -> usize {

@@ -41,6 +41,9 @@ pub(crate) enum ResourceError {
     /// The memory for responses is used up.
     #[error("The response is too large; split the request.")]
     ResponseFull,
+    /// Only a broker's file can have such a value.
+    #[error("A value is longer than a string of the protocol; shorten it in the broker's file.")]
+    ValueTooLong,
     /// The operation does not exist in any protocol version.
     #[error("Unknown operation {operation} for configuration {name}")]
     UnknownOperation {
@@ -62,6 +65,7 @@ impl ResourceError {
             | Self::MissingName(_)
             | Self::NotABroker(_)
             | Self::ResponseFull
+            | Self::ValueTooLong
             | Self::OtherBroker { .. }
             | Self::Repeated => ErrorCode::InvalidRequest,
             // Kafka returns this code too.

@@ -1,22 +1,46 @@
 //! Compares the handlers for configurations with Apache Kafka 4.3.1. The expected responses were
 //! recorded from a Kafka cluster of three brokers. The tests use a single broker.
 
+use futures_util::FutureExt;
 use varve_budget::Owner;
+use varve_protocol::codec::{Message, Writer};
 use varve_protocol::messages::describe_configs::{
-    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult,
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
+    DescribeConfigsResponse,
 };
 use varve_protocol::messages::{alter_configs as alter, incremental_alter_configs as incremental};
+use varve_protocol::wire::decode_body;
 
 use super::{alter_configs, describe_configs};
 use crate::metadata_log::MetadataHandle;
 use crate::metadata_log::tests::world::with_topic;
 
-fn describe(
+#[derive(Debug)]
+struct Described {
+    error_code: i16,
+    error_message: Option<String>,
+    configs: Vec<DescribeConfigsResourceResult>,
+}
+
+/// For requests that need only one step.
+fn describe_all(
     handle: &MetadataHandle,
-    kind: i8,
-    name: &str,
-    keys: Option<&[&str]>,
-) -> DescribeConfigsResult {
+    request: DescribeConfigsRequest,
+    reserve: impl Fn(usize) -> bool,
+) -> Vec<Described> {
+    let response = describe_configs::respond(handle, request, 4, reserve).now_or_never().unwrap();
+    let mut writer = Writer::new();
+    Message::encode(&response, &mut writer, 4).unwrap();
+    let response: DescribeConfigsResponse = decode_body(writer.into_bytes(), 4).unwrap();
+    let described = response.results.into_iter().map(|result| Described {
+        error_code: result.error_code,
+        error_message: result.error_message,
+        configs: result.configs.into_value(),
+    });
+    described.collect()
+}
+
+fn describe(handle: &MetadataHandle, kind: i8, name: &str, keys: Option<&[&str]>) -> Described {
     let request = DescribeConfigsRequest {
         resources: vec![DescribeConfigsResource {
             resource_type: kind,
@@ -27,7 +51,7 @@ fn describe(
         include_documentation: true,
         include_conditions: false,
     };
-    describe_configs::respond(handle, request, |_| true).results.remove(0)
+    describe_all(handle, request, |_| true).remove(0)
 }
 
 #[test]
@@ -66,9 +90,37 @@ fn resources_beyond_the_memory_for_the_response_get_an_error() {
         let request = DescribeConfigsRequest { resources, ..Default::default() };
         let has_room = std::sync::atomic::AtomicBool::new(true);
         let reserve = |_| has_room.swap(false, std::sync::atomic::Ordering::Relaxed);
-        let results = describe_configs::respond(&handle, request, reserve).results;
+        let results = describe_all(&handle, request, reserve);
         let found = results.iter().map(|result| (result.error_code, result.configs.is_empty()));
         assert_eq!(Vec::from_iter(found), [(0, false), (42, true), (42, true)]);
+    });
+}
+
+/// Regression: a topic took 14 KB, and a request built all its descriptions in one step.
+#[test]
+fn descriptions_are_small_and_many_distinct_ones_take_several_steps() {
+    with_topic(async |handle| {
+        let request = |resources| DescribeConfigsRequest {
+            resources,
+            include_synonyms: true,
+            ..Default::default()
+        };
+        let resource = |resource_type, name: &str, configuration_keys| DescribeConfigsResource {
+            resource_type,
+            resource_name: name.to_owned(),
+            configuration_keys,
+        };
+        let topic = request(vec![resource(2, "odd-a", None)]);
+        assert_eq!(describe_all(&handle, topic, |bytes| bytes < 4 << 10)[0].error_code, 0);
+
+        let names = || (0..100).map(|number| number.to_string());
+        let equal = request(names().map(|name| resource(32, &name, None)).collect());
+        let results = describe_all(&handle, equal, |_| true);
+        assert!(results.iter().all(|result| !result.configs.is_empty()));
+
+        let distinct = names().map(|name| resource(32, &name, Some(vec![name.clone()])));
+        let response = describe_configs::respond(&handle, request(distinct.collect()), 4, |_| true);
+        assert!(response.now_or_never().is_none());
     });
 }
 
@@ -84,9 +136,8 @@ fn a_resource_is_described_once() {
             resources: vec![resource(), resource()],
             ..DescribeConfigsRequest::default()
         };
-        let response = describe_configs::respond(&handle, request, |_| true);
-        let reported =
-            response.results.iter().map(|reported| (reported.error_code, reported.configs.len()));
+        let results = describe_all(&handle, request, |_| true);
+        let reported = results.iter().map(|reported| (reported.error_code, reported.configs.len()));
         assert_eq!(reported.collect::<Vec<_>>(), [(0, 41), (42, 0)]);
     });
 }

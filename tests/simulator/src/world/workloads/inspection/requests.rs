@@ -107,7 +107,8 @@ impl World {
         let request = DescribeConfigsRequest { resources, ..Default::default() };
         let settings = image.topic(TOPIC).map(|topic| topic.configs.clone()).unwrap_or_default();
         self.expect(machine, &request, settings, |response| {
-            let configs = response.results.into_iter().flat_map(|result| result.configs);
+            let configs =
+                response.results.into_iter().flat_map(|result| result.configs.into_value());
             let own = configs.filter(|config| config.config_source == TOPIC_SOURCE);
             own.map(|config| (config.name, config.value.unwrap_or_default())).collect()
         });
