@@ -45,6 +45,9 @@ const QUOTA_WINDOW: Duration = Duration::from_secs(11);
 /// No quota slows coordinators below this rate and its burst, so that consumers keep working.
 const COORDINATOR_BYTES_PER_SECOND: u64 = 1 << 20;
 const COORDINATOR_BURST: Duration = Duration::from_secs(4);
+/// An attack is repeated until it has written two bursts too many, so that the burst cannot excuse it.
+const EXCESS_BYTES_MIN: u64 = 2 * COORDINATOR_BYTES_PER_SECOND * COORDINATOR_BURST.as_secs();
+const THROTTLED_ATTACKS_MAX: usize = 16;
 const THROTTLED_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// After each such number of rounds, an attack ends unless the broker has kept something.
@@ -91,7 +94,7 @@ impl Check {
             Self { template: Template::prepare(), usual: Costs::default(), usual_left_bytes: 0 };
         check.usual = check.observe(&mut check.template.start());
         assert_eq!(check.usual.rejection, None, "a script is not valid");
-        check.usual_left_bytes = left_bytes(check.template.start(), false);
+        check.usual_left_bytes = left_bytes(check.template.start());
         check
     }
 
@@ -253,7 +256,16 @@ impl Check {
     fn judge_writes(&self, cases: &[Case]) -> Option<String> {
         let mut testbed = self.template.start();
         testbed.set_quota(self.template.attacker, QUOTA_BYTES_PER_SECOND);
-        self.attack_with_all(&mut testbed, cases, Some(THROTTLED_TIME_MAX));
+        let excess =
+            |meter: Meter| meter.written_bytes.saturating_sub(self.written_bytes_max(meter));
+        for _ in 0..THROTTLED_ATTACKS_MAX {
+            let before = excess(testbed.meter);
+            self.attack_with_all(&mut testbed, cases, Some(THROTTLED_TIME_MAX));
+            let after = excess(testbed.meter);
+            if after <= before || after >= EXCESS_BYTES_MIN || testbed.now() >= THROTTLED_TIME_MAX {
+                break;
+            }
+        }
         let quota_bytes = QUOTA_BYTES_PER_SECOND * (testbed.now() + QUOTA_WINDOW).as_secs();
         let allowed_bytes = if cases.iter().any(|case| sends(case, ApiKey::Produce)) {
             WRITE_FACTOR * quota_bytes
@@ -276,11 +288,7 @@ impl Check {
     fn judge_expiry(&self, cases: &[Case]) -> Option<String> {
         let mut testbed = self.template.start();
         self.attack_with_all(&mut testbed, cases, None);
-        let has_share_groups = cases.iter().all(|case| {
-            sends(case, ApiKey::ShareGroupHeartbeat) || sends(case, ApiKey::AlterShareGroupOffsets)
-        });
-        let left_bytes =
-            left_bytes(testbed, has_share_groups).saturating_sub(self.usual_left_bytes);
+        let left_bytes = left_bytes(testbed).saturating_sub(self.usual_left_bytes);
         (left_bytes > SLACK_BYTES).then(|| format!("left after expiry: {} KiB", left_bytes >> 10))
     }
 }
@@ -360,18 +368,17 @@ fn choose_rounds(case: &Case, before: &Meter, after: &Meter) -> usize {
     }
 }
 
-/// The memory of the broker after its clients have left, and their state has expired.
-fn left_bytes(mut testbed: Testbed, has_share_groups: bool) -> u64 {
+/// The memory of the broker after its clients have left, and their state has expired or was deleted.
+fn left_bytes(mut testbed: Testbed) -> u64 {
     testbed.disconnect();
     for _ in 0..EXPIRY_ROUNDS {
         testbed.wait(SETTLING_TIME);
         testbed.skip(EXPIRY_TIME);
     }
     testbed.wait(SETTLING_TIME);
-    // As in Kafka, a fetch session stays until another one needs its place.
-    // A share group stays until it is deleted. Only their charges excuse memory.
-    let charges = testbed.charges();
-    let group_bytes = if has_share_groups { charges.group_bytes } else { 0 };
-    let lasting_bytes = CHARGE_FACTOR * (charges.fetch_session_bytes + group_bytes);
+    testbed.delete_lasting_state();
+    testbed.wait(SETTLING_TIME);
+    // As in Kafka, a fetch session stays until another one needs its place. Only its charge excuses memory.
+    let lasting_bytes = CHARGE_FACTOR * testbed.charges().fetch_session_bytes;
     testbed.kill().held_bytes.saturating_sub(lasting_bytes)
 }

@@ -16,12 +16,14 @@ use tokio::runtime::Runtime;
 use varve_config::{ByteSize, Sources};
 use varve_protocol::codec::Secret;
 use varve_protocol::messages::alter_client_quotas::{EntityData, EntryData, OpData};
+use varve_protocol::messages::alter_configs::AlterConfigsResource;
 use varve_protocol::messages::alter_user_scram_credentials::ScramCredentialUpsertion;
 use varve_protocol::messages::create_acls::AclCreation;
 use varve_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
 use varve_protocol::messages::{
-    AlterClientQuotasRequest, AlterUserScramCredentialsRequest, CreateAclsRequest,
-    CreateTopicsRequest, FindCoordinatorRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
+    AlterClientQuotasRequest, AlterConfigsRequest, AlterUserScramCredentialsRequest,
+    CreateAclsRequest, CreateTopicsRequest, DeleteGroupsRequest, FindCoordinatorRequest,
+    ListConfigResourcesRequest, ListGroupsRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
 };
 use varve_protocol::scram::ScramMechanism;
 use varve_protocol::vocabulary::TopicId;
@@ -122,8 +124,6 @@ pub(crate) struct Charges {
     pub(crate) bytes: u64,
     /// A part of `bytes`.
     pub(crate) fetch_session_bytes: u64,
-    /// Another part of `bytes`.
-    pub(crate) group_bytes: u64,
 }
 
 /// The memory of a broker that has ended.
@@ -238,7 +238,6 @@ impl Testbed {
                 let bytes = line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64;
                 charges.bytes += bytes;
                 charges.fetch_session_bytes += if line.contains("fetch") { bytes } else { 0 };
-                charges.group_bytes += if line.contains("group_bytes") { bytes } else { 0 };
             }
         }
         charges
@@ -320,6 +319,32 @@ impl Testbed {
         let mut admin = self.log_in("admin");
         self.call(&mut admin, &AlterClientQuotasRequest { entries, validate_only: false });
         self.abandon(admin);
+    }
+
+    /// Deletes what does not expire in Kafka either: the settings of groups, and share groups. A group
+    /// that still has members stays.
+    pub(crate) fn delete_lasting_state(&mut self) {
+        const GROUP: i8 = 32;
+        let mut admin = self.log_in("admin");
+
+        let request = ListConfigResourcesRequest { resource_types: vec![GROUP] };
+        let configured = self.call(&mut admin, &request).config_resources;
+        let resources = configured.into_iter().map(|resource| AlterConfigsResource {
+            resource_type: GROUP,
+            resource_name: resource.resource_name,
+            configs: Vec::new(),
+        });
+        let request = AlterConfigsRequest { resources: resources.collect(), validate_only: false };
+        self.call(&mut admin, &request);
+
+        let types_filter = vec!["share".to_owned()];
+        let request = ListGroupsRequest { types_filter, states_filter: Vec::new() };
+        let groups = self.call(&mut admin, &request).groups;
+        let groups_names = groups.into_iter().map(|group| group.group_id).collect();
+        self.call(&mut admin, &DeleteGroupsRequest { groups_names });
+
+        self.abandon(admin);
+        self.disconnect();
     }
 
     /// Takes the names of its two topics. The first is also the name of the user.
