@@ -284,7 +284,8 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
             _ => wanted.min(self.limits.reserved_at_once.max(have.saturating_mul(STEP_FACTOR))),
         };
         if room > FIRST_BYTES {
-            self.grow(wanted, buffer_capacity(room)).await;
+            // So a frame that has its last buffer never waits again, and its memory soon returns.
+            self.grow(wanted, buffer_capacity(room) + REQUEST_BYTES).await;
         }
         // Use a separate buffer with exactly this capacity, so that no frame shares memory with
         // another one.
@@ -468,6 +469,28 @@ mod tests {
         let next = tokio::time::timeout(Duration::from_secs(10), reader.next());
         let ((), frame) = tokio::join!(send, next);
         assert_eq!(frame.expect("the reader was woken").unwrap().bytes, "abcdefgh");
+    }
+
+    /// Regression: after a pause, complete frames waited behind newer ones for their last 4 KiB.
+    /// They filled the budget, and the broker received one request at a time.
+    #[tokio::test]
+    async fn a_frame_that_has_its_buffer_waits_for_no_other() {
+        let (mut sender, stream) = start_large_frame(20_000).await;
+        let budget = MemoryBudget::new(1 << 20);
+        let received = Counter::default();
+        let limits = ServerLimits::BETWEEN_BROKERS;
+        let mut reader = FrameReader::new(&stream, &budget, &limits, &received);
+        let mut older = budget.begin(500_000);
+        let _handled = budget.try_take(600_000).unwrap();
+        read_until(&mut reader, 20_000).await;
+        sender.write_all(&vec![1; 80_000]).await.unwrap();
+        tokio::select! {
+            biased;
+            () = older.grow(500_000) => panic!("the budget has no room for it"),
+            frame = tokio::time::timeout(Duration::from_secs(10), reader.next()) => {
+                assert_eq!(frame.expect("it needs no more memory").unwrap().bytes.len(), 100_000);
+            }
+        }
     }
 
     #[tokio::test]
