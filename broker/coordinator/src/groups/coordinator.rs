@@ -73,9 +73,6 @@ impl Coordinator {
     fn activate(&mut self, now: Now, replay: Replay) {
         self.phase = Phase::Active;
         self.producer_connections.on_loaded(now.monotonic);
-        if sabotage::is_on(Sabotage::ForgetOwners) {
-            replay.owners.clear();
-        }
         for (id, replayed) in replay.groups {
             let id = GroupId::from(id);
             let mut step = step(&self.context, &mut self.out, now);
@@ -89,7 +86,9 @@ impl Coordinator {
             };
             let offsets = replayed.offsets;
             let pending_offsets = replayed.pending_offsets;
-            let new = Group::new(id, &replayed.owner, &self.context.settings, now);
+            let is_forgotten = sabotage::is_on(Sabotage::ForgetOwners);
+            let owner = if is_forgotten { Owner::Unknown } else { replayed.owner };
+            let new = Group::new(id, &owner, &self.context.settings, now);
             let group = Group { kind, offsets, pending_offsets, ..new };
             self.context.members_here += group.modern().map_or(0, |modern| modern.members().len());
             for producer_id in group.pending_offsets.producers() {
