@@ -378,3 +378,20 @@ fn the_files_of_a_cluster_fit_together() {
     let distinct: std::collections::BTreeSet<u16> = ports.collect();
     assert_eq!(distinct.len(), 9);
 }
+
+#[test]
+fn budgets_that_reject_every_client_are_invalid() {
+    let mut config = BrokerConfig::default();
+    config.memory.group_bytes_max.0 = 0;
+    config.memory.transaction_bytes_max.0 = 256;
+    config.memory.producer_bytes_max.0 = 0;
+    config.groups.groups_max = 1;
+    let keys: Vec<String> = config.invalid_values().into_iter().map(|(key, _)| key).collect();
+    let expected = [
+        "memory.group_bytes_max",
+        "memory.transaction_bytes_max",
+        "memory.producer_bytes_max",
+        "groups.groups_max",
+    ];
+    assert_eq!(keys, expected);
+}

@@ -329,6 +329,24 @@ impl BrokerConfig {
             self.limits.connection_requests_max == 0,
             "must be at least 1",
         );
+        // A smaller budget has no room for the state of an ordinary client.
+        let memory = &self.memory;
+        for (key, bytes, kib_min) in [
+            ("memory.group_bytes_max", memory.group_bytes_max, 64),
+            ("memory.transaction_bytes_max", memory.transaction_bytes_max, 64),
+            ("memory.producer_bytes_max", memory.producer_bytes_max, 1),
+            ("memory.share_session_bytes_max", memory.share_session_bytes_max, 1),
+        ] {
+            found.add_if(key, bytes.0 < kib_min * 1_024, format!("must be at least {kib_min}KiB"));
+        }
+        // One owner gets three quarters of the first two.
+        for (key, count, count_min) in [
+            ("groups.groups_max", self.groups.groups_max, 2),
+            ("transactions.ids_max", self.transactions.ids_max, 2),
+            ("groups.share_sessions_max", self.groups.share_sessions_max, 1),
+        ] {
+            found.add_if(key, count < count_min, format!("must be at least {count_min}"));
+        }
     }
 
     /// Checks the sizes of journals and segments.
