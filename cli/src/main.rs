@@ -42,6 +42,7 @@ mod systemd;
 mod table;
 mod topic;
 mod txn;
+mod unused;
 mod why;
 
 use std::process::ExitCode;

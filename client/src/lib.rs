@@ -149,7 +149,7 @@ pub use admin::{
     PartitionDescription, PerSubject, PlacementChange, PlacementPlan, PlannedMove,
     ProducerDescription, QuorumDescription, QuorumMember, Quota, Reassignment, SecurityDescription,
     ShareOffset, TopicDescription, TopicListing, TransactionDescription, TransactionListing,
-    UserDescription,
+    UnusedFilter, UnusedKind, UnusedListing, UserDescription,
 };
 pub use client::{Client, ClientBuilder};
 pub use config::{

@@ -257,10 +257,18 @@ impl fmt::Display for Condition {
             Self::LookupFailure { broker, error } => {
                 write!(f, "cannot reach broker {broker}, and has {error}")
             }
-            Self::BudgetNearlyFull { state, key, .. } => write!(
-                f,
-                "is close to its limit for {state}, {key}; `varve why slow` names the largest owners"
-            ),
+            Self::BudgetNearlyFull { state, key, .. } => {
+                write!(
+                    f,
+                    "is close to its limit for {state}, {key}; `varve why slow` names the largest owners"
+                )?;
+                let noun = match state {
+                    StateKind::Groups => "group",
+                    StateKind::Transactions => "txn",
+                    _ => return Ok(()),
+                };
+                write!(f, ", and `varve {noun} delete --owner OWNER` deletes what one has left")
+            }
             Self::MemoryOvercommitted { budget_bytes, bytes_max } => write!(
                 f,
                 "has memory budgets of {} MiB, but memory.bytes_max is {} MiB; lower or remove the \

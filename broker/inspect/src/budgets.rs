@@ -3,7 +3,7 @@
 use varve_client::condition::{Condition, StateKind};
 
 use crate::facts::Facts;
-use crate::finding::Finding;
+use crate::finding::{Finding, quote};
 use crate::units::{count, size};
 
 impl Facts {
@@ -41,16 +41,20 @@ fn full_budget(
     for usage in owners {
         finding = finding.evidence(format!("{} holds {}", usage.owner, amount(usage.amount)));
     }
+    // The owners may be hidden. State without an owner belongs to all users.
+    let largest = owners.first().map(|usage| usage.owner.to_string());
+    let owner = largest
+        .filter(|owner| owner != "unknown")
+        .map_or("OWNER".to_owned(), |owner| quote(&owner));
     Some(match state {
         StateKind::Groups => finding.next(
-            "find the groups that nobody uses, and remove them with `varve group delete GROUP...`; \
-             or raise the limit",
-            "varve group list --states Empty",
+            "delete the owner's unused groups with their offsets (--dry-run lists them), or raise the limit",
+            format!("varve group delete --owner {owner}"),
         ),
         StateKind::Transactions => finding.next(
-            "end abandoned transactions with `varve txn abort ID`; unused IDs expire after \
-             transactions.id_expiration_ms; or raise the limit",
-            "varve txn list",
+            "delete the owner's unused transactional IDs (--dry-run lists them), or raise the limit; \
+             an open transaction must first end, by its timeout or with `varve txn abort ID`",
+            format!("varve txn delete --owner {owner}"),
         ),
         StateKind::Sessions => finding.next(
             "stop the consumers that nobody needs, or raise the limit",
@@ -81,7 +85,7 @@ mod tests {
         };
         let finding = full_budget(1, &condition, &|_| true).unwrap();
         assert_eq!(finding.evidence[1..], ["User:ann holds 2 MiB"]);
-        assert!(finding.advice.contains("varve group delete"));
+        assert_eq!(finding.command, "varve group delete --owner User:ann");
         assert_eq!(full_budget(1, &condition, &|state| state == StateKind::Sessions), None);
     }
 }

@@ -81,7 +81,7 @@ pub(crate) struct LoadArgs {
     partitions: i32,
 }
 
-fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     DurationMs::parse_with_unit(text)
         .map(|duration| Duration::from_millis(duration.0))
         .ok_or("expected a time such as 30s")

@@ -6,7 +6,7 @@ mod seek;
 
 use clap::Subcommand;
 use regex::Regex;
-use varve_client::{Admin, ConfigChange, ConfigResource, TopicPartition};
+use varve_client::{Admin, ConfigChange, ConfigResource, TopicPartition, UnusedKind};
 use varve_inspect::units::plural;
 use varve_metadata::topic_config::GROUP_CONFIGS;
 
@@ -16,6 +16,7 @@ use super::exit::{CliError, EXIT_FAILED};
 use super::output::{OutputArgs, confirm, print_note, print_text};
 use super::style::one_line;
 use super::table::{Cell, Table};
+use super::unused::UnusedArgs;
 
 /// The commands about consumer groups.
 #[derive(Debug, Subcommand)]
@@ -66,8 +67,14 @@ pub(crate) struct ConfigArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct DeleteArgs {
     /// Group ids
-    #[arg(required = true, value_name = "GROUP")]
+    #[arg(
+        required_unless_present = "owner",
+        conflicts_with_all = ["owner", "idle", "dry_run"],
+        value_name = "GROUP"
+    )]
     groups: Vec<String>,
+    #[command(flatten)]
+    unused: UnusedArgs,
     /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
@@ -153,6 +160,10 @@ async fn config(connection: &ConnectionArgs, arguments: &ConfigArgs) -> Result<(
 }
 
 async fn delete(connection: &ConnectionArgs, arguments: &DeleteArgs) -> Result<(), CliError> {
+    let DeleteArgs { unused, yes, output, .. } = arguments;
+    if unused.owner.is_some() {
+        return unused.delete(connection, UnusedKind::Groups, *yes, output).await;
+    }
     let question = format!(
         "Delete these groups and their committed offsets: {}?",
         arguments.groups.join(", ")

@@ -1,10 +1,10 @@
-//! `varve txn`: lists, describes and aborts transactions.
+//! `varve txn`: lists, describes and aborts transactions, and deletes unused transactional IDs.
 
 mod abort;
 mod hanging;
 
 use clap::Subcommand;
-use varve_client::{AdminError, TransactionDescription};
+use varve_client::{AdminError, TransactionDescription, UnusedKind};
 use varve_inspect::units::span;
 
 use super::clock;
@@ -12,6 +12,7 @@ use super::connection::ConnectionArgs;
 use super::exit::{CliError, EXIT_FAILED};
 use super::output::OutputArgs;
 use super::table::{Cell, Table};
+use super::unused::UnusedArgs;
 
 /// The commands about transactions.
 #[derive(Debug, Subcommand)]
@@ -24,6 +25,8 @@ pub(crate) enum TxnCommand {
     Describe(DescribeArgs),
     /// Abort open transactions and fence their producers
     Abort(abort::AbortArgs),
+    /// Delete the unused transactional ids of one owner
+    Delete(DeleteArgs),
     /// Find open transactions that no coordinator will end
     FindHanging(hanging::FindHangingArgs),
 }
@@ -46,11 +49,25 @@ pub(crate) struct DescribeArgs {
     output: OutputArgs,
 }
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    unused: UnusedArgs,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
 pub(crate) async fn run(connection: &ConnectionArgs, command: &TxnCommand) -> Result<(), CliError> {
     match command {
         TxnCommand::List(arguments) => list(connection, arguments).await,
         TxnCommand::Describe(arguments) => describe(connection, arguments).await,
         TxnCommand::Abort(arguments) => abort::abort(connection, arguments).await,
+        TxnCommand::Delete(DeleteArgs { unused, yes, output }) => {
+            unused.delete(connection, UnusedKind::TransactionalIds, *yes, output).await
+        }
         TxnCommand::FindHanging(arguments) => hanging::find(connection, arguments).await,
     }
 }

@@ -27,6 +27,7 @@ mod share_offsets;
 mod topic_description;
 mod topics;
 mod transactions;
+mod unused;
 mod users;
 mod voters;
 
@@ -49,6 +50,7 @@ pub use share_offsets::ShareOffset;
 pub use topic_description::{PartitionDescription, TopicDescription};
 pub use topics::TopicListing;
 pub use transactions::{ProducerDescription, TransactionDescription, TransactionListing};
+pub use unused::{UnusedFilter, UnusedKind, UnusedListing};
 pub use users::{SecurityDescription, UserDescription};
 
 pub(crate) use call::{ResponseOutcome, again_or, check, is_target_unavailable};

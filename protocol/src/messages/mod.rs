@@ -98,6 +98,7 @@ macro_rules! with_apis {
         DescribeActivity = 31006, 0..=0, describe_activity::{DescribeActivityRequest, DescribeActivityResponse};
         ManageBackups = 31007, 0..=0, manage_backups::{ManageBackupsRequest, ManageBackupsResponse};
         DescribeTiering = 31008, 0..=0, describe_tiering::{DescribeTieringRequest, DescribeTieringResponse};
+        DeleteUnused = 31009, 0..=0, delete_unused::{DeleteUnusedRequest, DeleteUnusedResponse};
     }
     brokers {
         AlterPartition = 56, 3..=3, alter_partition::{AlterPartitionRequest, AlterPartitionResponse};

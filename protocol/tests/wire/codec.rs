@@ -144,6 +144,12 @@ macro_rules! oracle {
     (clients, DescribeTieringResponse) => {
         no_oracle
     };
+    (clients, DeleteUnusedRequest) => {
+        no_oracle
+    };
+    (clients, DeleteUnusedResponse) => {
+        no_oracle
+    };
     ($section:ident, $message:ident) => {
         recode_by_oracle::<oracle::$message>
     };

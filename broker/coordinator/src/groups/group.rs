@@ -222,6 +222,28 @@ impl Group {
             }
     }
 
+    /// Whether no member is connected, and no client has used the group for `idle_ms`.
+    #[must_use]
+    pub fn is_idle(&self, now: Now, idle_ms: i64) -> bool {
+        let are_members_gone = match &self.kind {
+            GroupKind::Classic(group) => group.members().all(|member| {
+                let is_waiting = member.awaiting_join.is_some() || member.awaiting_sync.is_some();
+                !is_waiting && !member.session.is_connected()
+            }),
+            // A share group has no static members, so its members expire soon.
+            GroupKind::Modern(group) => group.members().all(|member| {
+                group.group_type() == GroupType::Consumer && !member.session.is_connected()
+            }),
+        };
+        let is_old = |at: TimestampMs| now.wall.0.saturating_sub(at.0) >= idle_ms;
+        !self.is_dead
+            && are_members_gone
+            && self.silences_ms(now.monotonic).iter().all(|(_, silence_ms)| *silence_ms >= idle_ms)
+            && self.pending_offsets.is_empty()
+            && self.state_since().is_none_or(is_old)
+            && self.offsets.iter().all(|(_, _, committed)| is_old(committed.committed_at))
+    }
+
     /// Whether the group still waits for this entry of a timer.
     pub(super) fn awaits(&self, timer: &Timer, entry: MonotonicMs) -> bool {
         match &self.kind {

@@ -122,6 +122,10 @@ impl MemberSession {
         self.connection == Some(connection)
     }
 
+    pub(crate) fn is_connected(&self) -> bool {
+        self.connection.is_some()
+    }
+
     pub(crate) fn silence_ms(&self, now: MonotonicMs) -> i64 {
         now - self.renewed_at
     }

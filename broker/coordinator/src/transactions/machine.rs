@@ -229,6 +229,27 @@ impl TransactionMachine {
         }
     }
 
+    /// DeleteUnused, for one ID: evicts it if it belongs to `owner` and was not used after `until`.
+    ///
+    /// # Errors
+    /// TRANSACTIONAL_ID_NOT_FOUND, INVALID_TXN_STATE if it is in use, and the coordinator's own state.
+    pub fn remove_idle(
+        &mut self,
+        id: &str,
+        owner: &Owner,
+        until: TimestampMs,
+    ) -> Result<(), ErrorCode> {
+        self.phase.require_active()?;
+        let entry = self
+            .entries
+            .get(id)
+            .filter(|entry| entry.owner() == owner && entry.state() != TransactionState::Dead);
+        let unused_since = entry.ok_or(ErrorCode::TransactionalIdNotFound)?.unused_since();
+        let unused_since = unused_since.filter(|since| *since <= until);
+        self.remove_unused(&id.into(), unused_since.ok_or(ErrorCode::InvalidTxnState)?);
+        Ok(())
+    }
+
     /// Nothing waits for these appends. If one fails, the next coordinator repeats it.
     fn forget_commits(&mut self, ids: Vec<TransactionalId>) {
         for id in ids {

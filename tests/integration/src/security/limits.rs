@@ -31,7 +31,7 @@ use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use super::tenant::Tenant;
 
 /// Returns the first result that is not a sign of a starting coordinator.
-fn when_loaded(
+pub(super) fn when_loaded(
     connection: &mut Connection,
     key_type: i8,
     call: impl Fn(&mut Connection) -> i16,
@@ -47,7 +47,7 @@ fn when_loaded(
     })
 }
 
-fn commit(connection: &mut Connection, group: &str, count: usize) -> i16 {
+pub(super) fn commit(connection: &mut Connection, group: &str, count: usize) -> i16 {
     let request = commit_request(group, "open", &vec![(0, 0); count]);
     when_loaded(connection, 0, |it| {
         it.call(8, &request).map_or(-1, |it| it.topics[0].partitions[0].error_code)

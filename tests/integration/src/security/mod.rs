@@ -11,3 +11,4 @@ mod quotas;
 mod tenant;
 mod tokens;
 mod topic_ids;
+mod unused;

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::Now;
 
+use super::super::classic::membership::LeavingMember;
 use super::super::effect::{Effect, Response};
 use super::super::group::Group;
 use super::super::ids::GroupId;
@@ -32,6 +34,51 @@ impl Coordinator {
             }
             None => self.remove_group(now, &group_id.into(), Some(token)),
         }
+    }
+
+    /// DeleteUnused, for one group: deletes it with its dead members, if it is idle and belongs to
+    /// `owner`.
+    pub fn on_delete_idle_group(
+        &mut self,
+        now: Now,
+        group_id: &str,
+        owner: &Owner,
+        idle_ms: i64,
+        token: Token,
+    ) {
+        let result = self.remove_dead_members(now, group_id, owner, idle_ms);
+        // A group that has stored nothing ends with its last member.
+        if result.is_ok() && self.groups.contains_key(group_id) {
+            self.on_delete_group(now, group_id, token);
+        } else {
+            self.out.respond(token, Response::Delete(result.err().unwrap_or(ErrorCode::None)));
+        }
+    }
+
+    fn remove_dead_members(
+        &mut self,
+        now: Now,
+        group_id: &str,
+        owner: &Owner,
+        idle_ms: i64,
+    ) -> Result<(), ErrorCode> {
+        let group = self.group(group_id)?.filter(|group| !group.is_dead && group.owner() == owner);
+        let group = group.ok_or(ErrorCode::GroupIdNotFound)?;
+        if !group.is_idle(now, idle_ms) {
+            return Err(ErrorCode::NonEmptyGroup);
+        }
+        let members = group.silences_ms(now.monotonic).into_iter();
+        let leaving: Vec<_> = members
+            .map(|(member_id, _)| LeavingMember {
+                member_id: member_id.to_owned(),
+                instance_id: None,
+                reason: Some("the group is deleted".to_owned()),
+            })
+            .collect();
+        if !leaving.is_empty() {
+            self.on_leave(now, group_id, &leaving)?;
+        }
+        Ok(())
     }
 
     /// Writes a group's end.

@@ -277,6 +277,32 @@ impl GroupCoordinator {
             .map(error_of)
     }
 
+    /// The groups of `owner` that nobody has used for `idle_ms`, from each coordinator.
+    pub(crate) fn idle(&self, owner: &Owner, idle_ms: i64) -> Vec<Result<Vec<String>, ErrorCode>> {
+        let now = self.runtime.metadata().now();
+        self.runtime.each(|core| {
+            let own = core.groups().filter(|group| group.owner() == owner);
+            let idle = own.filter(|group| group.is_idle(now, idle_ms));
+            idle.map(|group| group.id().to_owned()).collect()
+        })
+    }
+
+    /// Deletes a group, if [`Self::idle`] still lists it.
+    ///
+    /// # Errors
+    /// Those of DeleteGroups.
+    pub(crate) async fn delete_idle(
+        &self,
+        group_id: &str,
+        owner: &Owner,
+        idle_ms: i64,
+    ) -> Result<(), ErrorCode> {
+        let asked = self.runtime.ask(group_id, |core, now, token| {
+            core.on_delete_idle_group(now, group_id, owner, idle_ms, token);
+        });
+        into_result(error_of(asked.await?))
+    }
+
     /// OffsetDelete: deletes the offsets of these topics and partitions. All share the result.
     ///
     /// # Errors

@@ -277,6 +277,33 @@ impl TransactionCoordinator {
         Ok(all)
     }
 
+    /// The transactional IDs of `owner` that nobody has used for `idle_ms`, from each coordinator.
+    pub(crate) fn idle(&self, owner: &Owner, idle_ms: i64) -> Vec<Result<Vec<String>, ErrorCode>> {
+        let until = self.time_before(idle_ms);
+        self.runtime.each(|machine| {
+            let idle = machine.unused_of(owner).into_iter().filter(|(since, _)| *since <= until);
+            idle.map(|(_, id)| id.to_string()).collect()
+        })
+    }
+
+    /// Evicts a transactional ID, if [`Self::idle`] still lists it. Does not wait until that is durable.
+    ///
+    /// # Errors
+    /// TRANSACTIONAL_ID_NOT_FOUND, and INVALID_TXN_STATE if it is in use.
+    pub(crate) async fn delete_idle(
+        &self,
+        id: &str,
+        owner: &Owner,
+        idle_ms: i64,
+    ) -> Result<(), ErrorCode> {
+        let until = self.time_before(idle_ms);
+        self.runtime.step(id, |machine, _| machine.remove_idle(id, owner, until)).await?
+    }
+
+    fn time_before(&self, ms: i64) -> TimestampMs {
+        TimestampMs(self.runtime.metadata().now().wall.0.saturating_sub(ms))
+    }
+
     /// Stops all coordinators. Pending requests receive NOT_COORDINATOR. The next coordinators
     /// write the missing markers.
     pub fn close(&self) {

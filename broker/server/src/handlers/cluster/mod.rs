@@ -4,6 +4,7 @@ pub(crate) mod alter_partition_reassignments;
 pub(crate) mod alter_placement;
 pub(crate) mod alter_stop_permit;
 pub(crate) mod api_versions;
+mod delete_unused;
 pub(crate) mod describe_activity;
 mod describe_cluster;
 pub(crate) mod describe_events;

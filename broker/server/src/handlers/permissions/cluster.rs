@@ -2,7 +2,7 @@
 
 use varve_metadata::topic_config::REMOTE_URL;
 use varve_protocol::acl::Operation::{self, Alter, AlterConfigs, Describe, DescribeConfigs};
-use varve_protocol::acl::Resource;
+use varve_protocol::acl::{Resource, ResourceType};
 use varve_protocol::messages::*;
 
 use super::verdict::{Permissions, Verdict, take_denied, unchecked_requests, whole_requests};
@@ -160,6 +160,31 @@ impl Permissions for DescribeLagRequest {
                 group.missing_topics.retain(|topic| shows(topic));
             }
         })
+    }
+}
+
+/// Only those who may describe the cluster learn who owns what.
+impl Permissions for DeleteUnusedRequest {
+    const NEEDS: &'static str = "Describe Cluster. Lists all groups, and the IDs with Describe TransactionalId. To delete, also Delete Group or Write TransactionalId";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        if let Err(denial) = on_cluster(context, Describe) {
+            return Verdict::Denied(DeleteUnusedResponse {
+                error_code: denial.code.code(),
+                error_message: denial.message,
+                ..Default::default()
+            });
+        }
+        let (operation, kind) = if self.is_transactional {
+            (Operation::Write, ResourceType::TransactionalId)
+        } else {
+            (Operation::Delete, ResourceType::Group)
+        };
+        let check = |name: &String| context.gate.check(operation, Resource { kind, name });
+        let denied = take_denied(&mut self.names, check, |name, error_code, error_message| {
+            delete_unused::UnusedResult { name: name.clone(), error_code, error_message }
+        });
+        Verdict::with_denied(denied, |response: &mut Self::Response| &mut response.results)
     }
 }
 

@@ -1,0 +1,107 @@
+//! DeleteUnused (varve's own API): lists or deletes the unused groups or transactional IDs of one owner.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use varve_budget::Owner;
+use varve_protocol::acl::{Operation, Resource, ResourceType};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::delete_unused::{
+    DeleteUnusedRequest, DeleteUnusedResponse, UnusedResult,
+};
+
+use crate::broker::Broker;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+
+/// Deletions that wait for their appends at the same time.
+const DELETIONS_MAX: usize = 64;
+
+impl Handler for DeleteUnusedRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let failed = |error: ErrorCode, message: Option<&str>| {
+            context.note_error(error);
+            DeleteUnusedResponse {
+                error_code: error.code(),
+                error_message: message.map(str::to_owned),
+                ..Default::default()
+            }
+        };
+        let owner = Owner::parse(&self.owner);
+        // A mistyped owner must not select the state without an owner, which belongs to all users.
+        if owner.to_string() != self.owner {
+            let message = "an owner is a principal such as User:ann, an IP address, or unknown";
+            return failed(ErrorCode::InvalidRequest, Some(message));
+        }
+        let results = if self.deletes {
+            context.remotely(delete_all(broker, &self, &owner)).await
+        } else {
+            match list(broker, context, &self, &owner) {
+                Ok(results) => results,
+                Err(error) => return failed(error, None),
+            }
+        };
+        context.note_codes(results.iter().map(|result| result.error_code));
+        DeleteUnusedResponse { results, ..Default::default() }
+    }
+}
+
+fn list(
+    broker: &Broker,
+    context: &RequestContext,
+    request: &DeleteUnusedRequest,
+    owner: &Owner,
+) -> Result<Vec<UnusedResult>, ErrorCode> {
+    let lists = if request.is_transactional {
+        broker.transactions.idle(owner, request.idle_ms)
+    } else {
+        broker.groups.idle(owner, request.idle_ms)
+    };
+    let mut names = Vec::new();
+    for listed in lists {
+        match listed {
+            Ok(listed) => names.extend(listed),
+            // Another broker leads this partition.
+            Err(ErrorCode::NotCoordinator) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    // Describe on the cluster shows all groups, as in ListGroups.
+    if request.is_transactional {
+        names.retain(|name| {
+            let id = Resource { kind: ResourceType::TransactionalId, name };
+            context.gate.allows(Operation::Describe, id)
+        });
+    }
+    Ok(names.into_iter().map(|name| UnusedResult { name, ..Default::default() }).collect())
+}
+
+async fn delete_all(
+    broker: &Broker,
+    request: &DeleteUnusedRequest,
+    owner: &Owner,
+) -> Vec<UnusedResult> {
+    let mut results = Vec::with_capacity(request.names.len());
+    for names in request.names.chunks(DELETIONS_MAX) {
+        let deletions: Vec<_> =
+            names.iter().map(|name| delete(broker, request, owner, name)).collect();
+        results.extend(join_all(deletions).await);
+    }
+    results
+}
+
+async fn delete(
+    broker: &Broker,
+    request: &DeleteUnusedRequest,
+    owner: &Owner,
+    name: &str,
+) -> UnusedResult {
+    let result = if request.is_transactional {
+        broker.transactions.delete_idle(name, owner, request.idle_ms).await
+    } else {
+        broker.groups.delete_idle(name, owner, request.idle_ms).await
+    };
+    let error_code = result.err().unwrap_or(ErrorCode::None).code();
+    UnusedResult { name: name.to_owned(), error_code, error_message: None }
+}
