@@ -171,7 +171,10 @@ fn groups_and_transactions_are_limited_in_bytes() {
     wait_for("the remedies in the log", PATIENCE, || {
         let log = std::fs::read_to_string(tenant.folder.path().join("broker.log")).unwrap();
         let remedies = ["and memory.group_bytes_max", "and memory.transaction_bytes_max"];
-        remedies.iter().all(|remedy| log.contains(remedy)).then_some(())
+        let names_owner =
+            |line: &str| line.contains("largest_owner_by_bytes") && line.contains("User:admin");
+        (remedies.iter().all(|remedy| log.contains(remedy)) && log.lines().any(names_owner))
+            .then_some(())
     });
 }
 

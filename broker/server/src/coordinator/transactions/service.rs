@@ -72,6 +72,11 @@ impl TransactionCoordinator {
         };
         let transactions = Transactions::new(settings, budgets.clone(), metrics, sender);
         let runtime = CoordinatorRuntime::start(transactions, metadata, partitions);
+        let limit_warning = LimitWarning::new(
+            "run `varve txn delete --owner OWNER`, or raise transactions.ids_max and memory.transaction_bytes_max",
+            budgets.bytes.clone(),
+            budgets.id_count.clone(),
+        );
         let mut tasks = Tasks::new();
         let writing = markers::run(runtime.clone(), markers, works);
         tasks.spawn_critical("transaction markers", writing);
@@ -79,7 +84,7 @@ impl TransactionCoordinator {
             runtime,
             producer_ids: Arc::default(),
             budgets,
-            limit_warning: LimitWarning::new(REMEDY),
+            limit_warning,
             removal_log_limit: Arc::new(LogRateLimit::new(1)),
             removing: Arc::default(),
             tasks: Arc::new(Mutex::new(tasks)),
