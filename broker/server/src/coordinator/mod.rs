@@ -18,6 +18,7 @@ mod shard;
 #[cfg(test)]
 mod tests;
 pub mod transactions;
+mod write_debt;
 mod write_rates;
 
 pub(crate) use load::LoadedLog;

@@ -25,6 +25,7 @@ use varve_runtime::spawn::Tasks;
 
 use super::kind::CoordinatorKind;
 use super::shard::{CoordinatorContext, CoordinatorShard};
+use super::write_rates::SWEEP_INTERVAL_MS;
 use crate::metadata_log::{MetadataHandle, MetadataUpdate};
 
 /// The coordinators of one kind. Clones share the same state.
@@ -303,7 +304,9 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
             if wait_ms == 0 {
                 return;
             }
-            tokio::time::sleep(Duration::from_millis(wait_ms.cast_unsigned())).await;
+            // The rate rises when a sweep releases the owner's debt.
+            let sleep_ms = wait_ms.min(SWEEP_INTERVAL_MS);
+            tokio::time::sleep(Duration::from_millis(sleep_ms.cast_unsigned())).await;
         }
     }
 

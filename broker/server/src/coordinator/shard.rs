@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
+use varve_budget::Owner;
 use varve_coordinator::{
     AppendId, CoordinatorCore, LogAppend, Output, Phase, StateMachine, Token, Usage,
 };
@@ -21,13 +22,16 @@ use varve_metadata::MetadataImage;
 use varve_partition::shard::error_codes::produce_error;
 use varve_partition::shard::{PartitionHandle, Partitions, Waiter};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{Acks, LeaderEpoch, MonotonicMs, Now, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    Acks, LeaderEpoch, MonotonicMs, Now, Offset, TopicId, TopicIdPartition,
+};
 use varve_runtime::clock;
 use varve_runtime::spawn::AbortOnPanic;
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::kind::{CoordinatorKind, LogEvent};
 use super::load::{LoadError, LoadedLog, load};
+use super::write_debt::QueuedWrite;
 use super::write_rates::{WriteRates, rate_of};
 use crate::metadata_log::MetadataHandle;
 
@@ -256,10 +260,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
                     let _ = request.send(response);
                 }
                 Output::Event(event) => self.context.kind.on_event(event),
-                Output::Written(owner, bytes) => {
-                    let rate = rate_of(&owner, &self.context.metadata.load());
-                    self.context.writes.lock().on_written(owner, bytes, rate, clock::monotonic());
-                }
+                Output::Written(owner, bytes) => self.count_write(owner, bytes as u64),
             }
         }
         let usage = inner.core.machine().usage();
@@ -268,6 +269,18 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
             let mut all = self.context.usage.lock();
             *all = all.replacing(counted, usage);
         }
+    }
+
+    fn count_write(&self, owner: Owner, bytes: u64) {
+        let partitions = &self.context.partitions;
+        let log_end = partitions.get(&self.partition).map_or(Offset(0), |log| log.log_end());
+        let write = QueuedWrite { partition: self.partition, log_end, bytes };
+        let rate = rate_of(&owner, &self.context.metadata.load());
+        let mut writes = self.context.writes.lock();
+        let now = clock::monotonic();
+        writes
+            .sweep(now, |partition| partitions.get(partition).map(|log| log.last_stable_offset()));
+        writes.on_written(owner, write, rate, now);
     }
 
     fn report(&self, event: &LogEvent) {
