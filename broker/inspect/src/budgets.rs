@@ -6,6 +6,16 @@ use crate::facts::Facts;
 use crate::finding::{Finding, quote};
 use crate::units::{count, size};
 
+/// How a broker names the owner of state that has none.
+const UNKNOWN_OWNER: &str = "unknown";
+const UNKNOWN_PRODUCERS: [&str; 3] = [
+    "unknown stands for producers that the broker has copied from a leader, recovered at its start, \
+     or created for the markers that end transactions, also empty ones",
+    "to find the topic, look for the largest files p/*/*.snapshot and p/*/producers.changes in the \
+     broker's data directory; the file `label` next to them contains its name",
+    "if `varve txn list` shows very many IDs, their markers are a likely cause",
+];
+
 impl Facts {
     /// One finding for each wanted budget that a broker reports as nearly full.
     pub(crate) fn full_budgets(&self, is_wanted: impl Fn(StateKind) -> bool) -> Vec<Finding> {
@@ -40,6 +50,10 @@ fn full_budget(
     ));
     for usage in owners {
         finding = finding.evidence(format!("{} holds {}", usage.owner, amount(usage.amount)));
+    }
+    let has_unknown = owners.iter().any(|usage| usage.owner.to_string() == UNKNOWN_OWNER);
+    if *state == StateKind::Producers && has_unknown {
+        finding.evidence.extend(UNKNOWN_PRODUCERS.map(str::to_owned));
     }
     // The owners may be hidden. State without an owner belongs to all users.
     let largest = owners.first().map(|usage| usage.owner.to_string());
@@ -87,5 +101,23 @@ mod tests {
         assert_eq!(finding.evidence[1..], ["User:ann holds 2 MiB"]);
         assert_eq!(finding.command, "varve group delete --owner User:ann");
         assert_eq!(full_budget(1, &condition, &|state| state == StateKind::Sessions), None);
+    }
+
+    #[test]
+    fn a_finding_explains_producers_without_an_owner() {
+        let explains = |state, owner: &str| {
+            let condition = Condition::BudgetNearlyFull {
+                state,
+                key: "memory.producer_bytes_max".to_owned(),
+                held: 3 << 20,
+                limit: 4 << 20,
+                owners: vec![OwnerUsage::new(owner, 2 << 20)],
+            };
+            let finding = full_budget(1, &condition, &|_| true).unwrap();
+            finding.evidence.iter().any(|line| line.contains("markers"))
+        };
+        assert!(explains(StateKind::Producers, "unknown"));
+        assert!(!explains(StateKind::Producers, "User:unknown"));
+        assert!(!explains(StateKind::Groups, "unknown"));
     }
 }
