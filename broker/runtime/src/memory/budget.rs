@@ -72,6 +72,11 @@ impl MemoryBudget {
         self.pool.ledger.lock().bytes_max()
     }
 
+    /// Whether the memory in use has reached the limit.
+    pub fn is_full(&self) -> bool {
+        self.pool.ledger.lock().is_full()
+    }
+
     /// Whether any task waits for memory.
     pub fn is_short(&self) -> bool {
         self.pool.room_waiters.load(Ordering::Relaxed) > 0

@@ -17,18 +17,21 @@
 //! - `ledger`: decides which request may take memory, as plain data. `budget`: the same for async
 //!   tasks, which can wait.
 //! - `receive_buffers`: keeps the buffers of large frames for the next ones.
+//! - `request`: counts what a request holds beside its frame.
 //! - `response`: counts a large response while it is built.
 //! - `share`: keeps one user from making all others wait.
 
 mod budget;
 mod ledger;
 mod receive_buffers;
+mod request;
 mod response;
 mod share;
 
 pub use budget::{MemoryBudget, MemoryPermit};
 pub use budget::{RequestReservation, bytes_in_memory};
 pub use receive_buffers::{ReceiveBuffers, buffer_capacity};
+pub use request::RequestCharge;
 pub use response::ResponseReservation;
 pub use share::{Share, Shares};
 

@@ -11,11 +11,14 @@ use varve_coordinator::transactions::ConnectionOrder;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::quota::QuotaKey;
 use varve_runtime::clock;
-use varve_runtime::memory::{ResponseReservation, Share};
+use varve_runtime::memory::{Memory, RequestCharge, ResponseReservation, Share};
 
 use crate::broker::Broker;
 use crate::connections::ClientConnection;
 use crate::security::{CONSOLE_LISTENER, Denial, Gate, SHORT_THROTTLE_MAX};
+
+/// How often a long poll that holds memory checks whether other requests need it.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The client and the version of a request, and its measurements.
 #[derive(Debug)]
@@ -42,6 +45,8 @@ pub(crate) struct RequestContext {
     queued_ns: AtomicU64,
     /// How long the request waited for other brokers, the disk or other clients.
     remote_ns: AtomicU64,
+    /// Lasts until the request ends. Locked while it is replaced.
+    request: Mutex<RequestCharge>,
     /// Locked while it grows.
     response: Mutex<ResponseReservation>,
 }
@@ -60,6 +65,7 @@ impl RequestContext {
             throttle_time_ms: AtomicU32::new(0),
             queued_ns: AtomicU64::new(0),
             remote_ns: AtomicU64::new(0),
+            request: Mutex::default(),
             response: Mutex::default(),
         }
     }
@@ -95,6 +101,39 @@ impl RequestContext {
         usize::try_from(wanted).unwrap_or(0).min(limit)
     }
 
+    /// Counts the decoded request until it ends, however long its handler waits.
+    pub(super) fn hold_decoded(&mut self, memory: &Memory, bytes: usize) {
+        let charge = RequestCharge::for_decoded(bytes as u64, memory, self.share());
+        *self.request.get_mut() = charge;
+    }
+
+    /// Counts `bytes` instead of the decoded request. Call it only after the request is dropped. `bytes`
+    /// must cover all that the handler still holds and that no session or group is charged for.
+    pub(crate) fn hold_only(&self, memory: &Memory, bytes: usize) {
+        let bytes = (bytes + self.client_id.len()) as u64;
+        let charge = RequestCharge::for_rest(bytes, memory, self.share());
+        *self.request.lock() = charge;
+    }
+
+    fn share(&self) -> Option<&Share> {
+        self.gate.caller.tenant.as_ref().map(|tenant| &tenant.share)
+    }
+
+    /// Returns when a long poll must respond: after `wait`, or earlier if it holds memory that other
+    /// requests need.
+    pub(crate) async fn long_poll_over(&self, memory: &Memory, began: Instant, wait: Duration) {
+        let shortage = async {
+            if self.request.lock().is_empty() {
+                return std::future::pending().await;
+            }
+            tokio::time::sleep_until((began + MEMORY_CHECK_INTERVAL).into()).await;
+            while !memory.requests.is_full() && !memory.requests.is_short() {
+                tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout_at((began + wait).into(), shortage).await;
+    }
+
     /// Reserves memory for an item of the response that can be far larger than its name in the
     /// request. Call it before the item is added, and before the next await. `bytes` is the size of the
     /// item with its allocations.
@@ -103,7 +142,7 @@ impl RequestContext {
     /// The item gets an error instead. Clients of coordinators repeat it after this one.
     pub(crate) fn reserve(&self, broker: &Broker, bytes: usize) -> Result<(), ErrorCode> {
         let none = Share::default();
-        let share = self.gate.caller.tenant.as_ref().map_or(&none, |tenant| &tenant.share);
+        let share = self.share().unwrap_or(&none);
         let fits = self.response.lock().grow(bytes as u64, &broker.memory.responses, share);
         if fits { Ok(()) } else { Err(ErrorCode::CoordinatorLoadInProgress) }
     }

@@ -25,7 +25,7 @@ use varve_protocol::wire::{
     ApiKey, DecodeError, EncodeError, EncodedFrame, Message, Reader, RequestHeader, encode_response,
 };
 use varve_runtime::clock;
-use varve_runtime::memory::{MemoryPermit, Share};
+use varve_runtime::memory::{Memory, Share};
 use varve_runtime::metrics::{Phase, RejectReason, TransportKind, UserMetrics};
 use varve_runtime::turns::CallQueue;
 
@@ -42,13 +42,11 @@ use crate::security::{Caller, Gate, Login, Principal, quota_client_id};
 /// The limit for the tagged fields of one request. Clients send a few at most.
 const TAGS_MAX: usize = 10_000;
 /// The memory for handling a request and for its response, per byte of the decoded arrays.
-const HANDLED_FACTOR: u64 = 4;
+const HANDLED_FACTOR: usize = 4;
 /// The memory for handling a request and for its response, per byte of its items.
-const ITEM_FACTOR: u64 = 2;
+const ITEM_FACTOR: usize = 2;
 /// A request with items of this size is costly, whatever its API.
 const COSTLY_ITEM_BYTES: usize = 256 << 10;
-/// Less memory than this is not counted separately from the request.
-const DECODED_BYTES_FREE: u64 = 2 << 10;
 
 /// The size of a request that changes the metadata. It is enough to reassign 100,000 partitions.
 const CHANGE_BYTES_MAX: usize = 4 << 20;
@@ -470,6 +468,14 @@ impl IncomingRequest {
         }
     }
 
+    /// Counts the memory for the decoded request and for handling it. `copied_bytes` are the parts of the
+    /// frame that may outlive it as copies.
+    fn hold_decoded(&mut self, memory: &Memory, copied_bytes: usize) {
+        let bytes =
+            (self.body.memory_bytes() * HANDLED_FACTOR).max(self.body.item_bytes() * ITEM_FACTOR);
+        self.context.hold_decoded(memory, bytes + copied_bytes);
+    }
+
     fn describe(&self, error: &DecodeError) -> String {
         format!("{} v{}: {error}", self.api.name(), self.context.api_version)
     }
@@ -499,9 +505,10 @@ impl Dispatcher {
     }
 
     /// The part of [`Self::serve`] that is compiled once for all requests.
-    fn start(&self, incoming: IncomingRequest, handle: ErasedHandler) -> Handled {
+    fn start(&self, mut incoming: IncomingRequest, handle: ErasedHandler) -> Handled {
         let broker = Arc::clone(&self.broker);
-        let mut decoded = self.hold_decoded(&incoming);
+        let frame_bytes = incoming.body.position();
+        incoming.hold_decoded(&broker.memory, frame_bytes);
         let IncomingRequest { api, correlation_id, context, began, body } = incoming;
         let is_costly = !is_cheap(api) || body.item_bytes() > COSTLY_ITEM_BYTES;
         let mut busy = context.quota(QuotaKey::RequestPercentage).map(|_| clock::since(began));
@@ -520,8 +527,6 @@ impl Dispatcher {
                     let step_began = busy.map(|_| clock::now());
                     let polled = handling.as_mut().poll(task);
                     busy = busy.zip(step_began).map(|(busy, began)| busy + clock::since(began));
-                    // A session or a group has what a waiting request needs, within its own limit.
-                    decoded.take_if(|_| may_wait_long(api));
                     polled
                 });
                 step.await
@@ -544,19 +549,6 @@ impl Dispatcher {
     fn in_turns(&self, owner: Owner, work: ResponseFuture) -> ResponseFuture {
         let turns = self.broker.costly_requests.clone();
         Box::pin(async move { turns.run(owner, work).await })
-    }
-
-    /// Counts the memory for the decoded request and for handling it.
-    fn hold_decoded(&self, incoming: &IncomingRequest) -> Option<[Option<MemoryPermit>; 3]> {
-        let body = &incoming.body;
-        let memory = &self.broker.memory;
-        let bytes = (body.memory_bytes() as u64 * HANDLED_FACTOR)
-            .max(body.item_bytes() as u64 * ITEM_FACTOR);
-        (bytes > DECODED_BYTES_FREE).then(|| {
-            let tenant = incoming.context.gate.caller.tenant.as_ref();
-            let own = tenant.and_then(|tenant| tenant.share.hold(bytes));
-            [Some(memory.requests.hold(bytes)), Some(memory.decoded.hold(bytes)), own]
-        })
     }
 
     fn api_versions(&self, session: &mut Session, mut incoming: IncomingRequest) -> Served {
@@ -602,7 +594,11 @@ impl Dispatcher {
     fn produce(&self, session: &mut Session, mut incoming: IncomingRequest) -> Served {
         let request: ProduceRequest = incoming.decode()?;
         let has_response = request.acks != 0;
-        let decoded = self.hold_decoded(&incoming);
+        // Records are slices, which keep the frame and its memory.
+        let name_bytes = incoming.context.client_id.len()
+            + request.transactional_id.as_ref().map_or(0, String::len)
+            + request.topic_data.iter().map(|topic| topic.name.len()).sum::<usize>();
+        incoming.hold_decoded(&self.broker.memory, name_bytes);
         let IncomingRequest { api, correlation_id, context, began, body } = incoming;
         session.reservation = None;
         let over = context.charge(QuotaKey::ProducerByteRate, body.position() as f64);
@@ -620,7 +616,6 @@ impl Dispatcher {
         let is_blocked = started.as_ref().map_or(true, StartedProduce::is_blocked);
         let broker = Arc::clone(&self.broker);
         let handled: ResponseFuture = Box::pin(async move {
-            let _decoded = decoded;
             let started = match started {
                 Ok(started) => started,
                 Err(request) => Box::pin(produce::start_in_turn(&broker, &context, request)).await,

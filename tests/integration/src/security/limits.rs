@@ -20,11 +20,12 @@ use varve_protocol::messages::fetch::ForgottenTopic;
 use varve_protocol::messages::join_group::JoinGroupRequestProtocol;
 use varve_protocol::messages::offset_fetch::OffsetFetchRequestGroup;
 use varve_protocol::messages::produce::PartitionProduceData;
+use varve_protocol::messages::share_fetch::ShareTopic;
 use varve_protocol::messages::sync_group::SyncGroupRequestAssignment;
 use varve_protocol::messages::{
     AddPartitionsToTxnRequest, FetchRequest, FindCoordinatorRequest, InitProducerIdRequest,
     JoinGroupRequest, JoinGroupResponse, ListTransactionsRequest, OffsetFetchRequest,
-    SyncGroupRequest,
+    ShareFetchRequest, SyncGroupRequest,
 };
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 
@@ -232,6 +233,50 @@ fn a_waiting_fetch_ends_with_its_connection() {
     });
 }
 
+/// Regression: the charge of a request ended when it began to wait, although its handler kept it.
+#[test]
+fn waiting_share_fetches_drop_their_requests() {
+    let tenant = Tenant::start(&[("memory.bytes_max", "\"512MiB\"")]);
+    let mut request = ShareFetchRequest {
+        group_id: Some("open".to_owned()),
+        max_wait_ms: 60_000,
+        max_records: 1,
+        topics: vec![ShareTopic::default(); 90_000],
+        ..Default::default()
+    };
+    let mut connections: Vec<_> = (0..80).map(|_| tenant.ann()).collect();
+    for (number, connection) in connections.iter_mut().enumerate() {
+        request.member_id = Some(format!("member-{number}"));
+        connection.send(1, &request).unwrap();
+        wait_for("a waiting request", PATIENCE, || {
+            (request_memory(&tenant) < 1 << 20).then_some(())
+        });
+    }
+    // The decoded requests have 275 MiB together.
+    let bytes = tenant.broker.figures().anonymous_bytes;
+    assert!(bytes < 200 << 20, "{bytes}");
+}
+
+/// Regression: no budget counted the strings of a request once its frame was dropped.
+#[test]
+fn a_waiting_fetch_is_charged_for_what_it_keeps() {
+    let tenant = Tenant::start(&[]);
+    let request = FetchRequest {
+        min_bytes: i32::MAX,
+        rack_id: "r".repeat(30_000),
+        ..fetch_request("open", &[(0, 0)], i32::MAX)
+    };
+    let mut connection = tenant.ann();
+    connection.send(FETCH_VERSION, &request).unwrap();
+    wait_for("the charge", PATIENCE, || (request_memory(&tenant) > 60_000).then_some(()));
+}
+
+fn request_memory(tenant: &Tenant) -> u64 {
+    let (_, metrics) = tenant.get(ADMIN, "/metrics");
+    let held = metrics.lines().find_map(|line| line.strip_prefix("varve_request_memory_bytes "));
+    held.unwrap().parse().unwrap()
+}
+
 #[test]
 fn strangers_use_up_no_descriptors_and_data_is_private() {
     let mut tenant = Tenant::start(&[("ulimit -n", "400")]);
@@ -264,11 +309,7 @@ fn stalled_requests_of_one_user_delay_no_other() {
     let mut stalled: Vec<_> = (0..120).map(|_| tenant.ann()).collect();
     let beginning = [&1_000_000_u32.to_be_bytes()[..], &[0; 20_000]].concat();
     stalled.iter_mut().for_each(|connection| connection.stream().write_all(&beginning).unwrap());
-    wait_for("a full budget", PATIENCE, || {
-        let (_, metrics) = tenant.get(ADMIN, "/metrics");
-        let held = metrics.lines().find_map(|it| it.strip_prefix("varve_request_memory_bytes "));
-        held?.parse::<u64>().ok().filter(|bytes| *bytes > 6 << 20)
-    });
+    wait_for("a full budget", PATIENCE, || (request_memory(&tenant) > 6 << 20).then_some(()));
     // Without its share, it would wait until the broker has closed all others, seven at a time.
     tenant.admin.stream().set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     let mut builder = BatchBuilder::new(Compression::None);

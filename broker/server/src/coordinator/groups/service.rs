@@ -113,14 +113,22 @@ impl GroupCoordinator {
         self.runtime.wait_to_write(group_id, owner_of).await;
     }
 
-    /// JoinGroup: returns when the join phase ends, or when the group rejects the member.
+    /// JoinGroup: returns when the join phase ends, or when the group rejects the member. Calls `on_consumed`
+    /// once the group is charged for all that remains of `join`.
     ///
     /// # Errors
     /// When this broker does not coordinate the group, or stops doing so.
-    pub(crate) async fn join(&self, join: Join) -> Result<JoinResponse, ErrorCode> {
+    pub(crate) async fn join(
+        &self,
+        join: Join,
+        on_consumed: impl FnOnce(),
+    ) -> Result<JoinResponse, ErrorCode> {
         let group_id = join.group_id.clone();
         self.wait_to_write(&group_id, &join.owner).await;
-        let asked = self.runtime.ask(&group_id, |core, now, token| core.on_join(now, join, token));
+        let asked = self.runtime.ask(&group_id, |core, now, token| {
+            core.on_join(now, join, token);
+            on_consumed();
+        });
         match asked.await? {
             Response::Join(response) => {
                 self.limit_warning.on_error(&group_id, response.error);
@@ -130,14 +138,22 @@ impl GroupCoordinator {
         }
     }
 
-    /// SyncGroup: returns when the assignment is durable, or when the group rejects the member.
+    /// SyncGroup: returns when the assignment is durable, or when the group rejects the member. Calls
+    /// `on_consumed` once the group is charged for all that remains of `sync`.
     ///
     /// # Errors
     /// When this broker does not coordinate the group, or stops doing so.
-    pub(crate) async fn sync(&self, sync: Sync) -> Result<SyncResponse, ErrorCode> {
+    pub(crate) async fn sync(
+        &self,
+        sync: Sync,
+        on_consumed: impl FnOnce(),
+    ) -> Result<SyncResponse, ErrorCode> {
         let group_id = sync.group_id.clone();
         self.wait_to_write(&group_id, &Owner::Unknown).await;
-        let asked = self.runtime.ask(&group_id, |core, now, token| core.on_sync(now, sync, token));
+        let asked = self.runtime.ask(&group_id, |core, now, token| {
+            core.on_sync(now, sync, token);
+            on_consumed();
+        });
         match asked.await? {
             Response::Sync(response) => Ok(response),
             other => unreachable!("{other:?} belongs to another request"),

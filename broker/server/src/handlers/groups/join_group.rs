@@ -29,8 +29,10 @@ impl Handler for JoinGroupRequest {
         let member_id = join.member_id.clone();
         // A client may send this request without FindCoordinator.
         let ready = if join.group_id.is_empty() { Ok(0) } else { broker.groups.ensure().await };
+        let id_bytes = join.group_id.len() + member_id.len();
+        let on_consumed = || context.hold_only(&broker.memory, id_bytes);
         let joined = match ready {
-            Ok(_) => context.remotely(broker.groups.join(join)).await,
+            Ok(_) => context.remotely(broker.groups.join(join, on_consumed)).await,
             Err(error) => Err(error),
         };
         let response = joined.unwrap_or_else(|error| JoinResponse::error(error, &member_id));

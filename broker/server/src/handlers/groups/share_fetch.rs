@@ -31,6 +31,8 @@ use crate::share::{CLOSE, Demand, OPEN, SessionId, SessionRequest, SharePartitio
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A fetch with an error and no records waits this long, so that its client does not spin.
 const ERROR_WAIT: Duration = Duration::from_millis(50);
+/// Memory for a result, a watch or a pending acknowledgement of a partition.
+const ENTRY_BYTES: usize = 256;
 /// The first version with renewals.
 const RENEW_VERSION_MIN: i16 = 2;
 
@@ -153,7 +155,10 @@ async fn exchange(
     let wait = context.fetch_wait(request.max_wait_ms);
     let partitions = match broker.shares.on_request(&id, change) {
         Err(error @ ErrorCode::ShareSessionLimitReached) => {
-            context.remotely(tokio::time::sleep(wait)).await;
+            drop(request);
+            drop(named);
+            context.hold_only(&broker.memory, 0);
+            context.remotely(context.long_poll_over(&broker.memory, clock::now(), wait)).await;
             return Err(error);
         }
         other => other?,
@@ -162,15 +167,19 @@ async fn exchange(
     let mut exchange = Exchange { broker, context, id, results };
     let pending = exchange.acknowledge(&request);
     let is_closing = request.share_session_epoch == CLOSE;
+    let is_acquiring = is_fetch && !request.is_renew_ack;
+    let demand = Demand {
+        records: request.max_records.into(),
+        bytes: context.fetch_bytes_max(request.max_bytes),
+        is_exact: request.share_acquire_mode == 1,
+        is_first: true,
+    };
+    drop(request);
+    let entry_count = exchange.results.len() + pending.len() + partitions.len();
+    context.hold_only(&broker.memory, entry_count * ENTRY_BYTES);
     if is_closing {
         broker.shares.close_session(&exchange.id, api == Api::Acknowledge { is_rest_unused: true });
-    } else if is_fetch && !request.is_renew_ack {
-        let demand = Demand {
-            records: request.max_records.into(),
-            bytes: context.fetch_bytes_max(request.max_bytes),
-            is_exact: request.share_acquire_mode == 1,
-            is_first: true,
-        };
+    } else if is_acquiring {
         exchange.fetch(partitions, demand, wait).await;
     }
     let deadline = tokio::time::Instant::from(clock::now() + STORE_TIMEOUT);
@@ -275,10 +284,16 @@ impl Exchange<'_> {
                     }
                 }
             }
-            let woken = tokio::time::timeout_at((began + wait).into(), waiter.woken());
+            let is_over = async {
+                tokio::select! {
+                    biased;
+                    () = self.context.long_poll_over(&self.broker.memory, began, wait) => true,
+                    () = waiter.woken() => false,
+                }
+            };
             if !demand.is_first
                 || clock::since(began) >= wait
-                || self.context.remotely(woken).await.is_err()
+                || self.context.remotely(is_over).await
             {
                 return;
             }

@@ -48,7 +48,12 @@ async fn sync(
             .map(|assignment| (assignment.member_id, assignment.assignment))
             .collect(),
     };
-    context.remotely(broker.groups.sync(sync)).await.unwrap_or_else(SyncResponse::error)
+    let id_bytes = sync.group_id.len();
+    let on_consumed = || context.hold_only(&broker.memory, id_bytes);
+    context
+        .remotely(broker.groups.sync(sync, on_consumed))
+        .await
+        .unwrap_or_else(SyncResponse::error)
 }
 
 fn respond(response: SyncResponse) -> SyncGroupResponse {

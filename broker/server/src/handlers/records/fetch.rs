@@ -25,7 +25,7 @@ use varve_protocol::vocabulary::{
     BrokerId, IsolationLevel, Offset, PartitionIndex, TopicId, TopicIdPartition,
 };
 use varve_protocol::wire::RecordSet;
-use varve_runtime::memory::MemoryBudget;
+use varve_runtime::memory::Memory;
 use varve_runtime::{clock, random};
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -34,9 +34,7 @@ use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::security::Gate;
 
 /// Memory per partition until the response is written, without its records.
-const PARTITION_BYTES: u64 = 1_024;
-/// How often a waiting fetch with many partitions checks whether others wait for its memory.
-const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const PARTITION_BYTES: usize = 1_024;
 /// The first version with fetch sessions.
 const SESSION_VERSION_MIN: i16 = 7;
 /// The first version whose clients support zstd.
@@ -79,24 +77,16 @@ impl Handler for FetchRequest {
                 return FetchResponse { error_code: code.code(), ..FetchResponse::default() };
             }
         };
-        // A small request can read many partitions through its session.
-        let hold = |count: usize| {
-            (count > 16).then(|| broker.memory.requests.hold(count as u64 * PARTITION_BYTES))
-        };
-        let count = partitions.len();
-        let held = hold(count);
+        // A small request can read many partitions through its session. The session copies the rack.
+        let held_bytes = partitions.iter().map(bytes_of).sum::<usize>() + 2 * rack.len();
+        context.hold_only(&broker.memory, held_bytes);
         let read = |partitions| {
             let targets =
                 find_targets(broker, &context.gate, &session, partitions, is_replica, &rack);
             read::read(targets, bounds, &broker.remote)
         };
-        let until = WaitUntil {
-            bytes_min,
-            timeout: wait,
-            memory: held.as_ref().map(|_| &broker.memory.requests),
-        };
+        let until = WaitUntil { bytes_min, timeout: wait, memory: &broker.memory, held_bytes };
         let outcomes = read_until(context, &session, partitions, read, until).await;
-        let _held_for_changed = hold(outcomes.len().saturating_sub(count));
         let mut results = Vec::with_capacity(outcomes.len());
         let mut hints = LeaderHints::default();
         for (target, mut data) in outcomes {
@@ -139,6 +129,14 @@ impl Handler for FetchRequest {
         let node_endpoints = node_endpoints.collect();
         let responses = by_topic(changed);
         FetchResponse { session_id, responses, node_endpoints, ..FetchResponse::default() }
+    }
+}
+
+/// The memory for a partition. A request can have far longer names than any topic.
+fn bytes_of(marked: &MarkedPartition) -> usize {
+    match &marked.key.topic {
+        TopicKey::Name(name) => PARTITION_BYTES.max(name.len()),
+        TopicKey::Id(_) => PARTITION_BYTES,
     }
 }
 
@@ -254,21 +252,9 @@ struct ReadResult {
 struct WaitUntil<'a> {
     bytes_min: usize,
     timeout: Duration,
-    /// The budget of which the fetch holds a part. It stops when other requests wait for that.
-    memory: Option<&'a MemoryBudget>,
-}
-
-impl WaitUntil<'_> {
-    async fn time_over(self) {
-        let shortage = async {
-            let Some(memory) = self.memory else { return std::future::pending().await };
-            tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
-            while !memory.is_short() {
-                tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
-            }
-        };
-        let _ = tokio::time::timeout(self.timeout, shortage).await;
-    }
+    memory: &'a Memory,
+    /// What the fetch is charged for.
+    held_bytes: usize,
 }
 
 /// Reads until there are `bytes_min` bytes or an error, or until the time is over. After the first
@@ -278,10 +264,9 @@ async fn read_until<F: Future<Output = read::Pass>>(
     session: &RequestSession,
     mut partitions: Vec<MarkedPartition>,
     read: impl Fn(Vec<MarkedPartition>) -> F,
-    until: WaitUntil<'_>,
+    mut until: WaitUntil<'_>,
 ) -> Vec<(Target, PartitionData)> {
-    let time_over = until.time_over();
-    tokio::pin!(time_over);
+    let mut wait_began = None;
     let mut is_over = until.timeout.is_zero() || session.is_empty();
     let mut results: BTreeMap<u64, ReadResult> = BTreeMap::new();
     loop {
@@ -290,6 +275,10 @@ async fn read_until<F: Future<Output = read::Pass>>(
             let slot = target.marked.slot;
             let bytes = data.records.len();
             results.insert(slot, ReadResult { target, data, bytes });
+        }
+        if results.len() * PARTITION_BYTES > until.held_bytes {
+            until.held_bytes = results.len() * PARTITION_BYTES;
+            context.hold_only(until.memory, until.held_bytes);
         }
         let bytes = results.values().map(|result| result.bytes).sum::<usize>();
         is_over |= pass.is_urgent || bytes >= until.bytes_min;
@@ -306,12 +295,13 @@ async fn read_until<F: Future<Output = read::Pass>>(
         for result in results.values_mut() {
             result.data.records = RecordSet::default();
         }
+        let began = *wait_began.get_or_insert_with(clock::now);
         let is_timeout = context.remotely(async {
             tokio::select! {
-                            biased;
-                            () = &mut time_over => true,
-            () = session.waiter().woken() => false,
-                        }
+                biased;
+                () = context.long_poll_over(until.memory, began, until.timeout) => true,
+                () = session.waiter().woken() => false,
+            }
         });
         is_over = is_timeout.await;
         partitions = session.take_changed();
