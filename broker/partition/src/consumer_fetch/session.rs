@@ -157,6 +157,14 @@ struct Entry {
     /// Invariant: holds the memory for `size` partitions.
     memory: Charge,
     _count: Charge,
+    waiter: Arc<Waiter>,
+}
+
+impl Drop for Entry {
+    /// A waiting fetch would keep the session after its charge has ended.
+    fn drop(&mut self) {
+        self.waiter.cancel();
+    }
 }
 
 /// The sessions of a broker.
@@ -299,6 +307,7 @@ impl SessionCache {
         let size = locked.order.len();
         let principal = Arc::clone(&locked.principal);
         let owner = locked.owner.clone();
+        let waiter = Arc::clone(&locked.waiter);
         drop(locked);
         let mut sessions = self.sessions.lock();
         for (budget, amount) in [(&self.count, 1), (&self.memory, bytes_of(size))] {
@@ -322,6 +331,7 @@ impl SessionCache {
             size,
             memory: self.memory.hold(&owner, bytes_of(size)),
             _count: self.count.hold(&owner, 1),
+            waiter,
         };
         sessions.insert(id, entry);
         Some(id)

@@ -5,6 +5,7 @@
 //! is missed.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -16,6 +17,7 @@ pub struct Waiter {
     /// partitions.
     changed: Mutex<Vec<u64>>,
     notify: Notify,
+    is_cancelled: AtomicBool,
 }
 
 impl Waiter {
@@ -28,6 +30,16 @@ impl Waiter {
     /// a change.
     pub async fn woken(&self) {
         self.notify.notified().await;
+    }
+
+    /// Whether the task must stop waiting. Check it after [`Self::woken`].
+    pub fn is_cancelled(&self) -> bool {
+        self.is_cancelled.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn cancel(&self) {
+        self.is_cancelled.store(true, Ordering::Release);
+        self.notify.notify_one();
     }
 
     fn wake(&self, slot: u64) {

@@ -271,6 +271,23 @@ fn a_waiting_fetch_is_charged_for_what_it_keeps() {
     wait_for("the charge", PATIENCE, || (request_memory(&tenant) > 60_000).then_some(()));
 }
 
+/// Regression: a waiting fetch kept a removed session, which no budget counted.
+#[test]
+fn a_waiting_fetch_ends_with_its_session() {
+    let tenant = Tenant::start(&[]);
+    let mut waiting = tenant.ann();
+    let open = FetchRequest { session_epoch: 0, ..fetch_request("open", &[(0, 0)], 0) };
+    let session_id = waiting.call(FETCH_VERSION, &open).unwrap().session_id;
+    assert_ne!(session_id, 0);
+    let close = FetchRequest { session_id, session_epoch: -1, ..open.clone() };
+    let wait =
+        FetchRequest { session_id, session_epoch: 1, min_bytes: 1, max_wait_ms: 60_000, ..open };
+    waiting.send(FETCH_VERSION, &wait).unwrap();
+    tenant.ann().call(FETCH_VERSION, &close).unwrap();
+    waiting.stream().set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    waiting.stream().peek(&mut [0]).unwrap();
+}
+
 fn request_memory(tenant: &Tenant) -> u64 {
     let (_, metrics) = tenant.get(ADMIN, "/metrics");
     let held = metrics.lines().find_map(|line| line.strip_prefix("varve_request_memory_bytes "));

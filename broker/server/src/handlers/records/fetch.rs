@@ -300,7 +300,7 @@ async fn read_until<F: Future<Output = read::Pass>>(
             tokio::select! {
                 biased;
                 () = context.long_poll_over(until.memory, began, until.timeout) => true,
-                () = session.waiter().woken() => false,
+                () = session.waiter().woken() => session.waiter().is_cancelled(),
             }
         });
         is_over = is_timeout.await;
