@@ -27,7 +27,7 @@ use super::quic::{IncomingConnection, QuicError, QuicPort};
 use super::retrying_stream::{RetryingStream, TlsIncoming};
 use super::slots::{Admission, Ticket};
 use super::tls::{PeerCertificate, Tls};
-use super::{Peer, ServerLimits, ServerMemory, Service};
+use super::{Peer, ServerLimits, ServerMemory, Service, limit_unsent_bytes};
 
 /// How often unused buffers are freed, and the certificate files are checked for changes.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
@@ -265,6 +265,7 @@ fn prepare(socket: &Socket, is_between_brokers: bool) -> io::Result<Option<Socke
         set_keepalive(stream)?;
     } else {
         set_client_keepalive(stream)?;
+        limit_unsent_bytes(stream);
     }
     stream.local_addr().map(Some)
 }

@@ -14,6 +14,7 @@
 //!   stream.
 //! - `response_writer`: writes frames to a TCP socket. Records are sent with `sendfile` or from the
 //!   memory map. `retrying_stream`: detects the progress of slow readers below TLS.
+//! - `unsent_limit`: limits what the kernel keeps for a client that does not read.
 //!
 //! A peer can be slow, silent or hostile. Every wait therefore has a timeout and every buffer a
 //! limit. The broker closes a connection that exceeds a limit, and logs one line.
@@ -31,7 +32,7 @@ mod slots;
 mod tls;
 mod transfer_progress;
 mod transport;
-
+mod unsent_limit;
 mod wake_threshold;
 
 #[cfg(test)]
@@ -61,6 +62,7 @@ pub use response_writer::OnSent;
 pub use slots::{AcceptOrder, Admission, Ticket};
 pub use tls::{ListenerKind, PeerCertificate, Tls};
 pub use transport::{Incoming, Outgoing};
+pub use unsent_limit::limit_unsent_bytes;
 
 use varve_config::BrokerConfig;
 use varve_runtime::memory::{Memory, MemoryBudget, Share};

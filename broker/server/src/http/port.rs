@@ -14,7 +14,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tower_service::Service;
 use varve_budget::Owner;
-use varve_net::listener::{Admission, LOGIN_FRAME_BYTES_MAX, PeerCertificate, Tls};
+use varve_net::listener::{
+    Admission, LOGIN_FRAME_BYTES_MAX, PeerCertificate, Tls, limit_unsent_bytes,
+};
 use varve_protocol::codec::Secret;
 use varve_runtime::spawn::{self, Tasks};
 use varve_runtime::turns::Turns;
@@ -101,6 +103,7 @@ impl Port {
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
+            limit_unsent_bytes(&stream);
             let port = Arc::clone(&self);
             let ticket = self.admission.admit(remote.ip());
             connections.spawn("HTTP connection", async move {
