@@ -103,6 +103,38 @@ impl<D: Disk> LogReader<D> {
         Ok(backlog)
     }
 
+    /// The start of the first batch below `end` with a record from `timestamp` on, or `end` if there
+    /// is none. `None` if that takes more than `batches_max` headers. May wait for the disk.
+    ///
+    /// # Errors
+    /// As for [`Self::read`].
+    pub fn batch_for_timestamp(
+        &self,
+        timestamp: TimestampMs,
+        end: Offset,
+        batches_max: usize,
+    ) -> Result<Option<Offset>, ReadError> {
+        let log_start = self.log_start();
+        let segments = self.shared.segments();
+        let segment = segments.iter().find(|segment| {
+            segment.next_offset() > log_start.0 && !segment.max_timestamp().is_before(timestamp.0)
+        });
+        let Some(segment) = segment else { return Ok(Some(end)) };
+        let from = segment.offset_before_timestamp(timestamp.0);
+        let from = from.map_err(|error| self.explain(segment, log_start, error.into()))?;
+        let from = Offset(from).max(log_start);
+        let mut found = None;
+        let mut batch_count = 0;
+        let is_complete = self.visit_headers(from, end, |header| {
+            batch_count += 1;
+            if header.max_timestamp >= timestamp {
+                found = Some(header.base_offset.max(from));
+            }
+            found.is_none() && batch_count < batches_max
+        })?;
+        Ok(found.or(is_complete.then_some(end)))
+    }
+
     /// Whether a new scan up to `end` would read the same batches.
     #[must_use]
     pub fn is_current(&self, backlog: &Backlog, end: Offset) -> bool {

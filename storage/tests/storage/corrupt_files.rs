@@ -425,6 +425,29 @@ fn a_corrupt_header_gives_no_wrong_result_for_a_timestamp() {
     }
 }
 
+/// Regression: the measurement of the lag decompressed a batch for each group and partition. It now
+/// finds a whole batch, and reads a limited number of headers.
+#[test]
+fn headers_find_the_first_batch_at_or_after() {
+    let mut fixture = Fixture::with_log(5);
+    fixture.config =
+        LogConfig { segment_bytes: 6 << 10, index_interval_bytes: 4096, ..tiny_config() };
+    fixture.reopen().unwrap();
+    for number in 0..60_i64 {
+        fixture.now = 10_000 + number * 10;
+        fixture.append(0, 3, 80, None).unwrap();
+    }
+    fixture.flush().unwrap();
+    let reader = fixture.reader(0);
+    let end = Offset(150);
+    for timestamp in (9_999..10_610).map(TimestampMs) {
+        let record = reader.offset_for_timestamp(timestamp, Offset(0)..end).unwrap();
+        let expected = record.map_or(end, |record| Offset(record.offset.0 / 3 * 3));
+        assert_eq!(reader.batch_for_timestamp(timestamp, end, 100).unwrap(), Some(expected));
+    }
+    assert_eq!(reader.batch_for_timestamp(TimestampMs(10_030), end, 2).unwrap(), None);
+}
+
 #[test]
 fn timestamps_find_the_first_record_at_or_after() {
     let mut fixture = Fixture::with_log(5);

@@ -121,12 +121,9 @@ impl Scans {
         }
         let from = match position.offset {
             0.. => Offset(position.offset).max(log_start),
-            _ => {
-                let found = reader
-                    .offset_for_timestamp(TimestampMs(position.since_ms), Offset(0)..end)
-                    .ok()?;
-                found.map_or(end, |found| found.offset)
-            }
+            _ => reader
+                .batch_for_timestamp(TimestampMs(position.since_ms), end, POSITION_BATCHES_MAX)
+                .ok()??,
         };
         // Two batches tell a consumer at a marker from one that is behind.
         let backlog =
