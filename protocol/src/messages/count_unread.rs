@@ -8,6 +8,15 @@ message! {
     /// Asks about partitions of which the receiver has a replica.
     pub struct CountUnreadRequest, versions 0..=0, flexible 0 {
         positions: Vec<ReadPosition> = Vec::new(), 0..;
+    } tagged {
+        // In the order of the positions. Further positions have no known owner.
+        0 => owners: Vec<PositionOwner> = Vec::<PositionOwner>::new(), 0..;
+    }
+
+    /// The user or address whose turns the next `count` positions use.
+    pub struct PositionOwner, versions 0..=0, flexible 0 {
+        owner: String = String::new(), 0..;
+        count: i32 = 0, 0..;
     }
 
     /// Where a group continues to read.

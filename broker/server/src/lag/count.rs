@@ -1,102 +1,181 @@
 //! Counts the unread records in this broker's logs.
+//!
+//! Owners take turns, and each has its own limits. So a user with too many positions leaves only its
+//! own lag unknown.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Mutex;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use varve_budget::{Budget, Charge, Owner};
 use varve_partition::shard::{PartitionHandle, Partitions};
-use varve_protocol::messages::count_unread::{ReadPosition, Unread};
+use varve_protocol::messages::CountUnreadRequest;
+use varve_protocol::messages::count_unread::{PositionOwner, ReadPosition, Unread};
 use varve_protocol::vocabulary::{
     MonotonicMs, Now, Offset, PartitionIndex, TimestampMs, TopicIdPartition,
 };
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::{clock, spawn};
 use varve_storage::Backlog;
 
-/// After this time, the disk counts as hung, and the result has only what the offsets show.
+/// After this time, the remaining positions of a request get only what the offsets show.
 const SCAN_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The headers that are read for one position, and for all positions of a request.
+/// A turn ends with the first position that is finished after this time.
+const TURN_DURATION: Duration = Duration::from_millis(5);
+/// The headers that are read for one position, and for all positions of an owner in a request.
 const POSITION_BATCHES_MAX: usize = 2_048;
-const REQUEST_BATCHES_MAX: usize = 200_000;
+const OWNER_BATCHES_MAX: usize = 200_000;
 /// A scan is repeated after this time, because compaction may have removed its first record.
 const REFRESH_MS: i64 = 300_000;
 /// A scan that nobody has asked for in this time is forgotten.
 const UNUSED_MS_MAX: i64 = 60_000;
 const SCANS_MAX: usize = 100_000;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct UnreadCounter {
-    /// Held while the logs are read, so a hung disk blocks only one thread.
+    /// Its only permit is held while the logs are read, so a hung disk blocks only one thread.
+    turns: FairSemaphore,
+    /// Only the holder of the permit locks it.
     scans: Arc<Mutex<Scans>>,
 }
 
 /// The offsets of idle groups do not change, so their scans can be used again.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Scans {
     known: BTreeMap<ReadPosition, Scan>,
+    /// Counts the entries of `known`.
+    budget: Budget,
     swept_at: MonotonicMs,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Scan {
     backlog: Backlog,
     log_start: Offset,
     read_at: MonotonicMs,
     used_at: MonotonicMs,
+    _charge: Charge,
+}
+
+/// What one owner may still read for a request.
+#[derive(Clone, Debug)]
+struct Allowance {
+    owner: Owner,
+    batches_left: usize,
 }
 
 impl UnreadCounter {
+    /// Remembers the scans of at most `positions_max` positions.
+    pub(crate) fn new(positions_max: usize) -> Self {
+        let scans = Scans {
+            known: BTreeMap::new(),
+            budget: Budget::new(positions_max.min(SCANS_MAX) as u64),
+            swept_at: MonotonicMs::default(),
+        };
+        Self { turns: FairSemaphore::with_owner_limit(1, 1), scans: Arc::new(Mutex::new(scans)) }
+    }
+
     /// One result for each position. It is unknown if this broker has no replica.
     pub(crate) async fn count(
         &self,
         logs: &Partitions,
-        positions: Vec<ReadPosition>,
+        request: CountUnreadRequest,
     ) -> Vec<Unread> {
-        let positions = Arc::new(positions);
+        let mut counts = Vec::new();
+        for (owner, positions) in split_by_owner(request) {
+            counts.push(self.count_for(owner, logs, positions.into()));
+        }
+        join_all(counts).await.concat()
+    }
+
+    async fn count_for(
+        &self,
+        owner: Owner,
+        logs: &Partitions,
+        positions: Arc<[ReadPosition]>,
+    ) -> Vec<Unread> {
+        let mut results: Vec<Unread> = Vec::with_capacity(positions.len());
         let scanning = async {
-            let mut scans = Arc::clone(&self.scans).lock_owned().await;
-            let logs = logs.clone();
-            let positions = Arc::clone(&positions);
-            spawn::blocking(move || scans.count(&logs, &positions, clock::both())).await
+            let mut allowance = Allowance { owner, batches_left: OWNER_BATCHES_MAX };
+            while results.len() < positions.len() {
+                let turn = self.turns.acquire(&allowance.owner).await;
+                let scans = Arc::clone(&self.scans);
+                let logs = logs.clone();
+                let positions = Arc::clone(&positions);
+                let first = results.len();
+                let counting = spawn::blocking(move || {
+                    let _turn = turn;
+                    let found = scans.lock().count_some(&logs, &positions[first..], &mut allowance);
+                    (found, allowance)
+                });
+                let (found, left) = counting.await;
+                results.extend(found);
+                allowance = left;
+            }
         };
-        tokio::time::timeout(SCAN_TIMEOUT, scanning).await.unwrap_or_else(|_| {
-            let count = |position| log_of(logs, position).map(|log| by_offsets(&log, position));
-            positions.iter().map(|position| count(position).unwrap_or_default()).collect()
-        })
+        let _ = tokio::time::timeout(SCAN_TIMEOUT, scanning).await;
+        for position in &positions[results.len()..] {
+            let unread = log_of(logs, position).map(|log| by_offsets(&log, position));
+            results.push(unread.unwrap_or_default());
+        }
+        results
     }
 }
 
 impl Scans {
-    fn count(&mut self, logs: &Partitions, positions: &[ReadPosition], now: Now) -> Vec<Unread> {
+    /// The results for as many positions as fit into a turn, and for at least one.
+    fn count_some(
+        &mut self,
+        logs: &Partitions,
+        positions: &[ReadPosition],
+        allowance: &mut Allowance,
+    ) -> Vec<Unread> {
+        let began = clock::now();
+        let now = clock::both();
         if now.monotonic - self.swept_at > UNUSED_MS_MAX {
             self.known.retain(|_, scan| now.monotonic - scan.used_at < UNUSED_MS_MAX);
             self.swept_at = now.monotonic;
         }
-        let mut batches_left = REQUEST_BATCHES_MAX;
-        let count = |position| {
-            let Some(log) = log_of(logs, position) else { return Unread::default() };
-            let unread = by_offsets(&log, position);
-            if unread.records == 0 {
-                return unread;
+        let mut results = Vec::new();
+        for position in positions {
+            let log = log_of(logs, position);
+            let unread = log.map(|log| self.count(&log, position, now, allowance));
+            results.push(unread.unwrap_or_default());
+            if clock::since(began) >= TURN_DURATION {
+                break;
             }
-            let found = self.backlog(&log, position, &unread, now.monotonic, &mut batches_left);
-            let Some(backlog) = found else { return unread };
-            let records = backlog.records(Offset(unread.high_watermark));
-            let age_ms =
-                backlog.first_timestamp.map(|time| now.wall.0.saturating_sub(time.0).max(0));
-            let time_to_loss_ms = log
-                .config()
-                .filter(|_| !log.tiering().is_tiered())
-                .and_then(|config| log.reader().time_to_loss_ms(&backlog, &config, now.wall));
-            Unread {
-                records,
-                first_offset: backlog.first_offset.map_or(-1, |offset| offset.0),
-                age_ms: if records == 0 { 0 } else { age_ms.unwrap_or(-1) },
-                time_to_loss_ms: time_to_loss_ms.unwrap_or(-1),
-                ..unread
-            }
-        };
-        positions.iter().map(count).collect()
+        }
+        results
+    }
+
+    fn count(
+        &mut self,
+        log: &PartitionHandle,
+        position: &ReadPosition,
+        now: Now,
+        allowance: &mut Allowance,
+    ) -> Unread {
+        let unread = by_offsets(log, position);
+        if unread.records == 0 {
+            return unread;
+        }
+        let found = self.backlog(log, position, &unread, now.monotonic, allowance);
+        let Some(backlog) = found else { return unread };
+        let records = backlog.records(Offset(unread.high_watermark));
+        let age_ms = backlog.first_timestamp.map(|time| now.wall.0.saturating_sub(time.0).max(0));
+        let time_to_loss_ms = log
+            .config()
+            .filter(|_| !log.tiering().is_tiered())
+            .and_then(|config| log.reader().time_to_loss_ms(&backlog, &config, now.wall));
+        Unread {
+            records,
+            first_offset: backlog.first_offset.map_or(-1, |offset| offset.0),
+            age_ms: if records == 0 { 0 } else { age_ms.unwrap_or(-1) },
+            time_to_loss_ms: time_to_loss_ms.unwrap_or(-1),
+            ..unread
+        }
     }
 
     /// `None` if the log cannot be read.
@@ -106,7 +185,7 @@ impl Scans {
         position: &ReadPosition,
         unread: &Unread,
         now: MonotonicMs,
-        batches_left: &mut usize,
+        allowance: &mut Allowance,
     ) -> Option<Backlog> {
         let log_start = Offset(unread.log_start);
         let end = Offset(unread.high_watermark);
@@ -126,14 +205,40 @@ impl Scans {
                 .ok()??,
         };
         // Two batches tell a consumer at a marker from one that is behind.
-        let backlog =
-            reader.backlog(from, end, (*batches_left).clamp(2, POSITION_BATCHES_MAX)).ok()?;
-        *batches_left = batches_left.saturating_sub(backlog.batch_count);
-        if self.known.len() < SCANS_MAX {
-            self.known.insert(*position, Scan { backlog, log_start, read_at: now, used_at: now });
+        let batches_max = allowance.batches_left.clamp(2, POSITION_BATCHES_MAX);
+        let backlog = reader.backlog(from, end, batches_max).ok()?;
+        allowance.batches_left = allowance.batches_left.saturating_sub(backlog.batch_count);
+        self.known.remove(position);
+        if let Ok(charge) = self.budget.take(&allowance.owner, 1) {
+            let scan = Scan { backlog, log_start, read_at: now, used_at: now, _charge: charge };
+            self.known.insert(*position, scan);
         }
         Some(backlog)
     }
+}
+
+/// The request for positions that are sorted by their owners.
+pub(super) fn request_for(positions: &[(Owner, ReadPosition)]) -> CountUnreadRequest {
+    let owners = positions.chunk_by(|left, right| left.0 == right.0).map(|run| PositionOwner {
+        owner: run[0].0.to_string(),
+        count: i32::try_from(run.len()).unwrap_or(i32::MAX),
+    });
+    CountUnreadRequest {
+        positions: positions.iter().map(|(_, position)| *position).collect(),
+        owners: owners.collect(),
+    }
+}
+
+/// Keeps the order of the positions.
+fn split_by_owner(request: CountUnreadRequest) -> Vec<(Owner, Vec<ReadPosition>)> {
+    let mut positions = request.positions.into_iter();
+    let mut lists = Vec::new();
+    for run in request.owners {
+        let count = usize::try_from(run.count).unwrap_or(0);
+        lists.push((Owner::parse(&run.owner), positions.by_ref().take(count).collect()));
+    }
+    lists.push((Owner::Unknown, positions.collect()));
+    lists
 }
 
 fn log_of(logs: &Partitions, position: &ReadPosition) -> Option<PartitionHandle> {
@@ -154,5 +259,25 @@ fn by_offsets(log: &PartitionHandle, position: &ReadPosition) -> Unread {
         last_stable,
         high_watermark,
         ..Unread::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a leader did not know the owners, so the positions of one user took all its time.
+    #[test]
+    fn a_leader_finds_the_owner_of_each_position() {
+        let at = |offset| ReadPosition { offset, ..ReadPosition::default() };
+        let address = Owner::parse("fd00::");
+        let user = Owner::parse("User:billing");
+        let positions = [(address.clone(), at(2)), (address.clone(), at(3)), (user.clone(), at(1))];
+        let mut request = request_for(&positions);
+        request.positions.push(at(4));
+        assert_eq!(
+            split_by_owner(request),
+            [(address, vec![at(2), at(3)]), (user, vec![at(1)]), (Owner::Unknown, vec![at(4)])]
+        );
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use varve_budget::Owner;
 use varve_coordinator::groups::{Group, GroupType};
 use varve_metadata::MetadataImage;
 use varve_net::peers::{Peers, PrivateLink};
@@ -19,9 +20,10 @@ use varve_protocol::messages::describe_lag::{
 };
 use varve_protocol::messages::store_windows::StoredWindow;
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::{clock, spawn};
 
-use super::count::UnreadCounter;
+use super::count::{UnreadCounter, request_for};
 use crate::coordinator::groups::GroupCoordinator;
 use crate::metadata_log::MetadataHandle;
 
@@ -33,6 +35,9 @@ const SHORT_WORK_MAX: usize = 1_000;
 const NAMES_MAX: usize = 10;
 /// Clients send a heartbeat every three seconds by default.
 const SILENCE_MS_MIN: i64 = 10_000;
+/// The measurements that run at once for requests, and those of one user. Others wait.
+const REQUESTS_MAX: usize = 8;
+const OWNER_REQUESTS_MAX: usize = 2;
 
 #[derive(Debug)]
 pub(crate) struct LagMeter {
@@ -45,7 +50,8 @@ pub(crate) struct LagMeter {
     links: Mutex<BTreeMap<BrokerId, PrivateLink>>,
     counter: UnreadCounter,
     latest: ArcSwap<Measurement>,
-    /// The partitions of one measurement. Further ones count as unknown.
+    requests: FairSemaphore,
+    /// The partitions of one measurement. Further ones of the largest owners count as unknown.
     partitions_max: usize,
 }
 
@@ -94,8 +100,17 @@ impl LagMeter {
         peers: Option<Peers>,
         partitions_max: usize,
     ) -> Self {
-        let (links, counter, latest) = Default::default();
-        Self { metadata, groups, logs, peers, links, counter, latest, partitions_max }
+        Self {
+            metadata,
+            groups,
+            logs,
+            peers,
+            links: Mutex::default(),
+            counter: UnreadCounter::new(partitions_max),
+            latest: ArcSwap::default(),
+            requests: FairSemaphore::with_owner_limit(REQUESTS_MAX, OWNER_REQUESTS_MAX),
+            partitions_max,
+        }
     }
 
     /// The result of the last [`Self::measure_all`].
@@ -112,17 +127,10 @@ impl LagMeter {
         let coordinator = self.groups.clone();
         let image = self.metadata.image();
         let listed = Arc::clone(&image);
-        let mut room = self.partitions_max;
-        let mut groups = spawn::blocking(move || {
-            let mut groups = Vec::new();
-            coordinator.each(|core| {
-                groups.extend(core.groups().map(|group| list(group, &listed, &mut room)))
-            });
-            groups.sort_unstable_by(|left, right| left.group.cmp(&right.group));
-            groups
-        })
-        .await;
-        self.complete(&mut groups, &image).await;
+        let partitions_max = self.partitions_max;
+        let (mut groups, owners) =
+            spawn::blocking(move || list_all(&coordinator, &listed, partitions_max)).await;
+        self.complete(&mut groups, &owners, &image).await;
         let previous = self.latest();
         let now_ms = clock::wall().0;
         let since_ms =
@@ -136,35 +144,36 @@ impl LagMeter {
         self.latest.store(Arc::new(Measurement { groups, since_ms, first_unread }));
     }
 
+    /// Measures one group in the turns of `caller`.
+    ///
     /// # Errors
     /// If the group does not exist, or this broker does not coordinate it.
-    pub(crate) async fn measure(&self, name: &str) -> Result<GroupLag, ErrorCode> {
+    pub(crate) async fn measure(&self, name: &str, caller: Owner) -> Result<GroupLag, ErrorCode> {
+        let _permit = self.requests.acquire(&caller).await;
         let image = self.metadata.image();
         let listed = self.groups.step(name, |coordinator, _| {
             let group = coordinator.group(name)?.ok_or(ErrorCode::GroupIdNotFound)?;
             Ok::<_, ErrorCode>(list(group, &image, &mut { self.partitions_max }))
         });
         let mut group = listed.await??;
-        self.complete(std::slice::from_mut(&mut group), &image).await;
+        self.complete(std::slice::from_mut(&mut group), &[caller], &image).await;
         Ok(group)
     }
 
     /// Counts for a coordinator.
-    pub(crate) async fn count_unread(&self, positions: Vec<ReadPosition>) -> Vec<Unread> {
-        self.counter.count(&self.logs, positions).await
+    pub(crate) async fn count_unread(&self, request: CountUnreadRequest) -> Vec<Unread> {
+        self.counter.count(&self.logs, request).await
     }
 
-    /// Adds what the leaders know to listed groups.
-    async fn complete(&self, groups: &mut [GroupLag], image: &MetadataImage) {
+    /// Adds what the leaders know to listed groups. `owners` has one entry for each group.
+    async fn complete(&self, groups: &mut [GroupLag], owners: &[Owner], image: &MetadataImage) {
         let is_long = groups.iter().flat_map(GroupLag::partitions).nth(SHORT_WORK_MAX).is_some();
         let previous = self.latest();
-        let mut positions: BTreeMap<Option<BrokerId>, Vec<ReadPosition>> = BTreeMap::new();
+        let mut positions: BTreeMap<Option<BrokerId>, Vec<(Owner, ReadPosition)>> = BTreeMap::new();
         work(is_long, || {
-            for_each_position(groups, image, &previous, |_, position| {
-                let partition = PartitionIndex(position.partition);
-                let name = TopicIdPartition { topic_id: position.topic_id, partition };
-                let leader = image.partition(&name).and_then(|partition| partition.leader);
-                positions.entry(leader).or_default().push(position);
+            for_each_position(groups, image, &previous, |index, _, position| {
+                let list = positions.entry(leader_of(image, &position)).or_default();
+                list.push((owners[index].clone(), position));
             });
             for list in positions.values_mut() {
                 list.sort_unstable();
@@ -172,18 +181,21 @@ impl LagMeter {
             }
         });
         let asked = positions.into_iter().map(async |(leader, positions)| {
-            let results = match self.ask(leader, &positions).await {
+            let request = request_for(&positions);
+            let results = match self.ask(leader, &request).await {
                 Some(results) => results,
-                None => self.count_unread(positions.clone()).await,
+                None => self.count_unread(request).await,
             };
-            positions.into_iter().zip(results)
+            (leader, (positions, results))
         });
-        let results = join_all(asked).await;
+        let counted: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
         let now_ms = clock::wall().0;
         work(is_long, || {
-            let results: BTreeMap<ReadPosition, Unread> = results.into_iter().flatten().collect();
-            for_each_position(groups, image, &previous, |partition, position| {
-                partition.unread = results.get(&position).copied().unwrap_or_default();
+            for_each_position(groups, image, &previous, |index, partition, position| {
+                let (positions, results) = &counted[&leader_of(image, &position)];
+                let found = positions.binary_search(&(owners[index].clone(), position)).ok();
+                partition.unread =
+                    found.and_then(|at| results.get(at)).copied().unwrap_or_default();
                 let records = &mut partition.unread.records;
                 *records -= partition.finished.min(*records - 1).max(0);
             });
@@ -198,7 +210,7 @@ impl LagMeter {
     async fn ask(
         &self,
         leader: Option<BrokerId>,
-        positions: &[ReadPosition],
+        request: &CountUnreadRequest,
     ) -> Option<Vec<Unread>> {
         let leader = leader.filter(|leader| *leader != self.metadata.broker_id())?;
         let peers = self.peers.as_ref()?;
@@ -208,8 +220,7 @@ impl LagMeter {
             let link = links.get(&leader).cloned().or_else(|| peers.private_link(leader))?;
             links.entry(leader).or_insert(link).clone()
         };
-        let request = CountUnreadRequest { positions: positions.to_vec() };
-        let response = link.request(&request, LEADER_TIMEOUT).await;
+        let response = link.request(request, LEADER_TIMEOUT).await;
         response
             .inspect_err(|_| drop(self.links.lock().remove(&leader)))
             .ok()
@@ -219,6 +230,80 @@ impl LagMeter {
 
 fn work(is_long: bool, body: impl FnOnce()) {
     if is_long { spawn::long_work(body) } else { body() }
+}
+
+fn leader_of(image: &MetadataImage, position: &ReadPosition) -> Option<BrokerId> {
+    let partition = PartitionIndex(position.partition);
+    let name = TopicIdPartition { topic_id: position.topic_id, partition };
+    image.partition(&name).and_then(|partition| partition.leader)
+}
+
+/// All groups, sorted by name, and the owner of each.
+fn list_all(
+    coordinator: &GroupCoordinator,
+    image: &MetadataImage,
+    partitions_max: usize,
+) -> (Vec<GroupLag>, Vec<Owner>) {
+    let mut demands: BTreeMap<Owner, usize> = BTreeMap::new();
+    coordinator.each(|core| {
+        for group in core.groups() {
+            *demands.entry(group.owner().clone()).or_default() += partition_count(group, image);
+        }
+    });
+    let mut shares = choose_shares(demands, partitions_max);
+    // For groups that have grown since they were counted.
+    let mut spare = partitions_max - shares.values().sum::<usize>();
+    let mut groups = Vec::new();
+    coordinator.each(|core| {
+        for group in core.groups() {
+            let share = shares.entry(group.owner().clone()).or_default();
+            let mut room = *share + spare;
+            groups.push((list(group, image, &mut room), group.owner().clone()));
+            *share = room.saturating_sub(spare);
+            spare = spare.min(room);
+        }
+    });
+    groups.sort_unstable_by(|left, right| left.0.group.cmp(&right.0.group));
+    groups.into_iter().unzip()
+}
+
+/// Divides `total` with max-min fairness: an owner gets its demand, or as much as any other.
+fn choose_shares(demands: BTreeMap<Owner, usize>, total: usize) -> BTreeMap<Owner, usize> {
+    let mut demands: Vec<_> = demands.into_iter().collect();
+    demands.sort_by_key(|(_, demand)| *demand);
+    let owner_count = demands.len();
+    let mut left = total;
+    let mut shares = BTreeMap::new();
+    for (owner, demand) in demands {
+        let share = demand.min(left / (owner_count - shares.len()));
+        left -= share;
+        shares.insert(owner, share);
+    }
+    shares
+}
+
+/// At least as many partitions as [`list`] finds.
+fn partition_count(group: &Group, image: &MetadataImage) -> usize {
+    let mut names = whole_topics(group, image);
+    names.extend(group.modern().into_iter().flat_map(|modern| modern.read_topics()));
+    let topics = names.iter().filter_map(|name| image.topic(name));
+    let whole: usize = topics.map(|topic| topic.partition_count().unsigned_abs() as usize).sum();
+    whole + group.offsets().iter().filter(|(topic, ..)| !names.contains(topic)).count()
+}
+
+/// The topics in which a group must also read the partitions without a committed offset.
+fn whole_topics<'a>(group: &'a Group, image: &MetadataImage) -> BTreeSet<&'a str> {
+    // Members that have left had whole topics. Consumers that were never members choose their partitions.
+    match group.member_count() {
+        0 if group.protocol_type().is_none_or(str::is_empty) => BTreeSet::new(),
+        0 => group
+            .offsets()
+            .iter()
+            .filter(|(topic, _, offset)| crate::coordinator::is_live(image, topic, offset.topic_id))
+            .map(|(topic, ..)| topic)
+            .collect(),
+        _ => group.subscribed_topics(),
+    }
 }
 
 /// The state of a group, with its committed offsets and its other subscribed partitions.
@@ -235,13 +320,11 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
         lag.partitions.push(partition);
         true
     };
-    let live = || {
-        group
-            .offsets()
-            .iter()
-            .filter(|(topic, _, offset)| crate::coordinator::is_live(image, topic, offset.topic_id))
-    };
-    for (topic, partition, committed) in live() {
+    let live = group
+        .offsets()
+        .iter()
+        .filter(|(topic, _, offset)| crate::coordinator::is_live(image, topic, offset.topic_id));
+    for (topic, partition, committed) in live {
         add(
             topic,
             PartitionLag { partition, committed: committed.offset.0, ..PartitionLag::default() },
@@ -258,13 +341,7 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
         });
     }
     let mut missing_topics = Vec::new();
-    // Members that have left had whole topics. Consumers that were never members choose their partitions.
-    let names: BTreeSet<&str> = match group.member_count() {
-        0 if group.protocol_type().is_none_or(str::is_empty) => BTreeSet::new(),
-        0 => live().map(|(topic, ..)| topic).collect(),
-        _ => group.subscribed_topics(),
-    };
-    for name in names {
+    for name in whole_topics(group, image) {
         let Some(topic) = image.topic(name) else {
             missing_topics.extend((missing_topics.len() < NAMES_MAX).then(|| name.to_owned()));
             continue;
@@ -339,15 +416,17 @@ fn of_window(partition: i32, window: &StoredWindow) -> PartitionLag {
     }
 }
 
+/// Visits each partition with the index of its group.
+///
 /// Without a committed offset, a member starts wherever its settings say. In any case it has to read
 /// what has arrived while the group had members. Without members, all records are unread.
 fn for_each_position(
     groups: &mut [GroupLag],
     image: &MetadataImage,
     previous: &Measurement,
-    mut visit: impl FnMut(&mut PartitionLag, ReadPosition),
+    mut visit: impl FnMut(usize, &mut PartitionLag, ReadPosition),
 ) {
-    for group in groups {
+    for (index, group) in groups.iter_mut().enumerate() {
         let first_unread = previous.first_unread.get(&group.group).filter(|_| group.members > 0);
         for topic in &mut group.topics {
             let Some(topic_id) = image.topic_id(&topic.topic) else { continue };
@@ -362,7 +441,7 @@ fn for_each_position(
                     (_, 0) => 0,
                     _ => group.state_since_ms,
                 };
-                visit(lag, ReadPosition { topic_id, partition, offset, since_ms });
+                visit(index, lag, ReadPosition { topic_id, partition, offset, since_ms });
             }
         }
     }
@@ -399,5 +478,25 @@ fn sum_up(topic: &mut TopicLag, before: Option<&GroupLag>, now_ms: i64) {
         topic.age_ms = topic.age_ms.max(age_ms);
         let times = [topic.time_to_loss_ms, time_to_loss_ms].into_iter();
         topic.time_to_loss_ms = times.filter(|time_ms| *time_ms >= 0).min().unwrap_or(-1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: the first groups took all partitions of a measurement, whoever owned them.
+    #[test]
+    fn only_the_largest_owners_lose_partitions() {
+        #[track_caller]
+        fn check(demands: &[usize], expected: &[usize]) {
+            let owners = (0..).map(|number: u8| Owner::parse(&format!("User:{number}")));
+            let shares = choose_shares(owners.zip(demands.iter().copied()).collect(), 100);
+            assert_eq!(shares.into_values().collect::<Vec<_>>(), expected);
+        }
+        check(&[500], &[100]);
+        check(&[70, 20], &[70, 20]);
+        check(&[9_000, 10], &[90, 10]);
+        check(&[9_000, 10, 60], &[45, 10, 45]);
     }
 }

@@ -419,7 +419,7 @@ impl InternalService {
         }
         let broker = self.parts.broker.clone();
         Ok(later(async move {
-            let results = started(broker).await?.lag.count_unread(request.positions).await;
+            let results = started(broker).await?.lag.count_unread(request).await;
             respond::<CountUnreadRequest>(header, &CountUnreadResponse { results })
         }))
     }

@@ -21,7 +21,8 @@ impl Handler for DescribeLagRequest {
             let groups = broker.lag.latest().groups.iter().map(without_partitions).collect();
             return DescribeLagResponse { groups, ..Default::default() };
         };
-        match context.remotely(broker.with_lease(broker.lag.measure(&name))).await {
+        let caller = context.gate.caller.owner();
+        match context.remotely(broker.with_lease(broker.lag.measure(&name, caller))).await {
             Ok(mut group) => {
                 if let Some((_, since_ms)) = broker.lag.latest().group(&name) {
                     group.history = broker.history.lock().lag(&name, since_ms);

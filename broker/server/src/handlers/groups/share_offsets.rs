@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use varve_budget::Owner;
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::alter_share_group_offsets::{
@@ -31,12 +32,14 @@ impl Handler for DescribeShareGroupOffsetsRequest {
         retain_first(&mut self.groups, |group| group.group_id.clone());
         let mut groups = Vec::new();
         for group in self.groups {
-            let (lag, error) = match context.remotely(measure(broker, &group.group_id)).await {
-                Ok(lag) => (Some(lag), ErrorCode::None),
-                // As for a consumer group, one that does not exist has no offsets.
-                Err(ErrorCode::GroupIdNotFound) => (Some(GroupLag::default()), ErrorCode::None),
-                Err(error) => (None, error),
-            };
+            let caller = context.gate.caller.owner();
+            let (lag, error) =
+                match context.remotely(measure(broker, &group.group_id, caller)).await {
+                    Ok(lag) => (Some(lag), ErrorCode::None),
+                    // As for a consumer group, one that does not exist has no offsets.
+                    Err(ErrorCode::GroupIdNotFound) => (Some(GroupLag::default()), ErrorCode::None),
+                    Err(error) => (None, error),
+                };
             let topics =
                 lag.map(|lag| describe(broker, context, &lag, group.topics)).unwrap_or_default();
             groups.push(ShareGroupOffsets {
@@ -51,11 +54,11 @@ impl Handler for DescribeShareGroupOffsetsRequest {
     }
 }
 
-async fn measure(broker: &Broker, group_id: &str) -> Result<GroupLag, ErrorCode> {
+async fn measure(broker: &Broker, group_id: &str, caller: Owner) -> Result<GroupLag, ErrorCode> {
     let is_shared =
         broker.groups.read_durable(group_id, |core| core.share_group(group_id).map(drop));
     is_shared.await.map_err(|error| super::or_not_found(broker, error))?;
-    broker.with_lease(broker.lag.measure(group_id)).await
+    broker.with_lease(broker.lag.measure(group_id, caller)).await
 }
 
 fn describe(
