@@ -58,7 +58,7 @@ pub(crate) async fn list(
                 td { (group.group_type) }
                 td.number { (group.members) }
                 td.number { (lower_bound(group)) (count(group.records())) }
-                td.number { (span(group.age_ms())) }
+                td.number { (or_dash(group.age_ms().map(span))) }
                 td.number { (loss(group.time_to_loss_ms())) }
                 td {
                     @for (index, topic) in group.topics.iter().take(TOPICS_SHOWN).enumerate() { @if index > 0 { ", " } (topic_link(&topic.topic)) }
@@ -99,11 +99,12 @@ pub(crate) async fn show(
     let (lag, group) =
         tokio::try_join!(visit.admin.describe_lag(&name), visit.admin.describe_group(&name))?;
     let chart = |title, format, base| Chart { title, now_ms: visit.now_ms, format, base };
-    let points = |read: fn(&LagSample) -> i64, now: i64| -> Points {
+    let points = |read: fn(&LagSample) -> i64, now: Option<i64>| -> Points {
         let steps = lag.history.chunks(lag.history.len().div_ceil(POINTS_MAX).max(1));
         let peaks = steps.map(|step| (step[0].time_ms, step.iter().map(read).max().unwrap_or(0)));
         peaks
-            .chain([(visit.now_ms, now)])
+            .chain(now.map(|value| (visit.now_ms, value)))
+            .filter(|(_, value)| *value >= 0)
             .map(|(time_ms, value)| (time_ms.min(visit.now_ms), value.unsigned_abs()))
             .collect()
     };
@@ -116,7 +117,7 @@ pub(crate) async fn show(
         }
         dl.card.stats {
             (stat("Lag", format!("{}{}", lower_bound(&lag), plural(lag.records(), "record"))))
-            (stat("Lag in time", span(lag.age_ms())))
+            (stat("Lag in time", or_dash(lag.age_ms().map(span))))
             (stat("Time to loss", loss(lag.time_to_loss_ms())))
             (stat("Members", lag.members))
             (stat("Type", lag.group_type.clone()))
@@ -127,8 +128,8 @@ pub(crate) async fn show(
             (stat("Coordinator", format!("broker {}", group.coordinator)))
         }
         div.pair {
-            (chart("Lag in records", count as fn(u64) -> String, 1_000).draw(&[("now", points(|sample| sample.records, lag.records()))]))
-            (chart("Lag in time", |seconds| span(seconds.cast_signed().saturating_mul(1_000)), 60).draw(&[("now", points(|sample| sample.age_ms / 1_000, lag.age_ms() / 1_000))]))
+            (chart("Lag in records", count as fn(u64) -> String, 1_000).draw(&[("now", points(|sample| sample.records, lag.known_records()))]))
+            (chart("Lag in time", |seconds| span(seconds.cast_signed().saturating_mul(1_000)), 60).draw(&[("now", points(|sample| sample.age_ms.div_euclid(1_000), lag.age_ms().map(|age_ms| age_ms / 1_000)))]))
         }
         (partitions(&lag, &group, &listing))
         (members(&group))

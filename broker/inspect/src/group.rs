@@ -163,11 +163,14 @@ impl Case<'_> {
     }
 
     fn summary(&self) -> String {
-        format!(
-            "the group is {} and {} behind",
-            plural(self.lag.records(), "record"),
-            span(self.lag.age_ms())
-        )
+        let Some(records) = self.lag.known_records() else {
+            return "the lag of the group is unknown".to_owned();
+        };
+        let records = plural(records, "record");
+        match self.lag.age_ms() {
+            Some(age_ms) => format!("the group is {records} and {} behind", span(age_ms)),
+            None => format!("the group is {records} behind"),
+        }
     }
 
     fn had_members(&self) -> bool {
@@ -657,8 +660,11 @@ impl Case<'_> {
         let lag = self.lag;
         let now_ms = self.facts.now_ms;
         // The trend begins at the last peak, because the backlog may have arrived at once.
-        let recent =
-            || lag.history.iter().filter(|sample| now_ms - sample.time_ms <= TREND_WINDOW_MS);
+        let recent = || {
+            lag.history
+                .iter()
+                .filter(|sample| sample.records >= 0 && now_ms - sample.time_ms <= TREND_WINDOW_MS)
+        };
         let peak = recent().max_by_key(|sample| sample.records).filter(|sample| {
             sample.records > lag.records() && now_ms - sample.time_ms >= LAG_MS_MIN / 3
         });
@@ -727,7 +733,7 @@ pub(crate) fn time_to_loss(group: &GroupLag, topic: &varve_client::TopicLag) -> 
         .evidence(format!(
             "the group is {} and {} behind in this topic",
             plural(topic.records, "record"),
-            span(topic.age_ms)
+            if topic.age_ms < 0 { "an unknown time".to_owned() } else { span(topic.age_ms) }
         ))
         .next(
             "raise retention.ms or retention.bytes until the group has caught up",

@@ -35,7 +35,7 @@ pub(crate) struct Traffic {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LagRow {
     pub(crate) records: i64,
-    pub(crate) age_seconds: u32,
+    pub(crate) age_seconds: i32,
     pub(crate) rebalances: u32,
 }
 
@@ -111,7 +111,7 @@ impl History {
             LagSample {
                 time_ms: sample.time_ms,
                 records: row.records,
-                age_ms: i64::from(row.age_seconds) * 1_000,
+                age_ms: (i64::from(row.age_seconds) * 1_000).max(-1),
                 rebalances: row.rebalances.into(),
             }
         });

@@ -71,11 +71,12 @@ message! {
         records: i64 = 0, 0..;
         /// Of the partition with the most records.
         records_max: i64 = 0, 0..;
-        /// The age of the oldest unread record.
+        /// The age of the oldest unread record; -1 if it is unknown. See [`oldest_age_ms`].
         age_ms: i64 = 0, 0..;
         /// The time until retention may delete an unread record; -1 means never.
         time_to_loss_ms: i64 = -1, 0..;
-        /// The partitions that the sum lacks, because no replica has responded.
+        /// The partitions that the sum lacks, because no replica has responded, or because the owner
+        /// of the group has too many.
         unknown_partitions: i32 = 0, 0..;
         /// Sorted by number.
         partitions: Vec<PartitionLag> = Vec::new(), 0..;
@@ -108,7 +109,7 @@ message! {
         2 => failed: i32 = 0, 0..;
     }
 
-    /// The lag of a group in all its topics at one time.
+    /// The lag of a group in all its topics at one time. -1 means unknown.
     #[derive(Copy)]
     pub struct LagSample, versions 0..=0, flexible 0 {
         time_ms: i64 = 0, 0..;
@@ -138,10 +139,17 @@ impl GroupLag {
         self.topics.iter().all(|topic| topic.unknown_partitions == 0)
     }
 
-    /// The age of the oldest unread record.
+    /// Like [`Self::records`], but `None` instead of a 0 that lacks partitions.
     #[must_use]
-    pub fn age_ms(&self) -> i64 {
-        self.topics.iter().map(|topic| topic.age_ms).max().unwrap_or(0)
+    pub fn known_records(&self) -> Option<i64> {
+        Some(self.records()).filter(|records| *records > 0 || self.is_complete())
+    }
+
+    /// The age of the oldest unread record. `None` if it is unknown.
+    #[must_use]
+    pub fn age_ms(&self) -> Option<i64> {
+        let age_ms = self.topics.iter().map(|topic| topic.age_ms).fold(0, oldest_age_ms);
+        (age_ms >= 0).then_some(age_ms)
     }
 
     /// The time until retention may delete an unread record.
@@ -164,6 +172,13 @@ impl GroupLag {
         let partitions = &self.topics[index].partitions;
         partitions.get(partitions.binary_search_by_key(&partition, |lag| lag.partition).ok()?)
     }
+}
+
+/// Combines two ages, of which -1 is unknown. A positive age is a useful lower bound. An age of 0
+/// means that nothing waits, so it needs both to be known.
+#[must_use]
+pub fn oldest_age_ms(left: i64, right: i64) -> i64 {
+    if left > 0 || right > 0 { left.max(right) } else { left.min(right) }
 }
 
 coded! {

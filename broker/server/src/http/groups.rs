@@ -17,14 +17,14 @@ const TOPIC_FAMILIES: [Family<TopicLag>; 5] = [
     (
         "varve_group_lag",
         "Records that the group has not consumed, in all partitions, without transaction markers and aborted records.",
-        |topic| count(topic.records),
+        |topic| records(topic, topic.records),
     ),
     ("varve_group_lag_max", "The same for the partition with the most records.", |topic| {
-        count(topic.records_max)
+        records(topic, topic.records_max)
     }),
     (
         "varve_group_lag_seconds",
-        "Age of the oldest record that the group has not consumed.",
+        "Age of the oldest record that the group has not consumed. Missing if it is unknown.",
         |topic| time(topic.age_ms),
     ),
     (
@@ -34,7 +34,7 @@ const TOPIC_FAMILIES: [Family<TopicLag>; 5] = [
     ),
     (
         "varve_group_lag_unknown_partitions",
-        "Partitions that the lag of a `group` and `topic` lacks, because no replica has responded. Missing if there are none.",
+        "Partitions that the lag of a `group` and `topic` lacks, because no replica has responded or the owner of the group has too many. Missing if there are none.",
         |topic| count(topic.unknown_partitions.into()).filter(|count| *count > 0.0),
     ),
 ];
@@ -146,6 +146,11 @@ fn write_members(groups: &[&GroupLag], out: &mut Exposition) {
     }
 }
 
+/// A 0 that lacks partitions is unknown.
+fn records(topic: &TopicLag, value: i64) -> Option<f64> {
+    count(value).filter(|_| value > 0 || topic.unknown_partitions == 0)
+}
+
 /// Negative values are unknown.
 fn count(value: i64) -> Option<f64> {
     (value >= 0).then_some(value as f64)
@@ -158,6 +163,24 @@ fn time(milliseconds: i64) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression: a group that was not measured seemed to have no lag.
+    #[test]
+    fn an_unknown_lag_has_no_sample() {
+        let topic = TopicLag {
+            has_offsets: true,
+            age_ms: -1,
+            unknown_partitions: 1,
+            ..TopicLag::default()
+        };
+        let mut out = Exposition::default();
+        let group = GroupLag { topics: vec![topic], ..GroupLag::default() };
+        write_groups(&[group], Detail::Topics, &mut out);
+        let text = out.into_text();
+        let samples: Vec<_> =
+            text.lines().filter(|line| line.starts_with("varve_group_lag")).collect();
+        assert!(matches!(samples[..], [only] if only.contains("unknown_partitions")), "{text}");
+    }
 
     #[test]
     fn groups_with_huge_names_neither_fill_the_page_nor_hide_others() {

@@ -16,7 +16,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::CountUnreadRequest;
 use varve_protocol::messages::count_unread::{ReadPosition, Unread};
 use varve_protocol::messages::describe_lag::{
-    GroupLag, PartitionLag, RebalanceCount, SilentMember, TopicLag,
+    GroupLag, PartitionLag, RebalanceCount, SilentMember, TopicLag, oldest_age_ms,
 };
 use varve_protocol::messages::store_windows::StoredWindow;
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
@@ -314,6 +314,7 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
         lag.has_offsets |= partition.committed >= 0;
         let Some(left) = room.checked_sub(1) else {
             lag.unknown_partitions += 1;
+            lag.age_ms = -1;
             return false;
         };
         *room = left;
@@ -475,7 +476,7 @@ fn sum_up(topic: &mut TopicLag, before: Option<&GroupLag>, now_ms: i64) {
         topic.unknown_partitions += i32::from(records < 0);
         topic.records = topic.records.saturating_add(records.max(0));
         topic.records_max = topic.records_max.max(records);
-        topic.age_ms = topic.age_ms.max(age_ms);
+        topic.age_ms = oldest_age_ms(topic.age_ms, age_ms);
         let times = [topic.time_to_loss_ms, time_to_loss_ms].into_iter();
         topic.time_to_loss_ms = times.filter(|time_ms| *time_ms >= 0).min().unwrap_or(-1);
     }
@@ -484,6 +485,27 @@ fn sum_up(topic: &mut TopicLag, before: Option<&GroupLag>, now_ms: i64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression: a topic had the age 0 if the ages of its partitions were unknown.
+    #[test]
+    fn an_unknown_age_is_not_zero() {
+        #[track_caller]
+        fn check(ages_ms: &[i64], expected: Option<i64>) {
+            let partitions = ages_ms.iter().map(|age_ms| PartitionLag {
+                unread: Unread { age_ms: *age_ms, ..Unread::default() },
+                ..PartitionLag::default()
+            });
+            let mut topic = TopicLag { partitions: partitions.collect(), ..TopicLag::default() };
+            sum_up(&mut topic, None, 0);
+            let group =
+                GroupLag { topics: vec![topic, TopicLag::default()], ..GroupLag::default() };
+            assert_eq!(group.age_ms(), expected);
+        }
+        check(&[0, 0], Some(0));
+        check(&[-1, 0], None);
+        check(&[0, -1], None);
+        check(&[-1, 7, -1], Some(7));
+    }
 
     /// Regression: the first groups took all partitions of a measurement, whoever owned them.
     #[test]

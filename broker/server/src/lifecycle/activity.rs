@@ -136,8 +136,10 @@ fn lag_row(group: &GroupLag, before: &Measurement) -> (NameHash, LagRow) {
         |group: &GroupLag| group.rebalances.iter().map(|rebalance| rebalance.count).sum::<i64>();
     let earlier = before.group(&group.group).map_or(0, |(group, _)| rebalances(group));
     let row = LagRow {
-        records: group.records(),
-        age_seconds: u32::try_from(group.age_ms() / 1_000).unwrap_or(u32::MAX),
+        records: group.known_records().unwrap_or(-1),
+        age_seconds: group
+            .age_ms()
+            .map_or(-1, |age_ms| i32::try_from(age_ms / 1_000).unwrap_or(i32::MAX)),
         rebalances: u32::try_from(rebalances(group) - earlier).unwrap_or(0),
     };
     (NameHash::of(&group.group), row)

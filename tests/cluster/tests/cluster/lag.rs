@@ -43,7 +43,7 @@ fn lag_covers_the_partitions_of_all_brokers_also_after_a_failover() {
                     [measured.records(), listed[0].records(), measured.history[0].records],
                     [30; 3]
                 );
-                assert!(measured.age_ms() >= 20_000, "{measured:?}");
+                assert!(measured.age_ms() >= Some(20_000), "{measured:?}");
                 cluster.crash(coordinator);
                 tokio::time::sleep(5 * SECOND).await;
                 cluster.restart(coordinator);
