@@ -251,6 +251,19 @@ mod tests {
         permit.poll_granted(&Context::from_waker(Waker::noop())).is_ready()
     }
 
+    /// Regression: a pattern waited for two long turns of one user, because that user had queued again
+    /// at the start of the first.
+    #[test]
+    fn an_owner_at_its_limit_queues_behind_those_that_arrive_during_its_turn() {
+        let semaphore = FairSemaphore::with_owner_limit(1, 1);
+        let running = join(&semaphore, 'a');
+        let next = join(&semaphore, 'a');
+        let other = join(&semaphore, 'b');
+        drop(running);
+        assert!(is_granted(&other));
+        assert!(!is_granted(&next));
+    }
+
     #[track_caller]
     fn check(arrivals: &str, expected: &str) {
         let semaphore = FairSemaphore::new(1);

@@ -99,7 +99,8 @@ pub struct Broker {
     pub(crate) admission: Admission,
     /// For requests that may list the whole cluster, or have many items.
     pub(crate) costly_requests: Turns,
-    /// For regular expressions, so that complex ones delay only each other.
+    /// For regular expressions, so that complex ones delay only each other. An owner queues again
+    /// only after its turn, so it never runs twice while another one waits.
     pub(crate) patterns: FairSemaphore,
     /// Limits the threads that decompress large requests in addition to the network workers, because
     /// each of them needs memory.

@@ -475,7 +475,7 @@ impl Joined {
             security: Arc::new(security),
             admission: Admission::new(descriptors.logins_max, descriptors.connections_max, turns()),
             costly_requests: turns(),
-            patterns: FairSemaphore::new(1),
+            patterns: FairSemaphore::with_owner_limit(1, 1),
             long_validations: FairSemaphore::new(processors.max(2)),
             large_expansions: FairSemaphore::new(
                 processors.clamp(2, config.memory.validations_max()),
