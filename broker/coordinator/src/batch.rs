@@ -89,6 +89,10 @@ impl Operation {
         self.size
     }
 
+    pub(crate) fn record_count(&self) -> usize {
+        self.records.len()
+    }
+
     /// The origin that the append must have, if it matters.
     fn origin(&self) -> Option<AppendOrigin> {
         match self.kind {

@@ -35,8 +35,8 @@ pub enum Output<M: StateMachine, R> {
     Response(R, M::Response),
     /// Handle an event of the state machine.
     Event(M::Event),
-    /// Count an append of this many bytes for an owner.
-    Written(Owner, usize),
+    /// Count an append for an owner.
+    Written { owner: Owner, bytes: usize, record_count: usize },
 }
 
 impl<M: StateMachine, R> CoordinatorCore<M, R> {
@@ -160,7 +160,11 @@ impl<M: StateMachine, R> CoordinatorCore<M, R> {
                 continue;
             };
             let operation = operation.with_owner(owner);
-            let written = Output::Written(owner.clone(), operation.size());
+            let written = Output::Written {
+                owner: owner.clone(),
+                bytes: operation.size(),
+                record_count: operation.record_count(),
+            };
             self.queue.push_back(operation);
             return Some(written);
         }

@@ -260,7 +260,9 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
                     let _ = request.send(response);
                 }
                 Output::Event(event) => self.context.kind.on_event(event),
-                Output::Written(owner, bytes) => self.count_write(owner, bytes as u64),
+                Output::Written { owner, bytes, record_count } => {
+                    self.count_write(owner, bytes as u64, record_count as u64);
+                }
             }
         }
         let usage = inner.core.machine().usage();
@@ -271,10 +273,10 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         }
     }
 
-    fn count_write(&self, owner: Owner, bytes: u64) {
+    fn count_write(&self, owner: Owner, bytes: u64, record_count: u64) {
         let partitions = &self.context.partitions;
         let log_end = partitions.get(&self.partition).map_or(Offset(0), |log| log.log_end());
-        let write = QueuedWrite { partition: self.partition, log_end, bytes };
+        let write = QueuedWrite { partition: self.partition, log_end, bytes, record_count };
         let rate = rate_of(&owner, &self.context.metadata.load());
         let mut writes = self.context.writes.lock();
         let now = clock::monotonic();

@@ -18,6 +18,7 @@ pub(super) struct QueuedWrite {
     /// The records get this offset or later ones.
     pub(super) log_end: Offset,
     pub(super) bytes: u64,
+    pub(super) record_count: u64,
 }
 
 /// The bytes of one owner that the last stable offsets have not passed, in all partitions.
@@ -42,7 +43,7 @@ impl WriteDebt {
     }
 
     pub(super) fn add(&mut self, write: QueuedWrite) {
-        let QueuedWrite { partition, log_end, bytes } = write;
+        let QueuedWrite { partition, log_end, bytes, .. } = write;
         let entries = self.by_partition.entry(partition).or_default();
         let earlier = entries.pop_back_if(|last| last.bytes < ENTRY_BYTES);
         entries.push_back(Entry { log_end, bytes: bytes + earlier.map_or(0, |last| last.bytes) });

@@ -21,6 +21,8 @@ const WRITE_RATE_MAX: f64 = (32 << 20) as f64;
 /// A user's `producer_byte_rate` or its debt lowers the rate, but not below this. Its consumers must
 /// keep working, because another user can keep a transaction open. That is about 10,000 offsets.
 const WRITE_RATE_MIN: f64 = (1 << 20) as f64;
+/// A quota does not count this much of each record. It covers a committed offset with long names.
+const ORDINARY_RECORD_BYTES: u64 = 512;
 /// After a pause, an owner may write at once what its rate allows in this time, up to this size.
 const WRITE_BURST_SECONDS: f64 = 4.0;
 const WRITE_BURST_BYTES: f64 = (16 << 20) as f64;
@@ -75,8 +77,11 @@ impl WriteRates {
     ) {
         let Account { bucket, debt } = self.by_owner.entry(owner).or_default();
         debt.add(write);
-        let rate = if debt.bytes() > DEBT_BYTES_MAX { WRITE_RATE_MIN } else { rate };
-        bucket.take(write.bytes as f64, rate, now);
+        if debt.bytes() > DEBT_BYTES_MAX {
+            bucket.take(write.bytes as f64, WRITE_RATE_MIN, now);
+        } else {
+            bucket.take(weighted_bytes(write, rate), rate, now);
+        }
         self.blocked_until = self.blocked_until.max(now.after(wait_ms_of(bucket, now)));
     }
 
@@ -89,6 +94,12 @@ impl WriteRates {
     pub(super) fn wait_ms(&self, owner: &Owner, now: MonotonicMs) -> i64 {
         self.by_owner.get(owner).map_or(0, |account| wait_ms_of(&account.bucket, now))
     }
+}
+
+/// What a write takes from a bucket with this rate. Ordinary bytes pass at the highest rate.
+fn weighted_bytes(write: QueuedWrite, rate: f64) -> f64 {
+    let ordinary = write.bytes.min(write.record_count * ORDINARY_RECORD_BYTES);
+    (write.bytes - ordinary) as f64 + ordinary as f64 * rate / WRITE_RATE_MAX
 }
 
 fn wait_ms_of(bucket: &TokenBucket, now: MonotonicMs) -> i64 {
@@ -126,7 +137,7 @@ mod tests {
     fn queued(partition: i32, log_end: i64, bytes: u64) -> QueuedWrite {
         let partition =
             TopicIdPartition { topic_id: TopicId(7), partition: PartitionIndex(partition) };
-        QueuedWrite { partition, log_end: Offset(log_end), bytes }
+        QueuedWrite { partition, log_end: Offset(log_end), bytes, record_count: 0 }
     }
 
     /// Every 100 ms, the user writes `bytes` to one of 50 partitions, unless it must wait. The offsets
@@ -197,6 +208,21 @@ mod tests {
         assert_eq!(rates.by_owner.len(), 1);
         rates.sweep(MonotonicMs(2_000), |_| None);
         assert!(rates.by_owner.is_empty());
+    }
+
+    /// Regression: a produce quota delayed commits for a minute, and the member lost its partitions.
+    #[test]
+    fn a_quota_delays_only_large_records() {
+        let is_blocking_after = |record_count| {
+            let mut rates = WriteRates::default();
+            let write = QueuedWrite { record_count, ..queued(0, 0, 60_000) };
+            for ms in (0..10_000).step_by(10) {
+                rates.on_written(user("User:ann"), write, WRITE_RATE_MIN, MonotonicMs(ms));
+            }
+            rates.is_blocking(MonotonicMs(10_000))
+        };
+        assert!(!is_blocking_after(200));
+        assert!(is_blocking_after(1));
     }
 
     #[test]
