@@ -287,6 +287,8 @@ struct Connection<'a, S: Service, R, W> {
     waiting_bytes: usize,
     /// The client is throttled: no request is read before this time (KIP-219).
     muted_until: Option<Instant>,
+    /// The next request may have waited for so long that its client has given up.
+    was_muted: bool,
     share: Share,
     calls: Arc<CallQueue>,
     /// The request that waits for a place in `calls`. No further one is read meanwhile.
@@ -308,12 +310,11 @@ enum Event {
 async fn next_request(
     reader: &mut FrameReader<'_, impl Incoming>,
     is_alone: bool,
-    mute_before: impl FnOnce(FrameStart) -> Option<std::time::Instant>,
+    mute_before: impl FnOnce(FrameStart<'_>) -> Option<std::time::Instant>,
 ) -> Result<Event, FrameError> {
-    let start = reader.peek().await?;
     // A request that holds memory is received to its end.
     if !reader.has_partial_frame()
-        && let Some(until) = mute_before(start)
+        && let Some(until) = mute_before(reader.peek().await?)
     {
         return Ok(Event::Muted(until.into()));
     }
@@ -363,6 +364,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             muted_until: None,
+            was_muted: false,
             share: Share::default(),
             queued: None,
         };
@@ -404,6 +406,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 }
                 Event::Unmuted => {
                     self.muted_until = None;
+                    self.was_muted = true;
                     self.reader.on_unmuted();
                 }
                 Event::Quiet(time) => self.on_quiet(time)?,
@@ -484,7 +487,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         let responses = &self.shared.memory.responses;
         let service = &self.shared.service;
         let session = &mut *self.session;
-        let mute_before = move |start| service.mute_before(session, start);
+        let mute_before = move |start: FrameStart<'_>| service.mute_before(session, start);
         tokio::select! {
             biased;
             response = async {
@@ -519,6 +522,9 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         let service = &self.shared.service;
         let peer = &self.peer;
         let session = &mut *self.session;
+        if std::mem::take(&mut self.was_muted) && self.reader.closed().now_or_never().is_some() {
+            service.on_abandoned(session);
+        }
         let handled =
             self.calls.run(place, || span.in_scope(|| service.call(peer, session, bytes))).await;
         self.muted_until =

@@ -46,6 +46,8 @@ const REQUEST_BYTES: usize = 4 << 10;
 /// is limited separately.
 const TINY_BYTES: usize = 1 << 10;
 const SIZE_BYTES: usize = 4;
+/// The service sees this much of a frame before the frame is read. It fits into the first buffer.
+const HEAD_BYTES: usize = 1 << 10;
 
 /// A request and the memory that it holds.
 #[derive(Debug)]
@@ -217,14 +219,16 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
     }
 
     /// Returns the start of the next frame, and takes no memory of a budget for it.
-    pub(super) async fn peek(&mut self) -> Result<FrameStart, FrameError> {
+    pub(super) async fn peek(&mut self) -> Result<FrameStart<'_>, FrameError> {
         loop {
-            if let Some(size) = self.parse_size()?
-                && let Some(key) = self.buffer[SIZE_BYTES..].first_chunk()
+            let size = self.parse_size()?;
+            let wanted = SIZE_BYTES + size.map_or(0, |size| size.min(HEAD_BYTES));
+            if let Some(size) = size
+                && self.buffer.len() >= wanted
             {
-                return Ok(FrameStart { api_key: i16::from_be_bytes(*key), size });
+                return Ok(FrameStart { head: &self.buffer[SIZE_BYTES..wanted], size });
             }
-            self.receive_more(SIZE_BYTES + size_of::<i16>()).await?;
+            self.receive_more(wanted).await?;
         }
     }
 

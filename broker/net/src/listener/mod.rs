@@ -84,9 +84,9 @@ pub struct Peer {
 
 /// What the first bytes of a request show.
 #[derive(Clone, Copy, Debug)]
-pub struct FrameStart {
-    /// It may be unknown.
-    pub api_key: i16,
+pub struct FrameStart<'a> {
+    /// The first bytes after the length prefix.
+    pub head: &'a [u8],
     /// The bytes after the length prefix.
     pub size: usize,
 }
@@ -179,9 +179,13 @@ pub trait Service: Send + Sync + 'static {
 
     /// Until when the request that has begun to arrive is not read. It can be called several times for
     /// one request, also after that time.
-    fn mute_before(&self, _: &mut Self::State, _: FrameStart) -> Option<Instant> {
+    fn mute_before(&self, _: &mut Self::State, _: FrameStart<'_>) -> Option<Instant> {
         None
     }
+
+    /// Called before [`Self::call`] if the peer has closed the connection while it was muted. A close
+    /// behind further requests is not noticed.
+    fn on_abandoned(&self, _: &mut Self::State) {}
 
     /// Until when no request is read, because the last one has exceeded a quota (KIP-219).
     fn muted_until(&self, _: &Self::State) -> Option<Instant> {

@@ -13,6 +13,7 @@ use varve_protocol::quota::QuotaKey;
 use varve_runtime::clock;
 use varve_runtime::memory::{Memory, RequestCharge, ResponseReservation, Share};
 
+use super::quota_wait::QUOTA_CREDIT;
 use crate::broker::Broker;
 use crate::connections::ClientConnection;
 use crate::security::{CONSOLE_LISTENER, Denial, Gate, SHORT_THROTTLE_MAX};
@@ -35,6 +36,8 @@ pub(crate) struct RequestContext {
     pub(crate) expires_at: Option<Instant>,
     /// Whether this Metadata request repeats one of the same connection at once.
     pub(crate) is_repeated: bool,
+    /// Whether the request could not wait longer for its quota. It then moves no records.
+    pub(crate) is_overdue: bool,
     /// The first error code in the response, for the metrics.
     first_error: AtomicI16,
     /// Whether the connection is closed instead of sending a response.
@@ -60,6 +63,7 @@ impl RequestContext {
             connection: None,
             expires_at: None,
             is_repeated: false,
+            is_overdue: false,
             first_error: AtomicI16::new(0),
             closes_connection: AtomicBool::new(false),
             throttle_time_ms: AtomicU32::new(0),
@@ -163,8 +167,12 @@ impl RequestContext {
     /// Counts `amount` against a quota, and throttles the client while it is over it.
     pub(crate) fn charge(&self, key: QuotaKey, amount: f64) -> Duration {
         let over = self.gate.caller.charge(&self.client_id, key, amount);
-        let time =
-            if key == QuotaKey::RequestPercentage { over.min(SHORT_THROTTLE_MAX) } else { over };
+        let time = match key {
+            QuotaKey::RequestPercentage => over.min(SHORT_THROTTLE_MAX),
+            // The next fetch waits for the rest, and gets a response before it times out.
+            QuotaKey::ConsumerByteRate => over.min(QUOTA_CREDIT),
+            _ => over,
+        };
         self.throttle(time);
         time
     }

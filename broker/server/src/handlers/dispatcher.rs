@@ -33,6 +33,7 @@ use super::cluster::api_versions;
 use super::context::RequestContext;
 use super::handler::{HandledBy, Handler};
 use super::permissions::{Permissions, Verdict};
+use super::quota_wait::QuotaWait;
 use super::records::produce::{self, StartedProduce};
 use super::session::Session;
 use crate::broker::Broker;
@@ -123,8 +124,12 @@ impl Service for ClientService {
         checked.map_err(|message| SessionEnd { reason: RejectReason::Authentication, message })
     }
 
-    fn mute_before(&self, session: &mut Session, frame: FrameStart) -> Option<Instant> {
+    fn mute_before(&self, session: &mut Session, frame: FrameStart<'_>) -> Option<Instant> {
         session.mute_before(&self.dispatcher.broker.security, frame)
+    }
+
+    fn on_abandoned(&self, session: &mut Session) {
+        session.quota_wait = QuotaWait::Overdue;
     }
 
     fn muted_until(&self, session: &Session) -> Option<Instant> {
@@ -151,8 +156,7 @@ pub(crate) async fn handle_forwarded(
     if request.is_from_console {
         let mut session = Session::new(Login::of_console(caller));
         // Each page has new connections, so only this applies the quotas.
-        let api_key = request.frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
-        let start = FrameStart { api_key, size: 0 };
+        let start = FrameStart { head: &request.frame[..request.frame.len().min(2)], size: 0 };
         if session.mute_before(&dispatcher.broker.security, start).is_some() {
             let error_code = ErrorCode::ThrottlingQuotaExceeded.code();
             return ForwardResponse { error_code, ..ForwardResponse::default() };
@@ -193,6 +197,7 @@ async fn response_of(served: Served) -> Option<Response> {
 
 impl Dispatcher {
     fn on_frame(&self, session: &mut Session, frame: Bytes) -> Served {
+        let is_overdue = session.quota_wait.finish();
         let mut login = session.login.lock();
         if login.expects_bare_message() {
             return Ok(session.on_bare_message(&frame));
@@ -208,6 +213,7 @@ impl Dispatcher {
         }
         login.on_request(api == ApiKey::ApiVersions, incoming.began)?;
         incoming.context.expires_at = login.expires_at();
+        incoming.context.is_overdue = is_overdue;
         drop(login);
         if let Some(connection) = session.connection.as_ref().filter(|_| api != ApiKey::ApiVersions)
         {
@@ -594,14 +600,18 @@ impl Dispatcher {
     fn produce(&self, session: &mut Session, mut incoming: IncomingRequest) -> Served {
         let request: ProduceRequest = incoming.decode()?;
         let has_response = request.acks != 0;
+        // A client without acknowledgements may close its connection at once, and never sends again.
+        incoming.context.is_overdue &= has_response;
         // Records are slices, which keep the frame and its memory.
         let name_bytes = incoming.context.client_id.len()
             + request.transactional_id.as_ref().map_or(0, String::len)
             + request.topic_data.iter().map(|topic| topic.name.len()).sum::<usize>();
         incoming.hold_decoded(&self.broker.memory, name_bytes);
         let IncomingRequest { api, correlation_id, context, began, body } = incoming;
-        session.reservation = None;
-        let over = context.charge(QuotaKey::ProducerByteRate, body.position() as f64);
+        let over = match context.is_overdue {
+            true => Duration::ZERO,
+            false => context.charge(QuotaKey::ProducerByteRate, body.position() as f64),
+        };
         let is_costly = body.item_bytes() > COSTLY_ITEM_BYTES;
         drop(body);
         let owner = is_costly.then(|| context.gate.caller.owner());

@@ -12,6 +12,7 @@ mod handler;
 mod leader_wait;
 mod message;
 mod permissions;
+mod quota_wait;
 pub(crate) mod records;
 mod repeats;
 mod response_size;

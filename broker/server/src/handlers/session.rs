@@ -1,7 +1,7 @@
 //! The state of a client's connection, and the SASL requests that change it.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -10,19 +10,14 @@ use varve_protocol::codec::Secret;
 use varve_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
-use varve_protocol::quota::QuotaKey;
-use varve_protocol::wire::ApiKey;
 use varve_runtime::clock;
 use varve_runtime::metrics::NamedConnection;
 
 use super::leader_wait::Repetitions;
+use super::quota_wait::{QuotaWait, WaitingRequest, quota_of};
 use crate::connections::ClientConnection;
 use crate::forward::framed;
-use crate::security::{Login, QuotaReservation, SaslReply, Security};
-
-/// A request waits before it is read only if its user is further above a quota than this. Until then,
-/// clients get a response that tells them to wait (KIP-219).
-const QUOTA_CREDIT: Duration = Duration::from_secs(10);
+use crate::security::{Login, SaslReply, Security};
 
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -34,8 +29,8 @@ pub(crate) struct Session {
     /// Of the last request.
     pub(super) client_id: String,
     pub(super) muted_until: Option<Instant>,
-    /// For the next Produce request, until it has arrived.
-    pub(super) reservation: Option<QuotaReservation>,
+    /// Of the next request, until it has arrived.
+    pub(super) quota_wait: QuotaWait,
     /// `None` for a request of the console.
     pub(super) connection: Option<Arc<ClientConnection>>,
 }
@@ -50,37 +45,30 @@ impl Session {
             metadata_requests,
             client_id: String::new(),
             muted_until: None,
-            reservation: None,
+            quota_wait: QuotaWait::default(),
             connection: None,
         }
     }
 
-    /// Until when the next request waits for the quota that counts it. Otherwise each connection of a
-    /// user could exceed the quota by one request.
+    /// Until when the next request waits for the quota that counts it.
     pub(super) fn mute_before(
         &mut self,
         security: &Security,
-        frame: FrameStart,
+        frame: FrameStart<'_>,
     ) -> Option<Instant> {
-        let key = match ApiKey::from_code(frame.api_key)? {
-            ApiKey::Produce => QuotaKey::ProducerByteRate,
-            ApiKey::Fetch | ApiKey::ShareFetch => QuotaKey::ConsumerByteRate,
-            _ => return None,
-        };
-        // A request with a reservation has been given its time already.
-        if self.reservation.is_some() || !security.metadata.load().security().has_quota(key) {
+        let key = quota_of(frame)?;
+        if !security.metadata.load().security().has_quota(key) {
             return None;
         }
         let login = self.login.lock();
-        let caller = login.caller();
-        if key == QuotaKey::ProducerByteRate && login.is_admitted() {
-            self.reservation = QuotaReservation::take(caller, &self.client_id, frame.size);
-        }
-        let over = match &self.reservation {
-            Some(reservation) => reservation.ahead,
-            None => caller.charge(&self.client_id, key, 0.0),
+        let request = WaitingRequest {
+            caller: login.caller(),
+            client_id: &self.client_id,
+            is_admitted: login.is_admitted(),
+            key,
+            frame,
         };
-        (over > QUOTA_CREDIT).then(|| clock::now() + (over - QUOTA_CREDIT))
+        self.quota_wait.mute_before(&request, clock::now())
     }
 
     pub(super) fn on_handshake(

@@ -19,6 +19,7 @@ use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_protocol::scram::{Credential, ScramError, ScramMechanism};
 use varve_protocol::vocabulary::TimestampMs;
 use varve_runtime::fair_semaphore::FairSemaphore;
+use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::{clock, spawn};
 
 use super::audit::Audit;
@@ -49,6 +50,7 @@ pub(crate) struct Security {
     pub(crate) files: SecurityFiles,
     pub(crate) audit: Arc<Audit>,
     pub(crate) quotas: Quotas,
+    pub(super) quota_log_limit: LogRateLimit<QuotaKey>,
     pub(crate) incidents: Incidents,
     pub(crate) tenants: Tenants,
     /// `None` if the configuration has neither a login nor the mode `report`.
@@ -103,6 +105,7 @@ impl Security {
             files,
             audit: Arc::default(),
             quotas: Quotas::default(),
+            quota_log_limit: LogRateLimit::new(3),
             incidents: Incidents::default(),
             password_checks,
         }

@@ -213,6 +213,18 @@ impl Caller {
         over
     }
 
+    pub(crate) fn warn_of_overdue_request(&self, key: QuotaKey) {
+        if let Some(suppressed) = self.security.quota_log_limit.check(&key, clock::monotonic()) {
+            tracing::warn!(
+                principal = self.principal.as_str(),
+                quota = key.name(),
+                suppressed,
+                "rejected a request that cannot wait longer for its quota; raise the quota, or use \
+                 fewer clients"
+            );
+        }
+    }
+
     pub(crate) fn quota(&self, client_id: &str, key: QuotaKey) -> Option<f64> {
         let image = self.security.metadata.load();
         let security = Some(image.security()).filter(|security| security.has_quota(key))?;

@@ -9,6 +9,7 @@ use varve_harness::connection::{
     FETCH_VERSION, PRODUCE_VERSION, create_topic_request, fetch_request, produce_request,
 };
 use varve_protocol::acl::{Operation, Resource};
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{ApiVersionsRequest, MetadataRequest, ProduceRequest};
 use varve_protocol::wire::{RequestHeader, encode_request};
 
@@ -131,10 +132,65 @@ fn a_request_that_never_arrives_uses_no_quota() {
     let tenant = Tenant::start(&[]);
     set(&tenant, &QuotaEntity::user("ann"), QuotaKey::ProducerByteRate, Some(1_000.0));
     let mut abandoned = tenant.ann();
-    // The size and the API key of a Produce request.
-    abandoned.stream().write_all(&[0, 0x10, 0, 0, 0, 0]).unwrap();
+    // The size and the first bytes of a Produce request.
+    abandoned.stream().write_all(&[0, 0x10, 0, 0]).unwrap();
+    abandoned.stream().write_all(&[0; 1_500]).unwrap();
     abandoned.stream().shutdown(Shutdown::Write).unwrap();
     assert_eq!(abandoned.stream().read(&mut [0]).unwrap(), 0);
     let produce = produce_request("open", 0, batch_of("record"));
     assert_eq!(tenant.ann().call(PRODUCE_VERSION, &produce).unwrap().throttle_time_ms, 0);
+}
+
+/// A tenant whose user is a quarter of an hour above its produce quota, with one record in the log.
+fn far_above_the_quota() -> Tenant {
+    let tenant = Tenant::start(&[]);
+    set(&tenant, &QuotaEntity::user("ann"), QuotaKey::ProducerByteRate, Some(100.0));
+    let produce = produce_request("open", 0, batch_of(vec![0; 100_000]));
+    tenant.ann().call(PRODUCE_VERSION, &produce).unwrap();
+    tenant
+}
+
+fn log_end(tenant: &Tenant) -> i64 {
+    let fetched = tenant.ann().call(FETCH_VERSION, &fetch_request("open", &[(0, 0)], 0)).unwrap();
+    fetched.responses[0].partitions[0].high_watermark
+}
+
+/// Regression: requests waited beyond their timeout. Clients sent them again, and all were written.
+#[test]
+fn a_request_that_cannot_wait_for_its_quota_is_rejected_in_time() {
+    let tenant = far_above_the_quota();
+    let produce = ProduceRequest { timeout_ms: 2_000, ..produce_request("open", 0, batch_of("a")) };
+    let response = tenant.ann().call(PRODUCE_VERSION, &produce).unwrap();
+    let code = response.responses[0].partition_responses[0].error_code;
+    assert_eq!(code, ErrorCode::RequestTimedOut.code());
+    assert_eq!(log_end(&tenant), 1);
+}
+
+#[test]
+fn an_abandoned_request_is_written_only_without_acknowledgements() {
+    for (acks, expected) in [(1, 1), (0, 2)] {
+        let tenant = Tenant::start(&[]);
+        set(&tenant, &QuotaEntity::user("ann"), QuotaKey::ProducerByteRate, Some(1_000.0));
+        let produce = |size| produce_request("open", 0, batch_of(vec![0; size]));
+        let mut abandoned = tenant.ann();
+        // The next request must wait for three seconds.
+        tenant.ann().call(PRODUCE_VERSION, &produce(23_000)).unwrap();
+        abandoned.send(PRODUCE_VERSION, &ProduceRequest { acks, ..produce(1) }).unwrap();
+        abandoned.stream().shutdown(Shutdown::Write).unwrap();
+        abandoned.stream().read_to_end(&mut Vec::new()).unwrap();
+        let fetch = fetch_request("open", &[(0, 1)], 1_000);
+        tenant.ann().call(FETCH_VERSION, &fetch).unwrap();
+        assert_eq!(log_end(&tenant), expected);
+    }
+}
+
+/// Regression: consumers timed out while their fetches waited for the quota.
+#[test]
+fn a_fetch_that_cannot_wait_for_its_quota_gets_no_records() {
+    let tenant = far_above_the_quota();
+    set(&tenant, &QuotaEntity::user("ann"), QuotaKey::ConsumerByteRate, Some(100.0));
+    assert_eq!(log_end(&tenant), 1);
+    let response = tenant.ann().call(FETCH_VERSION, &fetch_request("open", &[(0, 0)], 0)).unwrap();
+    assert!(response.responses.is_empty());
+    assert_eq!((response.error_code, response.throttle_time_ms), (0, 10_000));
 }

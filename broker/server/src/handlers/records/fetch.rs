@@ -53,6 +53,9 @@ impl Handler for FetchRequest {
         let Some(isolation) = IsolationLevel::from_wire(self.isolation_level) else {
             return reject(context, version, self);
         };
+        if context.is_overdue {
+            return throttled(context, &self);
+        }
         let bounds = Bounds {
             bytes_max: context.fetch_bytes_max(self.max_bytes),
             is_read_committed: isolation == IsolationLevel::ReadCommitted
@@ -216,6 +219,15 @@ fn nearest(image: &MetadataImage, handle: &PartitionHandle, rack: &str) -> Optio
         return None;
     }
     role.isr.iter().copied().find(is_near)
+}
+
+/// A response without partitions, as Kafka sends above a quota. The session has not seen the request,
+/// so the client must begin a new one.
+fn throttled(context: &RequestContext, request: &FetchRequest) -> FetchResponse {
+    context.charge(QuotaKey::ConsumerByteRate, 0.0);
+    let is_incremental = context.api_version >= SESSION_VERSION_MIN && request.session_epoch > 0;
+    let code = if is_incremental { ErrorCode::InvalidFetchSessionEpoch } else { ErrorCode::None };
+    FetchResponse { error_code: code.code(), ..FetchResponse::default() }
 }
 
 /// Rejects an invalid request with an error for every partition, as Kafka does.

@@ -493,6 +493,12 @@ impl ProduceValidator<'_> {
                            yet";
             PartitionError::new(ErrorCode::NotLeaderOrFollower, message)
         })?;
+        if self.context.is_overdue {
+            self.note_rejection(&name, records.as_deref());
+            let message = "the batch was not written, because the user is far above its quota \
+                           producer_byte_rate; send it again, or raise the quota";
+            return Err(PartitionError::new(ErrorCode::RequestTimedOut, message));
+        }
         if self.effort == Effort::Full && self.limits.decompressed_left.get() == 0 {
             // The batch may be valid, so the error is retriable. Each request makes progress.
             self.note_rejection(&name, records.as_deref());
