@@ -408,11 +408,10 @@ settings! {
         connections_max: u32 = 10_000;
         /// Maximum number of requests of one connection that are handled at the same time.
         connection_requests_max: u32 = 64;
-        /// Closes a connection that has sent no request for this time.
+        /// Closes a connection that has sent no request for this time, or has read nothing of a response.
         connection_idle_ms: DurationMs = DurationMs::seconds(600);
-        /// Closes a connection if a request or a response makes no progress for this time. If other
-        /// requests wait for memory, the transfer must also be fast enough to finish within this
-        /// time.
+        /// Closes a connection if a request makes no progress for this time. If other requests wait
+        /// for memory, a request or a response must also be fast enough to finish within this time.
         request_transfer_ms: DurationMs = DurationMs::seconds(30);
         /// Maximum number of partitions in the cluster. Give all voters the same value.
         partitions_max: u32 = 100_000;

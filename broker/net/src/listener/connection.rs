@@ -43,7 +43,7 @@ pub(super) enum Ended {
     Write(io::Error),
     /// A response was not ready within `ServerLimits::transfer`, or the client read no byte of it
     /// for that long.
-    #[error("the client read nothing of a response for {0} s; see limits.request_transfer_ms")]
+    #[error("the client read nothing of a response for {0} s; see limits.connection_idle_ms")]
     Stalled(u64),
     #[error(
         "the client read a response too slowly while other requests waited for memory; raise \
@@ -632,8 +632,11 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                     || self.reader.holds_contended_memory();
                 let transfer = if delays_reads {
                     limits.transfer.min(REMOTE_TRANSFER_MAX)
-                } else {
+                } else if is_short || !limits.closes_slow_peers {
                     limits.transfer
+                } else {
+                    // Some consumers read their socket only between two runs of the application.
+                    limits.transfer.max(limits.idle)
                 };
                 match transfer_progress.check_progress(
                     now,
