@@ -40,7 +40,7 @@ pub struct ModernMember {
     /// Invariant: empty unless the state is `Unrevoked`.
     pub(super) revoking: HeldPartitions,
     pub(super) target: Partitions,
-    pub(super) session: MemberSession,
+    pub(in crate::groups) session: MemberSession,
     /// When it is removed, unless it has revoked its partitions or, if it is classic, joined again.
     pub(super) due_at: Option<MonotonicMs>,
 }
