@@ -389,7 +389,6 @@ impl Table {
     /// Ends sessions of larger owners, those with the most partitions first, until `budget` has
     /// room for `amount`.
     fn make_room(&mut self, budget: &Budget, owner: &Owner, amount: u64) -> Result<(), ErrorCode> {
-        let own = budget.held_by(owner) + amount;
         while !budget.has_room(amount) {
             let larger =
                 budget.larger_owner(owner, amount).ok_or(ErrorCode::ShareSessionLimitReached)?;
@@ -402,8 +401,9 @@ impl Table {
                 return Err(ErrorCode::ShareSessionLimitReached);
             }
             owned.sort_by_key(|(partition_count, _)| *partition_count);
+            // A partition can end meanwhile, so both loops must compare the current amounts.
             while !budget.has_room(amount)
-                && budget.held_by(&larger) > own
+                && budget.held_by(&larger) > budget.held_by(owner) + amount
                 && let Some((_, id)) = owned.pop()
             {
                 self.close(&id);
