@@ -287,8 +287,9 @@ struct Connection<'a, S: Service, R, W> {
     waiting_bytes: usize,
     /// The client is throttled: no request is read before this time (KIP-219).
     muted_until: Option<Instant>,
-    /// The next request may have waited for so long that its client has given up.
-    was_muted: bool,
+    /// The next request was muted, so its client may have closed the connection. After a close,
+    /// this stays set, so that no later request passes an abandoned one.
+    may_be_abandoned: bool,
     share: Share,
     calls: Arc<CallQueue>,
     /// The request that waits for a place in `calls`. No further one is read meanwhile.
@@ -364,7 +365,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             muted_until: None,
-            was_muted: false,
+            may_be_abandoned: false,
             share: Share::default(),
             queued: None,
         };
@@ -406,7 +407,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 }
                 Event::Unmuted => {
                     self.muted_until = None;
-                    self.was_muted = true;
+                    self.may_be_abandoned = true;
                     self.reader.on_unmuted();
                 }
                 Event::Quiet(time) => self.on_quiet(time)?,
@@ -522,7 +523,9 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         let service = &self.shared.service;
         let peer = &self.peer;
         let session = &mut *self.session;
-        if std::mem::take(&mut self.was_muted) && self.reader.closed().now_or_never().is_some() {
+        self.may_be_abandoned =
+            self.may_be_abandoned && self.reader.closed().now_or_never().is_some();
+        if self.may_be_abandoned {
             service.on_abandoned(session);
         }
         let handled =

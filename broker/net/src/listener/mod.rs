@@ -183,8 +183,8 @@ pub trait Service: Send + Sync + 'static {
         None
     }
 
-    /// Called before [`Self::call`] if the peer has closed the connection while it was muted. A close
-    /// behind further requests is not noticed.
+    /// Called before each remaining [`Self::call`] if the peer has closed the connection while it
+    /// was muted. The listener does not notice a close behind 2 KiB of further requests.
     fn on_abandoned(&self, _: &mut Self::State) {}
 
     /// Until when no request is read, because the last one has exceeded a quota (KIP-219).

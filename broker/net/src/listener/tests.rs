@@ -61,6 +61,29 @@ impl Service for Moving {
     }
 }
 
+/// Like [`Echo`], but responds to an abandoned request with `frame(9, 1)`.
+struct Abandoning;
+
+impl Service for Abandoning {
+    type State = bool;
+
+    fn open(&self, _: &Peer, _: PeerCertificate) -> bool {
+        false
+    }
+
+    fn on_abandoned(&self, is_abandoned: &mut bool) {
+        *is_abandoned = true;
+    }
+
+    fn call(&self, peer: &Peer, is_abandoned: &mut bool, frame: Bytes) -> Handled {
+        if std::mem::take(is_abandoned) {
+            Handled::Ready(echo(&Bytes::from_static(&[9])))
+        } else {
+            Echo.call(peer, &mut (), frame)
+        }
+    }
+}
+
 fn echo(frame: &Bytes) -> EncodedFrame {
     let mut bytes = (frame.len() as u32).to_be_bytes().to_vec();
     bytes.extend_from_slice(frame);
@@ -180,6 +203,20 @@ fn responses_come_in_the_order_of_the_requests() {
         for index in [0, 1, 3, 4] {
             expect(&mut stream, &frames[index]);
         }
+    });
+}
+
+/// Regression: only the first request was abandoned, so the records of the second one passed it.
+#[test]
+fn all_requests_behind_an_abandoned_one_are_abandoned() {
+    with_service(Abandoning, limits(), memory(2 << 20, 1 << 20), |address| {
+        let mut stream = connect(address);
+        let throttled = frame(4, 20);
+        stream.write_all(&throttled).unwrap();
+        expect(&mut stream, &throttled);
+        stream.write_all(&frame(0, 8).repeat(2)).unwrap();
+        stream.shutdown(std::net::Shutdown::Write).unwrap();
+        expect(&mut stream, &frame(9, 1).repeat(2));
     });
 }
 
