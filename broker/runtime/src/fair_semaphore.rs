@@ -11,8 +11,8 @@ use varve_budget::Owner;
 /// A waiter waits for one waiter of each other owner at most, however many that owner has.
 /// The waiters of one owner keep their order. Clones share the permits.
 ///
-/// A [`Permit`] can count as several, for example one for each byte. A small waiter does not overtake
-/// a large one whose turn it is.
+/// A [`Permit`] can count as several, for example one for each byte. A small waiter does not
+/// overtake a large one whose turn it is.
 ///
 /// One client can have many addresses. So while users wait, all addresses together get every second
 /// permit.
@@ -251,8 +251,8 @@ mod tests {
         permit.poll_granted(&Context::from_waker(Waker::noop())).is_ready()
     }
 
-    /// Regression: a pattern waited for two long turns of one user, because that user had queued again
-    /// at the start of the first.
+    /// Regression: a pattern waited for two long turns of one user, because that user had queued
+    /// again at the start of the first.
     #[test]
     fn an_owner_at_its_limit_queues_behind_those_that_arrive_during_its_turn() {
         let semaphore = FairSemaphore::with_owner_limit(1, 1);

@@ -413,7 +413,8 @@ pub(crate) fn not_controller() -> ForwardResponse {
 mod tests {
     use super::*;
 
-    /// Regression: one user held the only turn for large requests, and others waited without a limit.
+    /// Regression: one user held the only turn for large requests, and others waited without a
+    /// limit.
     #[tokio::test(start_paused = true)]
     async fn one_user_leaves_a_turn_for_large_requests() {
         let turns = ForwardTurns::new();

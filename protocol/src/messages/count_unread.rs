@@ -26,7 +26,8 @@ message! {
         partition: i32 = 0, 0..;
         /// The committed offset; -1 if there is none.
         offset: i64 = -1, 0..;
-        /// Without an offset, the first batch with a record from this time on is the first unread one.
+        /// Without an offset, the first batch with a record from this time on is the first unread
+        /// one.
         since_ms: i64 = -1, 0..;
     }
 

@@ -1,5 +1,5 @@
-//! DeleteUnused (API key 31009, varve's own). Lists or deletes the unused groups or transactional IDs
-//! of one owner.
+//! DeleteUnused (API key 31009, varve's own). Lists or deletes the unused groups or transactional
+//! IDs of one owner.
 
 use crate::codec::message;
 

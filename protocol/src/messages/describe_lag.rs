@@ -75,8 +75,8 @@ message! {
         age_ms: i64 = 0, 0..;
         /// The time until retention may delete an unread record; -1 means never.
         time_to_loss_ms: i64 = -1, 0..;
-        /// The partitions that the sum lacks, because no replica has responded, or because the owner
-        /// of the group has too many.
+        /// The partitions that the sum lacks, because no replica has responded, or because the
+        /// owner of the group has too many.
         unknown_partitions: i32 = 0, 0..;
         /// Sorted by number.
         partitions: Vec<PartitionLag> = Vec::new(), 0..;

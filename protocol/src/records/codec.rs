@@ -20,8 +20,8 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// A thread reuses its zstd contexts, unless a frame with a large window made them larger than
 /// this.
 const KEPT_CONTEXT_BYTES_MAX: usize = 16 << 20;
-/// From this level on, zstd's two tables can have more than 2^[`TABLE_LOG_MAX`] entries. At level 22,
-/// they would take 256 MiB for an input of 16 MiB.
+/// From this level on, zstd's two tables can have more than 2^[`TABLE_LOG_MAX`] entries. At level
+/// 22, they would take 256 MiB for an input of 16 MiB.
 const LARGE_TABLES_LEVEL_MIN: i32 = 10;
 /// 8 MiB for a table. zstd itself chooses no more for an input of up to 1 MiB.
 const TABLE_LOG_MAX: u32 = 21;

@@ -103,8 +103,8 @@ impl<D: Disk> LogReader<D> {
         Ok(backlog)
     }
 
-    /// The start of the first batch below `end` with a record from `timestamp` on, or `end` if there
-    /// is none. `None` if that takes more than `batches_max` headers. May wait for the disk.
+    /// The start of the first batch below `end` with a record from `timestamp` on, or `end` if
+    /// there is none. `None` if that takes more than `batches_max` headers. May wait for the disk.
     ///
     /// # Errors
     /// As for [`Self::read`].

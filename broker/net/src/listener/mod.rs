@@ -234,8 +234,8 @@ pub struct ServerLimits {
     pub closes_slow_peers: bool,
     /// A connection without a pending request is closed after this time.
     pub idle: Duration,
-    /// A connection is closed if a request or a response makes no progress for this long. A response
-    /// to a client may pause for `idle`, unless other requests wait for its memory.
+    /// A connection is closed if a request or a response makes no progress for this long. A
+    /// response to a client may pause for `idle`, unless other requests wait for its memory.
     pub transfer: Duration,
 }
 

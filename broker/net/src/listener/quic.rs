@@ -42,8 +42,8 @@ const INCOMING_BYTES_MAX: u64 = 64 << 10;
 const INCOMING_BYTES_TOTAL_MAX: u64 = 8 << 20;
 /// Bytes of one stream that are received but not yet read.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// Bytes of one connection that are received but not yet read, and as many that are sent but not yet
-/// acknowledged. Before its login, a connection has the smallest windows.
+/// Bytes of one connection that are received but not yet read, and as many that are sent but not
+/// yet acknowledged. Before its login, a connection has the smallest windows.
 const WINDOW_BYTES_MIN: u32 = MemoryConfig::QUIC_WINDOW_MIN.0 as u32;
 const WINDOW_BYTES_MAX: u32 = 8 << 20;
 /// An owner must have room for this many connections with the same windows. Otherwise its first two

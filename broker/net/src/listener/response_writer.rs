@@ -26,7 +26,8 @@ const GATHERED_BYTES_MAX: usize = 256 << 10;
 const SENDFILE_BYTES_MAX: usize = 1 << 20;
 /// How often a write to a full socket is retried without a notification. The system reports the
 /// socket as writable only when a third of its buffer is free, and half of the limit for unsent
-/// bytes. With a slow but steady reader, that can take minutes, in which the peer would seem to read nothing.
+/// bytes. With a slow but steady reader, that can take minutes, in which the peer would seem to
+/// read nothing.
 pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
 /// Writes the whole frame to the socket.

@@ -35,8 +35,8 @@ pub(super) struct RetryingStream {
     ahead: Option<(BytesMut, Charge)>,
     /// The budget for `ahead`, and the ticket that names its owner. `None` during the handshake.
     windows: Option<(Budget, TicketWatch)>,
-    /// Whether the last direct read filled its buffer. Only the first of such reads in a row asks the
-    /// budget, because a rejection visits all owners.
+    /// Whether the last direct read filled its buffer. Only the first of such reads in a row asks
+    /// the budget, because a rejection visits all owners.
     is_behind: bool,
     /// What the reader above TLS waits for, and what the socket was last told.
     pub(super) wake_threshold: Arc<AtomicUsize>,

@@ -1,8 +1,8 @@
 //! Limits the bytes that the kernel keeps for a client that does not read.
 //!
-//! A send buffer grows to several MiB, which count towards the memory limit of a container. The socket
-//! option `TCP_NOTSENT_LOWAT` limits only the bytes that are not sent yet (`tcp(7)`). So unlike
-//! `SO_SNDBUF`, it does not slow down a distant client.
+//! A send buffer grows to several MiB, which count towards the memory limit of a container. The
+//! socket option `TCP_NOTSENT_LOWAT` limits only the bytes that are not sent yet (`tcp(7)`). So
+//! unlike `SO_SNDBUF`, it does not slow down a distant client.
 
 use nix::sys::socket::setsockopt;
 use tokio::net::TcpStream;
@@ -23,8 +23,8 @@ mod option {
     );
 }
 
-/// Limits the unsent bytes of a client's socket. A kernel without the option, as in some sandboxes, still
-/// serves the client.
+/// Limits the unsent bytes of a client's socket. A kernel without the option, as in some sandboxes,
+/// still serves the client.
 pub fn limit_unsent_bytes(stream: &TcpStream) {
     let _ = setsockopt(stream, option::NotSentLowat, &UNSENT_BYTES_MAX);
 }

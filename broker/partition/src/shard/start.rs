@@ -25,8 +25,8 @@ use super::thread::{ShardThread, run_compaction, run_flushes};
 use crate::cluster_clock::ClusterClock;
 use crate::metadata_lease::MetadataLease;
 
-/// The maximum number of messages in a shard's queue. Its capacity in bytes and the memory for requests
-/// limit their size.
+/// The maximum number of messages in a shard's queue. Its capacity in bytes and the memory for
+/// requests limit their size.
 const QUEUE_MAX: usize = 1 << 16;
 
 /// Why the shards failed to start.

@@ -8,8 +8,8 @@ use super::share::Share;
 
 /// A smaller decoded request is covered by the memory that its frame has taken for handling.
 const DECODED_BYTES_FREE: u64 = 2 << 10;
-/// A smaller rest is covered by its connection, which has one waiting request at most. It is enough for a
-/// fetch of 16 partitions, so that most long polls take no lock that they share.
+/// A smaller rest is covered by its connection, which has one waiting request at most. It is enough
+/// for a fetch of 16 partitions, so that most long polls take no lock that they share.
 const REST_BYTES_FREE: u64 = 17 << 10;
 
 /// The memory of a request that is being handled. It returns to the budgets on drop.
@@ -30,8 +30,8 @@ impl RequestCharge {
         Self { _decoded: Some(memory.decoded.hold(bytes)), ..Self::hold(bytes, memory, share) }
     }
 
-    /// Counts what a handler keeps after it has dropped its request. This leaves the part for decoding
-    /// free, so that long polls do not keep other requests from being decoded.
+    /// Counts what a handler keeps after it has dropped its request. This leaves the part for
+    /// decoding free, so that long polls do not keep other requests from being decoded.
     #[must_use]
     pub fn for_rest(bytes: u64, memory: &Memory, share: Option<&Share>) -> Self {
         if bytes <= REST_BYTES_FREE { Self::default() } else { Self::hold(bytes, memory, share) }

@@ -111,8 +111,9 @@ impl RequestContext {
         *self.request.get_mut() = charge;
     }
 
-    /// Counts `bytes` instead of the decoded request. Call it only after the request is dropped. `bytes`
-    /// must cover all that the handler still holds and that no session or group is charged for.
+    /// Counts `bytes` instead of the decoded request. Call it only after the request is dropped.
+    /// `bytes` must cover all that the handler still holds and that no session or group is charged
+    /// for.
     pub(crate) fn hold_only(&self, memory: &Memory, bytes: usize) {
         let bytes = (bytes + self.client_id.len()) as u64;
         let charge = RequestCharge::for_rest(bytes, memory, self.share());
@@ -123,8 +124,8 @@ impl RequestContext {
         self.gate.caller.tenant.as_ref().map(|tenant| &tenant.share)
     }
 
-    /// Returns when a long poll must respond: after `wait`, or earlier if it holds memory that other
-    /// requests need.
+    /// Returns when a long poll must respond: after `wait`, or earlier if it holds memory that
+    /// other requests need.
     pub(crate) async fn long_poll_over(&self, memory: &Memory, began: Instant, wait: Duration) {
         let shortage = async {
             if self.request.lock().is_empty() {

@@ -474,8 +474,8 @@ impl IncomingRequest {
         }
     }
 
-    /// Counts the memory for the decoded request and for handling it. `copied_bytes` are the parts of the
-    /// frame that may outlive it as copies.
+    /// Counts the memory for the decoded request and for handling it. `copied_bytes` are the parts
+    /// of the frame that may outlive it as copies.
     fn hold_decoded(&mut self, memory: &Memory, copied_bytes: usize) {
         let bytes =
             (self.body.memory_bytes() * HANDLED_FACTOR).max(self.body.item_bytes() * ITEM_FACTOR);
@@ -600,7 +600,8 @@ impl Dispatcher {
     fn produce(&self, session: &mut Session, mut incoming: IncomingRequest) -> Served {
         let request: ProduceRequest = incoming.decode()?;
         let has_response = request.acks != 0;
-        // A client without acknowledgements may close its connection at once, and never sends again.
+        // A client without acknowledgements may close its connection at once, and never sends
+        // again.
         incoming.context.is_overdue &= has_response;
         // Records are slices, which keep the frame and its memory.
         let name_bytes = incoming.context.client_id.len()

@@ -1,8 +1,9 @@
 //! Delays a request before it is read, while its user is far above a byte rate. Otherwise each
 //! connection of a user could exceed the quota by one request.
 //!
-//! A client that times out sends its request again, and both would be written. So a request waits only
-//! for a part of its timeout. It is then *overdue*: Produce writes nothing and Fetch reads nothing.
+//! A client that times out sends its request again, and both would be written. So a request waits
+//! only for a part of its timeout. It is then *overdue*: Produce writes nothing and Fetch reads
+//! nothing.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,10 +15,11 @@ use varve_protocol::wire::{ApiKey, Field, Reader, RequestHeader};
 
 use crate::security::{Caller, QuotaReservation};
 
-/// A request waits before it is read only if its user is further above a quota than this. Until then,
-/// clients get a response that tells them to wait (KIP-219).
+/// A request waits before it is read only if its user is further above a quota than this. Until
+/// then, clients get a response that tells them to wait (KIP-219).
 pub(super) const QUOTA_CREDIT: Duration = Duration::from_secs(10);
-/// With a throttle of [`QUOTA_CREDIT`] before it, this is below the 30 s after which clients time out.
+/// With a throttle of [`QUOTA_CREDIT`] before it, this is below the 30 s after which clients time
+/// out.
 const FETCH_WAIT_MAX: Duration = Duration::from_secs(15);
 /// Limits how fast a connection can send requests that no quota counts.
 const PRODUCE_WAIT_MIN: Duration = Duration::from_secs(1);
@@ -31,7 +33,7 @@ pub(super) enum QuotaWait {
     NotWaiting,
     /// The quota is checked again when the connection is unmuted.
     Since(Instant),
-    /// A Produce request has been given its time.
+    /// The quota counts the Produce request already, so it waits only once.
     Reserved { _reservation: QuotaReservation },
     /// The request has waited as long as it may, or its client has closed the connection.
     Overdue,

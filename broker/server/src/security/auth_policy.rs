@@ -59,8 +59,8 @@ impl AuthPolicy {
         all
     }
 
-    /// Who `client` is from now on. `None` if this policy does not accept the authentication. `method`
-    /// names the login in the audit log.
+    /// Who `client` is from now on. `None` if this policy does not accept the authentication.
+    /// `method` names the login in the audit log.
     pub(crate) fn admit(
         self,
         client: &Caller,

@@ -47,7 +47,7 @@ const FAILED_RUNS_MAX: usize = 1_000;
 pub(crate) struct SharePartition {
     context: Arc<ShareContext>,
     group: Arc<str>,
-    /// Whose turns its searches and dead letters use: the session that opened it, if there was one.
+    /// The owner of the session that opened it. Searches and dead letters use its turns.
     owner: Owner,
     log: PartitionHandle,
     leader_epoch: LeaderEpoch,

@@ -4,8 +4,8 @@
 //! the member's records. The connection of its fetches is the sign of life. If that closes, the session ends unless
 //! a request arrives soon: franz-go cancels a fetch by closing its connection, and then acknowledges on another.
 //!
-//! A user who is alone may have all sessions and all their memory. At a limit, the largest owner loses a session
-//! for a smaller one.
+//! A user who is alone may have all sessions and all their memory. At a limit, the largest owner
+//! loses a session for a smaller one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -179,7 +179,7 @@ impl ShareLeader {
         let partition =
             Arc::new(SharePartition::new(context, Arc::clone(&key.0), charge.owner().clone(), log));
         table.partitions.insert(key.clone(), Arc::clone(&partition));
-        table.tasks.as_mut().expect("the caller has checked it").spawn_critical(
+        table.tasks.as_mut().expect("no partition starts after the shutdown").spawn_critical(
             "share partition",
             run(Arc::downgrade(&self.table), key, Arc::clone(&partition), charge),
         );

@@ -1,4 +1,5 @@
-//! DeleteUnused (varve's own API): lists or deletes the unused groups or transactional IDs of one owner.
+//! DeleteUnused (varve's own API): lists or deletes the unused groups or transactional IDs of one
+//! owner.
 
 use std::sync::Arc;
 

@@ -27,7 +27,8 @@ use crate::metadata_log::MetadataHandle;
 
 /// Other tasks run after a request has built this many descriptions.
 const DESCRIPTIONS_PER_STEP: usize = 16;
-/// The memory of a description besides its encoding: its pieces of the frame, and its entries in maps.
+/// The memory of a description besides its encoding: its pieces of the frame, and its entries in
+/// maps.
 const DESCRIPTION_OVERHEAD_BYTES: usize = 256;
 
 type Description = MaybeEncoded<Vec<DescribeConfigsResourceResult>>;

@@ -163,7 +163,7 @@ impl Permissions for DescribeLagRequest {
     }
 }
 
-/// Only those who may describe the cluster learn who owns what.
+/// The response shows owners, so the request needs Describe on the cluster.
 impl Permissions for DeleteUnusedRequest {
     const NEEDS: &'static str = "Describe Cluster. Lists all groups, and the IDs with Describe TransactionalId. To delete, also Delete Group or Write TransactionalId";
 

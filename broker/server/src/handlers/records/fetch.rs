@@ -80,7 +80,8 @@ impl Handler for FetchRequest {
                 return FetchResponse { error_code: code.code(), ..FetchResponse::default() };
             }
         };
-        // A small request can read many partitions through its session. The session copies the rack.
+        // A small request can read many partitions through its session. The session copies the
+        // rack.
         let held_bytes = partitions.iter().map(bytes_of).sum::<usize>() + 2 * rack.len();
         context.hold_only(&broker.memory, held_bytes);
         let read = |partitions| {
@@ -221,8 +222,8 @@ fn nearest(image: &MetadataImage, handle: &PartitionHandle, rack: &str) -> Optio
     role.isr.iter().copied().find(is_near)
 }
 
-/// A response without partitions, as Kafka sends above a quota. The session has not seen the request,
-/// so the client must begin a new one.
+/// A response without partitions, as Kafka sends above a quota. The request has not updated the
+/// session, so the client must begin a new one.
 fn throttled(context: &RequestContext, request: &FetchRequest) -> FetchResponse {
     context.charge(QuotaKey::ConsumerByteRate, 0.0);
     let is_incremental = context.api_version >= SESSION_VERSION_MIN && request.session_epoch > 0;

@@ -516,7 +516,7 @@ impl ProduceValidator<'_> {
         Ok((handle, batch))
     }
 
-    /// Reports a batch that its producer will repeat to its shard, so that later ones cannot pass it.
+    /// Reports a retriable rejection to the shard, so that later batches cannot pass this one.
     fn note_rejection(&self, partition: &TopicIdPartition, records: Option<&[u8]>) {
         if let Some(handle) = self.broker.partitions.get(partition)
             && let Some(Ok(header)) = records.map(BatchHeader::parse)
