@@ -25,7 +25,7 @@ use varve_runtime::spawn::Tasks;
 
 use super::kind::CoordinatorKind;
 use super::shard::{CoordinatorContext, CoordinatorShard};
-use super::write_rates::SWEEP_INTERVAL_MS;
+use super::write_rates::{SWEEP_INTERVAL_MS, WriteRates};
 use crate::metadata_log::{MetadataHandle, MetadataUpdate};
 
 /// The coordinators of one kind. Clones share the same state.
@@ -297,10 +297,8 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
     ///
     /// A later commit of the same connection cannot overtake: a connection polls only its oldest request.
     pub(crate) async fn wait_to_write(&self, id: &str, owner_of: impl Fn(&K::Machine) -> Owner) {
-        let writes = &self.shared.context.writes;
-        while writes.lock().is_blocking(clock::monotonic()) {
-            let Ok(owner) = self.step(id, |machine, _| owner_of(machine)).await else { return };
-            let wait_ms = writes.lock().wait_ms(&owner, clock::monotonic());
+        loop {
+            let wait_ms = self.write_wait_ms(id, &owner_of).await;
             if wait_ms == 0 {
                 return;
             }
@@ -308,6 +306,23 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
             let sleep_ms = wait_ms.min(SWEEP_INTERVAL_MS);
             tokio::time::sleep(Duration::from_millis(sleep_ms.cast_unsigned())).await;
         }
+    }
+
+    /// How long the owner of an ID must wait before it writes. 0 if another broker coordinates the ID.
+    pub(crate) async fn write_wait_ms(
+        &self,
+        id: &str,
+        owner_of: impl FnOnce(&K::Machine) -> Owner,
+    ) -> i64 {
+        if !self.writes().lock().is_blocking(clock::monotonic()) {
+            return 0;
+        }
+        let owner = self.step(id, |machine, _| owner_of(machine)).await;
+        owner.map_or(0, |owner| self.writes().lock().wait_ms(&owner, clock::monotonic()))
+    }
+
+    pub(super) fn writes(&self) -> &Mutex<WriteRates> {
+        &self.shared.context.writes
     }
 
     /// Calls the state machine of a partition with a request whose response follows later.

@@ -48,6 +48,11 @@ fn settings_of(config: &BrokerConfig, budgets: &StateBudgets) -> GroupSettings {
     }
 }
 
+/// The owner of a group, or `sender` if the group does not exist.
+fn owner_of(core: &Coordinator, group_id: &str, sender: &Owner) -> Owner {
+    core.group(group_id).ok().flatten().map_or(sender, Group::owner).clone()
+}
+
 /// The result of a commit or a deletion.
 fn error_of(response: Response) -> ErrorCode {
     match response {
@@ -107,10 +112,7 @@ impl GroupCoordinator {
 
     /// Waits while too much has been written for the group's owner, or for the sender if it has none.
     async fn wait_to_write(&self, group_id: &str, sender: &Owner) {
-        let owner_of = |core: &Coordinator| {
-            core.group(group_id).ok().flatten().map_or(sender, Group::owner).clone()
-        };
-        self.runtime.wait_to_write(group_id, owner_of).await;
+        self.runtime.wait_to_write(group_id, |core| owner_of(core, group_id, sender)).await;
     }
 
     /// JoinGroup: returns when the join phase ends, or when the group rejects the member. Calls `on_consumed`
@@ -223,11 +225,17 @@ impl GroupCoordinator {
     /// # Errors
     /// FENCED_LEADER_EPOCH and FENCED_STATE_EPOCH if the window has another owner, GROUP_ID_NOT_FOUND and
     /// UNKNOWN_TOPIC_OR_PARTITION if it does not exist, and those of a coordinator.
+    /// THROTTLING_QUOTA_EXCEEDED while too much has been written for the group's owner. An update
+    /// must not wait here, because it shares a request with the updates of other owners.
     pub(crate) async fn update_window(
         &self,
         update: WindowUpdate,
     ) -> Result<StoredWindow, ErrorCode> {
         let group_id = update.group_id.clone();
+        let owner = |core: &Coordinator| owner_of(core, &group_id, &Owner::Unknown);
+        if self.runtime.write_wait_ms(&group_id, owner).await > 0 {
+            return Err(ErrorCode::ThrottlingQuotaExceeded);
+        }
         match self
             .runtime
             .ask(&group_id, |core, now, token| core.on_window_update(now, update, token))
@@ -402,5 +410,51 @@ fn into_result(code: ErrorCode) -> Result<(), ErrorCode> {
     match code {
         ErrorCode::None => Ok(()),
         error => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_protocol::release::ClusterVersion;
+    use varve_protocol::vocabulary::Offset;
+    use varve_runtime::clock;
+    use varve_storage::DataDir;
+
+    use super::*;
+    use crate::coordinator::tests::running::{ID, host, start_shards};
+    use crate::coordinator::write_debt::QueuedWrite;
+    use crate::metadata_log::tests::world::{MemoryHost, MemoryLog, with_metadata};
+
+    /// Regression: each small acknowledgement stored a window of up to 160 KB, at any rate.
+    #[test]
+    fn a_window_is_not_stored_above_the_write_rate() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = MemoryLog::default();
+        let memory_host = Arc::new(MemoryHost::default());
+        with_metadata(&log, &memory_host, async |metadata| {
+            let data_dir = DataDir::lock(folder.path(), 1, ClusterVersion::NEWEST).unwrap();
+            let (shards, partitions) = start_shards(&data_dir).await;
+            let (partition, _) = host(&metadata, &partitions).await;
+            let config = BrokerConfig::default();
+            let budgets = StateBudgets::new(&config);
+            let metrics = Arc::new(Metrics::new());
+            let groups = GroupCoordinator::start(&config, &budgets, metadata, partitions, metrics);
+            let update = WindowUpdate { group_id: ID.to_owned(), ..WindowUpdate::default() };
+            let write =
+                QueuedWrite { partition, log_end: Offset(0), bytes: 1 << 30, record_count: 1 };
+            let exceed_rate = |owner| {
+                groups.runtime.writes().lock().on_written(owner, write, 1e6, clock::monotonic());
+            };
+
+            exceed_rate(Owner::parse("User:other"));
+            let error = groups.update_window(update.clone()).await.err();
+            assert_ne!(error, Some(ErrorCode::ThrottlingQuotaExceeded));
+
+            exceed_rate(Owner::Unknown);
+            let error = groups.update_window(update).await.err();
+            assert_eq!(error, Some(ErrorCode::ThrottlingQuotaExceeded));
+            groups.close();
+            shards.close().await;
+        });
     }
 }

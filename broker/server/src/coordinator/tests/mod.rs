@@ -4,4 +4,4 @@
 mod counter;
 mod groups;
 mod power_failure;
-mod running;
+pub(super) mod running;

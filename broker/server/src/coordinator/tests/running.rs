@@ -20,7 +20,7 @@ use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::metadata_log::tests::world::{MemoryHost, MemoryLog, with_metadata};
 use crate::metadata_log::{InternalTopic, MetadataHandle};
 
-const ID: &str = "visitors";
+pub(in crate::coordinator) const ID: &str = "visitors";
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the runtime reports.
@@ -85,8 +85,30 @@ impl Broker {
     }
 }
 
+pub(in crate::coordinator) async fn start_shards(data_dir: &DataDir) -> (Shards, Partitions) {
+    let settings = ShardSettings {
+        metadata_lease: Arc::default(),
+        clock: Arc::default(),
+        broker: BrokerId(1),
+        disk: data_dir.disk(),
+        stored_shard_count: data_dir.shard_count(),
+        options: ShardOptions {
+            shard_count: data_dir.shard_count(),
+            journal_file_bytes: 1 << 20,
+            ..ShardOptions::default()
+        },
+        queue_bytes_max: 1 << 20,
+        producers: Budget::new(u64::MAX),
+        lag_ms_max: 30_000,
+        metrics: Arc::new(Metrics::new()),
+        vitals: Arc::default(),
+        observer: None,
+    };
+    Shards::start(settings).await.unwrap()
+}
+
 /// Creates the log of the counter, led in the epoch that the metadata says.
-async fn host(
+pub(in crate::coordinator) async fn host(
     metadata: &MetadataHandle,
     partitions: &Partitions,
 ) -> (TopicIdPartition, LeaderEpoch) {
@@ -134,25 +156,7 @@ fn the_runtime_hosts_any_state_machine() {
     let memory_host = Arc::new(MemoryHost::default());
     with_metadata(&log, &memory_host, async |metadata| {
         let data_dir = DataDir::lock(folder.path(), 1, ClusterVersion::NEWEST).unwrap();
-        let settings = ShardSettings {
-            metadata_lease: Arc::default(),
-            clock: Arc::default(),
-            broker: BrokerId(1),
-            disk: data_dir.disk(),
-            stored_shard_count: data_dir.shard_count(),
-            options: ShardOptions {
-                shard_count: data_dir.shard_count(),
-                journal_file_bytes: 1 << 20,
-                ..ShardOptions::default()
-            },
-            queue_bytes_max: 1 << 20,
-            producers: Budget::new(u64::MAX),
-            lag_ms_max: 30_000,
-            metrics: Arc::new(Metrics::new()),
-            vitals: Arc::default(),
-            observer: None,
-        };
-        let (shards, partitions) = Shards::start(settings).await.unwrap();
+        let (shards, partitions) = start_shards(&data_dir).await;
         let (partition, epoch) = host(&metadata, &partitions).await;
 
         let mut broker = Broker::start(&metadata, &partitions);
