@@ -11,14 +11,15 @@ use super::exit::{CliError, EXIT_FAILED};
 use super::output::{OutputArgs, confirm, print_note};
 use super::table::{Cell, Table};
 
-const DEFAULT_IDLE: Duration = Duration::from_secs(60);
+/// A consumer that chooses its partitions is no member, and may commit only at its checkpoints.
+const DEFAULT_IDLE: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct UnusedArgs {
     /// Delete what this owner no longer uses: User:NAME, or the address of clients without a login
     #[arg(long, value_name = "OWNER")]
     pub(crate) owner: Option<String>,
-    /// Keep what was used within this time [default: 1m]
+    /// Keep what was used within this time [default: 1h]
     #[arg(long, requires = "owner", value_name = "DURATION", value_parser = parse_duration)]
     idle: Option<Duration>,
     /// Only list what would be deleted
