@@ -96,7 +96,14 @@ pub fn start_append(
     };
     let mut by_shard: Vec<(PartitionHandle, Vec<AppendItem>, Vec<usize>)> = Vec::new();
     for (index, (handle, batch, transaction)) in batches.into_iter().enumerate() {
-        let item = AppendItem { partition: handle.partition(), batch, epoch, transaction };
+        let rejection_lost_at = handle.rejection_lost_at();
+        let item = AppendItem {
+            partition: handle.partition(),
+            batch,
+            epoch,
+            transaction,
+            rejection_lost_at,
+        };
         let shard = handle.shard();
         match by_shard.iter_mut().find(|(other, _, _)| other.shard() == shard) {
             Some((_, items, indexes)) => {

@@ -27,6 +27,8 @@ pub struct AppendItem {
     pub epoch: Option<LeaderEpoch>,
     /// The verification of a client's transactional batch. `None` for all other batches.
     pub transaction: Option<TransactionCheck>,
+    /// When a rejection for the partition last failed to reach the shard.
+    pub rejection_lost_at: Option<MonotonicMs>,
 }
 
 #[derive(Clone, Debug)]

@@ -460,7 +460,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         acks: Acks,
         now: Now,
     ) -> Result<Progress, ProduceError> {
-        let AppendItem { partition: tp, batch, epoch, transaction } = item;
+        let AppendItem { partition: tp, batch, epoch, transaction, rejection_lost_at } = item;
         let request = AppendRequest {
             acks,
             epoch,
@@ -471,12 +471,15 @@ impl<D: Disk, A> ShardCore<D, A> {
             .step(&tp, |replica, cx| replica.on_append_request(request, cx))
             .ok_or(AppendError::UnknownPartition)??;
         let partition = self.partitions.get_mut(&tp).expect("it has admitted the batch");
+        if let Some(rejected_at) = rejection_lost_at {
+            partition.rejections.on_lost(rejected_at);
+        }
         if let Some(error) = partition.rejections.error_for(&batch.header, now.monotonic)
             && !self.logs.log(&tp).is_some_and(|log| log.continues_producer(&batch.header))
         {
             return Err(error.clone());
         }
-        if partition.rejections.may_follow_evicted(&batch.header, now.monotonic)
+        if partition.rejections.may_follow_lost(&batch.header, now.monotonic)
             && !self.logs.log(&tp).is_some_and(|log| log.continues_producer(&batch.header))
         {
             return Err(AppendError::UnknownProducer { found: batch.header.base_sequence }.into());

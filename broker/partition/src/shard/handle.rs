@@ -11,15 +11,15 @@ use tokio::sync::mpsc;
 use varve_metadata::topic_config::PartitionConfig;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{
-    BrokerEpoch, BrokerId, LeaderEpoch, Offset, Tiering, TopicIdPartition,
+    BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Offset, Tiering, TopicIdPartition,
 };
 use varve_replication::{
     Copies, CopyRequest, Decision, FollowerPosition, Positions, Proposal, ReplicaRole,
     ReplicateError, RoleView,
 };
-use varve_runtime::Executor;
 use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::metrics::{Metrics, TopicMetrics};
+use varve_runtime::{Executor, clock};
 use varve_storage::config::LogConfig;
 use varve_storage::{AnyDisk, LogSetError, ProducerSummary, ReadError, shard_of};
 use varve_tier::RemotePartition;
@@ -35,6 +35,8 @@ use super::typed_response::TypedResponse;
 use super::watch::{Waiter, Watch, WatchGuard};
 use crate::shard::{HostError, HostFuture, HostResults, HostedLog, PartitionHost};
 
+const NEVER_MS: i64 = i64::MIN;
+
 /// A partition that has a replica on this broker. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct PartitionHandle {
@@ -49,6 +51,8 @@ struct PartitionShared {
     last_stable: AtomicI64,
     /// The high watermark again, stored after its last stable offset.
     published_end: AtomicI64,
+    /// When the queue last had no room for a rejection, or [`NEVER_MS`].
+    rejection_lost_at_ms: AtomicI64,
     config: ArcSwapOption<PartitionConfig>,
     reader: varve_storage::LogReader<AnyDisk>,
     watch: Watch,
@@ -89,6 +93,7 @@ impl PartitionHandle {
             high_watermark: AtomicI64::new(positions.high_watermark.0),
             last_stable: AtomicI64::new(positions.last_stable.0),
             published_end: AtomicI64::new(positions.high_watermark.0),
+            rejection_lost_at_ms: AtomicI64::new(NEVER_MS),
             config: ArcSwapOption::from_pointee(config),
             reader,
             watch: Watch::default(),
@@ -255,13 +260,19 @@ impl PartitionHandle {
 
     /// Reports to the shard that a client's batch was rejected with a retriable error before it was
     /// queued. Call this before later batches of the producer are queued. It never waits: if the
-    /// queue is full, the rejection is not remembered.
+    /// queue is full, later appends report that a rejection is missing.
     pub fn note_rejection(&self, header: BatchHeader, error: ProduceError) {
         if header.has_producer() {
             let command = Command::NoteRejection { partition: self.partition(), header, error };
-            // The send fails if the queue is full, or if the broker is shutting down.
-            let _ = self.shared.queue.try_send(Message::Command(command));
+            if self.shared.queue.try_send(Message::Command(command)).is_err() {
+                self.shared.rejection_lost_at_ms.fetch_max(clock::monotonic().0, Ordering::Release);
+            }
         }
+    }
+
+    pub(super) fn rejection_lost_at(&self) -> Option<MonotonicMs> {
+        let lost_at_ms = self.shared.rejection_lost_at_ms.load(Ordering::Acquire);
+        (lost_at_ms != NEVER_MS).then_some(MonotonicMs(lost_at_ms))
     }
 
     /// The settings of the log. `None` while the broker is starting and has not applied them yet.

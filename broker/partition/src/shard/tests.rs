@@ -117,6 +117,7 @@ impl TestShard {
                 batch,
                 epoch: None,
                 transaction: None,
+                rejection_lost_at: None,
             })
             .collect();
         let command = Command::Append {

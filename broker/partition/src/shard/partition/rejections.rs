@@ -28,8 +28,8 @@ const EXPIRY_MS: i64 = 150_000;
 #[derive(Debug, Default)]
 pub(crate) struct Rejections {
     producers: BTreeMap<i64, Rejection>,
-    /// The time of the newest rejection that was removed for lack of room.
-    evicted_until: Option<MonotonicMs>,
+    /// The time of the newest rejection that is missing for lack of room.
+    lost_until: Option<MonotonicMs>,
 }
 
 /// The rejected batches of one producer.
@@ -61,9 +61,14 @@ impl Rejections {
         (is_later && !rejection.is_expired(now)).then_some(&rejection.error)
     }
 
-    /// Whether an earlier batch of the same producer can be among the evicted rejections.
-    pub(crate) fn may_follow_evicted(&self, header: &BatchHeader, now: MonotonicMs) -> bool {
-        self.evicted_until.is_some_and(|rejected_at| now - rejected_at < EXPIRY_MS)
+    /// A batch of some producer was rejected at this time, and is not remembered.
+    pub(crate) fn on_lost(&mut self, rejected_at: MonotonicMs) {
+        self.lost_until = self.lost_until.max(Some(rejected_at));
+    }
+
+    /// Whether an earlier batch of the same producer can be among the missing rejections.
+    pub(crate) fn may_follow_lost(&self, header: &BatchHeader, now: MonotonicMs) -> bool {
+        self.lost_until.is_some_and(|rejected_at| now - rejected_at < EXPIRY_MS)
             && header.has_producer()
             && header.base_sequence > 0
     }
@@ -130,7 +135,7 @@ impl Rejections {
     fn remove_oldest(&mut self) {
         let oldest = self.producers.iter().min_by_key(|(_, rejection)| rejection.rejected_at);
         let Some((&producer, rejection)) = oldest else { return };
-        self.evicted_until = self.evicted_until.max(Some(rejection.rejected_at));
+        self.on_lost(rejection.rejected_at);
         self.producers.remove(&producer);
     }
 }
@@ -236,8 +241,8 @@ mod tests {
         assert_eq!(rejections.producers.len(), PRODUCERS_MAX);
         assert_eq!(rejections.error_for(&header(0, 0, 1), MonotonicMs(1_000)), None);
         assert_eq!(rejections.error_for(&header(1, 0, 1), MonotonicMs(1_000)), Some(&ERROR));
-        assert!(rejections.may_follow_evicted(&header(0, 0, 1), MonotonicMs(1_000)));
-        assert!(!rejections.may_follow_evicted(&header(0, 0, 0), MonotonicMs(1_000)));
-        assert!(!rejections.may_follow_evicted(&header(0, 0, 1), MonotonicMs(EXPIRY_MS)));
+        assert!(rejections.may_follow_lost(&header(0, 0, 1), MonotonicMs(1_000)));
+        assert!(!rejections.may_follow_lost(&header(0, 0, 0), MonotonicMs(1_000)));
+        assert!(!rejections.may_follow_lost(&header(0, 0, 1), MonotonicMs(EXPIRY_MS)));
     }
 }

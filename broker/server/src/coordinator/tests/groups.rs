@@ -298,6 +298,7 @@ impl GroupsOnDisk {
             batch,
             epoch: None,
             transaction,
+            rejection_lost_at: None,
         };
         let items = built.map(item).collect();
         self.in_flight = true;

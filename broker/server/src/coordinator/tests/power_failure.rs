@@ -74,6 +74,7 @@ impl Broker {
                 batch,
                 epoch: Some(epoch),
                 transaction: None,
+                rejection_lost_at: None,
             }],
             origin: AppendOrigin::Coordinator,
             owner: Owner::Unknown,
