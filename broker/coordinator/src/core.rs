@@ -159,7 +159,8 @@ impl<M: StateMachine, R> CoordinatorCore<M, R> {
                 self.queue.push_back(operation);
                 continue;
             };
-            let operation = operation.with_owner(owner);
+            let needs_header = self.machine.needs_owner_headers();
+            let operation = if needs_header { operation.with_owner(owner) } else { operation };
             let written = Output::Written {
                 owner: owner.clone(),
                 bytes: operation.size(),

@@ -91,10 +91,14 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
         i64::MAX
     }
 
-    /// Whom the records of a pending append are charged to. They get a header with this owner.
-    /// `None` if they need no limit.
+    /// Whom the records of a pending append are charged to. `None` if they need no limit.
     fn owner_of(&self, _id: AppendId) -> Option<&Owner> {
         None
+    }
+
+    /// Whether records get a header with their owner. Otherwise their values must name it.
+    fn needs_owner_headers(&self) -> bool {
+        true
     }
 
     /// The size of its state.

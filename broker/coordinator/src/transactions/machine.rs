@@ -463,6 +463,14 @@ impl StateMachine for TransactionMachine {
         }
     }
 
+    fn owner_of(&self, id: AppendId) -> Option<&Owner> {
+        self.entries.get(self.appends.get(&id)?).map(Entry::owner)
+    }
+
+    fn needs_owner_headers(&self) -> bool {
+        false
+    }
+
     fn on_resigned(&mut self) {
         self.phase = Phase::Resigned;
         self.last_commits = LastCommits::default();

@@ -317,6 +317,14 @@ impl TransactionCoordinator {
     }
 
     async fn ask(&self, id: &str, request: Request) -> Result<Response, ErrorCode> {
+        // An end never waits. It costs only a few times what its transaction has already written.
+        if let Request::Init(Init { owner, .. })
+        | Request::AddPartitions(AddPartitions { owner, .. }) = &request
+        {
+            self.runtime
+                .wait_to_write(id, |machine| machine.owner(id).unwrap_or_else(|| owner.clone()))
+                .await;
+        }
         self.runtime
             .ask(id, |machine, now, token| machine.on_request(now, id, request, token))
             .await
