@@ -59,7 +59,6 @@ fn the_deliberate_bugs_are_found() {
 }
 
 fn check<M: Workload>() {
-    // One group is more than 5 % of the smaller budget, so the log has its owner.
     for (count, bytes) in [(16, 1 << 20), (1_000, 40_000)] {
         for seed in 0..3 {
             let mut random = Random(seed);
@@ -80,8 +79,14 @@ fn check<M: Workload>() {
 struct Model<M> {
     machine: M,
     budgets: Budgets,
-    log: Vec<(Bytes, Option<Bytes>)>,
+    log: Vec<StoredRecord>,
     rejections: usize,
+}
+
+struct StoredRecord {
+    key: Bytes,
+    value: Option<Bytes>,
+    owner_header: Option<Owner>,
 }
 
 impl<M: Workload> Model<M> {
@@ -99,7 +104,14 @@ impl<M: Workload> Model<M> {
                         let value = record.encode_value();
                         let may_delete = matches!(step.action, Action::Shrink | Action::Remove);
                         assert!(value.is_some() || may_delete, "{NO_EVICTION}: {step:?}");
-                        self.log.push((record.encode_key(), value));
+                        let has_header = value.is_some() && self.machine.needs_owner_headers();
+                        let owner_header =
+                            self.machine.owner_of(id).filter(|_| has_header).cloned();
+                        self.log.push(StoredRecord {
+                            key: record.encode_key(),
+                            value,
+                            owner_header,
+                        });
                     }
                     self.machine.on_appended(NOW, id, step.append_result);
                 }
@@ -129,11 +141,15 @@ impl<M: Workload> Model<M> {
     }
 }
 
-fn load<M: Workload>(log: &[(Bytes, Option<Bytes>)], budgets: &Budgets) -> M {
+fn load<M: Workload>(log: &[StoredRecord], budgets: &Budgets) -> M {
     let mut replay = <M::Replay as Default>::default();
-    for (key, value) in log {
+    for StoredRecord { key, value, owner_header } in log {
         let record = <M::Record as LogRecord>::decode(key, value.as_deref());
-        replay.apply(record.ok().flatten().expect("the coordinator has written this record"));
+        let record = record.ok().flatten().expect("the coordinator has written this record");
+        if let Some(owner) = owner_header {
+            replay.apply_owner(&record, owner.clone());
+        }
+        replay.apply(record);
     }
     let mut machine = M::with_budgets(budgets.clone());
     machine.on_elected();

@@ -648,6 +648,12 @@ fn recovered_producers_count_and_lock_no_small_owner_out() {
     assert_eq!(budget.held(), 0);
 }
 
+#[test]
+fn a_kept_charge_of_producers_is_found() {
+    let test = recovered_producers_count_and_lock_no_small_owner_out;
+    varve_sabotage::assert_found(varve_sabotage::Sabotage::KeepCharges, test, "left == right");
+}
+
 /// Regression: the log evicted the other user's producer, and appended its retry again.
 #[test]
 fn a_flood_of_producers_evicts_no_active_producer_of_another_user() {
