@@ -16,7 +16,7 @@ const NAMES_MAX: usize = 64;
 /// What an [`UnusedFilter`] selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnusedKind {
-    /// Groups without a connected member, with their offsets.
+    /// Groups with their offsets, if they have no members, or only static ones that are gone.
     Groups,
     /// Transactional IDs without an open transaction.
     TransactionalIds,

@@ -222,17 +222,17 @@ impl Group {
             }
     }
 
-    /// Whether no member is connected, and no client has used the group for `idle_ms`.
+    /// Whether all members are static and gone, and no client has used the group for `idle_ms`.
+    /// Any other member keeps the group until its session ends.
     #[must_use]
     pub fn is_idle(&self, now: Now, idle_ms: i64) -> bool {
         let are_members_gone = match &self.kind {
             GroupKind::Classic(group) => group.members().all(|member| {
                 let is_waiting = member.awaiting_join.is_some() || member.awaiting_sync.is_some();
-                !is_waiting && !member.session.is_connected()
+                !is_waiting && member.instance_id.is_some() && member.session.is_gone(now.monotonic)
             }),
-            // A share group has no static members, so its members expire soon.
             GroupKind::Modern(group) => group.members().all(|member| {
-                group.group_type() == GroupType::Consumer && !member.session.is_connected()
+                member.metadata.instance_id.is_some() && member.session.is_gone(now.monotonic)
             }),
         };
         let is_old = |at: TimestampMs| now.wall.0.saturating_sub(at.0) >= idle_ms;

@@ -29,6 +29,8 @@ const SETUP_FACTOR: i64 = 4;
 const DISTANT_INTERVAL_MS: i64 = 5_000;
 /// Each new connection doubles the shortest interval of a member, until one has lasted this long.
 const STEADY_CONNECTION_MS: i64 = 60_000;
+/// Kafka's default session timeout. A running member finds a new coordinator within this time.
+const ABSENCE_MS_MIN: i64 = 45_000;
 
 /// A deadline that moves often, behind a timer that is armed seldom.
 #[derive(Clone, Copy, Debug, Default)]
@@ -122,8 +124,9 @@ impl MemberSession {
         self.connection == Some(connection)
     }
 
-    pub(crate) fn is_connected(&self) -> bool {
-        self.connection.is_some()
+    /// Whether the connection has closed, or the member has had time to reach this coordinator.
+    pub(crate) fn is_gone(&self, now: MonotonicMs) -> bool {
+        self.connection.is_none() && (self.outage.is_some() || self.silence_ms(now) >= ABSENCE_MS_MIN)
     }
 
     pub(crate) fn silence_ms(&self, now: MonotonicMs) -> i64 {
@@ -309,6 +312,20 @@ mod tests {
             session(&[0], None).on_disconnected(MonotonicMs(0), nearby(ConnectionId(2)), false),
             None
         );
+    }
+
+    /// Regression: a group counted as unused before its member had found the restarted broker.
+    #[test]
+    fn a_member_is_gone_only_after_a_close_or_a_long_silence() {
+        let mut restored = MemberSession::default();
+        restored.extend(MonotonicMs(1_000), 1_800_000);
+        assert!(!restored.is_gone(MonotonicMs(45_999)));
+        assert!(restored.is_gone(MonotonicMs(46_000)));
+
+        let mut connected = session(&[0], None);
+        assert!(!connected.is_gone(MonotonicMs(46_000)));
+        connected.on_disconnected(MonotonicMs(1), nearby(OWN), true);
+        assert!(connected.is_gone(MonotonicMs(1)));
     }
 
     #[test]
