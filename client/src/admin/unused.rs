@@ -47,7 +47,8 @@ impl Admin {
     /// Lists what [`delete_unused`](Self::delete_unused) can delete, ordered by the coordinator.
     ///
     /// # Errors
-    /// A broker's rejection, or a failed request.
+    /// A broker's rejection, or a failed request. A broker that fails during the call fails it too,
+    /// because the list would lack what that broker coordinated.
     pub async fn list_unused(
         &self,
         filter: &UnusedFilter,
@@ -65,11 +66,7 @@ impl Admin {
                         Err(error) => again_or(error, response.error_code),
                     }
                 })
-                .await;
-            let listed = match listed {
-                Err(_) if !self.is_registered(broker.id) => continue,
-                listed => listed?,
-            };
+                .await?;
             let names = listed.into_iter().map(|result| result.name);
             unused.extend(names.map(|name| UnusedListing { name, coordinator: broker.id }));
         }
