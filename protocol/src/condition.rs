@@ -267,7 +267,10 @@ impl fmt::Display for Condition {
                     StateKind::Transactions => "txn",
                     _ => return Ok(()),
                 };
-                write!(f, ", and `varve {noun} delete --owner OWNER` deletes what one has left")
+                write!(
+                    f,
+                    ", and `varve {noun} delete --owner OWNER --dry-run` lists what one has left"
+                )
             }
             Self::MemoryOvercommitted { budget_bytes, bytes_max } => write!(
                 f,

@@ -62,13 +62,13 @@ fn full_budget(
         .map_or("OWNER".to_owned(), |owner| quote(&owner));
     Some(match state {
         StateKind::Groups => finding.next(
-            "delete the owner's unused groups with their offsets (--dry-run lists them), or raise the limit",
-            format!("varve group delete --owner {owner}"),
+            "list the owner's unused groups, and delete those that nobody needs, or raise the limit",
+            format!("varve group delete --owner {owner} --dry-run"),
         ),
         StateKind::Transactions => finding.next(
-            "delete the owner's unused transactional IDs (--dry-run lists them), or raise the limit; \
-             an open transaction must first end, by its timeout or with `varve txn abort ID`",
-            format!("varve txn delete --owner {owner}"),
+            "list the owner's unused transactional IDs, and delete those that nobody needs, or raise \
+             the limit; an open transaction must first end, by its timeout or with `varve txn abort ID`",
+            format!("varve txn delete --owner {owner} --dry-run"),
         ),
         StateKind::Sessions => finding.next(
             "stop the consumers that nobody needs, or raise the limit",
@@ -99,7 +99,7 @@ mod tests {
         };
         let finding = full_budget(1, &condition, &|_| true).unwrap();
         assert_eq!(finding.evidence[1..], ["User:ann holds 2 MiB"]);
-        assert_eq!(finding.command, "varve group delete --owner User:ann");
+        assert_eq!(finding.command, "varve group delete --owner User:ann --dry-run");
         assert_eq!(full_budget(1, &condition, &|state| state == StateKind::Sessions), None);
     }
 

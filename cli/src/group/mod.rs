@@ -69,7 +69,7 @@ pub(crate) struct DeleteArgs {
     /// Group ids
     #[arg(
         required_unless_present = "owner",
-        conflicts_with_all = ["owner", "idle", "dry_run"],
+        conflicts_with_all = ["owner", "prefix", "idle", "dry_run"],
         value_name = "GROUP"
     )]
     groups: Vec<String>,

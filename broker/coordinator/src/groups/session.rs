@@ -126,7 +126,8 @@ impl MemberSession {
 
     /// Whether the connection has closed, or the member has had time to reach this coordinator.
     pub(crate) fn is_gone(&self, now: MonotonicMs) -> bool {
-        self.connection.is_none() && (self.outage.is_some() || self.silence_ms(now) >= ABSENCE_MS_MIN)
+        self.connection.is_none()
+            && (self.outage.is_some() || self.silence_ms(now) >= ABSENCE_MS_MIN)
     }
 
     pub(crate) fn silence_ms(&self, now: MonotonicMs) -> i64 {

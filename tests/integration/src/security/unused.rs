@@ -28,12 +28,12 @@ fn varve(tenant: &Tenant, arguments: &str) -> (i32, String) {
     (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
 }
 
-/// The arguments of the command that `varve why` prints.
+/// The arguments of the command that `varve why` prints, without its `--dry-run`.
 fn advice(tenant: &Tenant) -> String {
     wait_for("the advice", PATIENCE, || {
         let (_, text) = varve(tenant, "why slow");
         let line = text.lines().find(|line| line.contains("delete --owner User:ann"))?;
-        line.trim().strip_prefix("varve ").map(str::to_owned)
+        line.trim().strip_prefix("varve ")?.strip_suffix(" --dry-run").map(str::to_owned)
     })
 }
 
@@ -90,6 +90,9 @@ fn the_advice_deletes_only_the_unused_groups_of_the_largest_owner() {
         let (_, listed) = varve(&tenant, &format!("{advice} --idle 0s --dry-run"));
         listed.contains("abandoned").then_some(())
     });
+    let (code, deleted) = varve(&tenant, &format!("{advice} --idle 0s --prefix old- --yes"));
+    assert_eq!(code, 0);
+    assert!(deleted.contains("old-0") && !deleted.contains("abandoned"), "{deleted}");
     assert_eq!(varve(&tenant, &format!("{advice} --idle 0s --yes")).0, 0);
     wait_for("a free budget", PATIENCE, || is_used(&tenant, key, 2).then_some(()));
     assert!(varve(&tenant, "group list").1.contains("live"));

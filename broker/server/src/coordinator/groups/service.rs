@@ -77,7 +77,7 @@ impl GroupCoordinator {
             config.groups.offset_metadata_bytes_max.as_usize().min(TEXT_BYTES_MAX);
         let runtime = CoordinatorRuntime::start(groups, metadata, partitions);
         let limit_warning = LimitWarning::new(
-            "run `varve group delete --owner OWNER`, or raise groups.groups_max and memory.group_bytes_max",
+            "run `varve group delete --owner OWNER --dry-run`, or raise groups.groups_max and memory.group_bytes_max",
             budgets.groups.clone(),
             budgets.group_count.clone(),
         );

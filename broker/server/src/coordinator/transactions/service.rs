@@ -73,7 +73,7 @@ impl TransactionCoordinator {
         let transactions = Transactions::new(settings, budgets.clone(), metrics, sender);
         let runtime = CoordinatorRuntime::start(transactions, metadata, partitions);
         let limit_warning = LimitWarning::new(
-            "run `varve txn delete --owner OWNER`, or raise transactions.ids_max and memory.transaction_bytes_max",
+            "run `varve txn delete --owner OWNER --dry-run`, or raise transactions.ids_max and memory.transaction_bytes_max",
             budgets.bytes.clone(),
             budgets.id_count.clone(),
         );
