@@ -76,7 +76,8 @@ fn full_budget(
         ),
         StateKind::Producers => finding.next(
             "make the application reuse its producers, or raise the limit; at this size, the broker \
-             forgets them after two idle minutes",
+             forgets them after two idle minutes; the key belongs in the broker's file, and by default \
+             follows from its memory.bytes_max, so this command may show another value",
             format!("varve config explain {key}"),
         ),
     })
