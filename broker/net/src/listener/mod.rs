@@ -4,7 +4,8 @@
 //! - `accept`: accepts connections up to a limit, and closes them at shutdown.
 //! - `certificate`: a certificate that is reloaded when its files change. `tls`: the TLS settings
 //!   of a listener.
-//! - `quic`: the QUIC port beside the TCP port. Each stream is one connection.
+//! - `quic`: the QUIC port beside the TCP port. Each stream is one connection. `lingering`: limits
+//!   the QUIC connections that are closed or have no login.
 //! - `connection`: one task per connection. It reads requests while earlier ones wait for their
 //!   responses, and writes the responses in the order of the requests.
 //! - `slots`: shares the connections between addresses and users. `open_connection`: counts one.
@@ -24,6 +25,7 @@ mod certificate;
 mod connection;
 mod descriptors;
 mod frame_reader;
+mod lingering;
 mod open_connection;
 mod quic;
 mod response_writer;

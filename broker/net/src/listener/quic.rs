@@ -13,6 +13,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{
     AckFrequencyConfig, ConnectionError, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
@@ -30,6 +31,7 @@ use varve_runtime::spawn::Tasks;
 use super::certificate::{Certificate, PeerChain, TlsError};
 use super::connection::Client;
 use super::connection::{self, Ended, ListenerContext};
+use super::lingering::{Lingering, Permit};
 use super::open_connection::OpenConnection;
 use super::slots::Ticket;
 use super::tls::Tls;
@@ -90,6 +92,8 @@ pub(crate) fn widen(socket: &UdpSocket) {
 #[derive(Debug)]
 pub(super) struct QuicPort {
     endpoint: Endpoint,
+    /// Only the loop that accepts locks it.
+    lingering: Mutex<Lingering>,
     certificate: Arc<Certificate>,
 }
 
@@ -120,8 +124,9 @@ impl QuicPort {
         let mut config = EndpointConfig::new(Arc::new(reset));
         config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("within QUIC's bounds");
         widen(&socket);
+        let lingering = Mutex::new(Lingering::new(server.clone()));
         let endpoint = Endpoint::new(config, Some(server), socket, Arc::new(TokioRuntime))?;
-        Ok(QuicPort { endpoint, certificate: Arc::clone(&tls.certificate) })
+        Ok(QuicPort { endpoint, lingering, certificate: Arc::clone(&tls.certificate) })
     }
 
     pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -137,8 +142,17 @@ impl QuicPort {
                 let _ = incoming.retry();
                 continue;
             }
+            let address = Owner::of_address(incoming.remote_address().ip());
+            let kept_count = self.endpoint.open_connections();
+            let permit = self.lingering.lock().admit(address, kept_count);
+            let Some(permit) = permit else {
+                // The client repeats its packet, as after a loss.
+                incoming.ignore();
+                continue;
+            };
             return Some(IncomingConnection {
                 incoming,
+                permit,
                 certificate: Arc::clone(&self.certificate),
             });
         }
@@ -156,6 +170,7 @@ impl QuicPort {
 /// A client that has sent its first packet and waits for the handshake.
 pub(super) struct IncomingConnection {
     incoming: quinn::Incoming,
+    permit: Permit,
     certificate: Arc<Certificate>,
 }
 
@@ -178,8 +193,11 @@ impl IncomingConnection {
         mut stop: watch::Receiver<bool>,
     ) {
         let address = Owner::of_address(peer.remote.ip());
+        let IncomingConnection { incoming, permit, certificate } = self;
+        let Permit { config, mut login } = permit;
+        let handshake = Self::accept_handshake(incoming, config, certificate);
         let (connection, certificate) =
-            match shared.admission.handshakes.run(address, self.accept_handshake()).await {
+            match shared.admission.handshakes.run(address, handshake).await {
                 Ok(accepted) => accepted,
                 Err(error) => return shared.on_ended(&peer, &Ended::Handshake(explain(error))),
             };
@@ -197,6 +215,7 @@ impl IncomingConnection {
                         shared.on_ended(&peer, &Ended::ConnectionsMax);
                         break code::CONNECTIONS_MAX;
                     };
+                    login.log_in();
                     let (bytes, charge) = take_windows(&shared.memory.windows, &owner);
                     connection.set_receive_window(VarInt::from_u32(bytes));
                     connection.set_send_window(bytes.into());
@@ -244,11 +263,12 @@ impl IncomingConnection {
     }
 
     async fn accept_handshake(
-        self,
+        incoming: quinn::Incoming,
+        config: Arc<ServerConfig>,
+        certificate: Arc<Certificate>,
     ) -> Result<(quinn::Connection, PeerCertificate), ConnectionError> {
-        let IncomingConnection { incoming, certificate } = self;
         let files = certificate.before_handshake();
-        let connection = incoming.accept()?.await?;
+        let connection = incoming.accept_with(config)?.await?;
         let chain = connection
             .peer_identity()
             .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
