@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -17,7 +17,7 @@ use crate::visit::Visit;
 
 pub(crate) const ROWS_MAX: usize = 50;
 pub(crate) const PARTITIONS_MAX: usize = 64;
-/// A scan starts no further read after one of these limits.
+/// A scan starts no further read after one of these limits. Bytes count after decompression.
 const SCAN_RECORDS_MAX: usize = 200_000;
 const SCAN_BYTES_MAX: usize = 64 << 20;
 const SCAN_TIME_MAX: Duration = Duration::from_secs(2);
@@ -80,6 +80,9 @@ pub(crate) struct Scanned {
 struct Effort {
     records: AtomicUsize,
     bytes: AtomicUsize,
+    has_begun: AtomicBool,
+    /// The time spent on decoding. The lock makes the reads of a scan decode one after the other.
+    decoding: tokio::sync::Mutex<Duration>,
 }
 
 struct Reader {
@@ -142,8 +145,10 @@ impl Scan<'_> {
         Ok(Scanned { rest: rest.collect(), rows, record_count: effort.records.into_inner() })
     }
 
-    /// Reads the next window of one partition.
+    /// Reads the next window of one partition. If the scan reaches a limit meanwhile, the window
+    /// stays unread. The first window of a scan is always completed, so that each page advances.
     async fn read(&self, reader: &mut Reader, effort: &Effort) -> Result<(), AdminError> {
+        let is_first = !effort.has_begun.swap(true, Ordering::Relaxed);
         let Range { start, end } = reader.unread;
         let window = match self.is_backward {
             true => start.max(end - reader.window)..end,
@@ -152,24 +157,41 @@ impl Scan<'_> {
         reader.unread = if self.is_backward { start..window.start } else { window.end..end };
         let mut offset = window.start;
         let mut bytes = 0;
+        let mut record_count = 0;
         let bytes_max = (reader.window as usize * 1_024).clamp(FETCH_BYTES.start, FETCH_BYTES.end);
         while offset < window.end {
             let mut page =
                 self.visit.client.read_records(&reader.at, offset, bytes_max as i32).await?;
-            bytes += page.size_bytes();
+            // All users share this thread, and a small fetch can expand to many megabytes.
+            let mut decoding = effort.decoding.lock().await;
+            tokio::task::yield_now().await;
+            let is_spent = effort.bytes.load(Ordering::Relaxed) >= SCAN_BYTES_MAX
+                || *decoding >= SCAN_TIME_MAX;
+            if is_spent && !is_first {
+                reader.unread = start..end;
+                reader.found.clear();
+                return Ok(());
+            }
+            let began = clock::now();
+            let mut expanded_bytes = 0;
             while let Some(record) = page.next_record()?.filter(|record| record.offset < window.end)
             {
-                effort.records.fetch_add(1, Ordering::Relaxed);
+                record_count += 1;
+                expanded_bytes += size_bytes(&record);
                 if self.matches(&record) {
                     self.keep(reader, &record);
                 }
             }
+            *decoding += clock::since(began);
+            let page_bytes = page.size_bytes().max(expanded_bytes);
+            effort.bytes.fetch_add(page_bytes, Ordering::Relaxed);
+            bytes += page_bytes;
             if page.next_offset() <= offset {
                 break;
             }
             offset = page.next_offset();
         }
-        effort.bytes.fetch_add(bytes, Ordering::Relaxed);
+        effort.records.fetch_add(record_count, Ordering::Relaxed);
         if bytes <= FETCH_BYTES.end {
             reader.window = (4 * reader.window).min(WINDOW.end);
         }
@@ -211,4 +233,11 @@ impl Scan<'_> {
             _ => has(record.key.as_ref()) || has(record.value.as_ref()) || in_headers(),
         }
     }
+}
+
+fn size_bytes(record: &ConsumerRecord) -> usize {
+    let size = |bytes: Option<&bytes::Bytes>| bytes.map_or(0, bytes::Bytes::len);
+    let headers =
+        record.headers.iter().map(|header| header.key.len() + size(header.value.as_ref()));
+    size(record.key.as_ref()) + size(record.value.as_ref()) + headers.sum::<usize>()
 }
