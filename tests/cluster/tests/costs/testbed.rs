@@ -57,8 +57,12 @@ const SETTINGS: &[&str] = &[
     "memory.response_bytes_max=2MiB",
     "storage.journal_append_bytes_max=8KiB",
 ];
-const STATE_BUDGETS: &[&str] =
-    &["memory.group_bytes_max", "memory.transaction_bytes_max", "memory.fetch_session_bytes_max"];
+const STATE_BUDGETS: &[&str] = &[
+    "memory.group_bytes_max",
+    "memory.transaction_bytes_max",
+    "memory.fetch_session_bytes_max",
+    "memory.share_session_bytes_max",
+];
 
 const PASSWORD: &str = "a-password-for-all-users";
 const PATIENCE: Duration = Duration::from_secs(10);
