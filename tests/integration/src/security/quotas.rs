@@ -2,17 +2,23 @@
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
+use std::time::Duration;
 
 use varve_client::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_harness::batches::batch_of;
+use varve_harness::clock;
 use varve_harness::connection::{
     FETCH_VERSION, PRODUCE_VERSION, create_topic_request, fetch_request, produce_request,
 };
-use varve_protocol::acl::{Operation, Resource};
+use varve_protocol::acl::{Operation, Resource, ResourceType};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::messages::{ApiVersionsRequest, MetadataRequest, ProduceRequest};
+use varve_protocol::messages::{
+    ApiVersionsRequest, EndTxnRequest, InitProducerIdRequest, InitProducerIdResponse,
+    MetadataRequest, ProduceRequest,
+};
 use varve_protocol::wire::{RequestHeader, encode_request};
 
+use super::limits::when_loaded;
 use super::tenant::Tenant;
 
 fn set(tenant: &Tenant, entity: &QuotaEntity, key: QuotaKey, value: Option<f64>) {
@@ -193,4 +199,33 @@ fn a_fetch_that_cannot_wait_for_its_quota_gets_no_records() {
     let response = tenant.ann().call(FETCH_VERSION, &fetch_request("open", &[(0, 0)], 0)).unwrap();
     assert!(response.responses.is_empty());
     assert_eq!((response.error_code, response.throttle_time_ms), (0, 10_000));
+}
+
+/// Regression: no EndTxn waited for the write rate, although each one stores the transactional ID.
+#[test]
+fn aborts_without_a_transaction_wait_for_the_write_rate() {
+    let mut tenant = Tenant::start(&[]);
+    tenant.allow(Operation::Write, Resource { kind: ResourceType::TransactionalId, name: "*" });
+    set(&tenant, &QuotaEntity::user("ann"), QuotaKey::ProducerByteRate, Some(1.0));
+    let id = "x".repeat(32_000);
+    let init = InitProducerIdRequest {
+        transactional_id: Some(id.clone()),
+        transaction_timeout_ms: 1_000,
+        ..Default::default()
+    };
+    let mut ann = tenant.ann();
+    assert_eq!(when_loaded(&mut ann, 1, |ann| ann.call(4, &init).unwrap().error_code), 0);
+    let InitProducerIdResponse { producer_id, producer_epoch, .. } = ann.call(4, &init).unwrap();
+    let mut abort =
+        EndTxnRequest { transactional_id: id, producer_id, producer_epoch, committed: false };
+
+    // The lowest rate allows 4 MiB at once, and needs 2 s for the rest.
+    let began = clock::now();
+    for _ in 0..200 {
+        let response = ann.call(5, &abort).unwrap();
+        assert_eq!(response.error_code, 0);
+        abort.producer_epoch = response.producer_epoch;
+    }
+    let took = clock::now() - began;
+    assert!(took >= Duration::from_secs(2), "{took:?}");
 }

@@ -95,6 +95,13 @@ impl TransactionMachine {
         self.entries.get(id).map(Entry::owner).filter(|owner| **owner != Owner::Unknown).cloned()
     }
 
+    /// Whether the ID has a transaction that has begun, and whose outcome is open.
+    #[must_use]
+    pub fn is_ongoing(&self, id: &str) -> bool {
+        let found = self.find(id).ok().flatten();
+        found.is_some_and(|(_, transaction)| transaction.state == TransactionState::Ongoing)
+    }
+
     fn find(&self, id: &str) -> Result<Option<(&TransactionalId, &Transaction)>, ErrorCode> {
         self.phase.require_active()?;
         Ok(self.entries.get_key_value(id).and_then(present))

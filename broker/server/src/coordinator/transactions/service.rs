@@ -8,7 +8,8 @@ use varve_budget::Owner;
 use varve_config::BrokerConfig;
 use varve_coordinator::transactions::{
     AddPartitions, End, Init, PartitionCodes, ProducerIdentity, Request, Response,
-    TransactionBudgets, TransactionDescription, TransactionListing, TransactionSettings,
+    TransactionBudgets, TransactionDescription, TransactionListing, TransactionMachine,
+    TransactionSettings,
 };
 use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
@@ -125,6 +126,7 @@ impl TransactionCoordinator {
         init: Init,
         may_use: impl Fn(&str) -> bool,
     ) -> Result<ProducerIdentity, ErrorCode> {
+        self.wait_to_write(id, &init.owner).await;
         for _ in 0..ATTEMPTS_MAX {
             let response = self.ask(id, Request::Init(init.clone())).await?;
             if response != Response::Failed(ErrorCode::PolicyViolation)
@@ -210,6 +212,23 @@ impl TransactionCoordinator {
     /// PRODUCER_FENCED; POLICY_VIOLATION if the owner of the ID may hold no more memory;
     /// NETWORK_EXCEPTION as for [`TransactionCoordinator::end`].
     pub async fn add_partitions(&self, id: &str, add: AddPartitions) -> Result<(), ErrorCode> {
+        self.wait_to_write(id, &add.owner).await;
+        self.add_partitions_now(id, add).await
+    }
+
+    /// Like [`Self::add_partitions`], for the leader of a partition. It never waits for the owner's
+    /// write rate, because the requests of all users share the connection between two brokers.
+    ///
+    /// # Errors
+    /// Also CONCURRENT_TRANSACTIONS while the owner is above that rate.
+    pub async fn try_add_partitions(&self, id: &str, add: AddPartitions) -> Result<(), ErrorCode> {
+        if self.must_wait_to_write(id).await {
+            return Err(ErrorCode::ConcurrentTransactions);
+        }
+        self.add_partitions_now(id, add).await
+    }
+
+    async fn add_partitions_now(&self, id: &str, add: AddPartitions) -> Result<(), ErrorCode> {
         for _ in 0..ATTEMPTS_MAX {
             let response = self.ask(id, Request::AddPartitions(add.clone())).await?;
             if response != Response::Failed(ErrorCode::PolicyViolation)
@@ -247,6 +266,12 @@ impl TransactionCoordinator {
     /// INVALID_PRODUCER_ID_MAPPING; PRODUCER_FENCED; NETWORK_EXCEPTION if the request may belong to an earlier
     /// transaction, and must be repeated on a new connection.
     pub async fn end(&self, id: &str, end: End) -> Result<ProducerIdentity, ErrorCode> {
+        // An ongoing transaction ends at once. That costs only a few times what it has written.
+        if self.must_wait_to_write(id).await
+            && !self.runtime.step(id, |machine, _| machine.is_ongoing(id)).await?
+        {
+            self.wait_to_write(id, &Owner::Unknown).await;
+        }
         let response = self.ask(id, Request::End(end.clone())).await?;
         if response != Response::NeedsProducerId {
             return done(response);
@@ -316,19 +341,24 @@ impl TransactionCoordinator {
         *self.tasks.lock() = Tasks::new();
     }
 
+    /// Waits while too much has been written for the owner of an ID. A new ID belongs to `sender`.
+    async fn wait_to_write(&self, id: &str, sender: &Owner) {
+        self.runtime.wait_to_write(id, |machine| owner_of(machine, id, sender)).await;
+    }
+
+    async fn must_wait_to_write(&self, id: &str) -> bool {
+        self.runtime.write_wait_ms(id, |machine| owner_of(machine, id, &Owner::Unknown)).await > 0
+    }
+
     async fn ask(&self, id: &str, request: Request) -> Result<Response, ErrorCode> {
-        // An end never waits. It costs only a few times what its transaction has already written.
-        if let Request::Init(Init { owner, .. })
-        | Request::AddPartitions(AddPartitions { owner, .. }) = &request
-        {
-            self.runtime
-                .wait_to_write(id, |machine| machine.owner(id).unwrap_or_else(|| owner.clone()))
-                .await;
-        }
         self.runtime
             .ask(id, |machine, now, token| machine.on_request(now, id, request, token))
             .await
     }
+}
+
+fn owner_of(machine: &TransactionMachine, id: &str, sender: &Owner) -> Owner {
+    machine.owner(id).unwrap_or_else(|| sender.clone())
 }
 
 fn done(response: Response) -> Result<ProducerIdentity, ErrorCode> {

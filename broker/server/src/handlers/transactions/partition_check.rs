@@ -120,7 +120,7 @@ pub(crate) async fn check_locally(
             connection: None,
             owner: Owner::Unknown,
         };
-        let added = broker.transactions.add_partitions(&id, add).await;
+        let added = broker.transactions.try_add_partitions(&id, add).await;
         added.map(|()| with_code(partitions.clone(), ErrorCode::None))
     };
     let mut results = results.unwrap_or_else(|error| with_code(partitions, error));
