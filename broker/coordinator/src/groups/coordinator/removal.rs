@@ -64,7 +64,10 @@ impl Coordinator {
     ) -> Result<(), ErrorCode> {
         let group = self.group(group_id)?.filter(|group| !group.is_dead && group.owner() == owner);
         let group = group.ok_or(ErrorCode::GroupIdNotFound)?;
-        if !group.is_idle(now, idle_ms) {
+        let is_committing = self.out.appends.values().any(
+            |pending| matches!(pending, Pending::Commit { group, .. } if **group == *group_id),
+        );
+        if is_committing || !group.is_idle(now, idle_ms) {
             return Err(ErrorCode::NonEmptyGroup);
         }
         let members = group.silences_ms(now.monotonic).into_iter();
