@@ -43,7 +43,10 @@ pub(super) enum Ended {
     Write(io::Error),
     /// A response was not ready within `ServerLimits::transfer`, or the client read no byte of it
     /// for that long.
-    #[error("the client read nothing of a response for {0} s; see limits.connection_idle_ms")]
+    #[error(
+        "the client read nothing of a response for {0} s; see limits.connection_idle_ms, \
+         and limits.request_transfer_ms while the broker lacks memory"
+    )]
     Stalled(u64),
     #[error(
         "the client read a response too slowly while other requests waited for memory; raise \
@@ -609,6 +612,9 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         let held = self.outgoing.bytes_held(response);
         let _held = (held > SMALL_RESPONSE_BYTES)
             .then(|| (memory.responses.hold(held), self.share.hold(held)));
+        // They keep their memory until this response is written. Small ones delay nobody.
+        let queued_bytes = self.queued.as_ref().map_or(0, |frame| frame.bytes.len());
+        let has_later_requests = (self.waiting_bytes + queued_bytes) as u64 > SMALL_RESPONSE_BYTES;
         let is_in_memory = bytes_in_memory(response) > SMALL_RESPONSE_BYTES;
         let total = &self.shared.connections().of(self.peer.transport).sent_bytes;
         let sent = AtomicU64::new(0);
@@ -630,7 +636,11 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 let transfer_progress =
                     transfer_progress.get_or_insert_with(|| TransferProgress::begin(now));
                 let delays_reads = is_in_memory && memory.remote_records.is_short();
+                let delays_requests = limits.closes_slow_peers
+                    && has_later_requests
+                    && (memory.requests.is_short() || memory.decoded.is_short());
                 let is_short = delays_reads
+                    || delays_requests
                     || (held > SMALL_RESPONSE_BYTES && memory.responses.is_short())
                     || self.reader.holds_contended_memory();
                 let transfer = if delays_reads {
