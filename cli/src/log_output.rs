@@ -11,6 +11,7 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use serde_json::Value;
 use varve_metadata::MetadataImage;
 use varve_server::metadata_log::MetadataHandle;
 
@@ -24,6 +25,10 @@ const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The lines that wait while the output is blocked. Later ones are dropped.
 const LINES_MAX: usize = 10_000;
+/// A longer line is shortened. A name from a client can have 32 KiB.
+const LINE_BYTES_MAX: usize = 4 << 10;
+/// What remains of each field of such a line, if it is JSON.
+const FIELD_BYTES_MAX: usize = 255;
 
 /// Each write must be a whole line.
 #[derive(Clone)]
@@ -73,6 +78,7 @@ impl Write for LogOutput {
             Some(metadata) => with_names(&text, &metadata.committed()),
             None => text.into_owned(),
         };
+        let text = if text.len() > LINE_BYTES_MAX { shortened(&text) } else { text };
         if self.is_blocked.load(Ordering::Relaxed) {
             self.send(text, Duration::ZERO);
         } else if !self.send(text, WRITE_TIMEOUT) {
@@ -84,6 +90,23 @@ impl Write for LogOutput {
     fn flush(&mut self) -> io::Result<()> {
         self.send(String::new(), FLUSH_TIMEOUT).then_some(()).ok_or(io::ErrorKind::TimedOut.into())
     }
+}
+
+/// A line of JSON stays valid.
+fn shortened(line: &str) -> String {
+    let cut = |text: &str, bytes| format!("{}…", &text[..text.floor_char_boundary(bytes)]);
+    let Ok(Value::Object(mut fields)) = serde_json::from_str(line) else {
+        return cut(line.trim_end(), LINE_BYTES_MAX) + "\n";
+    };
+    for (name, value) in &mut fields {
+        let bytes_max = if name == "message" { LINE_BYTES_MAX } else { FIELD_BYTES_MAX };
+        if let Value::String(text) = value
+            && text.len() > bytes_max
+        {
+            *text = cut(text, bytes_max);
+        }
+    }
+    format!("{}\n", Value::Object(fields))
 }
 
 /// The IDs of unknown topics stay. Paths have the IDs in another form, so they stay too.
@@ -123,6 +146,25 @@ mod tests {
         assert!(output.is_blocked.load(Ordering::Relaxed));
         drop(output);
         assert_eq!(io::read_to_string(&mut reader).unwrap(), lines.concat());
+    }
+
+    /// Regression: each rebalance of a group with a long name wrote 32 KiB.
+    #[test]
+    fn long_lines_are_shortened() {
+        let (reader, writer) = io::pipe().unwrap();
+        let mut output = LogOutput::start(writer);
+        let name = "é".repeat(16_000);
+        let json = serde_json::json!({ "message": "joined", "group": name, "members": 2 });
+        output.write_all(format!("{json}\n").as_bytes()).unwrap();
+        output.write_all(format!("joined group={name}\n").as_bytes()).unwrap();
+        drop(output);
+
+        let written = io::read_to_string(reader).unwrap();
+        let (json, text) = written.split_once('\n').unwrap();
+        let name = "é".repeat(127) + "…";
+        let expected = serde_json::json!({ "message": "joined", "group": name, "members": 2 });
+        assert_eq!(serde_json::from_str::<Value>(json).unwrap(), expected);
+        assert_eq!(text, format!("joined group={}…\n", "é".repeat(2_041)));
     }
 
     #[test]

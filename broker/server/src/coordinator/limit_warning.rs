@@ -7,8 +7,6 @@ use varve_protocol::error_code::ErrorCode;
 use varve_runtime::clock;
 use varve_runtime::log_rate_limit::LogRateLimit;
 
-const LOGGED_ID_BYTES_MAX: usize = 255;
-
 /// A rate-limited warning. Clones share the limit.
 #[derive(Clone, Debug)]
 pub(super) struct LimitWarning {
@@ -29,7 +27,6 @@ impl LimitWarning {
             && let Some(suppressed) = self.log_limit.check(&error, clock::monotonic())
         {
             let remedy = self.remedy;
-            let id = &id[..id.floor_char_boundary(LOGGED_ID_BYTES_MAX)];
             tracing::warn!(
                 id,
                 largest_owner_by_bytes = %largest_owner(&self.bytes),

@@ -5,21 +5,31 @@ use std::sync::Arc;
 use varve_budget::Budget;
 use varve_coordinator::groups::{Coordinator, GroupEvent, GroupSettings};
 use varve_protocol::vocabulary::PartitionIndex;
+use varve_runtime::clock;
+use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::metrics::Metrics;
 
 use crate::coordinator::kind::{CoordinatorKind, LogEvent};
 use crate::metadata_log::InternalTopic;
+
+/// How many events of one kind are logged in 10 s. Kafka logs all.
+const LOGGED_EVENTS_MAX: u32 = 1_000;
 
 /// What the coordinators of consumer groups share.
 #[derive(Debug)]
 pub(super) struct ConsumerGroups {
     settings: Arc<GroupSettings>,
     metrics: Arc<Metrics>,
+    log_limit: LogRateLimit<GroupEvent>,
 }
 
 impl ConsumerGroups {
     pub(super) fn new(settings: GroupSettings, metrics: Arc<Metrics>) -> Self {
-        Self { settings: Arc::new(settings), metrics }
+        Self {
+            settings: Arc::new(settings),
+            metrics,
+            log_limit: LogRateLimit::new(LOGGED_EVENTS_MAX),
+        }
     }
 }
 
@@ -38,31 +48,16 @@ impl CoordinatorKind for ConsumerGroups {
 
     fn on_event(&self, event: GroupEvent) {
         let counts = &self.metrics.groups;
-        match event {
-            GroupEvent::RebalanceStarted { group, reason } => {
-                tracing::info!(%group, reason, "group rebalance started");
-            }
-            GroupEvent::RebalanceCompleted { group, generation, members } => {
-                tracing::info!(%group, generation, members, "group rebalance completed");
-            }
-            GroupEvent::GroupEmptied { group, generation } => {
-                tracing::info!(%group, generation, "group is now empty");
-            }
-            GroupEvent::MemberExpired { group, member, is_early } => {
-                counts.members_expired.increment();
-                let reason = match is_early {
-                    true => "its connection closed; see groups.remove_disconnected_members",
-                    false => "no heartbeat within its session timeout",
-                };
-                tracing::info!(%group, %member, reason, "group member timed out");
-            }
+        match &event {
             GroupEvent::OffsetsCommitted { count } => {
-                counts.offsets_committed.add(count as u64);
+                return counts.offsets_committed.add(*count as u64);
             }
-            GroupEvent::OffsetsExpired { group, count } => {
-                counts.offsets_expired.add(count as u64);
-                tracing::info!(%group, offsets = count, "committed offsets expired");
-            }
+            GroupEvent::OffsetsExpired { count, .. } => counts.offsets_expired.add(*count as u64),
+            GroupEvent::MemberExpired { .. } => counts.members_expired.increment(),
+            _ => {}
+        }
+        if let Some(suppressed) = self.log_limit.check(&event, clock::monotonic()) {
+            log(event, (suppressed > 0).then_some(suppressed));
         }
     }
 
@@ -96,5 +91,30 @@ impl CoordinatorKind for ConsumerGroups {
                 );
             }
         }
+    }
+}
+
+fn log(event: GroupEvent, suppressed: Option<u64>) {
+    match event {
+        GroupEvent::RebalanceStarted { group, reason } => {
+            tracing::info!(%group, reason, suppressed, "group rebalance started");
+        }
+        GroupEvent::RebalanceCompleted { group, generation, members } => {
+            tracing::info!(%group, generation, members, suppressed, "group rebalance completed");
+        }
+        GroupEvent::GroupEmptied { group, generation } => {
+            tracing::info!(%group, generation, suppressed, "group is now empty");
+        }
+        GroupEvent::MemberExpired { group, member, is_early } => {
+            let reason = match is_early {
+                true => "its connection closed; see groups.remove_disconnected_members",
+                false => "no heartbeat within its session timeout",
+            };
+            tracing::info!(%group, %member, reason, suppressed, "group member timed out");
+        }
+        GroupEvent::OffsetsExpired { group, count } => {
+            tracing::info!(%group, offsets = count, suppressed, "committed offsets expired");
+        }
+        GroupEvent::OffsetsCommitted { .. } => {}
     }
 }
