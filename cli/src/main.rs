@@ -53,7 +53,9 @@ use connection::ConnectionArgs;
 use exit::CliError;
 use output::{OutputArgs, print_json};
 
-#[cfg(target_env = "musl")]
+/// With glibc, each thread keeps the most memory that it has ever used, which no budget covers. musl
+/// has one lock for all threads. `.cargo/config.toml` has the options.
+#[cfg(not(sanitized))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
