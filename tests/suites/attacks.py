@@ -1,7 +1,8 @@
 """What the hostile users of the suite `tenants` do.
 
 An attack is a generator that yields the error code of a response after each round. Large frames are built once, so
-that the attacks leave the processor to the brokers.
+that the attacks leave the processor to the brokers. The largest ones come last, because a broker may close the
+connection for them, and the attack then starts again.
 """
 
 import collections
@@ -45,7 +46,7 @@ def prepare(cluster):
     cluster.create_user("limited", "--consume", "news", "--produce", "bulk")
     cluster.varve("security", "quota", "set", "user=limited", "producer_byte_rate=1MiB")
     cluster.create_user("nobody")
-    for build in (large_subscription, expanding_batches, batches_with_many_headers, plain_batch, large_deletion):
+    for build in (large_subscription, expanding_batches, batches_with_many_headers, plain_batch, large_deletions):
         build()
 
 
@@ -175,9 +176,9 @@ def large_subscriptions(client, index):
 def settings_of_many_groups(client, _):
     group_resource = int8(32)
     resources = [group_resource + string(f"consumer.{number}") + wire.NULL_ARRAY for number in range(300_000)]
-    requests = [wire.frame(32, 3, array(resources[:count]) + int8(1) + int8(1)) for count in (300_000, 10_000)]
-    for id in itertools.cycle(client.cluster.ports):
-        for request in requests:
+    requests = [wire.frame(32, 3, array(resources[:count]) + int8(1) + int8(1)) for count in (10_000, 300_000)]
+    for request in itertools.cycle(requests):
+        for id in client.cluster.ports:
             yield client.broker(id).call(request).skip(8).int16()
 
 
@@ -263,7 +264,7 @@ def abandoned_transactional_ids(client, _):
 def rejected_additions_to_transactions(client, _):
     """The IDs do not exist, and each request repeats one partition."""
     unknown_producer = int64(5) + int16(0)
-    topics = [array([string("news") + array([int32(0)] * count)]) for count in (400_000, 50_000, 5000)]
+    topics = [array([string("news") + array([int32(0)] * count)]) for count in (5000, 50_000, 400_000)]
     for repeated in itertools.cycle(topics):
         id = f"producer.{uuid.uuid4()}"
         request = wire.frame(24, 1, string(id) + unknown_producer + repeated)
@@ -271,14 +272,14 @@ def rejected_additions_to_transactions(client, _):
 
 
 @functools.cache
-def large_deletion():
-    return wire.frame(20, 1, array([string("abc")] * 450_000) + int32(1000))
+def large_deletions():
+    return [wire.frame(20, 1, array([string("abc")] * count) + int32(1000)) for count in (20_000, 450_000)]
 
 
 @attack("nobody", threads=60, pause_seconds=10)
 def denied_requests_for_the_controller(client, index):
-    while True:
-        response = client.broker(index % 3 + 1).call(large_deletion())
+    for request in itertools.cycle(large_deletions()):
+        response = client.broker(index % 3 + 1).call(request)
         response.skip(8).string()
         yield response.int16()
 
