@@ -84,7 +84,8 @@ impl<'a> Planning<'a> {
         let logs = old.replicas.iter().filter_map(describe).collect::<Vec<_>>().join("; ");
         let is_trusted =
             |id: &BrokerId| log_of(id).is_some_and(|log| log.state < LogState::Damaged);
-        if old.elr.iter().any(is_trusted) {
+        // Only a better log than that of a trusted replica replaces a leader.
+        if old.leader.is_some() || old.elr.iter().any(is_trusted) {
             tracing::debug!(partition = %name, %leader, logs, "leader elected from reported logs");
         } else {
             tracing::warn!(
