@@ -10,8 +10,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{Semaphore, broadcast};
 use varve_budget::Owner;
 use varve_coordinator::{StateMachine, Token, partition_of};
 use varve_metadata::TopicImage;
@@ -24,7 +24,7 @@ use varve_runtime::clock;
 use varve_runtime::spawn::Tasks;
 
 use super::kind::CoordinatorKind;
-use super::shard::{CoordinatorContext, CoordinatorShard};
+use super::shard::{CoordinatorContext, CoordinatorShard, LOADS_MAX};
 use super::write_rates::{SWEEP_INTERVAL_MS, WriteRates};
 use crate::metadata_log::{MetadataHandle, MetadataUpdate};
 
@@ -62,6 +62,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
             partitions,
             usage: Mutex::default(),
             writes: Mutex::default(),
+            loads: Semaphore::new(LOADS_MAX),
         };
         let runtime = Self {
             shared: Arc::new(RuntimeState {

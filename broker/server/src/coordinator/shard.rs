@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use varve_budget::Owner;
 use varve_coordinator::{
     AppendId, CoordinatorCore, LogAppend, Output, Phase, StateMachine, Token, Usage,
@@ -47,6 +47,9 @@ const LOAD_RETRY: Duration = Duration::from_secs(5);
 /// How long a request waits for a coordinator that is loading its log. Most logs load faster, so
 /// that the first clients after an election see no error.
 const LOADING_WAIT: Duration = Duration::from_secs(2);
+/// How many coordinators of one kind read their logs at once; Kafka has one thread for that. Until
+/// it reaches their tombstones, a load also holds deleted entries. These can have filled a whole budget.
+pub(super) const LOADS_MAX: usize = 2;
 
 /// What all coordinators of one kind share.
 #[derive(Debug)]
@@ -58,6 +61,8 @@ pub(super) struct CoordinatorContext<K> {
     pub(super) usage: Mutex<Usage>,
     /// Held for one owner's figure.
     pub(super) writes: Mutex<WriteRates>,
+    /// Has [`LOADS_MAX`] permits.
+    pub(super) loads: Semaphore,
 }
 
 /// The coordinator of one partition.
@@ -351,6 +356,10 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         let reader = handle.reader().clone();
         let end = handle.high_watermark();
         let began = clock::monotonic();
+        let permit = self.context.loads.acquire().await.expect("the semaphore is never closed");
+        if !self.lock().core.is_loading(epoch) {
+            return;
+        }
         let read = move || {
             varve_storage::catch_panic(|| reader.read_consistently(|| load(&reader, end)))
                 .unwrap_or_else(|panic| Err(LoadError::Panic(panic)))
@@ -359,6 +368,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         if self.on_read(epoch, &handle, loaded, began) {
             return;
         }
+        drop(permit);
         // The cause may be temporary. Requests that arrive in the meantime do not change it.
         let is_over = || {
             let inner = self.lock();
