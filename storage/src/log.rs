@@ -292,13 +292,12 @@ impl<D: Disk> Log<D> {
         self.config().is_some_and(|config| self.producers.is_eviction_near(config.producers_max))
     }
 
-    /// Whether the next eviction removes a producer of another account that has written since this
-    /// time. Visits all producers.
+    /// Whether the next eviction removes a producer that has written since this time, and may repeat a
+    /// batch. Visits all producers.
     #[must_use]
-    pub fn evicts_other_producers(&self, account: ProducerAccount, since: TimestampMs) -> bool {
-        self.config().is_some_and(|config| {
-            self.producers.evicts_others(config.producers_max, account, since.0)
-        })
+    pub fn evicts_active_producer(&self, since: TimestampMs) -> bool {
+        self.config()
+            .is_some_and(|config| self.producers.evicts_active(config.producers_max, since.0))
     }
 }
 

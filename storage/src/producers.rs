@@ -144,6 +144,12 @@ impl ProducerEntry {
         &self.batches[..usize::from(self.count)]
     }
 
+    /// Nobody waits for a retry from an ended transaction.
+    fn may_repeat_batch(&self) -> bool {
+        let marker_offset = self.last_marker.map(|marker| marker.offset);
+        self.batches().last().map(|batch| batch.last_offset) > marker_offset
+    }
+
     fn add_batch(&mut self, batch: BatchMetadata) {
         let count = usize::from(self.count);
         if count == BATCHES_RETAINED {
@@ -590,15 +596,9 @@ impl ProducerStates {
         self.evictable_count() >= producers_max - producers_max / EVICTED_DIVISOR / 2
     }
 
-    /// Whether the next eviction removes a producer of another account that has written since then.
-    pub(crate) fn evicts_others(
-        &self,
-        producers_max: usize,
-        account: ProducerAccount,
-        since_ms: i64,
-    ) -> bool {
-        let evicted = producers_max / EVICTED_DIVISOR + 1;
-        self.producers.has_others_among_oldest(evicted, account, since_ms)
+    /// Whether the next eviction removes a producer that has written since then, and may repeat a batch.
+    pub(crate) fn evicts_active(&self, producers_max: usize, since_ms: i64) -> bool {
+        self.producers.has_active_among_oldest(producers_max / EVICTED_DIVISOR + 1, since_ms)
     }
 
     /// What a client's batch adds. `None` if nothing, as for a duplicate or a batch out of order.

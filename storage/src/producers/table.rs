@@ -115,19 +115,13 @@ impl ProducerTable {
         self.usage.by_account.get(&account).copied().unwrap_or(0)
     }
 
-    /// Whether one of the `count` entries with the lowest last offsets belongs to another account,
-    /// and has a write since this time. Entries with an open transaction do not count.
-    pub(super) fn has_others_among_oldest(
-        &self,
-        count: usize,
-        account: ProducerAccount,
-        since_ms: i64,
-    ) -> bool {
+    /// Whether one of the `count` entries with the lowest last offsets may repeat a batch, and has a
+    /// write since this time. Entries with an open transaction do not count.
+    pub(super) fn has_active_among_oldest(&self, count: usize, since_ms: i64) -> bool {
         let idle = self.entries.values().filter(|stored| stored.idle_since_ms().is_some());
-        let others = idle.clone().filter(|stored| {
-            stored.account() != account && stored.idle_since_ms() >= Some(since_ms)
-        });
-        let first = others.map(|stored| stored.entry().last_offset()).min();
+        let recent = idle.clone().filter(|stored| stored.idle_since_ms() >= Some(since_ms));
+        let active = recent.map(StoredEntry::entry).filter(|entry| entry.may_repeat_batch());
+        let first = active.map(|entry| entry.last_offset()).min();
         let Some(first) = first else { return false };
         idle.filter(|stored| stored.entry().last_offset() < first).take(count).count() < count
     }

@@ -251,6 +251,16 @@ fn ended(marker: EndTransactionMarker, epoch: i16) -> ProducerStates {
     states
 }
 
+#[test]
+fn a_producer_is_not_active_after_its_transaction() {
+    let mut states = ended(COMMIT, 3);
+    assert!(!states.evicts_active(1, 0));
+    states.apply(&header(2, 0, 0, 1, 21), None, 5);
+    assert!(!states.evicts_active(1, 0), "the eviction removes only the first producer");
+    assert!(states.evicts_active(EVICTED_DIVISOR, 5));
+    assert!(!states.evicts_active(EVICTED_DIVISOR, 6));
+}
+
 fn verified(from: i64, starts_at_zero: bool) -> TransactionCheck {
     TransactionCheck { verified_from: Offset(from), coordinator_epoch: i32::MAX, starts_at_zero }
 }

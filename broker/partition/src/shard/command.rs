@@ -193,7 +193,7 @@ pub enum ProduceError {
          and reuse producers or raise memory.producer_bytes_max"
     )]
     ProducerMemoryFull,
-    /// The log would soon forget an active producer of another owner. The batch is not written.
+    /// The log would soon forget an active producer. The batch is not written.
     #[error(
         "this user starts new producers in the partition too quickly; send the batch again, and \
          reuse producers"

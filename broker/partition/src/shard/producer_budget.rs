@@ -60,7 +60,7 @@ struct Account {
 #[derive(Clone, Copy, Debug)]
 struct EvictionCheck {
     checked_at: MonotonicMs,
-    evicts_others: bool,
+    evicts_protected: bool,
 }
 
 impl ProducerBudget {
@@ -213,11 +213,11 @@ impl LogAccounts {
         let is_fresh =
             |check: &EvictionCheck| now.monotonic - check.checked_at < EVICTION_CHECK_INTERVAL_MS;
         let check = self.eviction_check.filter(is_fresh).unwrap_or_else(|| {
-            let evicts_others = log.evicts_other_producers(id, protected_since(now));
-            EvictionCheck { checked_at: now.monotonic, evicts_others }
+            let evicts_protected = log.evicts_active_producer(protected_since(now));
+            EvictionCheck { checked_at: now.monotonic, evicts_protected }
         });
         self.eviction_check = Some(check);
-        check.evicts_others
+        check.evicts_protected
     }
 }
 

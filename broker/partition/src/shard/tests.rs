@@ -668,3 +668,14 @@ fn a_flood_of_producers_evicts_no_active_producer_of_another_user() {
     world.now_ms += 120_001;
     assert_eq!(world.send_as("eve", 30, 0), "7:[32]");
 }
+
+/// Regression: only the producers of other users were protected, so a retry became a duplicate.
+#[test]
+fn a_flood_of_producers_evicts_no_active_producer_of_the_same_user() {
+    let mut world = TestShard::open(SimDisk::new(1));
+    world.create(0, LogConfig { producers_max: 32, ..LogConfig::default() });
+    for producer in 0..40 {
+        world.send_as("ann", producer, 0);
+    }
+    assert_eq!(world.send_as("ann", 0, 0), "7:[0]");
+}
