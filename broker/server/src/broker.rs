@@ -18,6 +18,7 @@ use varve_protocol::messages::broker_heartbeat::HealthReport;
 use varve_protocol::messages::describe_activity::IncidentKind;
 use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
 use varve_runtime::fair_semaphore::FairSemaphore;
+use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::turns::Turns;
@@ -75,6 +76,8 @@ pub struct Broker {
     pub(crate) metadata_responses: ResponseCache,
     pub(crate) marker_writer: MarkerWriter,
     pub(crate) verified_partitions: Arc<VerifiedPartitions>,
+    /// Limits the warnings about rejected batches.
+    pub(crate) produce_log_limit: LogRateLimit<ErrorCode>,
     /// Forwards requests to the controller. `None` in a cluster of one broker.
     pub(crate) forwarder: Option<Arc<Forwarder>>,
     /// Limits what this broker sends to replicas that are not in sync.

@@ -25,6 +25,7 @@ use varve_protocol::codec::Secret;
 use varve_protocol::release::Release;
 use varve_protocol::vocabulary::{BrokerId, ClusterId, DirectoryId, IncarnationId, MonotonicMs};
 use varve_runtime::fair_semaphore::FairSemaphore;
+use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::spawn::{self, Tasks, Thread};
@@ -453,6 +454,7 @@ impl Joined {
             groups,
             transactions,
             verified_partitions: Arc::clone(&marker_writer.verified),
+            produce_log_limit: LogRateLimit::new(1),
             marker_writer,
             metrics,
             vitals: Arc::clone(&bound.monitor.vitals),

@@ -9,13 +9,14 @@
 use std::cell::Cell;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use varve_metadata::TopicImage;
 use varve_partition::leadership::{LeaderHints, leader_partition};
-use varve_partition::shard::error_codes::batch_error;
+use varve_partition::shard::error_codes::{batch_error, produce_error};
 use varve_partition::shard::{AppendResponse, PartitionHandle, ProduceError};
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::error_code::ErrorCode;
@@ -332,6 +333,10 @@ impl StartedProduce {
                         let series = broker.metrics.topics.topic(&names[target.topic]);
                         series.rejected(rejection.code.code());
                     }
+                    if rejection.code == ErrorCode::MessageTooLarge {
+                        let topic = &names[target.topic];
+                        warn_of_limit(broker, context, topic, rejection.code, &rejection.message);
+                    }
                     rejected(target.index, rejection)
                 }
                 TargetState::Started { handle, epoch, bytes, records } => {
@@ -352,6 +357,13 @@ impl StartedProduce {
                         Err(NotAppended::Failed(ProduceError::Append(
                             AppendError::DiskFull | AppendError::SpaceLow,
                         ))) => broker.metrics.storage.disk_full.increment(),
+                        Err(NotAppended::Failed(
+                            error @ (ProduceError::ProducerMemoryFull
+                            | ProduceError::TooManyProducers),
+                        )) => {
+                            let topic = &names[target.topic];
+                            warn_of_limit(broker, context, topic, produce_error(error), error);
+                        }
                         Err(NotAppended::Outdated(producer_id)) => {
                             broker.verified_partitions.remove(&handle.partition(), *producer_id);
                         }
@@ -394,6 +406,20 @@ impl StartedProduce {
             node_endpoints: node_endpoints.collect(),
             ..ProduceResponse::default()
         }
+    }
+}
+
+/// Logs the remedy for a limit. Most clients show only the error code, and with `acks=0` they get none.
+fn warn_of_limit(
+    broker: &Broker,
+    context: &RequestContext,
+    topic: &str,
+    code: ErrorCode,
+    reason: &dyn Display,
+) {
+    if let Some(suppressed) = broker.produce_log_limit.check(&code, clock::monotonic()) {
+        let owner = context.gate.caller.owner();
+        tracing::warn!(topic, %owner, %reason, suppressed, "rejected a batch because of a limit");
     }
 }
 
