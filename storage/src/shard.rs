@@ -209,6 +209,12 @@ impl<D: Disk> LogShard<D> {
         self.id
     }
 
+    /// The number of shards in the data directory.
+    #[must_use]
+    pub fn shard_count(&self) -> u32 {
+        self.options.shard_count
+    }
+
     #[must_use]
     pub fn log(&self, tp: &TopicIdPartition) -> Option<&Log<D>> {
         self.logs.get(tp)

@@ -52,7 +52,12 @@ pub enum Command<A> {
         response: A,
     },
     /// Remembers that a client's batch was rejected before it reached the shard. It has no response.
-    NoteRejection { partition: TopicIdPartition, header: BatchHeader, error: ProduceError },
+    NoteRejection {
+        partition: TopicIdPartition,
+        header: BatchHeader,
+        owner: Owner,
+        error: ProduceError,
+    },
     /// Creates logs. A log that exists already is not an error.
     Create { logs: Vec<NewLog>, response: A },
     /// Deletes logs. A log that does not exist is not an error.

@@ -34,7 +34,9 @@ use super::command::{
     ProduceError,
 };
 use super::host::RemovedReplica;
-use super::partition::{Partition, Rejections, Waiting, WaitingAppend, is_retriable};
+use super::partition::{
+    Partition, RejectedBatch, Rejections, Waiting, WaitingAppend, is_retriable, rejection_budget,
+};
 use super::producer_budget::ProducerBudget;
 use super::replica::{BucketResponse, FollowerProgress, PartitionRole, PeerEvent, ReplicaAppend};
 use super::requests::Requests;
@@ -57,6 +59,9 @@ pub struct ShardCore<D: Disk, A> {
     /// Partitions that may have changed since the last maintenance.
     unmaintained: BTreeSet<TopicIdPartition>,
     producer_budget: ProducerBudget,
+    rejection_budget: Budget,
+    /// All partitions that remember rejections, and maybe others.
+    rejecting: BTreeSet<TopicIdPartition>,
     requests: Requests<A>,
     /// Bounded by the requests that are in progress.
     deletions: Vec<PendingDeletion<A>>,
@@ -89,6 +94,8 @@ impl<D: Disk, A> ShardCore<D, A> {
             partitions: TrackedMap::default(),
             unsettled: BTreeSet::new(),
             unmaintained: BTreeSet::new(),
+            rejection_budget: rejection_budget(&producers, logs.shard_count()),
+            rejecting: BTreeSet::new(),
             producer_budget: ProducerBudget::new(producers),
             requests: Requests::default(),
             deletions: Vec::new(),
@@ -155,8 +162,8 @@ impl<D: Disk, A> ShardCore<D, A> {
             Command::Append { items, origin, owner, acks, deadline, response } => {
                 self.on_append(items, origin, &owner, acks, deadline, response);
             }
-            Command::NoteRejection { partition, header, error } => {
-                self.on_rejected(&partition, &header, &error, now);
+            Command::NoteRejection { partition, header, owner, error } => {
+                self.on_rejected(&partition, &header, &owner, &error);
             }
             Command::Create { logs, response } => self.on_create(logs, response),
             Command::Delete { replicas, response } => {
@@ -319,6 +326,11 @@ impl<D: Disk, A> ShardCore<D, A> {
             self.producer_budget.update(log);
         }
         self.producer_budget.evict(&mut self.logs, now);
+        self.rejecting.retain(|tp| {
+            let Some(partition) = self.partitions.get_mut(tp) else { return false };
+            partition.rejections.remove_expired(now.monotonic);
+            !partition.rejections.is_empty()
+        });
         self.note_changed_logs(
             self.logs
                 .logs_with_new_start()
@@ -416,7 +428,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             if origin == AppendOrigin::Client
                 && let Err(error) = &result
             {
-                self.on_rejected(&tp, &header, error, now);
+                self.on_rejected(&tp, &header, owner, error);
             }
             match result {
                 Ok(Progress::Done(appended)) => self.decide(request, index, Ok(appended)),
@@ -435,8 +447,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         &mut self,
         tp: &TopicIdPartition,
         header: &BatchHeader,
+        owner: &Owner,
         error: &ProduceError,
-        now: Now,
     ) {
         if !header.has_producer() {
             return;
@@ -445,10 +457,12 @@ impl<D: Disk, A> ShardCore<D, A> {
             return;
         };
         if is_retriable(error) {
-            let is_next = log.continues_producer(header);
-            partition.rejections.on_rejected(header, is_next, error, now.monotonic);
+            let batch =
+                RejectedBatch { header, owner, error, is_next: log.continues_producer(header) };
+            partition.rejections.on_rejected(batch, &self.rejection_budget, self.now.monotonic);
+            self.rejecting.insert(*tp);
         } else {
-            partition.rejections.on_handled(header, now.monotonic);
+            partition.rejections.on_handled(header, self.now.monotonic);
         }
     }
 

@@ -8,6 +8,7 @@ use std::task::{Wake, Waker};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::RwLock;
 use tokio::sync::mpsc;
+use varve_budget::Owner;
 use varve_metadata::topic_config::PartitionConfig;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{
@@ -261,9 +262,10 @@ impl PartitionHandle {
     /// Reports to the shard that a client's batch was rejected with a retriable error before it was
     /// queued. Call this before later batches of the producer are queued. It never waits: if the
     /// queue is full, later appends report that a rejection is missing.
-    pub fn note_rejection(&self, header: BatchHeader, error: ProduceError) {
+    pub fn note_rejection(&self, header: BatchHeader, owner: Owner, error: ProduceError) {
         if header.has_producer() {
-            let command = Command::NoteRejection { partition: self.partition(), header, error };
+            let command =
+                Command::NoteRejection { partition: self.partition(), header, owner, error };
             if self.shared.queue.try_send(Message::Command(command)).is_err() {
                 self.shared.rejection_lost_at_ms.fetch_max(clock::monotonic().0, Ordering::Release);
             }

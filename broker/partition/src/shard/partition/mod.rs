@@ -5,7 +5,7 @@ mod waiting;
 
 use varve_replication::Replica;
 
-pub(crate) use rejections::{Rejections, is_retriable};
+pub(crate) use rejections::{RejectedBatch, Rejections, is_retriable, rejection_budget};
 pub(crate) use waiting::{Waiting, WaitingAppend};
 
 /// A partition that has a replica on this broker.

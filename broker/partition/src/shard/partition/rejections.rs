@@ -6,11 +6,12 @@
 //! later. Otherwise the next batch would get an out-of-order error. After that, librdkafka starts a
 //! new epoch and sends batches again that are already in the log.
 //!
-//! The number of rejections is limited, but the order does not rest on that limit. While one may be
+//! Rejections are limited and charged to their owners, but the order does not rest on that. While one may be
 //! missing, every unknown producer must begin with sequence 0.
 
 use std::collections::BTreeMap;
 
+use varve_budget::{Budget, Charge, Owner};
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::MonotonicMs;
 use varve_storage::AppendError;
@@ -23,6 +24,16 @@ const PRODUCERS_MAX: usize = 1_000;
 /// How long a rejection is remembered. Longer than the default of `delivery.timeout.ms`, after which
 /// a producer does not repeat the batch.
 const EXPIRY_MS: i64 = 150_000;
+/// The memory of one rejection, in a map that is half full.
+const REJECTION_BYTES: u64 = 2 * size_of::<(i64, Rejection)>() as u64;
+/// The rejections of a broker get this fraction of the budget for producers, in addition to it.
+const BUDGET_DIVISOR: u64 = 8;
+
+/// Creates the budget for the rejections of one shard. It has room for those of a whole partition.
+pub(crate) fn rejection_budget(producers: &Budget, shard_count: u32) -> Budget {
+    let bytes = producers.limit() / BUDGET_DIVISOR / u64::from(shard_count);
+    Budget::new(bytes.max(2 * PRODUCERS_MAX as u64 * REJECTION_BYTES))
+}
 
 /// The rejected batches of one partition, which their producers will send again.
 #[derive(Debug, Default)]
@@ -43,6 +54,17 @@ struct Rejection {
     /// Why the batch at `first` was rejected.
     error: ProduceError,
     rejected_at: MonotonicMs,
+    charge: Charge,
+}
+
+/// A batch that got a retriable error.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RejectedBatch<'a> {
+    pub(crate) header: &'a BatchHeader,
+    pub(crate) owner: &'a Owner,
+    pub(crate) error: &'a ProduceError,
+    /// The log has all earlier batches of the producer.
+    pub(crate) is_next: bool,
 }
 
 impl Rejections {
@@ -73,15 +95,14 @@ impl Rejections {
             && header.base_sequence > 0
     }
 
-    /// A batch was rejected with a retriable error. `is_next` means that the log has all earlier
-    /// batches of the producer.
+    /// Remembers a rejection, if its owner has room in the budget.
     pub(crate) fn on_rejected(
         &mut self,
-        header: &BatchHeader,
-        is_next: bool,
-        error: &ProduceError,
+        batch: RejectedBatch<'_>,
+        budget: &Budget,
         now: MonotonicMs,
     ) {
+        let RejectedBatch { header, owner, error, is_next } = batch;
         if !has_sequence(header) {
             return;
         }
@@ -105,8 +126,21 @@ impl Rejections {
         } else if self.producers.len() >= PRODUCERS_MAX {
             self.remove_oldest();
         }
-        let rejection = Rejection { epoch, first, last, error: error.clone(), rejected_at: now };
+        let known = self.producers.remove(&producer).map(|known| known.charge);
+        let Some(charge) = known.or_else(|| budget.take(owner, REJECTION_BYTES).ok()) else {
+            return self.on_lost(now);
+        };
+        let error = error.clone();
+        let rejection = Rejection { epoch, first, last, error, rejected_at: now, charge };
         self.producers.insert(producer, rejection);
+    }
+
+    pub(crate) fn remove_expired(&mut self, now: MonotonicMs) {
+        self.producers.retain(|_, rejection| !rejection.is_expired(now));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.producers.is_empty()
     }
 
     /// A batch was appended, was a duplicate, or got an error that is not retriable. If later
@@ -180,9 +214,14 @@ mod tests {
         BatchHeader::parse(&builder.build().unwrap()).unwrap()
     }
 
+    fn reject(rejections: &mut Rejections, header: &BatchHeader, now: MonotonicMs) {
+        let batch = RejectedBatch { header, owner: &Owner::Unknown, error: &ERROR, is_next: false };
+        rejections.on_rejected(batch, &Budget::new(1 << 20), now);
+    }
+
     fn rejected(sequence: i32) -> Rejections {
         let mut rejections = Rejections::default();
-        rejections.on_rejected(&header(7, 0, sequence), false, &ERROR, MonotonicMs(0));
+        reject(&mut rejections, &header(7, 0, sequence), MonotonicMs(0));
         rejections
     }
 
@@ -193,7 +232,7 @@ mod tests {
         assert_eq!(rejections.error_for(&header(7, 0, 5), MonotonicMs(1)), None);
         assert_eq!(rejections.error_for(&header(8, 0, 6), MonotonicMs(1)), None);
         assert_eq!(rejections.error_for(&header(7, 0, 6), MonotonicMs(1)), Some(&ERROR));
-        rejections.on_rejected(&header(7, 0, 6), false, &ERROR, MonotonicMs(1));
+        reject(&mut rejections, &header(7, 0, 6), MonotonicMs(1));
         rejections.on_handled(&header(7, 0, 5), MonotonicMs(2));
         assert_eq!(rejections.error_for(&header(7, 0, 6), MonotonicMs(2)), None);
         assert_eq!(rejections.error_for(&header(7, 0, 7), MonotonicMs(2)), Some(&ERROR));
@@ -213,7 +252,7 @@ mod tests {
     fn a_rejection_expires() {
         let mut rejections = rejected(5);
         // Rejections of later batches do not extend the time.
-        rejections.on_rejected(&header(7, 0, 6), false, &ERROR, MonotonicMs(EXPIRY_MS - 1));
+        reject(&mut rejections, &header(7, 0, 6), MonotonicMs(EXPIRY_MS - 1));
         assert_eq!(
             rejections.error_for(&header(7, 0, 6), MonotonicMs(EXPIRY_MS - 1)),
             Some(&ERROR)
@@ -226,7 +265,7 @@ mod tests {
         let mut rejections = rejected(i32::MAX);
         assert_eq!(rejections.error_for(&header(7, 0, 0), MonotonicMs(1)), Some(&ERROR));
         assert_eq!(rejections.error_for(&header(7, 0, i32::MAX - 1), MonotonicMs(1)), None);
-        rejections.on_rejected(&header(7, 0, 1), false, &ERROR, MonotonicMs(1));
+        reject(&mut rejections, &header(7, 0, 1), MonotonicMs(1));
         rejections.on_handled(&header(7, 0, i32::MAX), MonotonicMs(1));
         assert_eq!(rejections.error_for(&header(7, 0, 0), MonotonicMs(1)), None);
         assert_eq!(rejections.error_for(&header(7, 0, 1), MonotonicMs(1)), Some(&ERROR));
@@ -236,7 +275,7 @@ mod tests {
     fn the_oldest_rejection_is_forgotten_first() {
         let mut rejections = Rejections::default();
         for producer in 0..=PRODUCERS_MAX as i64 {
-            rejections.on_rejected(&header(producer, 0, 0), false, &ERROR, MonotonicMs(producer));
+            reject(&mut rejections, &header(producer, 0, 0), MonotonicMs(producer));
         }
         assert_eq!(rejections.producers.len(), PRODUCERS_MAX);
         assert_eq!(rejections.error_for(&header(0, 0, 1), MonotonicMs(1_000)), None);
@@ -244,5 +283,29 @@ mod tests {
         assert!(rejections.may_follow_lost(&header(0, 0, 1), MonotonicMs(1_000)));
         assert!(!rejections.may_follow_lost(&header(0, 0, 0), MonotonicMs(1_000)));
         assert!(!rejections.may_follow_lost(&header(0, 0, 1), MonotonicMs(EXPIRY_MS)));
+    }
+
+    /// Regression: each of 5,000 partitions kept 1,000 rejections for ever, outside of all budgets.
+    #[test]
+    fn partitions_share_a_budget_in_which_one_owner_leaves_room() {
+        let budget = Budget::new(8 * REJECTION_BYTES);
+        let now = MonotonicMs(0);
+        let rejected_for = |name: &str| {
+            let mut rejections = Rejections::default();
+            let owner = &Owner::parse(name);
+            let batch =
+                RejectedBatch { header: &header(7, 0, 0), owner, error: &ERROR, is_next: false };
+            rejections.on_rejected(batch, &budget, now);
+            rejections
+        };
+        let mut flooded: Vec<_> = (0..7).map(|_| rejected_for("User:eve")).collect();
+        assert!(!flooded[5].is_empty());
+        assert!(flooded[6].is_empty());
+        assert!(flooded[6].may_follow_lost(&header(7, 0, 1), now));
+        assert!(!rejected_for("User:ann").is_empty());
+        for rejections in &mut flooded {
+            rejections.remove_expired(MonotonicMs(EXPIRY_MS));
+        }
+        assert_eq!(budget.held(), 0);
     }
 }

@@ -547,7 +547,11 @@ impl ProduceValidator<'_> {
         if let Some(handle) = self.broker.partitions.get(partition)
             && let Some(Ok(header)) = records.map(BatchHeader::parse)
         {
-            handle.note_rejection(header, ProduceError::NotLeader);
+            handle.note_rejection(
+                header,
+                self.context.gate.caller.owner(),
+                ProduceError::NotLeader,
+            );
         }
     }
 

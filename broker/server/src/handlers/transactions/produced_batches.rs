@@ -281,10 +281,14 @@ impl UnverifiedBatches {
         for ((handle, batch, _), rejection) in self.batches.iter().zip(&rejections) {
             match rejection.map(|code| verification_error(code, ABORTABLE_VERSION_MIN)) {
                 Some(ErrorCode::NotLeaderOrFollower) => {
-                    handle.note_rejection(batch.header, ProduceError::NotLeader);
+                    handle.note_rejection(batch.header, owner.clone(), ProduceError::NotLeader);
                 }
                 Some(code) if code.is_retriable() => {
-                    handle.note_rejection(batch.header, ProduceError::NotEnoughReplicas);
+                    handle.note_rejection(
+                        batch.header,
+                        owner.clone(),
+                        ProduceError::NotEnoughReplicas,
+                    );
                 }
                 _ => {}
             }
