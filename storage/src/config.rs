@@ -15,6 +15,9 @@ pub use self::compaction_memory::CompactionMemory;
 pub(crate) use self::compaction_memory::Reservation;
 pub use self::progress::RecoveredLogs;
 
+/// The memory that a segment takes without its index, as measured.
+pub const SEGMENT_MEMORY_BYTES: usize = 1 << 10;
+
 /// Settings of one log. The names and defaults are Kafka's.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LogConfig {
@@ -153,6 +156,12 @@ pub struct ShardOptions {
     pub open_files_max: usize,
     /// The maximum number of [slices](crate::FileSlice) that keep their files open in addition.
     pub slice_files_max: usize,
+    /// While the shard has more segments, a log that has several closes no small one, whatever its
+    /// settings are. Each segment takes about [`SEGMENT_MEMORY_BYTES`].
+    pub segments_max: usize,
+    /// The memory for the indexes of active segments, and again for those of closed ones. Above it,
+    /// maintenance closes the segments with the largest indexes, and releases unused indexes.
+    pub index_bytes_max: usize,
     /// The size of the end of a log that counts as recent. Readers expect it in the page cache,
     /// except for what was released; see `page_cache_bytes_max`.
     pub hot_bytes: u32,
@@ -194,6 +203,8 @@ impl Default for ShardOptions {
             checkpoint_interval_ms: 10_000,
             open_files_max: 4_000,
             slice_files_max: 2_000,
+            segments_max: usize::MAX,
+            index_bytes_max: usize::MAX,
             hot_bytes: 16 << 20,
             page_cache_bytes_max: 1 << 30,
             allocation_step_bytes_max: 16 << 20,

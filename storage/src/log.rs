@@ -70,6 +70,11 @@ pub(crate) use self::shard_context::ShardContext;
 pub use self::truncate::TruncateError;
 pub(crate) use self::unsynced::LogFlush;
 
+/// While a shard has too many segments, a log closes none that is smaller than this.
+const SMALL_SEGMENT_BYTES: u64 = 64 << 20;
+/// A log may have this many small segments even then, so that retention and compaction continue.
+const SEGMENTS_RESERVED: usize = 4;
+
 /// A log rewrites its state file once it has more new epochs than this.
 const UNSAVED_EPOCHS_MAX: usize = 16;
 /// A read of this size covers an interval of the index.
@@ -516,10 +521,21 @@ impl<D: Disk> Log<D> {
         now: TimestampMs,
     ) -> bool {
         let segment = self.active.segment();
-        segment.size_bytes() + unwritten > 0
-            && (self.active.is_full_for(header, unwritten, config, now.0)
+        let size = segment.size_bytes() + unwritten;
+        size > 0
+            && ((self.active.is_full_for(header, unwritten, config, now.0)
+                && self.has_room_to_roll(size))
+                || self.active.lacks_offsets_for(header)
                 || segment.may_hide_appends(self.log_start().0)
                 || self.producers.is_aborted_full())
+    }
+
+    /// Whether the settings may close an active segment of this size. Every segment takes memory, and
+    /// Kafka's settings allow one for each batch.
+    fn has_room_to_roll(&self, size_bytes: u64) -> bool {
+        size_bytes >= SMALL_SEGMENT_BYTES
+            || !self.files.context().has_too_many_segments()
+            || self.segments().len() < SEGMENTS_RESERVED
     }
 
     /// Closes the active segment, and starts the next one at the log end.

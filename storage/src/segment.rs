@@ -78,6 +78,8 @@ pub(crate) struct Segment<D: Disk> {
     is_name_synced: AtomicBool,
     /// Guards the index. Readers search it, and the log appends to it.
     index: RwLock<IndexState>,
+    /// See [`Self::take_index_use`].
+    is_index_used: AtomicBool,
     /// Guards the transactions. The log adds to them while the segment is active. Those of a closed
     /// segment may be missing until a reader loads them.
     transactions: RwLock<Option<SegmentTransactions>>,
@@ -236,6 +238,7 @@ impl<D: Disk> Segment<D> {
             released_position: AtomicU64::new(0),
             is_name_synced: AtomicBool::new(false),
             index: RwLock::new(index),
+            is_index_used: AtomicBool::new(true),
             transactions: RwLock::new(None),
         }
     }
@@ -417,6 +420,20 @@ impl<D: Disk> Segment<D> {
     /// Whether an error only shows an unreadable range, and leaves no write in doubt.
     pub(crate) fn is_lost(&self, error: &io::Error) -> bool {
         is_damage(error) && self.is_synced() && !self.files.disk.latch().is_closed()
+    }
+
+    /// Whether the index is new, or was searched since the last call.
+    pub(crate) fn take_index_use(&self) -> bool {
+        self.is_index_used.swap(false, Ordering::Relaxed)
+    }
+
+    /// Frees the memory of the index, if the segment is closed to appends.
+    pub(crate) fn release_index(&self) {
+        if self.is_sealed() {
+            let mut state = self.index.write();
+            let (end_position, headers_crc) = state.index.end();
+            *state = IndexState::empty(end_position, headers_crc);
+        }
     }
 
     /// The size of the index in memory.

@@ -14,6 +14,7 @@ mod compactions;
 mod confirmations;
 mod doubts;
 mod flush;
+mod indexes;
 mod job;
 mod maintain;
 mod removals;
@@ -122,6 +123,8 @@ pub struct LogShard<D: Disk> {
     compactions: Compactions<D>,
     repairs: Repairs<D>,
     write_backs: WriteBacks,
+    /// When the memory of the indexes was checked, on the shard's clock.
+    indexes_checked_ms: i64,
     cache_window: CacheWindow<D>,
     /// A job syncs what logs acknowledged from the page cache.
     is_sync_in_flight: bool,
@@ -182,6 +185,7 @@ impl<D: Disk> LogShard<D> {
             compactions: Compactions::new(),
             repairs: Repairs::new(now),
             write_backs: WriteBacks::default(),
+            indexes_checked_ms: 0,
             is_sync_in_flight: false,
             removals: Removals::new(),
             unretained: Vec::new(),
@@ -207,6 +211,12 @@ impl<D: Disk> LogShard<D> {
     #[must_use]
     pub fn id(&self) -> ShardId {
         self.id
+    }
+
+    /// Whether the shard has more than [`ShardOptions::segments_max`].
+    #[must_use]
+    pub fn has_too_many_segments(&self) -> bool {
+        self.context.has_too_many_segments()
     }
 
     /// The number of shards in the data directory.

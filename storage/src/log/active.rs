@@ -111,6 +111,11 @@ impl<D: Disk> ActiveSegment<D> {
         }
     }
 
+    /// Whether the offsets of a batch, relative to the segment's, need more than 31 bits.
+    pub(super) fn lacks_offsets_for(&self, header: &BatchHeader) -> bool {
+        header.next_offset().0 - self.segment.base_offset > i64::from(i32::MAX)
+    }
+
     /// Whether a batch would make the segment too large or too old. `unwritten` is the size of
     /// earlier batches that are about to be written to it.
     pub(super) fn is_full_for(
@@ -121,10 +126,8 @@ impl<D: Disk> ActiveSegment<D> {
         now_ms: i64,
     ) -> bool {
         let size = self.segment.size_bytes() + unwritten + header.size() as u64;
-        let span = header.next_offset().0 - self.segment.base_offset;
         let is_old = |first: i64| now_ms.saturating_sub(first) >= config.segment_ms;
         size > u64::from(config.segment_bytes_max())
-            || span > i64::from(i32::MAX)
             || self.first_append_ms.is_some_and(is_old)
             || self.segment.index_bytes() >= config.segment_index_bytes as usize
     }

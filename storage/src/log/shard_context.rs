@@ -59,6 +59,12 @@ impl<D: Disk> ShardContext<D> {
         &self.options
     }
 
+    /// Whether the shard has more than [`ShardOptions::segments_max`].
+    pub(crate) fn has_too_many_segments(&self) -> bool {
+        // Only this context and the segments refer to the table.
+        Arc::strong_count(&self.files) - 1 > self.options.segments_max
+    }
+
     /// The largest step in which an append extends a segment.
     pub(super) fn allocation_step_bytes_max(&self) -> u32 {
         let step_max = if self.disk.allocates_memory() { MEMORY_STEP_BYTES_MAX } else { u32::MAX };

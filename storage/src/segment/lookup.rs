@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::{IndexState, Segment};
 use crate::disk::{Disk, read_file};
@@ -25,6 +26,7 @@ pub(crate) struct FoundBatch {
 
 impl<D: Disk> Segment<D> {
     fn with_index<T>(self: &Arc<Self>, lookup: impl FnOnce(&SegmentIndex) -> T) -> io::Result<T> {
+        self.is_index_used.store(true, Ordering::Relaxed);
         loop {
             let state = self.index.read();
             if state.is_complete() {

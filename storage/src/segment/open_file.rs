@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{IndexState, Segment};
+use super::Segment;
 use crate::disk::{Disk, OpenMode, is_exhausted};
 use crate::segment::open_files::{FileOwner, HeldFile};
 
@@ -109,11 +109,7 @@ impl<D: Disk> FileOwner for Segment<D> {
         }
         *slot = None;
         drop(slot);
-        if self.is_sealed() {
-            let mut state = self.index.write();
-            let (end_position, headers_crc) = state.index.end();
-            *state = IndexState::empty(end_position, headers_crc);
-        }
+        self.release_index();
     }
 }
 

@@ -61,6 +61,7 @@ impl<D: Disk> LogShard<D> {
         if self.context.disk().latch().is_closed() {
             return Vec::new();
         }
+        self.limit_indexes(now.0);
         let mut work = self.maintain_logs(now.0);
         work.extend(self.repairs.maintain(&mut self.logs, &mut self.checkpoints, now));
         let elapsed_ms = self.clock.elapsed_ms();

@@ -1,7 +1,7 @@
 //! Tests topic settings at their limits. A client that may change a topic must not be able to crash
 //! the broker.
 
-use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{AppendOrigin, LogShard, SimDisk};
 
@@ -50,6 +50,8 @@ fn draw_options(random: &mut Random) -> ShardOptions {
         journal_file_bytes: 4_096 << random.below(5),
         journal_append_bytes_max: usize::try_from(64 << random.below(8)).unwrap(),
         journal_flush_bytes_max: usize::try_from(256 << random.below(8)).unwrap(),
+        segments_max: choose(random, usize::MAX, [0, 20]),
+        index_bytes_max: choose(random, usize::MAX, [0, 100]),
         ..tiny_options()
     }
 }
@@ -135,4 +137,61 @@ fn a_retry_is_recognised_after_the_size_limit_was_lowered() {
     assert_eq!(append(shard, 0), Some(false));
     shard.log_mut(&tp).unwrap().set_config(LogConfig { max_message_bytes: 100, ..tiny_config() });
     assert_eq!((append(shard, 0), append(shard, 10)), (Some(true), None));
+}
+
+/// Appends a batch of about 100 bytes in each millisecond, and returns the time afterwards.
+fn append_small(shard: &mut LogShard<SimDisk>, number: i32, count: i64, from_ms: i64) -> i64 {
+    for now_ms in from_ms..from_ms + count {
+        let origin = AppendOrigin::Coordinator;
+        let batch = batch(1, 1, 8, None);
+        let now = TimestampMs(now_ms);
+        let _ =
+            shard.append(&partition(number), &batch, LeaderEpoch(0), origin, None, now).unwrap();
+    }
+    from_ms + count
+}
+
+fn segment_count(shard: &LogShard<SimDisk>, number: i32) -> usize {
+    shard.log(&partition(number)).unwrap().reader().segment_count()
+}
+
+/// Regression: `segment.ms=1` gave each batch a segment, until the broker had no memory left.
+#[test]
+fn a_shard_with_too_many_segments_closes_no_small_ones() {
+    let options = ShardOptions { segments_max: 20, ..tiny_options() };
+    let (mut shard, _) =
+        LogShard::open(SimDisk::new(1), ShardId(0), options, TimestampMs(1)).unwrap();
+    let mut now_ms = 1;
+    for number in 0..2 {
+        let config = LogConfig { segment_ms: 1, ..tiny_config() };
+        let _ = shard.create_log(partition(number), config).unwrap();
+        now_ms = append_small(&mut shard, number, 300, now_ms);
+    }
+    assert!(shard.has_too_many_segments());
+    assert_eq!(segment_count(&shard, 0), 21);
+    assert_eq!(segment_count(&shard, 1), 4, "each log has a reserve");
+}
+
+/// Regression: indexes stayed in memory, so a broker's memory grew with its disk.
+#[test]
+fn large_indexes_are_written_to_files_and_released() {
+    let options = ShardOptions { index_bytes_max: 25_000, open_files_max: 100, ..tiny_options() };
+    let interval_ms = options.checkpoint_interval_ms;
+    let (mut shard, _) =
+        LogShard::open(SimDisk::new(1), ShardId(0), options, TimestampMs(1)).unwrap();
+    let mut now_ms = 1;
+    for (number, count) in [(0, 1_000), (1, 1_500)] {
+        let config = LogConfig { index_interval_bytes: 0, segment_bytes: 1 << 20, ..tiny_config() };
+        let _ = shard.create_log(partition(number), config).unwrap();
+        now_ms = append_small(&mut shard, number, count, now_ms);
+    }
+    assert_eq!(shard.index_bytes(), 50_000);
+    for _ in 0..3 {
+        now_ms += interval_ms;
+        maintain(&mut shard, now_ms);
+    }
+    assert_eq!([segment_count(&shard, 0), segment_count(&shard, 1)], [1, 2]);
+    assert_eq!(shard.index_bytes(), 20_000);
+    let reader = shard.log(&partition(1)).unwrap().reader();
+    assert_eq!(reader.read(Offset(700), 1, Offset(1_500), true).unwrap().next_offset, Offset(701));
 }

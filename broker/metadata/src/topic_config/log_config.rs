@@ -12,6 +12,9 @@ use super::describe::ConfigLayers;
 use super::topic::INTERNAL_SEGMENT_BYTES;
 use super::topic_values::TopicValues;
 
+/// Kafka allows 0. The index is in memory here, and a denser one makes no read faster.
+const INDEX_INTERVAL_BYTES_MIN: u32 = 1 << 10;
+
 /// The settings of a replica. They change together, because the retention of `log` is the local one
 /// with [`Tiering::Tiered`].
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -78,7 +81,9 @@ impl ConfigLayers<'_> {
             min_compaction_lag_ms: unless_paused("min.compaction.lag.ms", i64::MAX),
             max_compaction_lag_ms: unless_paused("max.compaction.lag.ms", i64::MAX),
             max_message_bytes: values.unsigned("max.message.bytes"),
-            index_interval_bytes: values.unsigned("index.interval.bytes"),
+            index_interval_bytes: values
+                .unsigned("index.interval.bytes")
+                .max(INDEX_INTERVAL_BYTES_MIN),
             message_timestamp_type: if is_log_append_time {
                 TimestampType::LogAppendTime
             } else {

@@ -292,6 +292,10 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.logs.damaged_logs().count()
     }
 
+    pub(crate) fn has_too_many_segments(&self) -> bool {
+        self.logs.has_too_many_segments()
+    }
+
     /// The number of logs whose last round of compaction has failed.
     pub(crate) fn failed_compaction_count(&self) -> usize {
         self.logs.failed_compaction_count()

@@ -121,6 +121,7 @@ impl Shards {
                 failed_compactions: 0,
                 maintained_at: clock::monotonic(),
                 has_failed: false,
+                has_warned_of_segments: false,
             };
             // Publish the recovered partitions, so that they are ready for use on return.
             shard.deliver(&mut Vec::new());

@@ -84,6 +84,7 @@ pub(super) struct ShardThread {
     pub(super) failed_compactions: u64,
     pub(super) maintained_at: MonotonicMs,
     pub(super) has_failed: bool,
+    pub(super) has_warned_of_segments: bool,
 }
 
 impl ShardThread {
@@ -276,6 +277,14 @@ impl ShardThread {
         self.vitals.on_unreadable_logs(&mut self.unreadable_logs, count);
         let count = self.core.failed_compaction_count() as u64;
         self.vitals.on_failed_compactions(&mut self.failed_compactions, count);
+        if !self.has_warned_of_segments && self.core.has_too_many_segments() {
+            self.has_warned_of_segments = true;
+            tracing::warn!(
+                shard = self.number,
+                "reached the limit for segments, so they grow beyond their settings; raise \
+                 segment.ms and segment.bytes of topics with many segments, or memory.bytes_max"
+            );
+        }
     }
 
     fn start(&mut self, job: MaintenanceJob<AnyDisk>) {

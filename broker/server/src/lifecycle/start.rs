@@ -31,7 +31,7 @@ use varve_runtime::metrics::Metrics;
 use varve_runtime::spawn::{self, Tasks, Thread};
 use varve_runtime::turns::Turns;
 use varve_runtime::{Resources, ThreadKind, clock, random, with_environment};
-use varve_storage::config::{CompactionMemory, ShardOptions};
+use varve_storage::config::{CompactionMemory, SEGMENT_MEMORY_BYTES, ShardOptions};
 use varve_storage::{DataDir, Disk, RESERVE_BYTES, SpaceLimits};
 use varve_tier::{Bucket, TierLimits};
 
@@ -67,6 +67,9 @@ use crate::secrets::Secrets;
 use crate::security::Security;
 use crate::share::{ShareContext, ShareLeader};
 use crate::start_error::{JoinError, StartError};
+
+/// Segments, the indexes of active ones and those of closed ones each get this fraction of the memory.
+const SEGMENT_MEMORY_DIVISOR: usize = 50;
 
 /// By default, half of the processors run log shards, but at most this many.
 const DEFAULT_SHARDS_MAX: usize = 32;
@@ -501,8 +504,14 @@ impl Joined {
         let image = self.metadata.image();
         let cluster_id = ClusterId::parse(image.cluster_id());
         let (broker_epoch, broker_epoch_min) = log_epochs(&image, self.metadata.broker_id());
+        let segment_bytes_max = match config.memory.bytes_max.as_usize() {
+            0 => usize::MAX,
+            bytes_max => bytes_max / SEGMENT_MEMORY_DIVISOR / self.bound.shard_count as usize,
+        };
         let options = ShardOptions {
             shard_count: self.bound.shard_count,
+            segments_max: segment_bytes_max / SEGMENT_MEMORY_BYTES,
+            index_bytes_max: segment_bytes_max,
             cluster_id: cluster_id.map_or([0; 16], |id| id.0.to_be_bytes()),
             broker_epoch,
             broker_epoch_min,
