@@ -422,7 +422,7 @@ impl<D: Disk> Segment<D> {
         is_damage(error) && self.is_synced() && !self.files.disk.latch().is_closed()
     }
 
-    /// Whether the index is new, or was searched since the last call.
+    /// Whether the segment is new, or its index or its transactions were searched since the last call.
     pub(crate) fn take_index_use(&self) -> bool {
         self.is_index_used.swap(false, Ordering::Relaxed)
     }

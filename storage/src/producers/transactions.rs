@@ -157,6 +157,10 @@ impl SegmentTransactions {
         transactions
     }
 
+    pub(crate) fn size_bytes(&self) -> usize {
+        size_of_val(&self.aborted[..]) + self.earliest.len() * size_of::<(i64, i64)>()
+    }
+
     /// Adds a transaction whose marker comes after all others.
     pub(crate) fn add_aborted(&mut self, aborted: AbortedTransaction) {
         add_ended(&mut self.earliest, aborted.last_offset.0, aborted.first_offset.0);

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::{Segment, producers_at};
 use crate::disk::{Disk, parent};
@@ -15,6 +16,11 @@ impl<D: Disk> Segment<D> {
 
     pub(crate) fn set_transactions(&self, transactions: SegmentTransactions) {
         *self.transactions.write() = Some(transactions);
+    }
+
+    /// The size of the aborted transactions in memory.
+    pub(crate) fn transaction_bytes(&self) -> usize {
+        self.transactions.read().as_ref().map_or(0, SegmentTransactions::size_bytes)
     }
 
     /// Makes the next reader load the transactions of a closed segment again: always, or only if
@@ -57,6 +63,7 @@ impl<D: Disk> Segment<D> {
         log_start: i64,
         visit: impl FnOnce(&SegmentTransactions) -> T,
     ) -> io::Result<T> {
+        self.is_index_used.store(true, Ordering::Relaxed);
         loop {
             if let Some(transactions) = self.transactions.read().as_ref() {
                 return Ok(visit(transactions));

@@ -1,4 +1,5 @@
 //! Limits the memory of a shard's indexes, which take up to 0.6 % of the size of their segments.
+//! As in Kafka, the aborted transactions of a segment count as an index too.
 //!
 //! The index of an active segment exists only in memory. That of a closed segment has a file, from
 //! which a reader loads it again. Indexes that readers use stay, because each read would load one.
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use super::LogShard;
 use crate::disk::Disk;
 use crate::log::Log;
+use crate::segment::Segment;
 
 /// Closing a segment with a smaller index would save little more than the next segment takes.
 const ROLLED_INDEX_BYTES_MIN: usize = 16 << 10;
@@ -16,9 +18,8 @@ impl<D: Disk> LogShard<D> {
     /// The size of the indexes that are in memory. Visits all segments.
     #[must_use]
     pub fn index_bytes(&self) -> usize {
-        let of_log = |log: &Log<D>| {
-            log.segments().iter().map(|segment| segment.index_bytes()).sum::<usize>()
-        };
+        let of_log =
+            |log: &Log<D>| log.segments().iter().map(|segment| memory_of(segment)).sum::<usize>();
         self.logs.values().map(of_log).sum()
     }
 
@@ -41,7 +42,7 @@ impl<D: Disk> LogShard<D> {
         let mut unused = Vec::new();
         for log in self.logs.values() {
             for segment in log.segments().iter().filter(|segment| segment.is_sealed()) {
-                let index_bytes = segment.index_bytes();
+                let index_bytes = memory_of(segment);
                 bytes += index_bytes;
                 if !segment.take_index_use() && index_bytes > 0 {
                     unused.push(Arc::clone(segment));
@@ -52,15 +53,16 @@ impl<D: Disk> LogShard<D> {
             if bytes <= self.options.index_bytes_max {
                 return;
             }
-            bytes = bytes.saturating_sub(segment.index_bytes());
+            bytes = bytes.saturating_sub(memory_of(&segment));
             segment.release_index();
+            segment.forget_transactions(segment.transaction_bytes() > 0);
         }
     }
 
     fn roll_largest_indexes(&mut self, now_ms: i64) {
         let logs = self.logs.values();
         let mut indexes: Vec<_> =
-            logs.map(|log| (log.active().segment().index_bytes(), log.partition())).collect();
+            logs.map(|log| (memory_of(log.active().segment()), log.partition())).collect();
         let mut bytes: usize = indexes.iter().map(|(index_bytes, _)| index_bytes).sum();
         indexes.retain(|(index_bytes, _)| *index_bytes >= ROLLED_INDEX_BYTES_MIN);
         indexes.sort_unstable();
@@ -77,4 +79,8 @@ impl<D: Disk> LogShard<D> {
             self.checkpoints.request();
         }
     }
+}
+
+fn memory_of<D: Disk>(segment: &Segment<D>) -> usize {
+    segment.index_bytes() + segment.transaction_bytes()
 }

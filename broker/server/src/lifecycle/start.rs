@@ -511,7 +511,7 @@ impl Joined {
         let options = ShardOptions {
             shard_count: self.bound.shard_count,
             segments_max: segment_bytes_max / SEGMENT_MEMORY_BYTES,
-            index_bytes_max: segment_bytes_max,
+            index_bytes_max: segment_bytes_max.min(setup.storage.index_bytes_max),
             cluster_id: cluster_id.map_or([0; 16], |id| id.0.to_be_bytes()),
             broker_epoch,
             broker_epoch_min,
