@@ -532,10 +532,11 @@ impl<D: Disk> Log<D> {
 
     /// Whether the settings may close an active segment of this size. Every segment takes memory, and
     /// Kafka's settings allow one for each batch.
-    fn has_room_to_roll(&self, size_bytes: u64) -> bool {
-        size_bytes >= SMALL_SEGMENT_BYTES
-            || !self.files.context().has_too_many_segments()
-            || self.segments().len() < SEGMENTS_RESERVED
+    pub(crate) fn has_room_to_roll(&self, size_bytes: u64) -> bool {
+        let context = self.files.context();
+        let has_room =
+            !context.has_too_many_segments() || self.segments().len() < SEGMENTS_RESERVED;
+        size_bytes >= SMALL_SEGMENT_BYTES || (has_room && context.has_room_for_snapshots())
     }
 
     /// Closes the active segment, and starts the next one at the log end.
@@ -551,6 +552,7 @@ impl<D: Disk> Log<D> {
         // Before there is a next segment: readers use it to decide whether they need that one too.
         segment.set_transactions(self.producers.segment_transactions());
         let snapshot = self.producers.snapshot(&segment.tp, base_offset, self.generation());
+        self.files.context().on_snapshot_taken(snapshot.as_ref().map_or(0, Vec::len));
         self.checkpoint.add_rolled(RolledSegment { segment, seal, snapshot, is_truncated: false });
         self.begin_segment(file, allocated, now_ms);
         Ok(())

@@ -472,7 +472,7 @@ impl ProducerStates {
     pub(crate) fn begin_segment_with(&mut self, batch: &ScannedBatch, base_offset: i64) {
         if batch.position == u64::from(HEADER_PAGE_BYTES) {
             self.aborted_from = base_offset;
-            self.aborted.clear();
+            self.aborted = Vec::new();
         }
     }
 

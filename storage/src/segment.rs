@@ -436,7 +436,11 @@ impl<D: Disk> Segment<D> {
         }
     }
 
-    /// The size of the index in memory.
+    pub(crate) fn index_memory_bytes(&self) -> usize {
+        self.index.read().index.memory_bytes()
+    }
+
+    /// The size that the entries in memory have in a file.
     pub(crate) fn index_bytes(&self) -> usize {
         self.index.read().index.size_bytes()
     }

@@ -185,6 +185,10 @@ impl SegmentIndex {
         self.entries.len() * ENTRY_BYTES
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.entries.capacity() * size_of::<IndexEntry>()
+    }
+
     pub(crate) fn shrink(&mut self) {
         self.entries.shrink_to_fit();
     }

@@ -277,6 +277,8 @@ impl<D: Disk> ActiveSegment<D> {
         let limit = u64::from(config.segment_bytes_max()) + FIRST_POSITION;
         let limit = limit.next_multiple_of(BLOCK_BYTES);
         let exact = end.next_multiple_of(BLOCK_BYTES);
+        // A segment can outgrow its settings; see `Log::has_room_to_roll`.
+        let limit = if used > limit { u64::MAX } else { limit };
         let ahead = (end + used.min(step_max)).next_multiple_of(BLOCK_BYTES).min(limit).max(exact);
         let guard = files.disk().space_guard();
         let has_room = guard.has_room_for(ahead.saturating_sub(self.allocated));

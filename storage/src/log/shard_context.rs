@@ -1,7 +1,7 @@
 //! The resources and settings that all logs of a shard share.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 use varve_protocol::vocabulary::TopicIdPartition;
 
@@ -12,6 +12,8 @@ use crate::segment::open_files::OpenFiles;
 
 /// The largest step in which an append extends a segment, if [`Disk::allocates_memory`].
 const MEMORY_STEP_BYTES_MAX: u32 = 1 << 20;
+/// Above this size of snapshots that wait for a checkpoint, logs close no small segments.
+const PENDING_SNAPSHOT_BYTES_MAX: usize = 8 << 20;
 
 /// What all logs of a shard share.
 #[derive(Debug)]
@@ -24,6 +26,8 @@ pub(crate) struct ShardContext<D: Disk> {
     is_compaction_stopped: AtomicBool,
     /// The generation that the next new log or truncation gets.
     next_generation: AtomicU32,
+    /// The producer snapshots of the segments that were closed since the last checkpoint was taken.
+    pending_snapshot_bytes: AtomicUsize,
 }
 
 impl<D: Disk> ShardContext<D> {
@@ -40,6 +44,7 @@ impl<D: Disk> ShardContext<D> {
             options: options.clone(),
             is_compaction_stopped: AtomicBool::new(false),
             next_generation: AtomicU32::new(next_generation),
+            pending_snapshot_bytes: AtomicUsize::new(0),
         })
     }
 
@@ -63,6 +68,18 @@ impl<D: Disk> ShardContext<D> {
     pub(crate) fn has_too_many_segments(&self) -> bool {
         // Only this context and the segments refer to the table.
         Arc::strong_count(&self.files) - 1 > self.options.segments_max
+    }
+
+    pub(super) fn has_room_for_snapshots(&self) -> bool {
+        self.pending_snapshot_bytes.load(Ordering::Relaxed) < PENDING_SNAPSHOT_BYTES_MAX
+    }
+
+    pub(super) fn on_snapshot_taken(&self, bytes: usize) {
+        self.pending_snapshot_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn on_checkpoint_taken(&self) {
+        self.pending_snapshot_bytes.store(0, Ordering::Relaxed);
     }
 
     /// The largest step in which an append extends a segment.

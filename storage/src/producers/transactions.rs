@@ -158,7 +158,8 @@ impl SegmentTransactions {
     }
 
     pub(crate) fn size_bytes(&self) -> usize {
-        size_of_val(&self.aborted[..]) + self.earliest.len() * size_of::<(i64, i64)>()
+        self.aborted.capacity() * size_of::<AbortedTransaction>()
+            + self.earliest.capacity() * size_of::<(i64, i64)>()
     }
 
     /// Adds a transaction whose marker comes after all others.

@@ -42,9 +42,10 @@ impl<D: Disk> LogShard<D> {
         let mut unused = Vec::new();
         for log in self.logs.values() {
             for segment in log.segments().iter().filter(|segment| segment.is_sealed()) {
+                let has_files = log.checkpointed_base() > Some(segment.base_offset);
                 let index_bytes = memory_of(segment);
                 bytes += index_bytes;
-                if !segment.take_index_use() && index_bytes > 0 {
+                if !segment.take_index_use() && has_files && index_bytes > 0 {
                     unused.push(Arc::clone(segment));
                 }
             }
@@ -60,7 +61,8 @@ impl<D: Disk> LogShard<D> {
     }
 
     fn roll_largest_indexes(&mut self, now_ms: i64) {
-        let logs = self.logs.values();
+        // An empty segment can have the aborted transactions of the previous one.
+        let logs = self.logs.values().filter(|log| log.active().segment().size_bytes() > 0);
         let mut indexes: Vec<_> =
             logs.map(|log| (memory_of(log.active().segment()), log.partition())).collect();
         let mut bytes: usize = indexes.iter().map(|(index_bytes, _)| index_bytes).sum();
@@ -82,5 +84,5 @@ impl<D: Disk> LogShard<D> {
 }
 
 fn memory_of<D: Disk>(segment: &Segment<D>) -> usize {
-    segment.index_bytes() + segment.transaction_bytes()
+    segment.index_memory_bytes() + segment.transaction_bytes()
 }

@@ -231,6 +231,7 @@ impl<D: Disk> LogShard<D> {
 
     fn checkpoint_job(&mut self, number: u64) -> CheckpointJob<D> {
         self.lineage.number += 1;
+        self.context.on_checkpoint_taken();
         let head = Checkpoint {
             sequence: self.journal.sequence(),
             next_generation: self.context.next_generation(),

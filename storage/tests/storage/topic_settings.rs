@@ -1,12 +1,16 @@
 //! Tests topic settings at their limits. A client that may change a topic must not be able to crash
 //! the broker.
 
+use varve_protocol::records::EndTransactionMarker;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{AppendOrigin, LogShard, SimDisk};
 
 use crate::fixture::shard::{append_batch, maintain};
-use crate::fixture::{Fixture, Random, batch, partition, run, tiny_config, tiny_options};
+use crate::fixture::{
+    Fixture, Random, batch, marker, partition, run, tiny_config, tiny_options, transactional_batch,
+    verified_from,
+};
 
 /// Returns the usual value or one of the limits.
 fn choose<T: Copy>(random: &mut Random, usual: T, bounds: [T; 2]) -> T {
@@ -175,7 +179,7 @@ fn a_shard_with_too_many_segments_closes_no_small_ones() {
 /// Regression: indexes stayed in memory, so a broker's memory grew with its disk.
 #[test]
 fn large_indexes_are_written_to_files_and_released() {
-    let options = ShardOptions { index_bytes_max: 25_000, open_files_max: 100, ..tiny_options() };
+    let options = ShardOptions { index_bytes_max: 30_000, open_files_max: 100, ..tiny_options() };
     let interval_ms = options.checkpoint_interval_ms;
     let (mut shard, _) =
         LogShard::open(SimDisk::new(1), ShardId(0), options, TimestampMs(1)).unwrap();
@@ -185,13 +189,59 @@ fn large_indexes_are_written_to_files_and_released() {
         let _ = shard.create_log(partition(number), config).unwrap();
         now_ms = append_small(&mut shard, number, count, now_ms);
     }
-    assert_eq!(shard.index_bytes(), 50_000);
+    assert!(shard.index_bytes() > 60_000);
     for _ in 0..3 {
         now_ms += interval_ms;
         maintain(&mut shard, now_ms);
     }
     assert_eq!([segment_count(&shard, 0), segment_count(&shard, 1)], [1, 2]);
-    assert_eq!(shard.index_bytes(), 20_000);
+    assert!(shard.index_bytes() < 30_000);
     let reader = shard.log(&partition(1)).unwrap().reader();
     assert_eq!(reader.read(Offset(700), 1, Offset(1_500), true).unwrap().next_offset, Offset(701));
+}
+
+/// Regression: after a start, an empty segment has the aborted transactions of the previous one. It
+/// was closed for them, and the next segment got the same file.
+#[test]
+fn aborted_transactions_are_released_and_close_no_empty_segment() {
+    let options = ShardOptions { index_bytes_max: 0, ..tiny_options() };
+    let disk = SimDisk::new(1);
+    let now = TimestampMs(1);
+    let open = || LogShard::open(disk.clone(), ShardId(0), options.clone(), now).unwrap().0;
+    let mut shard = open();
+    let tp = partition(0);
+    let _ = shard.create_log(tp, LogConfig { segment_bytes: 1 << 20, ..tiny_config() }).unwrap();
+    let abort = EndTransactionMarker { is_commit: false, coordinator_epoch: 0, number: None };
+    for sequence in 0..500 {
+        let check = Some(verified_from(shard.log(&tp).unwrap().log_end()));
+        let records = (transactional_batch(7, 0, sequence, now), AppendOrigin::Client);
+        for (batch, origin) in [records, (marker(7, 0, abort, now), AppendOrigin::Coordinator)] {
+            let _ = shard.append(&tp, &batch, LeaderEpoch(0), origin, check, now).unwrap();
+        }
+    }
+    let interval_ms = options.checkpoint_interval_ms;
+    (1..=3).for_each(|turn| maintain(&mut shard, now.0 + turn * interval_ms));
+    assert_eq!((segment_count(&shard, 0), shard.index_bytes()), (2, 0));
+    shard.close().unwrap();
+    drop(shard);
+    let mut shard = open();
+    maintain(&mut shard, now.0 + interval_ms);
+    assert_eq!(segment_count(&shard, 0), 2);
+}
+
+/// Regression: each tiny segment kept a snapshot of all producers in memory until the next checkpoint.
+#[test]
+fn snapshots_that_wait_for_a_checkpoint_keep_small_segments_open() {
+    let (mut shard, _) =
+        LogShard::open(SimDisk::new(1), ShardId(0), tiny_options(), TimestampMs(1)).unwrap();
+    let _ = shard.create_log(partition(0), LogConfig { segment_ms: 1, ..tiny_config() }).unwrap();
+    for producer in 1..=1_000 {
+        let batch = batch(1, 1, 8, Some((producer, 0, 0)));
+        let _ = append_batch(&mut shard, 0, &batch, TimestampMs(producer)).unwrap();
+    }
+    let count = segment_count(&shard, 0);
+    assert!(count < 600, "{count} segments");
+    maintain(&mut shard, 10_000);
+    append_small(&mut shard, 0, 1, 10_000);
+    assert_eq!(segment_count(&shard, 0), count + 1);
 }

@@ -27,8 +27,10 @@ pub(super) fn active_rules<D: Disk>(log: &Log<D>, is_clock_trusted: bool) -> Opt
 /// Closes the active segment if its first record has reached `max.compaction.lag.ms`. Returns
 /// whether it did. Compaction then waits for the next checkpoint.
 pub(super) fn roll_if_late<D: Disk>(log: &mut Log<D>, config: &LogConfig, now_ms: i64) -> bool {
+    let size_bytes = log.active().segment().size_bytes();
     let is_late = config.cleanup.compact
-        && log.active().segment().size_bytes() > 0
+        && size_bytes > 0
+        && log.has_room_to_roll(size_bytes)
         && log
             .active()
             .first_append_ms()
