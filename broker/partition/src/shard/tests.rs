@@ -574,7 +574,9 @@ fn no_batch_overtakes_a_rejected_one_during_a_flood_of_rejections() {
     let mut world = TestShard::with_budget(SimDisk::new(1), budget.clone());
     world.create(0, LogConfig { producers_max: 1, ..LogConfig::default() });
     assert_eq!(world.send_as("ann", 1, 0), "7:[0]");
+    world.now_ms += 120_001;
     assert_eq!(world.send_as("ann", 2, 0), "7:[1]", "the log forgets the first producer");
+    world.now_ms += 120_001;
     let full = budget.hold(&user("ann"), budget.limit());
     let rejected = format!("7:[{}]", ProduceError::ProducerMemoryFull);
     for producer in 3..1_010 {

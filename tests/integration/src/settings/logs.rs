@@ -159,6 +159,6 @@ pub(super) fn aged_segments(trial: &Trial<'_>) -> String {
 
 /// After forty small batches.
 pub(super) fn many_batches(trial: &Trial<'_>) -> String {
-    filled_topic(trial, 40, 10);
+    filled_topic(trial, 40, 1_000);
     segments(trial)
 }
