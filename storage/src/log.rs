@@ -297,6 +297,12 @@ impl<D: Disk> Log<D> {
         self.config().is_some_and(|config| self.producers.is_eviction_near(config.producers_max))
     }
 
+    /// Whether one more producer causes an eviction.
+    #[must_use]
+    pub fn is_full_of_producers(&self) -> bool {
+        self.config().is_some_and(|config| self.producers.evictable_count() >= config.producers_max)
+    }
+
     /// Whether the next eviction removes a producer that has written since this time, and may repeat a
     /// batch. Visits all producers.
     #[must_use]

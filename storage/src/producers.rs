@@ -587,7 +587,7 @@ impl ProducerStates {
 
     /// If producers with an open transaction counted, every append would search while there are
     /// many.
-    fn evictable_count(&self) -> usize {
+    pub(crate) fn evictable_count(&self) -> usize {
         self.producers.len().saturating_sub(self.unstable.open_count())
     }
 

@@ -71,7 +71,7 @@ impl ProducerBudget {
     /// Decides whether a client's batch may enlarge the producer state of a log.
     ///
     /// # Errors
-    /// Retriable ones: the owner has too much of the budget, or of the log.
+    /// Retriable ones: the owner has too much of the budget, or the log has too many active producers.
     pub(super) fn admit<D: Disk>(
         &mut self,
         log: &Log<D>,
@@ -199,15 +199,15 @@ impl LogAccounts {
         }
     }
 
-    /// The owner of most of a nearly full log waits while the next eviction would remove a protected
-    /// producer. The remaining room is for the others.
+    /// New producers of a full log wait while the next eviction would remove a protected producer. The
+    /// owner of most of the log waits earlier, so that the remaining room is for the others.
     fn must_delay<D: Disk>(&mut self, log: &Log<D>, owner: &Owner, now: Now) -> bool {
         if !log.is_producer_eviction_near() {
             self.eviction_check = None;
             return false;
         }
-        let Some(id) = self.owners.get(owner).map(|account| account.id) else { return false };
-        if 2 * log.account_bytes(id) <= log.producer_bytes() {
+        let own_bytes = self.owners.get(owner).map_or(0, |account| log.account_bytes(account.id));
+        if 2 * own_bytes <= log.producer_bytes() && !log.is_full_of_producers() {
             return false;
         }
         let is_fresh =

@@ -671,13 +671,16 @@ fn a_flood_of_producers_evicts_no_active_producer_of_another_user() {
     assert_eq!(world.send_as("eve", 30, 0), "7:[32]");
 }
 
-/// Regression: only the producers of other users were protected, so a retry became a duplicate.
+/// Regression: producers were protected only against another user with most of the log, so a retry
+/// became a duplicate.
 #[test]
-fn a_flood_of_producers_evicts_no_active_producer_of_the_same_user() {
-    let mut world = TestShard::open(SimDisk::new(1));
-    world.create(0, LogConfig { producers_max: 32, ..LogConfig::default() });
-    for producer in 0..40 {
-        world.send_as("ann", producer, 0);
+fn no_flood_of_producers_evicts_an_active_one() {
+    for users in [&["ann"][..], &["ann", "bob", "eve"]] {
+        let mut world = TestShard::open(SimDisk::new(1));
+        world.create(0, LogConfig { producers_max: 32, ..LogConfig::default() });
+        for (producer, name) in (0..40).zip(users.iter().cycle()) {
+            world.send_as(name, producer, 0);
+        }
+        assert_eq!(world.send_as("ann", 0, 0), "7:[0]");
     }
-    assert_eq!(world.send_as("ann", 0, 0), "7:[0]");
 }
