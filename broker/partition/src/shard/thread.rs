@@ -281,8 +281,9 @@ impl ShardThread {
             self.has_warned_of_segments = true;
             tracing::warn!(
                 shard = self.number,
-                "reached the limit for segments, so they grow beyond their settings; raise \
-                 segment.ms and segment.bytes of topics with many segments, or memory.bytes_max"
+                "reached the limit for segments, so they grow beyond their settings; lower \
+                 the retention of topics with many segments and raise their segment.ms and \
+                 segment.bytes, or raise memory.bytes_max"
             );
         }
     }
