@@ -1,6 +1,6 @@
 //! Clients that log in at a second listener, while brokers fail and an administrator changes users and ACLs.
 //!
-//! - `denied` has no right in any state of the metadata, although ACLs that allow everything come and go.
+//! - `denied` has no right on the secret topic in any state of the metadata, although ACLs that allow everything come and go.
 //! - `former-N` has lost its password or its ACL, and each broker that ran at that time has applied this.
 //! - `allowed` has its right in every state, through changing ACLs, and renews its sessions.
 
@@ -26,9 +26,13 @@ use super::index_of;
 use super::link::{Run, SECOND, for_any_clock, repeat};
 
 pub(super) const TOPIC: &str = "secret";
+/// `denied` may use this name, so that a broker forwards a request that also names the secret topic.
+const PUBLIC_TOPIC: &str = "public";
 const PORT: u16 = 9093;
 const PASSWORD: &str = "password";
 const ROUNDS: u64 = 4;
+/// The type of a topic in requests for settings.
+const TOPIC_RESOURCE: i8 = 2;
 
 /// An intruder tries another broker after this time without a response.
 const PATIENCE: Duration = Duration::from_millis(500);
@@ -97,8 +101,8 @@ pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
     for user in formers.iter().map(String::as_str).chain(["denied", "allowed"]) {
         retry(|| async { admin.set_password(user, &Secret::new(PASSWORD)).await }).await?;
     }
-    let rights: Vec<_> =
-        formers.iter().map(|user| right(user, TOPIC)).chain([allowed_right(0)]).collect();
+    let mut rights = vec![allowed_right(0), right("denied", PUBLIC_TOPIC)];
+    rights.extend(formers.iter().map(|user| right(user, TOPIC)));
     grant(&run, &admin, &rights).await?;
 
     let findings = Arc::new(Mutex::new(Findings::default()));
@@ -267,7 +271,7 @@ impl Intruder {
         let (name, topic_id) = (TOPIC.to_owned(), self.topic_id);
         // The later versions name topics by their IDs.
         let version = self.random.between(12, 13) as i16;
-        Some(match self.random.below(4) {
+        Some(match self.random.below(5) {
             0 => {
                 let response =
                     call(stream, 12, &MetadataRequest { topics: None, ..Default::default() })
@@ -311,6 +315,18 @@ impl Intruder {
                         .flat_map(|it| &it.partitions)
                         .any(|it| it.error_code == 0),
                 )
+            }
+            3 => {
+                let resource = |name: &str| incremental_alter_configs::AlterConfigsResource {
+                    resource_type: TOPIC_RESOURCE,
+                    resource_name: name.to_owned(),
+                    configs: Vec::new(),
+                };
+                let resources = vec![resource(PUBLIC_TOPIC), resource(TOPIC)];
+                let request = IncrementalAlterConfigsRequest { resources, validate_only: true };
+                let results = call(stream, 1, &request).await?.responses;
+                let secret = results.iter().find(|result| result.resource_name == TOPIC);
+                ("IncrementalAlterConfigs", secret.is_some_and(|result| result.error_code == 0))
             }
             _ => {
                 let creations = vec![right("accomplice", TOPIC).into_wire()];
