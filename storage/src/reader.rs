@@ -471,16 +471,23 @@ impl<D: Disk> LogReader<D> {
     /// block.
     #[must_use]
     pub fn is_hot(&self, from: Offset) -> bool {
+        self.hot_bytes_from(from).is_some()
+    }
+
+    /// The approximate size of the log from this offset on. `None` unless [`Self::is_hot`].
+    #[must_use]
+    pub fn hot_bytes_from(&self, from: Offset) -> Option<u64> {
         let segments = self.shared.segments();
-        let Some(active) = segments.last() else { return true };
+        let Some(active) = segments.last() else { return Some(0) };
         if from.0 >= active.next_offset() {
-            return true;
+            return Some(0);
         }
         if from.0 < active.base_offset {
-            return false;
+            return None;
         }
-        let position = active.estimate_position(from.0);
-        position.is_some_and(|position| active.is_hot(position, self.shared.hot_bytes()))
+        let position = active.estimate_position(from.0)?;
+        let bytes = active.end_position().saturating_sub(position);
+        active.is_hot(position, self.shared.hot_bytes()).then_some(bytes)
     }
 
     /// The largest epoch that is at most `epoch`, and the offset at which it ends (KIP-101,

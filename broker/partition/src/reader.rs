@@ -22,6 +22,7 @@ use varve_storage::{
 };
 use varve_tier::{RemoteError, RemotePartition, RemoteReader, RemoteRecords};
 
+use crate::consumer_fetch::read::ReadTurns;
 use crate::shard::PartitionHandle;
 use crate::shard::error_codes::read_error;
 
@@ -39,6 +40,8 @@ pub trait ReadResources: std::fmt::Debug + Send + Sync {
 
     /// Limits the searches by time and the builds of dead letters that read the disk at once.
     fn searches(&self) -> &FairSemaphore;
+
+    fn read_turns(&self) -> &ReadTurns;
 }
 
 /// Asks for whole batches, from the one that contains the first offset on.

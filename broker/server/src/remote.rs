@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use varve_metadata::topic_config::REMOTE_URL;
+use varve_partition::consumer_fetch::read::ReadTurns;
 use varve_partition::reader::ReadResources;
 use varve_protocol::codec::Text;
 use varve_protocol::condition::{BucketActivity, Condition};
@@ -17,7 +18,7 @@ use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::metrics::{Exposition, Gauge, Kind, seconds};
 use varve_runtime::spawn::Thread;
-use varve_runtime::{ThreadKind, clock};
+use varve_runtime::{ThreadKind, clock, with_environment};
 use varve_tier::{Bucket, RemoteReader, Store, TierLimits, TierMetrics, open_bucket};
 
 use crate::metadata_log::MetadataHandle;
@@ -41,6 +42,7 @@ pub(crate) struct RemoteStorage {
     memory: MemoryBudget,
     /// For the local part of searches by time.
     searches: FairSemaphore,
+    read_turns: ReadTurns,
     /// For the requests that read a backup or verify objects.
     pub(crate) inspections: FairSemaphore,
     /// Replaces the bucket of every URL.
@@ -141,6 +143,9 @@ impl RemoteStorage {
             limits,
             memory,
             searches: FairSemaphore::new(limits.searches_max),
+            read_turns: ReadTurns::new(with_environment(|environment| {
+                environment.resources().processors
+            })),
             inspections: FairSemaphore::new(INSPECTIONS_MAX),
             simulated,
             metrics,
@@ -397,6 +402,10 @@ impl ReadResources for RemoteStorage {
 
     fn searches(&self) -> &FairSemaphore {
         &self.searches
+    }
+
+    fn read_turns(&self) -> &ReadTurns {
+        &self.read_turns
     }
 }
 

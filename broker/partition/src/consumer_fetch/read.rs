@@ -1,20 +1,46 @@
 //! Reads the partitions of a fetch once.
 //!
-//! Recent records are read on the network worker, because their positions are known and the data is
-//! in the page cache. If any partition needs older records, a blocking thread reads all partitions.
+//! A few recent records are read on the network worker, because their positions are known and the data
+//! is in the page cache. Otherwise a blocking thread reads all partitions, and owners take turns for that.
 
 use std::sync::Arc;
 use std::task::Poll;
 
+use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::{AbortedTransaction, EpochEndOffset, PartitionData};
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::spawn;
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::session::{MarkedPartition, RequestedPartition};
 use crate::reader::{PartitionReader, ReadRequest, ReadResources};
 use crate::shard::{PartitionHandle, ReplicaRole};
+
+/// Verifying this much takes a network worker up to half a millisecond.
+const INLINE_BYTES_MAX: u64 = 512 << 10;
+/// Limits the aborted transactions that one read lists. Consumers ask for 1 MiB by default.
+const READ_COMMITTED_BYTES_MAX: usize = 8 << 20;
+/// A pass reads no further partition once it has this many aborted transactions.
+const ABORTED_MAX: usize = 1 << 16;
+
+/// Limits the fetches that read on blocking threads at once.
+#[derive(Debug)]
+pub struct ReadTurns {
+    /// For reads from the page cache, which must not wait for the disk.
+    hot: FairSemaphore,
+    cold: FairSemaphore,
+}
+
+impl ReadTurns {
+    /// Together, the turns leave a quarter of a broker's 64 blocking threads to other work.
+    #[must_use]
+    pub fn new(processors: usize) -> Self {
+        let hot = FairSemaphore::new(processors.clamp(2, 16));
+        Self { hot, cold: FairSemaphore::new((4 * processors).clamp(8, 32)) }
+    }
+}
 
 /// A partition to read, or the error code to return for it.
 #[derive(Clone, Debug)]
@@ -58,25 +84,33 @@ struct Totals {
     remote_bytes: usize,
     /// A partition has further records that the client may read.
     is_cut_short: bool,
+    aborted_count: usize,
 }
 
 pub async fn read(
     targets: Vec<Target>,
     bounds: Bounds,
     resources: &Arc<impl ReadResources + 'static>,
+    owner: &Owner,
 ) -> Pass {
-    if targets.iter().all(|target| is_hot(target, bounds)) {
-        return read_all(targets, bounds, &**resources);
-    }
+    let turns = match targets.iter().map(|target| hot_bytes(target, bounds)).sum::<Option<u64>>() {
+        Some(..=INLINE_BYTES_MAX) => return read_all(targets, bounds, &**resources),
+        Some(_) => &resources.read_turns().hot,
+        None => &resources.read_turns().cold,
+    };
+    let turn = turns.acquire(owner).await;
     let resources = Arc::clone(resources);
-    spawn::blocking(move || read_all(targets, bounds, &*resources)).await
+    // The job continues if its request ends. Its result needs the turn until the caller has it.
+    let (pass, _turn) =
+        spawn::blocking(move || (read_all(targets, bounds, &*resources), turn)).await;
+    pass
 }
 
-fn is_hot(target: &Target, bounds: Bounds) -> bool {
-    let Ok(handle) = &target.partition else { return true };
+/// How much a read may find. `None` if it may wait for the disk.
+fn hot_bytes(target: &Target, bounds: Bounds) -> Option<u64> {
+    let Ok(handle) = &target.partition else { return Some(0) };
     let from = target.marked.requested.fetch_offset;
-    // If there is nothing to read, the read does not block.
-    from >= upper(handle, bounds) || handle.reader().is_hot(from)
+    if from >= upper(handle, bounds) { Some(0) } else { handle.reader().hot_bytes_from(from) }
 }
 
 fn upper(handle: &PartitionHandle, bounds: Bounds) -> Offset {
@@ -91,7 +125,11 @@ fn read_all(targets: Vec<Target>, bounds: Bounds, resources: &dyn ReadResources)
         Pass { partitions: Vec::with_capacity(targets.len()), bytes: 0, is_urgent: false };
     let mut totals = Totals::default();
     for target in targets {
-        let room = bounds.bytes_max.saturating_sub(pass.bytes);
+        let room = match bounds.bytes_max.saturating_sub(pass.bytes) {
+            _ if totals.aborted_count >= ABORTED_MAX => 0,
+            room if bounds.is_read_committed => room.min(READ_COMMITTED_BYTES_MAX),
+            room => room,
+        };
         let is_first = pass.bytes == 0;
         let data = match &target.partition {
             Ok(handle) => {
@@ -185,6 +223,7 @@ fn read_one(
         Poll::Pending => data,
         Poll::Ready(Ok(read)) => {
             totals.remote_bytes += read.downloaded_bytes();
+            totals.aborted_count += read.aborted.len();
             totals.is_cut_short |= read.next_offset < readable_end;
             data.aborted_transactions =
                 bounds.is_read_committed.then(|| read.aborted.iter().map(aborted_entry).collect());

@@ -35,6 +35,8 @@ use crate::security::Gate;
 
 /// Memory per partition until the response is written, without its records.
 const PARTITION_BYTES: usize = 1_024;
+/// Memory for an aborted transaction in a response, and for its encoding.
+const ABORTED_BYTES: usize = 33;
 /// The first version with fetch sessions.
 const SESSION_VERSION_MIN: i16 = 7;
 /// The first version whose clients support zstd.
@@ -84,10 +86,11 @@ impl Handler for FetchRequest {
         // rack.
         let held_bytes = partitions.iter().map(bytes_of).sum::<usize>() + 2 * rack.len();
         context.hold_only(&broker.memory, held_bytes);
+        let owner = context.gate.caller.owner();
         let read = |partitions| {
             let targets =
                 find_targets(broker, &context.gate, &session, partitions, is_replica, &rack);
-            read::read(targets, bounds, &broker.remote)
+            read::read(targets, bounds, &broker.remote, &owner)
         };
         let until = WaitUntil { bytes_min, timeout: wait, memory: &broker.memory, held_bytes };
         let outcomes = read_until(context, &session, partitions, read, until).await;
@@ -104,6 +107,12 @@ impl Handler for FetchRequest {
             }
             if version < ZSTD_VERSION_MIN {
                 reject_zstd(&mut data);
+            }
+            let aborted_count = data.aborted_transactions.as_ref().map_or(0, Vec::len);
+            if aborted_count > 0 && context.reserve(broker, aborted_count * ABORTED_BYTES).is_err()
+            {
+                // The next fetch waits for memory, and returns them.
+                drop_records(&mut data);
             }
             let key = &target.marked.key;
             data.partition_index = key.partition;
@@ -133,6 +142,13 @@ impl Handler for FetchRequest {
         let node_endpoints = node_endpoints.collect();
         let responses = by_topic(changed);
         FetchResponse { session_id, responses, node_endpoints, ..FetchResponse::default() }
+    }
+}
+
+fn drop_records(data: &mut PartitionData) {
+    data.records = RecordSet::default();
+    if let Some(aborted) = &mut data.aborted_transactions {
+        *aborted = Vec::new();
     }
 }
 
@@ -306,7 +322,7 @@ async fn read_until<F: Future<Output = read::Pass>>(
         }
         // Records keep their segment files open, so drop them during the wait.
         for result in results.values_mut() {
-            result.data.records = RecordSet::default();
+            drop_records(&mut result.data);
         }
         let began = *wait_began.get_or_insert_with(clock::now);
         let is_timeout = context.remotely(async {
