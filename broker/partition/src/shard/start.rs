@@ -1,6 +1,6 @@
 //! Starts and stops the shards of a data directory.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use thiserror::Error;
@@ -51,6 +51,8 @@ pub struct ShardSettings {
     pub stored_shard_count: u32,
     /// `shard_count` sets the number of shards.
     pub options: ShardOptions,
+    /// How many shards are recovered at once.
+    pub recoveries_max: usize,
     /// The maximum record bytes from clients that wait for one shard.
     pub queue_bytes_max: u64,
     /// The bytes of the producer state of all logs.
@@ -70,7 +72,7 @@ pub struct Shards {
 }
 
 impl Shards {
-    /// Recovers all shards in parallel, and starts their threads.
+    /// Recovers all shards, and starts their threads.
     pub async fn start(mut settings: ShardSettings) -> Result<(Self, Partitions), ShardError> {
         settings.options.shard_count = change_shard_count(&settings).await?;
         let logs = open_all(&settings).await?;
@@ -203,10 +205,12 @@ async fn open_all(settings: &ShardSettings) -> Result<Vec<LogShard<AnyDisk>>, Sh
         let options = settings.options.clone();
         spawn::blocking(move || LogShard::open(disk, ShardId(number), options, clock::wall()))
     };
-    let opening: Vec<_> = (0..settings.options.shard_count).map(open).collect();
+    let mut waiting = (0..settings.options.shard_count).map(open);
+    let mut opening: VecDeque<_> = waiting.by_ref().take(settings.recoveries_max.max(1)).collect();
     let mut shards = Vec::new();
-    for opened in opening {
+    while let Some(opened) = opening.pop_front() {
         let (logs, report) = opened.await?;
+        opening.extend(waiting.next());
         settings.observer.iter().for_each(|observer| observer.on_recovered(&report));
         log_recovery(logs.id(), &report);
         settings.metrics.storage.crc_failed(CrcSource::Disk, report.corrupt.len() as u64);

@@ -71,6 +71,9 @@ use crate::start_error::{JoinError, StartError};
 /// Segments, the indexes of active ones and those of closed ones each get this fraction of the memory.
 const SEGMENT_MEMORY_DIVISOR: usize = 50;
 
+/// The recovery of a shard needs up to twice the size of its journal. All together get half of the memory.
+const RECOVERY_FACTOR: usize = 4;
+
 /// By default, half of the processors run log shards, but at most this many.
 const DEFAULT_SHARDS_MAX: usize = 32;
 
@@ -504,10 +507,14 @@ impl Joined {
         let image = self.metadata.image();
         let cluster_id = ClusterId::parse(image.cluster_id());
         let (broker_epoch, broker_epoch_min) = log_epochs(&image, self.metadata.broker_id());
-        let segment_bytes_max = match config.memory.bytes_max.as_usize() {
+        let memory_bytes = match config.memory.bytes_max.as_usize() {
             0 => usize::MAX,
-            bytes_max => bytes_max / SEGMENT_MEMORY_DIVISOR / self.bound.shard_count as usize,
+            bytes_max => bytes_max,
         };
+        let segment_bytes_max =
+            memory_bytes / SEGMENT_MEMORY_DIVISOR / self.bound.shard_count as usize;
+        let recovery_bytes =
+            config.storage.journal_bytes.as_usize().saturating_mul(RECOVERY_FACTOR);
         let options = ShardOptions {
             shard_count: self.bound.shard_count,
             segments_max: segment_bytes_max / SEGMENT_MEMORY_BYTES,
@@ -536,6 +543,7 @@ impl Joined {
             metadata_lease: Arc::clone(self.metadata.lease()),
             stored_shard_count: data_dir.shard_count(),
             options,
+            recoveries_max: memory_bytes / recovery_bytes.max(1),
             queue_bytes_max: config.memory.shard_queue_bytes_max.0,
             producers: budgets.producers.clone(),
             lag_ms_max: i64::try_from(config.cluster.replica_lag_max_ms.0).unwrap_or(i64::MAX),

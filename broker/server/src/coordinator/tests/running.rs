@@ -97,6 +97,7 @@ pub(in crate::coordinator) async fn start_shards(data_dir: &DataDir) -> (Shards,
             journal_file_bytes: 1 << 20,
             ..ShardOptions::default()
         },
+        recoveries_max: 1,
         queue_bytes_max: 1 << 20,
         producers: Budget::new(u64::MAX),
         lag_ms_max: 30_000,
