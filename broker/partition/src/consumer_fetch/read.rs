@@ -34,11 +34,12 @@ pub struct ReadTurns {
 }
 
 impl ReadTurns {
-    /// Together, the turns leave a quarter of a broker's 64 blocking threads to other work.
+    /// Together, the turns leave a fifth of a broker's 64 blocking threads to other work.
     #[must_use]
     pub fn new(processors: usize) -> Self {
-        let hot = FairSemaphore::new(processors.clamp(2, 16));
-        Self { hot, cold: FairSemaphore::new((4 * processors).clamp(8, 32)) }
+        // A fetch can wait for its owner's other requests while it has a turn, so one is for the others.
+        let turns = |count: usize| FairSemaphore::with_owner_limit(count + 1, count);
+        Self { hot: turns(processors.clamp(2, 16)), cold: turns((4 * processors).clamp(8, 32)) }
     }
 }
 
@@ -109,8 +110,11 @@ pub async fn read(
 /// How much a read may find. `None` if it may wait for the disk.
 fn hot_bytes(target: &Target, bounds: Bounds) -> Option<u64> {
     let Ok(handle) = &target.partition else { return Some(0) };
-    let from = target.marked.requested.fetch_offset;
-    if from >= upper(handle, bounds) { Some(0) } else { handle.reader().hot_bytes_from(from) }
+    let RequestedPartition { fetch_offset, bytes_max, .. } = target.marked.requested;
+    if fetch_offset >= upper(handle, bounds) {
+        return Some(0);
+    }
+    Some(handle.reader().hot_bytes_from(fetch_offset)?.min(u64::try_from(bytes_max).unwrap_or(0)))
 }
 
 fn upper(handle: &PartitionHandle, bounds: Bounds) -> Offset {
