@@ -200,7 +200,7 @@ pub enum ProduceError {
     ProducerMemoryFull,
     /// The log would soon forget an active producer. The batch is not written.
     #[error(
-        "new producers start in the partition too quickly; send the batch again, and reuse producers"
+        "the partition has too many active producers; send the batch again, and reuse producers"
     )]
     TooManyProducers,
     /// The batch was not acknowledged within the request's timeout. It may still be committed

@@ -9,6 +9,7 @@
 //! copied and recovered entries belong to [`Owner::Unknown`].
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use varve_budget::{Budget, Charge, Owner};
 use varve_protocol::vocabulary::{
@@ -48,6 +49,8 @@ struct LogAccounts {
     owners: BTreeMap<Owner, Account>,
     last_id: ProducerAccount,
     eviction_check: Option<EvictionCheck>,
+    /// From the first to the last of consecutive checks that have found a protected producer.
+    crowded: Option<Range<MonotonicMs>>,
 }
 
 #[derive(Debug)]
@@ -189,6 +192,7 @@ impl LogAccounts {
             owners: BTreeMap::new(),
             last_id: ProducerAccount::NONE,
             eviction_check: None,
+            crowded: None,
         }
     }
 
@@ -200,7 +204,8 @@ impl LogAccounts {
     }
 
     /// New producers of a full log wait while the next eviction would remove a protected producer. The
-    /// owner of most of the log waits earlier, so that the remaining room is for the others.
+    /// owner of most of the log waits earlier, so that the remaining room is for the others. If the wait
+    /// outlasts the protection, all producers of the log keep writing. Then it cannot help, and ends.
     fn must_delay<D: Disk>(&mut self, log: &Log<D>, owner: &Owner, now: Now) -> bool {
         if !log.is_producer_eviction_near() {
             self.eviction_check = None;
@@ -217,7 +222,12 @@ impl LogAccounts {
             EvictionCheck { checked_at: now.monotonic, evicts_protected }
         });
         self.eviction_check = Some(check);
+        let recent = |crowded: &Range<_>| now.monotonic - crowded.end < EVICTION_PROTECTION_MS;
+        let since =
+            self.crowded.take().filter(recent).map_or(now.monotonic, |crowded| crowded.start);
+        self.crowded = check.evicts_protected.then_some(since..now.monotonic);
         check.evicts_protected
+            && now.monotonic - since <= EVICTION_PROTECTION_MS + EVICTION_CHECK_INTERVAL_MS
     }
 }
 

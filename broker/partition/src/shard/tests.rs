@@ -684,3 +684,17 @@ fn no_flood_of_producers_evicts_an_active_one() {
         assert_eq!(world.send_as("ann", 0, 0), "7:[0]");
     }
 }
+
+#[test]
+fn a_log_whose_producers_all_keep_writing_admits_new_ones_after_two_minutes() {
+    let mut world = TestShard::open(SimDisk::new(1));
+    world.create(0, LogConfig { producers_max: 32, ..LogConfig::default() });
+    let rejected = format!("7:[{}]", ProduceError::TooManyProducers);
+    for sequence in 0..4 {
+        for producer in 0..31 {
+            world.send_as("ann", producer, sequence);
+        }
+        assert_eq!(world.send_as("ann", 31, 0) == rejected, sequence < 3);
+        world.now_ms += 50_000;
+    }
+}
