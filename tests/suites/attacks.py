@@ -38,10 +38,12 @@ def prepare(cluster):
     cluster.create_topic("news", NEWS_PARTITIONS)
     cluster.create_topic("bulk", 3, *retention)
     cluster.create_topic("table", 1, "cleanup.policy=compact", "segment.ms=1000", "min.cleanable.dirty.ratio=0")
+    cluster.create_topic("tiny", 1, "segment.ms=1")
     cluster.create_user("hoarder", "--consume", "news")
     cluster.create_user("consumer", "--consume", "news")
     cluster.varve("security", "acl", "allow", "consumer", "describe-configs", "group:consumer.*")
-    cluster.create_user("producer", "--produce", "news", "--produce", "bulk", "--produce", "table", "--transactions")
+    cluster.create_user("producer", "--produce", "news", "--produce", "bulk", "--produce", "table", "--produce", "tiny",
+                        "--transactions")
     # Only a quota limits how fast a user fills the disk. The other users have none.
     cluster.create_user("limited", "--consume", "news", "--produce", "bulk")
     cluster.varve("security", "quota", "set", "user=limited", "producer_byte_rate=1MiB")
@@ -125,6 +127,18 @@ def abandoned_fetch_sessions(client, _):
     request = wire.frame(1, 7, limits + new_session + array([string("news") + partitions]) + array([]))
     for id in itertools.cycle(client.cluster.ports):
         yield client.broker(id).call(request).skip(4).int16()
+
+
+@attack("hoarder", threads=90, pause_seconds=15)
+def large_unread_fetches(client, index):
+    """The broker verifies all tiny batches of `short_lived_producers`."""
+    partitions = array([int32(partition) + int64(0) + int32(MIB) for partition in range(NEWS_PARTITIONS)])
+    read_committed = int8(1)
+    limits = int32(-1) + int32(0) + int32(0) + int32(55 * MIB) + read_committed
+    connection = client.broker(index % 3 + 1)
+    connection.send(wire.frame(1, 4, limits + array([string("news") + partitions])))
+    connection.read(4)
+    yield 0
 
 
 @attack("consumer")
@@ -227,6 +241,11 @@ def batches_with_many_headers():
 @attack("producer", pause_seconds=3)
 def many_headers_in_a_compacted_topic(client, _):
     yield from produce_in_turn(client, "table", 0, batches_with_many_headers())
+
+
+@attack("producer", pause_seconds=0.02)
+def tiny_segments(client, _):
+    yield from produce_in_turn(client, "tiny", 0, [wire.batch([wire.record(b"")])])
 
 
 def produce_in_turn(client, topic, partition, batches):
