@@ -18,7 +18,7 @@ use super::session::{MarkedPartition, RequestedPartition};
 use crate::reader::{PartitionReader, ReadRequest, ReadResources};
 use crate::shard::{PartitionHandle, ReplicaRole};
 
-/// Verifying this much takes a network worker up to half a millisecond.
+/// A network worker verifies this much itself, or one larger batch.
 const INLINE_BYTES_MAX: u64 = 512 << 10;
 /// Limits the aborted transactions that one read lists. Consumers ask for 1 MiB by default.
 const READ_COMMITTED_BYTES_MAX: usize = 8 << 20;

@@ -50,7 +50,7 @@ struct LogAccounts {
     last_id: ProducerAccount,
     eviction_check: Option<EvictionCheck>,
     /// From the first to the last of consecutive checks that have found a protected producer.
-    crowded: Option<Range<MonotonicMs>>,
+    delay_period: Option<Range<MonotonicMs>>,
 }
 
 #[derive(Debug)]
@@ -192,7 +192,7 @@ impl LogAccounts {
             owners: BTreeMap::new(),
             last_id: ProducerAccount::NONE,
             eviction_check: None,
-            crowded: None,
+            delay_period: None,
         }
     }
 
@@ -204,8 +204,8 @@ impl LogAccounts {
     }
 
     /// New producers of a full log wait while the next eviction would remove a protected producer. The
-    /// owner of most of the log waits earlier, so that the remaining room is for the others. If the wait
-    /// outlasts the protection, all producers of the log keep writing. Then it cannot help, and ends.
+    /// owner of most of the log waits earlier, so that the remaining room is for the others. The wait ends
+    /// after [`EVICTION_PROTECTION_MS`], because the oldest producers are then still writing.
     fn must_delay<D: Disk>(&mut self, log: &Log<D>, owner: &Owner, now: Now) -> bool {
         if !log.is_producer_eviction_near() {
             self.eviction_check = None;
@@ -222,10 +222,10 @@ impl LogAccounts {
             EvictionCheck { checked_at: now.monotonic, evicts_protected }
         });
         self.eviction_check = Some(check);
-        let recent = |crowded: &Range<_>| now.monotonic - crowded.end < EVICTION_PROTECTION_MS;
+        let recent = |period: &Range<_>| now.monotonic - period.end < EVICTION_PROTECTION_MS;
         let since =
-            self.crowded.take().filter(recent).map_or(now.monotonic, |crowded| crowded.start);
-        self.crowded = check.evicts_protected.then_some(since..now.monotonic);
+            self.delay_period.take().filter(recent).map_or(now.monotonic, |period| period.start);
+        self.delay_period = check.evicts_protected.then_some(since..now.monotonic);
         check.evicts_protected
             && now.monotonic - since <= EVICTION_PROTECTION_MS + EVICTION_CHECK_INTERVAL_MS
     }

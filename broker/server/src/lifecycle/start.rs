@@ -71,7 +71,7 @@ use crate::start_error::{JoinError, StartError};
 /// Segments, the indexes of active ones and those of closed ones each get this fraction of the memory.
 const SEGMENT_MEMORY_DIVISOR: usize = 50;
 
-/// The recovery of a shard needs up to twice the size of its journal. All together get half of the memory.
+/// A shard's recovery needs up to twice the size of its journal, and all recoveries get half of the memory.
 const RECOVERY_FACTOR: usize = 4;
 
 /// By default, half of the processors run log shards, but at most this many.

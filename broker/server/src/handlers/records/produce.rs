@@ -419,7 +419,7 @@ fn warn_of_limit(
 ) {
     if let Some(suppressed) = broker.produce_log_limit.check(&code, clock::monotonic()) {
         let owner = context.gate.caller.owner();
-        tracing::warn!(topic, %owner, %reason, suppressed, "rejected a batch because of a limit");
+        tracing::warn!(topic, %owner, ?code, %reason, suppressed, "produced batch rejected");
     }
 }
 
