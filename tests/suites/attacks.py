@@ -40,6 +40,7 @@ def prepare(cluster):
     cluster.create_topic("table", 1, "cleanup.policy=compact", "segment.ms=1000", "min.cleanable.dirty.ratio=0")
     cluster.create_topic("tiny", 1, "segment.ms=1")
     cluster.create_user("hoarder", "--consume", "news")
+    cluster.create_user("worker", "--consume", "news")
     cluster.create_user("consumer", "--consume", "news")
     cluster.varve("security", "acl", "allow", "consumer", "describe-configs", "group:consumer.*")
     cluster.create_user("producer", "--produce", "news", "--produce", "bulk", "--produce", "table", "--produce", "tiny",
@@ -139,6 +140,19 @@ def large_unread_fetches(client, index):
     connection.send(wire.frame(1, 4, limits + array([string("news") + partitions])))
     connection.read(4)
     yield 0
+
+
+@attack("worker", pause_seconds=0.2)
+def share_groups_that_never_acknowledge(client, _):
+    """The groups acquire the tiny batches of `short_lived_producers`, each fetch as another member."""
+    topic_id = client.topic_id("news")
+    leaders = client.leaders("news")
+    for index, id in itertools.cycle(itertools.product(range(20), client.cluster.ports)):
+        group = f"worker.{index}"
+        client.coordinator(group).call(wire.share_group_join(group, "member", "news"))
+        partitions = [partition for partition, leader in leaders.items() if leader == id]
+        request = wire.share_fetch(group, str(uuid.uuid4()), topic_id, partitions)
+        yield client.broker(id).call(request).skip(5).int16()
 
 
 @attack("consumer")

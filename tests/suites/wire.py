@@ -77,6 +77,12 @@ class Client:
                 response.skip(4 * response.int32())
         return leaders
 
+    def topic_id(self, topic):
+        name = compact_string(topic)
+        body = compact_array([bytes(16) + name + NO_TAGS]) + bytes(3)
+        data = self.any_broker().call(flexible_frame(3, 10, body)).data
+        return Response(data).skip(data.index(name) + len(name)).take(16)
+
     def close(self):
         while self.connections:
             self.connections.popitem()[1].close()
@@ -288,6 +294,20 @@ def sync_group(group, joined, assignments):
 
 def leave_group(group, member="", instance=None):
     return frame(13, 3, string(group) + array([string(member) + string(instance)]))
+
+
+def share_group_join(group, member, topic):
+    body = compact_string(group) + compact_string(member) + int32(0) + COMPACT_NULL
+    return flexible_frame(76, 1, body + compact_array([compact_string(topic)]))
+
+
+def share_fetch(group, member, topic_id, partitions):
+    """Opens a session, and waits up to 100 ms for up to 100,000 records."""
+    limits = int32(100) + int32(1) + int32(1 << 20) + int32(100_000) * 2
+    entries = compact_array([int32(partition) + compact_array([]) + NO_TAGS for partition in partitions])
+    topics = compact_array([topic_id + entries + NO_TAGS])
+    body = compact_string(group) + compact_string(member) + int32(0) + limits + topics + compact_array([])
+    return flexible_frame(78, 1, body)
 
 
 def offset_commit(group, topic, offsets, member="", epoch=-1):

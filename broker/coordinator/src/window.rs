@@ -26,6 +26,9 @@ use varve_protocol::messages::store_windows::{StoredWindow, UnfinishedRecords};
 use varve_protocol::vocabulary::MonotonicMs;
 use varve_sabotage::{self as sabotage, Sabotage};
 
+/// The estimated memory of a run of records in one state, without the name of its holder.
+const RUN_BYTES: u64 = 112;
+
 /// Who holds a lock: one member of one user.
 pub type Holder = Arc<str>;
 
@@ -147,6 +150,16 @@ impl Window {
     #[must_use]
     pub fn version(&self) -> i64 {
         self.version
+    }
+
+    /// The estimated memory. Members choose it, because each record can have its own state.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        let sizes = self.unfinished.values().map(|run| match &run.state {
+            State::Acquired { holder, .. } => RUN_BYTES + holder.len() as u64,
+            State::Available { .. } | State::Failed(_) => RUN_BYTES,
+        });
+        sizes.sum()
     }
 
     /// What the next leader needs. A running delivery does not count.
@@ -336,6 +349,7 @@ impl Window {
         run.state =
             State::Acquired { holder: Arc::clone(holder), until: at.now.after(at.rules.lock_ms) };
         let delivery_count = run.delivery_count;
+        self.merge_at(offsets.start);
         let last_offset = offsets.end - 1;
         match acquired.last_mut().filter(|last| {
             (last.last_offset + 1, last.delivery_count) == (offsets.start, delivery_count)
@@ -456,6 +470,18 @@ impl Window {
             let rest = run.clone();
             run.end = offset;
             self.unfinished.insert(offset, rest);
+        }
+    }
+
+    /// Joins the runs before and from `offset` if their state is equal.
+    fn merge_at(&mut self, offset: i64) {
+        let mut runs = self.unfinished.range_mut(..=offset).rev();
+        if let (Some((first, run)), Some((_, before))) = (runs.next(), runs.next())
+            && (*first, before.end) == (offset, offset)
+            && (before.delivery_count, &before.state) == (run.delivery_count, &run.state)
+        {
+            before.end = run.end;
+            self.unfinished.remove(&offset);
         }
     }
 }

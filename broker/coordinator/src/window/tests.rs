@@ -91,6 +91,16 @@ fn unfinished_records_are_limited() {
     assert_eq!(queue.offsets("b", 100), [0; 0]);
 }
 
+/// Regression: each acquired batch had its own state, and the memory was not reported.
+#[test]
+fn the_memory_follows_the_number_of_states() {
+    let mut queue = Queue::new(0, 100);
+    assert_eq!(queue.offsets("a", 100).len(), 20);
+    assert_eq!(queue.window.memory_bytes(), RUN_BYTES + 1);
+    queue.acknowledge("a", 5..6, AcknowledgeType::Release).unwrap();
+    assert_eq!(queue.window.memory_bytes(), 3 * RUN_BYTES + 2);
+}
+
 #[test]
 fn the_wait_between_deliveries_doubles() {
     let mut queue = Queue::new(0, 1);

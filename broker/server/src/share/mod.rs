@@ -7,6 +7,7 @@
 //!                                   └──► the group's coordinator, which stores the window
 //! ```
 
+mod charge;
 mod context;
 mod dead_letters;
 mod partition;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use varve_budget::Owner;
+use varve_budget::{OverBudget, Owner};
 use varve_coordinator::window::{
     FailedRecords, Failure, Holder, Moment, Read, Window, WindowRules,
 };
@@ -28,6 +28,7 @@ use varve_runtime::{clock, random, spawn};
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::ReadError;
 
+use super::charge::PartitionCharge;
 use super::context::ShareContext;
 use super::dead_letters::{self, Source};
 use super::read;
@@ -63,8 +64,10 @@ pub(crate) struct SharePartition {
 
 #[derive(Debug, Default)]
 struct State {
-    /// `None` until the coordinator has returned it.
+    /// `None` until the coordinator has returned it, and after the end.
     window: Option<Window>,
+    /// Invariant: covers `window`. `None` after the end.
+    charge: Option<PartitionCharge>,
     /// The number of the newest state. Invariant: at least `stored`.
     version: i64,
     stored: i64,
@@ -74,6 +77,23 @@ struct State {
     sessions: usize,
     /// Why it has ended. The next fetch opens it again.
     end: Option<ErrorCode>,
+}
+
+impl State {
+    /// Frees the memory at once, because sessions can refer to the partition for long.
+    fn end(&mut self, reason: ErrorCode) {
+        self.end.get_or_insert(reason);
+        self.window = None;
+        self.charge = None;
+    }
+
+    /// Charges the window, or ends the partition if the owner gets no more memory. That is like a
+    /// failover: members lose their locks and unconfirmed acknowledgements, and fetch again.
+    fn charge_window(&mut self) -> Result<(), OverBudget> {
+        let bytes = self.window.as_ref().map_or(0, Window::memory_bytes);
+        let charged = self.charge.as_mut().map_or(Err(OverBudget), |charge| charge.resize(bytes));
+        charged.inspect_err(|OverBudget| self.end(ErrorCode::NotLeaderOrFollower))
+    }
 }
 
 /// What a fetch still takes.
@@ -110,17 +130,23 @@ impl SharePartition {
     pub(super) fn new(
         context: Arc<ShareContext>,
         group: Arc<str>,
-        owner: Owner,
+        charge: PartitionCharge,
         log: PartitionHandle,
     ) -> Self {
         let leader_epoch = log.leader_epoch();
-        let state = Mutex::new(State { sessions: 1, ..State::default() });
+        let owner = charge.owner().clone();
+        let state = Mutex::new(State { sessions: 1, charge: Some(charge), ..State::default() });
         let (changed, available, reading) = Default::default();
         Self { context, group, owner, log, leader_epoch, state, changed, available, reading }
     }
 
     pub(crate) fn log(&self) -> &PartitionHandle {
         &self.log
+    }
+
+    /// Whom its memory is charged to.
+    pub(super) fn owner(&self) -> &Owner {
+        &self.owner
     }
 
     /// Reports the next change of the log or the window.
@@ -138,7 +164,7 @@ impl SharePartition {
     }
 
     pub(super) fn end(&self, reason: ErrorCode) {
-        self.state.lock().end.get_or_insert(reason);
+        self.state.lock().end(reason);
         self.changed.notify_waiters();
         self.available.wake();
     }
@@ -185,8 +211,8 @@ impl SharePartition {
         {
             return Err(ErrorCode::InvalidRecordState);
         }
-        self.update(|window, at| window.acknowledge(at, holder, acknowledgements))
-            .ok_or(ErrorCode::InvalidRecordState)??;
+        let applied = self.update(|window, at| window.acknowledge(at, holder, acknowledgements));
+        applied.ok_or_else(|| self.state.lock().end.unwrap_or(ErrorCode::InvalidRecordState))??;
         Ok(StoredVersion(Arc::clone(self), self.state.lock().version))
     }
 
@@ -296,7 +322,8 @@ impl SharePartition {
         }
     }
 
-    /// Passes the time and then an input to the window. `None` if it is not open.
+    /// Passes the time and then an input to the window. `None` if it is not open, or has ended
+    /// because the result did not fit.
     fn update<T>(&self, input: impl FnOnce(&mut Window, Moment) -> T) -> Option<T> {
         let rules = WindowRules::of(self.context.metadata.load().group_values(&self.group));
         let mut state = self.state.lock();
@@ -309,13 +336,15 @@ impl SharePartition {
         let version = window.version();
         window.on_tick(at, self.log.first_offset().0);
         let result = input(window, at);
-        if window.version() != version {
+        let has_changed = window.version() != version;
+        let fits = state.charge_window().is_ok();
+        if has_changed || !fits {
             state.version += 1;
             drop(state);
             self.changed.notify_waiters();
             self.available.wake();
         }
-        Some(result)
+        fits.then_some(result)
     }
 
     async fn until<T>(&self, mut reached: impl FnMut(&mut State) -> Option<T>) -> T {
@@ -341,7 +370,7 @@ impl SharePartition {
                 && state.stored == state.version
                 && !state.window.as_ref().is_none_or(is_busy)
             {
-                state.end.get_or_insert(ErrorCode::NotLeaderOrFollower);
+                state.end(ErrorCode::NotLeaderOrFollower);
             }
             state.end
         });
@@ -369,6 +398,7 @@ impl SharePartition {
             let mut state = self.state.lock();
             state.window =
                 Some(Window::restored(&stored, self.log.log_end().0, clock::monotonic()));
+            state.charge_window().map_err(|OverBudget| ErrorCode::NotLeaderOrFollower)?;
             state.version = is_new.into();
             state.required = is_new.into();
         }

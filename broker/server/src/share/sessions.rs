@@ -24,6 +24,7 @@ use varve_protocol::messages::share_fetch::AcknowledgeType;
 use varve_protocol::vocabulary::TopicIdPartition;
 use varve_runtime::spawn::Tasks;
 
+use super::charge::PartitionCharge;
 use super::context::ShareContext;
 use super::partition::{SharePartition, StoredVersion};
 use crate::budgets::StateBudgets;
@@ -39,8 +40,6 @@ const RESUMED_MAX: usize = 1_000;
 /// The estimated memory of a session without its names, and of each partition in it.
 const SESSION_BYTES: u64 = 1_024;
 const ENTRY_BYTES: u64 = 64;
-/// The estimated memory of a running [`SharePartition`] with its task, without the group's name.
-const PARTITION_BYTES: u64 = 4_096;
 
 /// A group and a partition.
 type Key = (Arc<str>, TopicIdPartition);
@@ -173,15 +172,14 @@ impl ShareLeader {
         table: &mut Table,
         key: Key,
         log: PartitionHandle,
-        charge: Charge,
+        charge: PartitionCharge,
     ) -> Arc<SharePartition> {
         let context = Arc::clone(&self.context);
-        let partition =
-            Arc::new(SharePartition::new(context, Arc::clone(&key.0), charge.owner().clone(), log));
+        let partition = Arc::new(SharePartition::new(context, Arc::clone(&key.0), charge, log));
         table.partitions.insert(key.clone(), Arc::clone(&partition));
         table.tasks.as_mut().expect("no partition starts after the shutdown").spawn_critical(
             "share partition",
-            run(Arc::downgrade(&self.table), key, Arc::clone(&partition), charge),
+            run(Arc::downgrade(&self.table), key, Arc::clone(&partition)),
         );
         partition
     }
@@ -217,7 +215,7 @@ impl ShareLeader {
         {
             let key: Key = (window.group_id.as_str().into(), log.partition());
             if table.partitions.get(&key).is_none_or(|partition| partition.check().is_err()) {
-                let charge = table.byte_budget.hold(&Owner::Unknown, partition_bytes(&key.0));
+                let charge = PartitionCharge::new(&table.byte_budget, &Owner::Unknown, &key.0);
                 self.start(&mut table, key, log, charge).remove_session();
             }
         }
@@ -367,11 +365,11 @@ impl Table {
     }
 
     /// Charges a partition that a session starts. `None` if its owner gets no more memory.
-    fn charge_partition(&mut self, id: &SessionId) -> Option<Charge> {
+    fn charge_partition(&mut self, id: &SessionId) -> Option<PartitionCharge> {
         let owner = self.sessions.get(id)?.count.owner().clone();
-        let bytes = partition_bytes(&id.group);
+        let bytes = PartitionCharge::bytes_min(&id.group);
         self.make_room(&self.byte_budget.clone(), &owner, bytes).ok()?;
-        Some(self.byte_budget.hold(&owner, bytes))
+        Some(PartitionCharge::new(&self.byte_budget, &owner, &id.group))
     }
 
     /// Ends the sessions of an owner whose connections are closed.
@@ -386,9 +384,13 @@ impl Table {
         }
     }
 
-    /// Ends sessions of larger owners, those with the most partitions first, until `budget` has
-    /// room for `amount`.
+    /// Ends sessions of larger owners, those with the most partitions first, and then their
+    /// partitions, until `budget` has room for `amount`.
     fn make_room(&mut self, budget: &Budget, owner: &Owner, amount: u64) -> Result<(), ErrorCode> {
+        // A partition can end meanwhile, so each loop must compare the current amounts.
+        let must_yield = |larger: &Owner| {
+            !budget.has_room(amount) && budget.held_by(larger) > budget.held_by(owner) + amount
+        };
         while !budget.has_room(amount) {
             let larger =
                 budget.larger_owner(owner, amount).ok_or(ErrorCode::ShareSessionLimitReached)?;
@@ -397,13 +399,19 @@ impl Table {
             let mut owned: Vec<(usize, SessionId)> =
                 owned.map(|(id, session)| (session.partitions.len(), id.clone())).collect();
             if owned.is_empty() {
-                // The larger owner has only partitions, which end soon after their last session.
-                return Err(ErrorCode::ShareSessionLimitReached);
+                // A partition outlives its sessions for as long as the group's backoff lasts.
+                let owned =
+                    self.partitions.values().filter(|partition| *partition.owner() == larger);
+                let held = budget.held_by(&larger);
+                for partition in owned.take_while(|_| must_yield(&larger)) {
+                    partition.end(ErrorCode::NotLeaderOrFollower);
+                }
+                if budget.held_by(&larger) >= held {
+                    return Err(ErrorCode::ShareSessionLimitReached);
+                }
             }
             owned.sort_by_key(|(partition_count, _)| *partition_count);
-            // A partition can end meanwhile, so both loops must compare the current amounts.
-            while !budget.has_room(amount)
-                && budget.held_by(&larger) > budget.held_by(owner) + amount
+            while must_yield(&larger)
                 && let Some((_, id)) = owned.pop()
             {
                 self.close(&id);
@@ -451,13 +459,8 @@ impl Table {
     }
 }
 
-fn partition_bytes(group: &str) -> u64 {
-    PARTITION_BYTES + group.len() as u64
-}
-
-async fn run(table: Weak<Mutex<Table>>, key: Key, partition: Arc<SharePartition>, charge: Charge) {
+async fn run(table: Weak<Mutex<Table>>, key: Key, partition: Arc<SharePartition>) {
     partition.run().await;
-    drop(charge);
     let Some(table) = table.upgrade() else { return };
     let partitions = &mut table.lock().partitions;
     if partitions.get(&key).is_some_and(|current| Arc::ptr_eq(current, &partition)) {
@@ -516,7 +519,8 @@ mod tests {
     #[tokio::test]
     async fn running_partitions_are_charged() {
         let id = |user| SessionId::new("group", user, "a");
-        let bytes_max = 3 * id("User:bob").session_bytes(1) + 2 * partition_bytes("group");
+        let bytes_max =
+            3 * id("User:bob").session_bytes(1) + 2 * PartitionCharge::bytes_min("group");
         let mut table = Table::new(Budget::new(100), Budget::new(bytes_max));
         assert!(open(&mut table, "User:bob", "a", 1));
         let charges = [(); 3].map(|()| table.charge_partition(&id("User:bob")));
