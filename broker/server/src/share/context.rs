@@ -18,6 +18,7 @@ use varve_protocol::messages::{AppendDeadLettersRequest, StoreWindowsRequest};
 use varve_protocol::records::{ValidationLimits, patch_create_time, validate_batch};
 use varve_protocol::vocabulary::{Acks, BrokerId, PartitionIndex, TopicIdPartition};
 use varve_protocol::wire::Request;
+use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::metrics::Metrics;
 use varve_storage::AppendOrigin;
 
@@ -27,12 +28,17 @@ use crate::remote::RemoteStorage;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const UPDATES_MAX: usize = 256;
+/// The batches of dead letters that are read, built or written at once, and those of one owner.
+const DEAD_LETTER_BATCHES_MAX: usize = 4;
+const OWNER_DEAD_LETTER_BATCHES_MAX: usize = 2;
 
 #[derive(Debug)]
 pub(crate) struct ShareContext {
     pub(super) metadata: MetadataHandle,
     pub(super) metrics: Arc<Metrics>,
     pub(super) remote: Arc<RemoteStorage>,
+    /// Held for as long as a batch of dead letters or its records are in memory.
+    pub(super) dead_letter_turns: FairSemaphore,
     partitions: Partitions,
     groups: GroupCoordinator,
     /// `None` in a cluster of one broker.
@@ -59,7 +65,10 @@ impl ShareContext {
         metrics: Arc<Metrics>,
         remote: Arc<RemoteStorage>,
     ) -> Self {
-        Self { metadata, metrics, partitions, groups, peers, remote, remotes: Mutex::default() }
+        let dead_letter_turns =
+            FairSemaphore::with_owner_limit(DEAD_LETTER_BATCHES_MAX, OWNER_DEAD_LETTER_BATCHES_MAX);
+        let remotes = Mutex::default();
+        Self { metadata, metrics, remote, dead_letter_turns, partitions, groups, peers, remotes }
     }
 
     /// Like [`GroupCoordinator::update_window`], on whichever broker coordinates the group.

@@ -617,6 +617,7 @@ impl SharePartition {
         if !is_enabled {
             return Err("the topic lacks errors.deadletterqueue.group.enable=true".to_owned());
         }
+        let _turn = self.context.dead_letter_turns.acquire(&self.owner).await;
         let first = Offset(failed[0].offsets.start).max(self.log.first_offset());
         *from = failed[0].offsets.start + 1;
         let originals = match copies_records {
