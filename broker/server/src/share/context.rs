@@ -29,7 +29,7 @@ use crate::remote::RemoteStorage;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const UPDATES_MAX: usize = 256;
 /// The batches of dead letters that are read, built or written at once, and those of one owner.
-const DEAD_LETTER_BATCHES_MAX: usize = 4;
+const DEAD_LETTER_BATCHES_MAX: usize = 8;
 const OWNER_DEAD_LETTER_BATCHES_MAX: usize = 2;
 
 #[derive(Debug)]

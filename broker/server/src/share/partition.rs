@@ -514,6 +514,10 @@ impl SharePartition {
         loop {
             self.until(|state| state.window.as_ref()?.failed().next()).await;
             let failed = self.next_failed(from);
+            if failed.is_empty() {
+                // The partition has ended in the meantime.
+                continue;
+            }
             let image = self.context.metadata.image();
             let topic = image.group_values(group).text("errors.deadletterqueue.topic.name");
             if topic.is_empty() || sabotage::is_on(Sabotage::SkipDeadLetters) {
