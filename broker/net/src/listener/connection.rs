@@ -536,6 +536,8 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         self.muted_until =
             self.muted_until.max(service.muted_until(self.session).map(Instant::from));
         let ends_with_peer = matches!(handled, Handled::Waiting(_));
+        // Its response is small, and the connection has no share yet. So it must not wait for others.
+        let is_login = !self.ticket.is_logged_in();
         let wait = |pending, is_blocking, permit| Waiting {
             pending,
             api_key,
@@ -543,7 +545,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             bytes: length,
             is_blocking,
             ends_with_peer,
-            has_begun: false,
+            has_begun: is_login,
             _permit: permit,
         };
         match handled {

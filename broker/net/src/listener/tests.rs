@@ -383,6 +383,34 @@ fn slow_responses_are_dropped_while_reads_of_the_bucket_wait() {
     });
 }
 
+/// Regression: the unread responses of one user delayed the logins of all others.
+#[test]
+fn a_login_does_not_wait_for_the_memory_for_responses() {
+    struct BeforeLogin;
+
+    impl Service for BeforeLogin {
+        type State = ();
+
+        fn open(&self, _: &Peer, _: PeerCertificate) {}
+
+        fn owner(&self, _: &Peer, (): &()) -> Option<Owner> {
+            None
+        }
+
+        fn call(&self, peer: &Peer, (): &mut (), frame: Bytes) -> Handled {
+            Echo.call(peer, &mut (), frame)
+        }
+    }
+
+    let memory = memory(1 << 20, 1 << 20);
+    let _unread = memory.responses.hold(2 << 20);
+    with_service(BeforeLogin, limits(), memory, |address| {
+        let mut stream = connect(address);
+        stream.write_all(&frame(1, 100)).unwrap();
+        expect(&mut stream, &frame(1, 100));
+    });
+}
+
 #[test]
 fn connections_beyond_the_limit_are_rejected() {
     with_server(ServerLimits { idle: Duration::from_secs(3_600), ..limits() }, |address| {
