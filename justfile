@@ -51,6 +51,11 @@ bench *filter:
 compare *options: release
     cargo run --release -p varve-benches --features compare -- compare {{options}}
 
+# Needs root, 12 GiB of memory, FUSE, loop devices, iptables and the headers of OpenSSL
+# Measures three brokers on emulated cloud volumes: rates, latencies, and the bytes that the volumes write
+cloud *options: release
+    cargo run --release -p varve-benches --features compare -- cloud {{options}}
+
 # Runs two varve programs at the same time under the same loads, and prints the ratio of their processor times
 compare-builds old new *options:
     cargo run --release -p varve-benches -- compare-builds {{quote(old)}} {{quote(new)}} {{options}}

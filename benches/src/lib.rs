@@ -3,6 +3,8 @@
 
 pub mod brokers;
 #[cfg(feature = "compare")]
+pub mod cloud;
+#[cfg(feature = "compare")]
 pub mod compare;
 pub mod compare_builds;
 #[cfg(feature = "compare-clients")]

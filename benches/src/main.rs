@@ -16,6 +16,16 @@ use varve_benches::{
 #[command(name = "measure", args_override_self = true)]
 enum Measurement {
     #[cfg(feature = "compare")]
+    Cloud(varve_benches::cloud::Options),
+    /// Emulates one volume of `cloud` in this process.
+    #[cfg(feature = "compare")]
+    #[command(hide = true)]
+    CloudDisk {
+        folder: std::path::PathBuf,
+        #[command(flatten)]
+        limits: varve_benches::cloud::disk::Limits,
+    },
+    #[cfg(feature = "compare")]
     Compare(varve_benches::compare::Arguments),
     CompareBuilds(compare_builds::Options),
     #[cfg(feature = "compare-clients")]
@@ -38,6 +48,12 @@ enum Measurement {
 
 fn main() -> ExitCode {
     let result = match Measurement::parse() {
+        #[cfg(feature = "compare")]
+        Measurement::Cloud(options) => varve_benches::cloud::run(&options),
+        #[cfg(feature = "compare")]
+        Measurement::CloudDisk { folder, limits } => {
+            varve_benches::cloud::disk::serve(&folder, limits)
+        }
         #[cfg(feature = "compare")]
         Measurement::Compare(arguments) => varve_benches::compare::run(arguments),
         Measurement::CompareBuilds(options) => compare_builds::run(&options),

@@ -66,7 +66,7 @@ pub(crate) fn measure(
 
 /// Removes all files below `folder` from the page cache, as if they had not been read for a long
 /// time.
-fn evict(folder: &Path) -> Result<(), Failure> {
+pub(crate) fn evict(folder: &Path) -> Result<(), Failure> {
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
         if path.is_dir() {

@@ -44,6 +44,10 @@ pub(crate) struct Produce<'a> {
     pub(crate) buffer_kib: u32,
     /// How long each transaction is open. `None` means without transactions.
     pub(crate) transaction: Option<Duration>,
+    /// Whether each record has a new key.
+    pub(crate) has_keys: bool,
+    /// Further properties of the producer. They take precedence.
+    pub(crate) properties: &'a [(&'a str, &'a str)],
 }
 impl<'a> Produce<'a> {
     /// An idempotent producer that sends records of 1 KiB as fast as possible.
@@ -61,6 +65,8 @@ impl<'a> Produce<'a> {
             records_max: u64::MAX,
             buffer_kib: BUFFER_KIB,
             transaction: None,
+            has_keys: false,
+            properties: &[],
         }
     }
 }
@@ -162,6 +168,9 @@ fn producer_config(work: &Produce<'_>) -> ClientConfig {
     if work.transaction.is_some() {
         config.set("transactional.id", format!("compare-{}", std::process::id()));
     }
+    for (key, value) in work.properties {
+        config.set(*key, *value);
+    }
     config
 }
 
@@ -204,8 +213,11 @@ where
         let from = (sent as usize * 65_528) % (16 << 20);
         let due_us = due.as_micros() as u64;
         let payload = stamp(due_us, &mut noise[from..from + work.record_bytes]);
-        let record: BaseRecord<'_, [u8], [u8], usize> =
-            BaseRecord::with_opaque_to(work.topic, due_us as usize).payload(&*payload);
+        let key = sent.to_be_bytes();
+        let record: BaseRecord<'_, [u8], [u8], usize> = BaseRecord {
+            key: work.has_keys.then_some(&key[..]),
+            ..BaseRecord::with_opaque_to(work.topic, due_us as usize).payload(&*payload)
+        };
         match producer.send(record) {
             Ok(()) => sent += 1,
             Err((error, _)) if error.rdkafka_error_code() == Some(RDKafkaErrorCode::QueueFull) => {

@@ -11,10 +11,10 @@
 )]
 
 mod arguments;
-mod catch_up;
+pub(crate) mod catch_up;
 mod failover;
 mod groups;
-mod load;
+pub(crate) mod load;
 mod machine;
 mod members;
 mod page;
