@@ -12,7 +12,8 @@ pub struct Varve {
     binary: PathBuf,
     folder: PathBuf,
     nodes: u16,
-    settings: Vec<String>,
+    /// Further arguments of `varve dev`.
+    arguments: Vec<String>,
     port: u16,
     bootstrap: String,
     child: Option<Child>,
@@ -36,12 +37,11 @@ impl Varve {
         std::fs::create_dir_all(&folder)?;
         let binary = binary.canonicalize()?;
         let bootstrap = addresses(port, nodes);
-        let settings = Vec::new();
         Ok(Varve {
             binary,
             folder,
             nodes,
-            settings,
+            arguments: Vec::new(),
             port,
             bootstrap,
             child: None,
@@ -53,7 +53,14 @@ impl Varve {
     /// Changes the configuration of all brokers. Each setting is `KEY=VALUE`.
     #[must_use]
     pub fn with_settings(mut self, settings: &[String]) -> Varve {
-        self.settings = settings.to_vec();
+        self.arguments.extend(settings.iter().map(|setting| format!("--set={setting}")));
+        self
+    }
+
+    /// Chooses the transport between the brokers: `tcp`, `tls` or `quic`.
+    #[must_use]
+    pub fn with_internal_transport(mut self, transport: &str) -> Varve {
+        self.arguments.push(format!("--internal-transport={transport}"));
         self
     }
 
@@ -130,7 +137,7 @@ impl Brokers for Varve {
             command.arg(format!("--set=memory.bytes_max={}", limit.bytes()));
         }
         let child = command
-            .args(self.settings.iter().map(|setting| format!("--set={setting}")))
+            .args(&self.arguments)
             .args(["--port", &self.port.to_string()])
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)

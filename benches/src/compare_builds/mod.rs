@@ -7,6 +7,7 @@ mod load;
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use clap::builder::PossibleValuesParser;
 use clap::value_parser;
 use varve_client::{Client, ConfigChange, ConfigResource};
 use varve_harness::runtime::block_on;
@@ -36,6 +37,13 @@ pub struct Options {
     /// Scales the rate of all loads.
     #[arg(long, default_value_t = 100, value_parser = value_parser!(u32).range(1..=10_000))]
     rate_percent: u32,
+    /// The loads to run, with commas between them. By default all.
+    #[arg(long, value_delimiter = ',')]
+    #[arg(value_parser = PossibleValuesParser::new(LOADS.map(|load| load.name)))]
+    only: Vec<String>,
+    /// The transport between the brokers.
+    #[arg(long, default_value = "tcp", value_parser = ["tcp", "tls", "quic"])]
+    internal_transport: String,
     /// The data folder of the brokers.
     #[arg(long, default_value = "target/compare")]
     folder: PathBuf,
@@ -47,18 +55,24 @@ pub struct Options {
 /// A request failed, or the clusters did not do the same work.
 pub fn run(options: &Options) -> Result<(), Failure> {
     let start = |program: &Path, name| {
-        let mut cluster = Varve::new(program, &options.folder.join(name), BROKERS.into())?;
+        let mut cluster = Varve::new(program, &options.folder.join(name), BROKERS.into())?
+            .with_internal_transport(&options.internal_transport);
         cluster.start()?;
         block_on(disable_balancer(cluster.bootstrap()))?;
         Ok::<_, Failure>(cluster)
     };
     let clusters = [start(&options.old, "old")?, start(&options.new, "new")?];
     println!("Processor seconds of all brokers in a round: median (lowest to highest)\n");
-    println!("| load | old | new | new / old |\n|---|---|---|---|");
-    for load in LOADS {
+    println!(
+        "| load | old | new | new / old | anonymous MiB, old and new |\n|---|---|---|---|---|"
+    );
+    let is_chosen = |name| options.only.is_empty() || options.only.iter().any(|one| one == name);
+    for load in LOADS.into_iter().filter(|load| is_chosen(load.name)) {
         let [old, new, ratio] = measure(&load.scaled(options.rate_percent), &clusters, options)
             .map_err(|error| format!("failed to measure {}: {error}", load.name))?;
-        println!("| {} | {old} | {new} | {ratio} |", load.name);
+        let (_, old_mib) = clusters[0].processes().resident_mib()?;
+        let (_, new_mib) = clusters[1].processes().resident_mib()?;
+        println!("| {} | {old} | {new} | {ratio} | {old_mib:.0}, {new_mib:.0} |", load.name);
     }
     Ok(())
 }
