@@ -144,9 +144,9 @@ pub struct ShardOptions {
     /// If the appends of one partition in one flush are at most this large, they go through the
     /// journal. Otherwise the flush syncs the segment. 0 disables the journal.
     pub journal_append_bytes_max: usize,
-    /// The maximum size of one flush in the journal. Further appends go directly to their
-    /// segments.
-    pub journal_flush_bytes_max: usize,
+    /// A flush is large if its appends for the journal exceed this, divided by the number of shards.
+    /// It then syncs the segments of all but the smallest appends.
+    pub small_flush_bytes_max: usize,
     /// A checkpoint is due after this many bytes went directly to segments. It limits what a
     /// restart has to read again.
     pub checkpoint_bytes_max: u64,
@@ -198,7 +198,7 @@ impl Default for ShardOptions {
             cluster_id: [0; 16],
             journal_file_bytes: 32 << 20,
             journal_append_bytes_max: 64 << 10,
-            journal_flush_bytes_max: 8 << 20,
+            small_flush_bytes_max: 512 << 10,
             checkpoint_bytes_max: 256 << 20,
             checkpoint_interval_ms: 10_000,
             open_files_max: 4_000,

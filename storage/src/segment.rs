@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 
-use crate::disk::{Disk, DiskFile, OpenMode, choose_write_back, parent};
+use crate::disk::{Disk, DiskFile, OpenMode, PAGE_BYTES, choose_write_back, parent};
 use crate::format::fields::{decode_optional, encode_optional};
 use crate::format::index::{IndexedBatch, SegmentIndex};
 use crate::format::layout::segment_name;
@@ -391,9 +391,9 @@ impl<D: Disk> Segment<D> {
         choose_write_back(self.write_back_started(), self.end_position())
     }
 
-    /// The range whose write-back was not started yet, whatever its size is.
+    /// The whole pages whose write-back was not started yet. The last page still changes.
     pub(crate) fn write_back_rest(&self) -> Option<Range<u64>> {
-        let rest = self.write_back_started()..self.end_position();
+        let rest = self.write_back_started()..self.end_position() / PAGE_BYTES * PAGE_BYTES;
         (!rest.is_empty()).then_some(rest)
     }
 

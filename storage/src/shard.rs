@@ -62,6 +62,10 @@ use crate::log::{
 use crate::producers::TransactionCheck;
 use crate::recovery::{OpenError, RecoveredShard, RecoveryReport, recover_shard};
 
+/// The part of [`ShardOptions::journal_append_bytes_max`] that applies in a large flush: by default
+/// about 24 KiB. With smaller writes, a cloud volume runs out of operations before it runs out of bytes.
+const LARGE_FLUSH_APPEND_PERCENT: u64 = 38;
+
 /// Why a log was not created, deleted or put in doubt.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LogSetError {
@@ -477,12 +481,12 @@ impl<D: Disk> LogShard<D> {
         let (confirmations, epochs) = self.take_confirmations();
         let mut entries: Vec<_> = self.take_marks().into_iter().chain(epochs).collect();
         let used: u64 = entries.iter().map(OutgoingEntry::size).sum();
-        let budget = self.journal.room().min(self.options.journal_flush_bytes_max as u64);
-        let mut budget = budget.saturating_sub(used);
+        let mut budget = self.journal.room().saturating_sub(used);
+        let append_bytes_max = self.journal_append_bytes_max();
         let mut job = FlushJob::new(self.context.disk(), confirmations);
         for tp in std::mem::take(&mut self.dirty) {
             let Some(log) = self.logs.get_mut(&tp) else { continue };
-            let appends = job.add_log(log, budget);
+            let appends = job.add_log(log, budget.min(append_bytes_max));
             let size: u64 = appends.iter().map(OutgoingEntry::size).sum();
             assert!(size <= budget);
             budget -= size;
@@ -493,6 +497,20 @@ impl<D: Disk> LogShard<D> {
         }
         self.is_flush_in_flight = true;
         Some(job)
+    }
+
+    /// The largest entries of one log that the next flush writes to the journal.
+    ///
+    /// The journal takes the least time, because one sync covers all logs. But it writes each byte
+    /// twice. A flush grows while the disk is the limit, and then bytes matter more than time.
+    fn journal_append_bytes_max(&self) -> u64 {
+        let logs = self.dirty.iter().filter_map(|tp| self.logs.get(tp));
+        let bytes: usize = logs.map(|log| log.unsynced().journal_bytes()).sum();
+        // All shards use the same disk.
+        if bytes * self.options.shard_count as usize <= self.options.small_flush_bytes_max {
+            return u64::MAX;
+        }
+        self.options.journal_append_bytes_max as u64 * LARGE_FLUSH_APPEND_PERCENT / 100
     }
 
     fn take_marks(&mut self) -> Option<OutgoingEntry> {

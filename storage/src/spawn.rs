@@ -2,7 +2,8 @@
 
 use std::sync::Mutex;
 
-/// Runs `work` on every item, on up to `threads` threads, and returns the results in order.
+/// Runs `work` on every item, on up to `threads` threads including this one, and returns the results
+/// in order.
 ///
 /// # Panics
 /// If `work` does.
@@ -26,8 +27,12 @@ where
                 done.push((index, work(item)));
             }
         };
-        let workers: Vec<_> = (0..threads.min(count)).map(|_| scope.spawn(worker)).collect();
-        workers.into_iter().flat_map(|worker| worker.join().expect("no worker panics")).collect()
+        // If the system has no further thread, the others do its work.
+        let start = |_| std::thread::Builder::new().spawn_scoped(scope, worker).ok();
+        let others: Vec<_> = (1..threads.min(count)).map_while(start).collect();
+        let mut done = worker();
+        done.extend(others.into_iter().flat_map(|other| other.join().expect("no worker panics")));
+        done
     });
     results.sort_unstable_by_key(|(index, _)| *index);
     results.into_iter().map(|(_, result)| result).collect()

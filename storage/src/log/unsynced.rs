@@ -87,6 +87,14 @@ impl<D: Disk> Unsynced<D> {
         !matches!(self.next_flush, NextFlush::Empty)
     }
 
+    /// The size of the batches that the next flush may write to the journal.
+    pub(crate) fn journal_bytes(&self) -> usize {
+        match self.next_flush {
+            NextFlush::Journal { bytes, .. } => bytes,
+            NextFlush::Empty | NextFlush::Segments => 0,
+        }
+    }
+
     /// Takes the appends for the next flush. `None` if there are none. If the journal entries would
     /// be larger than `journal_bytes_max`, the flush syncs the segments instead. `resets` is the
     /// flag of the log's generation.

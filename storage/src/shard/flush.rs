@@ -9,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use varve_protocol::vocabulary::LeaderEpoch;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::disk::{DirectoryFailed, Disk, DiskFile, parent};
 use crate::format::layout::PARTITIONS_DIR;
@@ -16,6 +17,11 @@ use crate::journal::{DurableMark, Journal, JournalWrite, OutgoingEntry};
 use crate::log::{Log, LogFlush, LogId};
 use crate::segment::Segment;
 use crate::spawn::in_parallel;
+
+/// Maintenance syncs this many segments together. More would delay the flushes on the same disk.
+pub(super) const BACKGROUND_SYNCS_MAX: usize = 8;
+/// Fewer syncs do not pay for the start of a thread.
+const SYNCS_PER_THREAD_MIN: usize = 4;
 
 /// Segments, and the position up to which each was written when the job was created.
 pub(super) type WrittenSegments<D> = Vec<(Arc<Segment<D>>, u64)>;
@@ -120,10 +126,14 @@ impl<D: Disk> FlushJob<D> {
     }
 
     fn write(&self) -> io::Result<()> {
+        // Each write of the journal continues the previous one, so none may follow a failed flush.
+        self.disk.latch().check_io()?;
         if let Some(journal) = &self.journal {
+            // The disk then works on the segments during the write of the journal.
+            start_write_back(&self.segments)?;
             journal.run()?;
         }
-        sync_segments(&self.disk, &self.segments, 1)
+        sync_segments(&self.disk, &self.segments, usize::MAX)
     }
 }
 
@@ -145,24 +155,16 @@ impl FlushDone {
     }
 }
 
-/// Syncs segments, and the directories of those whose names are not durable yet.
+/// Syncs segments, and the directories of those whose names are not durable yet. The disk writes at
+/// most `group_max` segments at once.
 pub(super) fn sync_segments<D: Disk>(
     disk: &D,
     segments: &WrittenSegments<D>,
-    threads: usize,
+    group_max: usize,
 ) -> io::Result<()> {
-    let synced = in_parallel(threads, segments.iter().collect(), |(segment, written)| {
-        match segment.file() {
-            Ok(file) => file.sync()?,
-            // The segment was deleted or truncated in the meantime, so nothing waits for its sync.
-            Err(_) if segment.is_retired() => return Ok(()),
-            Err(error) if segment.is_lost(&error) => return Ok(()),
-            Err(error) => return Err(error),
-        }
-        segment.note_synced(*written);
-        Ok(())
-    });
-    synced.into_iter().collect::<io::Result<Vec<()>>>()?;
+    for group in segments.chunks(group_max) {
+        sync_together(group, disk.parallelism())?;
+    }
     let unnamed: Vec<&Arc<Segment<D>>> = segments
         .iter()
         .map(|(segment, _)| segment)
@@ -183,4 +185,48 @@ pub(super) fn sync_segments<D: Disk>(
         segment.note_name_synced();
     }
     Ok(())
+}
+
+/// Starts all writes, and waits for them before the first sync. The disk then works on all segments at
+/// once, and one commit of the file system's journal covers them all.
+fn sync_together<D: Disk>(
+    segments: &[(Arc<Segment<D>>, u64)],
+    threads_max: usize,
+) -> io::Result<()> {
+    if segments.len() > 1 {
+        start_write_back(segments)?;
+        for (segment, written) in segments {
+            open(segment)?.map_or(Ok(()), |file| file.wait_write_back(0, *written))?;
+        }
+    }
+    // A sync also writes what was appended in the meantime, and then needs a commit of its own.
+    let threads = threads_max.min(segments.len() / SYNCS_PER_THREAD_MIN);
+    let synced = in_parallel(threads, segments.iter().collect(), |(segment, written)| {
+        if let Some(file) = open(segment)? {
+            if segments.len() == 1 || !sabotage::is_on(Sabotage::TrustWriteBack) {
+                file.sync()?;
+            }
+            segment.note_synced(*written);
+        }
+        Ok(())
+    });
+    synced.into_iter().collect()
+}
+
+fn start_write_back<D: Disk>(segments: &[(Arc<Segment<D>>, u64)]) -> io::Result<()> {
+    for (segment, written) in segments {
+        open(segment)?.inspect(|file| file.start_write_back(0, *written));
+    }
+    Ok(())
+}
+
+/// `None` if nothing waits for the sync of the segment.
+fn open<D: Disk>(segment: &Arc<Segment<D>>) -> io::Result<Option<Arc<D::File>>> {
+    match segment.file() {
+        Ok(file) => Ok(Some(file)),
+        // The segment was deleted or truncated in the meantime.
+        Err(_) if segment.is_retired() => Ok(None),
+        Err(error) if segment.is_lost(&error) => Ok(None),
+        Err(error) => Err(error),
+    }
 }

@@ -16,7 +16,7 @@ use crate::compaction::{CompactedLog, CompactionJob, Pacing};
 use crate::disk::{DirectoryFailed, Disk, DiskFile, is_full};
 use crate::log::{Discarded, LogId, PreparedSegment, RepairJob};
 use crate::segment::Segment;
-use crate::shard::flush::{WrittenSegments, sync_segments};
+use crate::shard::flush::{BACKGROUND_SYNCS_MAX, WrittenSegments, sync_segments};
 
 /// A piece of maintenance. Run it on any thread, then give the result to
 /// `LogShard::finish_maintenance`.
@@ -196,7 +196,7 @@ impl<D: Disk> Work<D> {
                 Ok(Outcome::Nothing)
             }
             Work::Sync { segments, logs } => {
-                sync_segments(disk, &segments, 1).map(|()| Outcome::Synced(logs))
+                sync_segments(disk, &segments, BACKGROUND_SYNCS_MAX).map(|()| Outcome::Synced(logs))
             }
         }
     }

@@ -19,6 +19,7 @@ mod follower;
 mod formats;
 mod full_disk;
 mod idle;
+mod large_flushes;
 mod page_cache;
 mod power_cut;
 mod repair;

@@ -18,7 +18,7 @@ fn changed_options() -> Vec<(&'static str, ShardOptions)> {
         ("a smaller journal", of_journal(usual.journal_file_bytes / 2)),
         ("a journal without room for a flush", of_journal(4_096 + 100)),
         ("no journal", ShardOptions { journal_append_bytes_max: 0, ..usual.clone() }),
-        ("small flushes", ShardOptions { journal_flush_bytes_max: 0, ..usual.clone() }),
+        ("small flushes", ShardOptions { small_flush_bytes_max: 0, ..usual.clone() }),
         ("other steps", ShardOptions { allocation_step_bytes_max: 4_096, ..usual.clone() }),
         ("more open files", ShardOptions { open_files_max: 1_000, ..usual.clone() }),
         ("another broker epoch", ShardOptions { broker_epoch: Some(BrokerEpoch(7)), ..usual }),

@@ -53,7 +53,7 @@ fn draw_options(random: &mut Random) -> ShardOptions {
     ShardOptions {
         journal_file_bytes: 4_096 << random.below(5),
         journal_append_bytes_max: usize::try_from(64 << random.below(8)).unwrap(),
-        journal_flush_bytes_max: usize::try_from(256 << random.below(8)).unwrap(),
+        small_flush_bytes_max: usize::try_from(256 << random.below(8)).unwrap(),
         segments_max: choose(random, usize::MAX, [0, 20]),
         index_bytes_max: choose(random, usize::MAX, [0, 100]),
         ..tiny_options()

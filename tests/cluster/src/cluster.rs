@@ -298,7 +298,7 @@ impl Inner {
         config.storage.journal_bytes = ByteSize::kib(512);
         config.storage.journal_append_bytes_max = ByteSize::kib(8);
         let storage = ShardOptions {
-            journal_flush_bytes_max: 32 << 10,
+            small_flush_bytes_max: 32 << 10,
             checkpoint_bytes_max: 128 << 10,
             allocation_step_bytes_max: 64 << 10,
             fast_append_bytes: 64 << 10,

@@ -157,7 +157,7 @@ fn options() -> ShardOptions {
     ShardOptions {
         journal_file_bytes: 12 << 10,
         journal_append_bytes_max: 600,
-        journal_flush_bytes_max: 4 << 10,
+        small_flush_bytes_max: 4 << 10,
         checkpoint_bytes_max: 16 << 10,
         checkpoint_interval_ms: 3_000,
         open_files_max: 8,

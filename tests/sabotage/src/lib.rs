@@ -264,6 +264,12 @@ pub enum Sabotage {
     /// After `write.caching` was turned off, records go to the journal although earlier ones are
     /// not synced.
     JournalBehindCache,
+    /// A flush of several segments waits for their write-back, but does not sync them.
+    TrustWriteBack,
+    /// A write of the journal replaces the earlier entries of its first sector with zeros.
+    OverwriteSectorStart,
+    /// A read ends with the copy of a batch that is no longer the last one.
+    ServeOutdatedCopy,
     /// Retention removes segments without storing the new log start.
     ForgetLogStart,
     /// Compaction also removes the newest record of each key.

@@ -49,7 +49,7 @@ pub(super) fn new_machine(
     setup.reserve_bytes = 64 << 10;
     setup.snapshot_bytes_min = 4_096;
     setup.storage = ShardOptions {
-        journal_flush_bytes_max: 8 << 10,
+        small_flush_bytes_max: 8 << 10,
         index_bytes_max: 0,
         checkpoint_bytes_max: 32 << 10,
         checkpoint_interval_ms: 2_000,

@@ -12,10 +12,7 @@ use crate::format::partition_state::StateWrite;
 use crate::format::segment_header::SEAL_POSITION;
 use crate::journal::checkpoint::{Checkpoint, CheckpointEncoder};
 use crate::log::{GuardedDir, Log, LogId, ProducerFile, RolledSegment};
-use crate::shard::flush::{WrittenSegments, sync_segments};
-
-/// More simultaneous syncs would delay the flushes, which use the same disk.
-const SYNC_THREADS_MAX: usize = 2;
+use crate::shard::flush::{BACKGROUND_SYNCS_MAX, WrittenSegments, sync_segments};
 
 /// A closed segment that needs a seal, and the log's generation.
 #[derive(Debug)]
@@ -131,7 +128,7 @@ impl<D: Disk> CheckpointJob<D> {
         let sealed = self.seals.iter().map(|work| &work.rolled);
         let sealed = sealed.map(|rolled| (Arc::clone(&rolled.segment), rolled.seal.end_position));
         let segments = each_once(self.segments.iter().cloned().chain(sealed));
-        sync_segments(disk, &segments, disk.parallelism().min(SYNC_THREADS_MAX))?;
+        sync_segments(disk, &segments, BACKGROUND_SYNCS_MAX)?;
         for state in &self.states {
             ignore_deleted(state.run(disk))?;
         }

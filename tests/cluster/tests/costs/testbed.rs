@@ -182,7 +182,7 @@ impl Testbed {
         machine.config.storage.journal_bytes = ByteSize::kib(128);
         machine.setup.admin_password = Some(Secret::new(PASSWORD));
         machine.setup.reserve_bytes = 0;
-        machine.setup.storage.journal_flush_bytes_max = 32 << 10;
+        machine.setup.storage.small_flush_bytes_max = 32 << 10;
         machine.setup.storage.allocation_step_bytes_max = 4 << 10;
         // Space that is allocated ahead is memory in a simulated disk.
         machine.setup.storage.fast_append_bytes = u64::MAX;
