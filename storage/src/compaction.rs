@@ -31,7 +31,6 @@
 
 mod aborted;
 mod key_map;
-mod pacing;
 mod rewrite;
 mod source;
 
@@ -51,7 +50,6 @@ use crate::unwind::catch_panic;
 
 use aborted::AbortedBatches;
 use key_map::{KeyMap, table_bytes};
-pub(crate) use pacing::Pacing;
 use rewrite::{Rewriter, Rules};
 use source::{CompactionError, each_batch, load, records_of};
 
@@ -181,12 +179,12 @@ impl<D: Disk> CompactionJob<D> {
     }
 
     /// Runs the next part of the round.
-    pub(crate) fn run(mut self, pacing: &mut Pacing<'_>) -> CompactedLog<D> {
+    pub(crate) fn run(mut self) -> CompactedLog<D> {
         let mut rewritten = VecDeque::new();
         let tp = self.tp;
         let generation = self.generation;
         // A round writes only scratch files. A failed write or sync fails the directory by itself.
-        let worked = catch_panic(|| self.work(&mut rewritten, pacing))
+        let worked = catch_panic(|| self.work(&mut rewritten))
             .unwrap_or_else(|panic| Err(CompactionError::Io(panic)));
         let (rest, failure) = match worked {
             Ok(true) => (None, None),
@@ -197,11 +195,7 @@ impl<D: Disk> CompactionJob<D> {
     }
 
     /// Returns whether the round is complete.
-    fn work(
-        &mut self,
-        rewritten: &mut VecDeque<Rewritten<D>>,
-        pacing: &mut Pacing<'_>,
-    ) -> Result<bool, CompactionError> {
+    fn work(&mut self, rewritten: &mut VecDeque<Rewritten<D>>) -> Result<bool, CompactionError> {
         let mut done_bytes = 0;
         while done_bytes < self.context.options().compaction_slice_bytes_max {
             match &mut self.stage {
@@ -210,7 +204,7 @@ impl<D: Disk> CompactionJob<D> {
                     *next += 1;
                     let is_full = self.rules.mapped_end().is_some();
                     if number < self.segments.len() && !is_full {
-                        self.map_keys(number, pacing)?;
+                        self.map_keys(number)?;
                         done_bytes += self.segments[number].size_bytes();
                     } else {
                         let mut groups = self.groups(number);
@@ -223,7 +217,7 @@ impl<D: Disk> CompactionJob<D> {
                     let sources = &self.segments[group];
                     let rewriter =
                         Rewriter::begin(&self.context, sources, &self.keys, &self.rules)?;
-                    rewritten.extend(rewriter.run(sources, &self.reader, pacing)?);
+                    rewritten.extend(rewriter.run(sources, &self.reader)?);
                     done_bytes += sources.iter().map(|source| source.size_bytes()).sum::<u64>();
                 }
             }
@@ -232,13 +226,13 @@ impl<D: Disk> CompactionJob<D> {
     }
 
     /// Stores the newest offset of each key of a segment, until the map is full.
-    fn map_keys(&mut self, number: usize, pacing: &mut Pacing<'_>) -> Result<(), CompactionError> {
+    fn map_keys(&mut self, number: usize) -> Result<(), CompactionError> {
         let segment = &self.segments[number];
         let from = segment.dirty_from.unwrap_or(segment.base_offset);
         let aborted = AbortedBatches::load(&self.reader, segment)?;
         let keys = &mut self.keys;
         let rules = &mut self.rules;
-        each_batch(&self.context, segment, pacing, |file, scanned| {
+        each_batch(&self.context, segment, |file, scanned| {
             let header = &scanned.header;
             let attributes = header.attributes;
             let is_known = header.next_offset().0 <= from || rules.mapped_end().is_some();

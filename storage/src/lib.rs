@@ -63,9 +63,10 @@ pub use data_dir::{
     DataDir, DataDirError, directory_version, inspect, is_in_use, raise_directory_version,
 };
 pub use disk::{
-    AnyDisk, AnyFile, AppendOrigin, DirEntry, DirectoryFailed, Disk, DiskFault, DiskFile,
-    DiskProbe, DiskSpace, FailureLatch, OpenMode, RESERVE_BYTES, RealDisk, RealFile, SECTOR_BYTES,
-    SimCounts, SimDisk, SimFile, SpaceGuard, SpaceLimits, is_full,
+    AnyDisk, AnyFile, AppendOrigin, ColdReads, DirEntry, DirectoryFailed, Disk, DiskFault,
+    DiskFile, DiskProbe, DiskSpace, FailureLatch, OpenMode, RESERVE_BYTES, ReadPattern, RealDisk,
+    RealFile, SECTOR_BYTES, SimCounts, SimDisk, SimFile, SpaceGuard, SpaceLimits, VolumeTraffic,
+    is_full,
 };
 pub use entry_log::{
     ENTRY_BYTES_MAX, Entry, EntryLog, EntryLogError, EntrySnapshot, RecoveredEntries,

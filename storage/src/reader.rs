@@ -23,7 +23,7 @@ use std::sync::Arc;
 use varve_protocol::records::BatchError;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
 
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, ReadAhead, ReadPattern};
 use crate::format::epochs::EpochStart;
 use crate::format::scan::{ScanError, is_damage};
 use crate::segment::{Corruption, CorruptionKind, Segment};
@@ -380,6 +380,7 @@ impl<D: Disk> LogReader<D> {
         let segment_end = segment.end();
         let (end_position, segment_next) = segment_end;
         let file = segment.try_file()?;
+        let read_ahead = self.begin_cold_read(segment, &file, from, room)?;
         let first = match segment.find_offset(&file, from, end_position) {
             Ok(Some(first)) => first,
             Ok(None) => {
@@ -401,9 +402,6 @@ impl<D: Disk> LogReader<D> {
         let begin = first.batch.position;
         let limit = begin.saturating_add(room as u64);
         let is_hot = segment.is_hot(begin, self.shared.hot_bytes());
-        if !is_hot && limit.min(end_position) >= begin + SEQUENTIAL_READ_BYTES_MIN {
-            file.advise_sequential();
-        }
         let checksum = read.offsets_checksum;
         let wanted = RangeLimits { limit, at_least_one, upper, segment_end };
         let is_trusted = request.is_for_replica && segment.is_fresh(begin, self.shared.hot_bytes());
@@ -413,7 +411,7 @@ impl<D: Disk> LogReader<D> {
             Some(Ok(Some((end, next_offset)))) => {
                 CheckedRange::trusted(&first.batch.header, end, next_offset, checksum)
             }
-            _ => check_range(&self.shared, segment, &file, first, wanted, checksum)?,
+            _ => check_range(&self.shared, segment, &file, first, wanted, checksum, read_ahead)?,
         };
         if range.end == begin {
             return match range.corruption {
@@ -431,6 +429,25 @@ impl<D: Disk> LogReader<D> {
         read.len += len;
         read.offsets_checksum = range.checksum;
         Ok(SegmentRead::Range { is_segment_end: range.end >= end_position })
+    }
+
+    /// See [`ColdReads::begin`](crate::disk::ColdReads::begin). Does nothing for recent records.
+    fn begin_cold_read<'a>(
+        &self,
+        segment: &'a Arc<Segment<D>>,
+        file: &D::File,
+        from: i64,
+        bytes_max: usize,
+    ) -> io::Result<Option<ReadAhead<'a>>> {
+        let (position, _) = segment.nearest(from)?;
+        if segment.is_cached(position, self.shared.hot_bytes()) {
+            return Ok(None);
+        }
+        let end = segment.end_position();
+        let is_long =
+            end.saturating_sub(position).min(bytes_max as u64) >= SEQUENTIAL_READ_BYTES_MIN;
+        let pattern = if is_long { ReadPattern::Sequential } else { ReadPattern::Normal };
+        Ok(segment.disk().cold_reads().begin(file, end, pattern))
     }
 
     fn check_range(&self, from: Offset, log_end: Offset) -> Result<(), ReadError> {

@@ -259,6 +259,17 @@ impl<D: Disk> Segment<D> {
             && !self.is_released(position)
     }
 
+    /// Like [`Self::is_hot`], but also true for a closed segment whose end this process has appended.
+    pub(crate) fn is_cached(&self, position: u64, hot_bytes: u32) -> bool {
+        self.is_hot(position, hot_bytes)
+            || (position >= self.old_end()
+                && position + u64::from(hot_bytes) >= self.end_position())
+    }
+
+    pub(crate) fn disk(&self) -> &D {
+        &self.files.disk
+    }
+
     /// Whether the shard has released the page cache at `position`.
     pub(crate) fn is_released(&self, position: u64) -> bool {
         position < self.released_position.load(Ordering::Acquire)

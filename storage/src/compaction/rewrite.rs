@@ -12,7 +12,6 @@ use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::aborted::AbortedBatches;
 use super::key_map::KeyMap;
-use super::pacing::Pacing;
 use super::source::{CompactionError, each_batch, load, records_of};
 use crate::config::LogConfig;
 use crate::disk::{Disk, DiskFile, PacedWriteBack};
@@ -150,9 +149,8 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         mut self,
         sources: &[Arc<Segment<D>>],
         reader: &LogReader<D>,
-        pacing: &mut Pacing<'_>,
     ) -> Result<Option<Rewritten<D>>, CompactionError> {
-        let written = self.write(sources, reader, pacing);
+        let written = self.write(sources, reader);
         let is_same = written.is_ok() && !self.has_changed;
         if written.is_err() || is_same {
             let _ = self.context.disk().remove(&self.scratch);
@@ -185,13 +183,12 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         &mut self,
         sources: &[Arc<Segment<D>>],
         reader: &LogReader<D>,
-        pacing: &mut Pacing<'_>,
     ) -> Result<(), CompactionError> {
         for source in sources {
             self.aborted = AbortedBatches::load(reader, source)?;
             self.appended_ms = source.newest_ms();
             let context = self.context;
-            each_batch(context, source, pacing, |file, scanned| self.take(&load(file, scanned)?))?;
+            each_batch(context, source, |file, scanned| self.take(&load(file, scanned)?))?;
             // Compaction must not displace pages that other readers use.
             source.file()?.uncache(0, source.end_position())?;
         }

@@ -9,9 +9,10 @@ use varve_protocol::records::{
 };
 use varve_protocol::vocabulary::Offset;
 
-use super::pacing::Pacing;
-use crate::disk::{Disk, DiskFile};
-use crate::format::scan::{HeaderScan, ScanError, ScannedBatch, headers_crc_append};
+use crate::disk::{Disk, DiskFile, ReadPattern};
+use crate::format::scan::{
+    HEADERS_READ_BYTES, HeaderScan, ScanError, ScannedBatch, headers_crc_append,
+};
 use crate::format::segment_header::HEADER_PAGE_BYTES;
 use crate::log::ShardContext;
 use crate::reader::ReadError;
@@ -61,10 +62,11 @@ impl CompactionError {
 pub(super) fn each_batch<D: Disk>(
     context: &ShardContext<D>,
     segment: &Arc<Segment<D>>,
-    pacing: &mut Pacing<'_>,
     mut visit: impl FnMut(&D::File, &ScannedBatch) -> Result<(), CompactionError>,
 ) -> Result<(), CompactionError> {
     let file = segment.file()?;
+    let cold_reads = context.disk().cold_reads();
+    let mut read_ahead = cold_reads.begin(&*file, segment.end_position(), ReadPattern::Normal);
     let mut scan = HeaderScan::new(&*file, u64::from(HEADER_PAGE_BYTES), segment.end_position());
     let mut expected = segment.base_offset;
     let mut headers_crc = 0;
@@ -77,8 +79,10 @@ pub(super) fn each_batch<D: Disk>(
         }
         expected = scanned.header.next_offset().0;
         headers_crc = headers_crc_append(headers_crc, &scanned.header.encode());
+        if let Some(read_ahead) = &mut read_ahead {
+            read_ahead.load(&*file, scanned.position..scanned.end_position() + HEADERS_READ_BYTES);
+        }
         visit(&file, &scanned)?;
-        pacing.on_read(scanned.header.size());
     }
     if headers_crc != segment.headers_crc() {
         return Err(CompactionError::Seal(Offset(segment.base_offset)));

@@ -5,8 +5,8 @@ use std::io;
 use bytes::Bytes;
 
 use super::{
-    DirEntry, Disk, DiskFile, DiskSpace, FailureLatch, OpenMode, RealDisk, RealFile, SimDisk,
-    SimFile, SpaceGuard,
+    ColdReads, DirEntry, Disk, DiskFile, DiskSpace, FailureLatch, OpenMode, ReadPattern, RealDisk,
+    RealFile, SimDisk, SimFile, SpaceGuard, VolumeTraffic,
 };
 
 /// The real disk, or a simulated one.
@@ -68,6 +68,8 @@ impl Disk for AnyDisk {
         fn latch(&self) -> &FailureLatch;
         fn space(&self) -> io::Result<DiskSpace>;
         fn space_guard(&self) -> &SpaceGuard;
+        fn cold_reads(&self) -> &ColdReads;
+        fn traffic(&self) -> Option<VolumeTraffic>;
         fn salt(&self) -> u64;
         fn allocates_memory(&self) -> bool;
         fn descriptor_wait_count(&self) -> u64;
@@ -81,7 +83,9 @@ impl DiskFile for AnyFile {
         fn write_at(&self, position: u64, pieces: &[&[u8]]) -> io::Result<()>;
         fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()>;
         fn uncache(&self, from: u64, to: u64) -> io::Result<()>;
-        fn advise_sequential(&self);
+        fn advise(&self, pattern: ReadPattern);
+        fn load(&self, from: u64, to: u64);
+        fn bypass_cache(&self) -> usize;
         fn allocate(&self, len: u64) -> io::Result<()>;
         fn erase(&self, from: u64, to: u64, release: bool) -> io::Result<()>;
         fn has_data_from(&self, from: u64) -> io::Result<bool>;

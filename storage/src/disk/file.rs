@@ -22,7 +22,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::disk::cold_reads::ColdReads;
 use crate::disk::space::{DiskSpace, SpaceGuard};
+use crate::disk::traffic::VolumeTraffic;
 
 /// The unit in which a disk keeps or loses data at a power failure.
 pub const SECTOR_BYTES: u64 = 512;
@@ -39,6 +41,16 @@ pub enum OpenMode {
     /// A new empty file for reading and writing. An existing file of that name is truncated to
     /// length 0. Never used for a file that may be mapped.
     Replace,
+}
+
+/// How far the system reads ahead in a file. Source: `posix_fadvise(2)`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReadPattern {
+    /// Not at all.
+    Random,
+    Normal,
+    /// Twice as far as usual.
+    Sequential,
 }
 
 /// An entry of a directory.
@@ -122,6 +134,14 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
     /// Decides whether records are accepted, by the free space. Shared by all clones.
     fn space_guard(&self) -> &SpaceGuard;
 
+    /// The turns for reads of old records. Shared by all clones.
+    fn cold_reads(&self) -> &ColdReads;
+
+    /// The totals of the device, if the system reports them. Does not wait for the disk.
+    fn traffic(&self) -> Option<VolumeTraffic> {
+        None
+    }
+
     /// A random number that identifies one lap of the journal.
     fn salt(&self) -> u64;
 
@@ -179,9 +199,18 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// An error of the operating system.
     fn uncache(&self, from: u64, to: u64) -> io::Result<()>;
 
-    /// Announces that the file is read in order, so that the system reads further ahead. Only a
-    /// hint: it reports no errors.
-    fn advise_sequential(&self);
+    /// Announces how the file is read from now on. Only a hint: it reports no errors.
+    fn advise(&self, pattern: ReadPattern);
+
+    /// Reads `from..to` into the page cache, and waits for that. Only a hint: a later read reports
+    /// the errors.
+    fn load(&self, from: u64, to: u64);
+
+    /// Lets later writes go straight to the disk, if the system can do that. They still need a sync.
+    ///
+    /// Returns the size of a sector, which is at most a page; 1 if nothing has changed. From now on, the
+    /// caller only syncs, and writes whole sectors from one piece that begins at a page in memory.
+    fn bypass_cache(&self) -> usize;
 
     /// Makes the file at least `len` bytes long, and allocates disk space for all of it. Bytes that
     /// were never written read as zeros.

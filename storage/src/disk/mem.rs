@@ -30,6 +30,7 @@ use self::state::State;
 use crate::disk::file::{DirEntry, Disk, DiskFile, FailureLatch, OpenMode};
 use crate::disk::parent;
 use crate::disk::space::{DiskSpace, SpaceGuard};
+use crate::disk::{ColdReads, ReadPattern};
 
 /// A simulated directory tree. Clones share the data.
 #[derive(Debug, Clone)]
@@ -38,6 +39,7 @@ pub struct SimDisk {
     state: Arc<Mutex<State>>,
     latch: FailureLatch,
     space_guard: SpaceGuard,
+    cold_reads: ColdReads,
 }
 
 impl SimDisk {
@@ -55,6 +57,7 @@ impl SimDisk {
             state: Arc::new(Mutex::new(state)),
             latch: FailureLatch::default(),
             space_guard: SpaceGuard::default(),
+            cold_reads: ColdReads::default(),
         }
     }
 
@@ -98,6 +101,11 @@ impl SimDisk {
     /// durable. This also applies after a crash.
     pub fn skip_syncs_of_directories(&self) {
         self.state.lock().faults.skips_directories = true;
+    }
+
+    /// The next job that prepares to read old records panics.
+    pub fn panic_at_next_cold_read(&self) {
+        self.state.lock().faults.panics_at_advice = true;
     }
 
     /// Flips one bit of a file, both in the durable data and in the page cache.
@@ -372,6 +380,10 @@ impl Disk for SimDisk {
         &self.space_guard
     }
 
+    fn cold_reads(&self) -> &ColdReads {
+        &self.cold_reads
+    }
+
     fn salt(&self) -> u64 {
         self.state.lock().draw()
     }
@@ -477,8 +489,20 @@ impl DiskFile for SimFile {
     }
 
     /// Only counts the call, because reads do not wait.
-    fn advise_sequential(&self) {
-        self.disk.state.lock().counts.sequential_hints += 1;
+    fn advise(&self, pattern: ReadPattern) {
+        let mut state = self.disk.state.lock();
+        assert!(!std::mem::take(&mut state.faults.panics_at_advice), "simulated bug");
+        state.counts.sequential_hints += u64::from(pattern == ReadPattern::Sequential);
+    }
+
+    fn load(&self, from: u64, to: u64) {
+        let counts = &mut self.disk.state.lock().counts;
+        counts.loads += 1;
+        counts.bytes_loaded += to - from;
+    }
+
+    fn bypass_cache(&self) -> usize {
+        crate::disk::SECTOR_BYTES as usize
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {

@@ -39,12 +39,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use memmap2::{MmapOptions, MmapRaw};
 use parking_lot::Mutex;
-use rustix::fs::{Advice, FallocateFlags, FsWord, SeekFrom};
+use rustix::fs::{Advice, AtFlags, FallocateFlags, FsWord, OFlags, SeekFrom, StatxFlags};
 use rustix::io::Errno;
 
+use crate::disk::cold_reads::ColdReads;
 use crate::disk::descriptors::DescriptorWaits;
-use crate::disk::file::{DirEntry, Disk, DiskFile, FailureLatch, OpenMode, sync_error};
+use crate::disk::file::{
+    DirEntry, Disk, DiskFile, FailureLatch, OpenMode, ReadPattern, sync_error,
+};
 use crate::disk::space::{DiskSpace, SpaceGuard};
+use crate::disk::traffic::VolumeTraffic;
+use crate::disk::write_back::PAGE_BYTES;
 
 /// The type of tmpfs in `statfs(2)`.
 const TMPFS_MAGIC: FsWord = 0x0102_1994;
@@ -55,8 +60,11 @@ pub struct RealDisk {
     root: Arc<PathBuf>,
     latch: FailureLatch,
     space_guard: SpaceGuard,
+    cold_reads: ColdReads,
     descriptor_waits: DescriptorWaits,
     is_tmpfs: bool,
+    /// The file with the totals of the device.
+    statistics: Arc<Path>,
 }
 
 impl RealDisk {
@@ -70,11 +78,18 @@ impl RealDisk {
             let text = format!("{} is not a directory", root.display());
             return Err(io::Error::new(io::ErrorKind::NotADirectory, text));
         }
-        let latch = FailureLatch::default();
-        let space_guard = SpaceGuard::default();
         let is_tmpfs = rustix::fs::statfs(&root)?.f_type == TMPFS_MAGIC;
-        let descriptor_waits = DescriptorWaits::default();
-        Ok(Self { root: Arc::new(root), latch, space_guard, descriptor_waits, is_tmpfs })
+        let device = rustix::fs::stat(&root)?.st_dev;
+        let device = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+        Ok(Self {
+            statistics: Path::new("/sys/dev/block").join(device).join("stat").into(),
+            root: Arc::new(root),
+            latch: FailureLatch::default(),
+            space_guard: SpaceGuard::default(),
+            cold_reads: ColdReads::default(),
+            descriptor_waits: DescriptorWaits::default(),
+            is_tmpfs,
+        })
     }
 
     fn path(&self, path: &str) -> PathBuf {
@@ -177,6 +192,14 @@ impl Disk for RealDisk {
 
     fn space_guard(&self) -> &SpaceGuard {
         &self.space_guard
+    }
+
+    fn cold_reads(&self) -> &ColdReads {
+        &self.cold_reads
+    }
+
+    fn traffic(&self) -> Option<VolumeTraffic> {
+        VolumeTraffic::read(&self.statistics)
     }
 
     fn salt(&self) -> u64 {
@@ -365,10 +388,44 @@ impl DiskFile for RealFile {
         Ok(())
     }
 
-    fn advise_sequential(&self) {
-        // The kernel then doubles its read-ahead, which uses large folios. `WillNeed` loads single
-        // pages, which costs twice the processor time.
-        let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::Sequential);
+    fn advise(&self, pattern: ReadPattern) {
+        let advice = match pattern {
+            ReadPattern::Random => Advice::Random,
+            ReadPattern::Normal => Advice::Normal,
+            ReadPattern::Sequential => Advice::Sequential,
+        };
+        let _ = rustix::fs::fadvise(&self.file, 0, None, advice);
+    }
+
+    fn load(&self, from: u64, to: u64) {
+        // One call reads no more than the largest operation of the disk, which can be this small.
+        const STEP_BYTES: u64 = 256 << 10;
+        let steps =
+            || (from..to).step_by(STEP_BYTES as usize).map(|at| at..to.min(at + STEP_BYTES));
+        for step in steps() {
+            let count = NonZeroU64::new(step.end - step.start);
+            let _ = rustix::fs::fadvise(&self.file, step.start, count, Advice::WillNeed);
+        }
+        for step in steps() {
+            let _ = self.read_at(step.end - 1, &mut [0]);
+        }
+    }
+
+    fn bypass_cache(&self) -> usize {
+        // Linux reports the alignment from version 6.1 on.
+        let found = rustix::fs::statx(&self.file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN);
+        let Ok(found) = found else { return 1 };
+        let fits = |bytes: u32| PAGE_BYTES.is_multiple_of(bytes.into());
+        let is_direct = found.stx_mask & StatxFlags::DIOALIGN.bits() != 0
+            && fits(found.stx_dio_offset_align)
+            && fits(found.stx_dio_mem_align)
+            && rustix::fs::fcntl_setfl(&self.file, OFlags::DIRECT).is_ok();
+        if !is_direct {
+            return 1;
+        }
+        // Otherwise each write would drop its pages.
+        let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
+        found.stx_dio_offset_align as usize
     }
 
     fn has_data_from(&self, from: u64) -> io::Result<bool> {

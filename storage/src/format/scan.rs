@@ -42,6 +42,9 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound || is_unreadable(error)
 }
 
+/// The most that a [`HeaderScan`] reads at once.
+pub(crate) const HEADERS_READ_BYTES: u64 = 16 << 10;
+
 /// Reads only the headers of published batches.
 pub(crate) struct HeaderScan<'a, F: DiskFile> {
     file: &'a F,
@@ -90,7 +93,6 @@ impl<'a, F: DiskFile> HeaderScan<'a, F> {
 
     fn header_bytes(&mut self) -> io::Result<&[u8]> {
         // Small batches are read together. After a large batch, only the next header is read.
-        const DENSE_READ_BYTES: u64 = 16 << 10;
         const SPARSE_READ_BYTES: u64 = 256;
         let buffer_end = self.buffer_start + self.buffer.len() as u64;
         if self.position < self.buffer_start || self.position + HEADER_BYTES as u64 > buffer_end {
@@ -98,7 +100,7 @@ impl<'a, F: DiskFile> HeaderScan<'a, F> {
             let len = (self.end - self.position).min(if is_far {
                 SPARSE_READ_BYTES
             } else {
-                DENSE_READ_BYTES
+                HEADERS_READ_BYTES
             });
             let len = usize::try_from(len).expect("at most 16 KiB");
             if self.buffer.len() != len {

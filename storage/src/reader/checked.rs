@@ -15,7 +15,7 @@
 //! they had when they were appended. This includes headers before and after the requested range. If
 //! the checksum differs, nothing between the two marks is returned.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset};
 
 use super::headers::HeaderCheck;
 use super::{LogShared, OffsetsChecksum};
-use crate::disk::Disk;
+use crate::disk::{Disk, DiskFile, ReadAhead};
 use crate::format::index::HeaderMark;
 use crate::format::scan::{CheckedScan, ScanSource, ScannedBatch};
 use crate::segment::{Corruption, CorruptionKind, FoundBatch, Segment};
@@ -82,6 +82,7 @@ pub(super) fn check_range<D: Disk>(
     first: FoundBatch,
     wanted: RangeLimits,
     checksum: OffsetsChecksum,
+    read_ahead: Option<ReadAhead<'_>>,
 ) -> io::Result<CheckedRange> {
     let begin = first.batch.position;
     let marks = segment.marks(begin, wanted.limit.max(first.batch.end_position()))?;
@@ -98,7 +99,8 @@ pub(super) fn check_range<D: Disk>(
     }
     // The header after the last requested batch must be read to detect the end of the range.
     let ahead_end = wanted.limit.saturating_add(HEADER_BYTES as u64);
-    let scan = CheckedScan::within(file, begin..segment_end, ahead_end, BUFFER.take());
+    let source = Source { file, read_ahead: read_ahead.map(RefCell::new) };
+    let scan = CheckedScan::within(&source, begin..segment_end, ahead_end, BUFFER.take());
     let verified = range.clone();
     let mut check = RangeCheck { shared, segment, scan, range, headers, verified, epoch: None };
     let result = check.run(file, wanted);
@@ -106,10 +108,25 @@ pub(super) fn check_range<D: Disk>(
     result.map(|()| check.range)
 }
 
+/// A file, and its read-ahead if the kernel does none.
+struct Source<'a, F> {
+    file: &'a F,
+    read_ahead: Option<RefCell<ReadAhead<'a>>>,
+}
+
+impl<F: DiskFile> ScanSource for Source<'_, F> {
+    fn fill(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
+        if let Some(read_ahead) = &self.read_ahead {
+            read_ahead.borrow_mut().load(self.file, position..position + buffer.len() as u64);
+        }
+        self.file.fill(position, buffer)
+    }
+}
+
 struct RangeCheck<'a, D: Disk> {
     shared: &'a LogShared<D>,
     segment: &'a Arc<Segment<D>>,
-    scan: CheckedScan<'a, D::File>,
+    scan: CheckedScan<'a, Source<'a, D::File>>,
     range: CheckedRange,
     headers: HeaderCheck,
     /// The part whose headers are known to be valid.
@@ -248,6 +265,7 @@ pub(super) fn find_corruption<D: Disk>(
         segment_end: segment.end(),
     };
     let first = FoundBatch { batch, expected };
-    let range = check_range(shared, segment, file, first, wanted, OffsetsChecksum::default())?;
+    let range =
+        check_range(shared, segment, file, first, wanted, OffsetsChecksum::default(), None)?;
     Ok(range.corruption)
 }

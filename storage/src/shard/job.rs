@@ -12,7 +12,7 @@ use varve_protocol::vocabulary::TopicIdPartition;
 pub(super) use self::checkpoint::{CheckpointJob, RecordedLog, SealWork};
 use self::segments::Retained;
 pub(super) use self::segments::{ReplaceSegmentsJob, RetainJob};
-use crate::compaction::{CompactedLog, CompactionJob, Pacing};
+use crate::compaction::{CompactedLog, CompactionJob};
 use crate::disk::{DirectoryFailed, Disk, DiskFile, is_full};
 use crate::log::{Discarded, LogId, PreparedSegment, RepairJob};
 use crate::segment::Segment;
@@ -143,12 +143,7 @@ impl<D: Disk> Work<D> {
         }
     }
 
-    fn run(
-        self,
-        disk: &D,
-        pause: &mut dyn FnMut(),
-        tally: &mut MaintenanceTally,
-    ) -> io::Result<Outcome<D>> {
+    fn run(self, disk: &D, tally: &mut MaintenanceTally) -> io::Result<Outcome<D>> {
         match self {
             Work::Checkpoint(job) => write_checkpoint(job, disk),
             Work::Allocate { segment, log, len } => Ok(allocate(&segment, log, len)),
@@ -172,7 +167,7 @@ impl<D: Disk> Work<D> {
                 Ok(Outcome::Repaired(job))
             }
             Work::Compact(job) => {
-                let compacted = job.run(&mut Pacing::new(pause));
+                let compacted = job.run();
                 tally.compaction_runs = 1;
                 tally.bytes_reclaimed = compacted.bytes_reclaimed();
                 Ok(Outcome::Compacted(Box::new(compacted)))
@@ -279,18 +274,12 @@ impl<D: Disk> MaintenanceJob<D> {
         matches!(self.work, Work::Compact(_))
     }
 
-    /// Does the work without pauses.
+    /// Does the work. It waits for the disk.
     pub fn run(self) -> MaintenanceDone<D> {
-        self.run_paced(&mut || {})
-    }
-
-    /// Does the work. If [`Self::is_heavy`], it calls `pause` after every 64 KiB that it has read, so
-    /// that the caller can leave the disk and the processor to flushes for a while.
-    pub fn run_paced(self, pause: &mut dyn FnMut()) -> MaintenanceDone<D> {
         let Self { disk, work } = self;
         let kind = work.kind();
         let mut tally = MaintenanceTally::default();
-        let ran = work.run(&disk, pause, &mut tally);
+        let ran = work.run(&disk, &mut tally);
         let result = ran.map_err(|error| disk.latch().fail("maintenance", &error));
         MaintenanceDone { result, kind, tally }
     }

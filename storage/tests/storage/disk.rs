@@ -169,7 +169,8 @@ fn hints<D: Disk>(disk: D) {
     file.sync().unwrap();
     file.write_at(5_000, &[b"not synced"]).unwrap();
     file.uncache(0, 2 << 20).unwrap();
-    file.advise_sequential();
+    file.advise(varve_storage::ReadPattern::Sequential);
+    file.load(0, 1 << 20);
     assert_eq!(read(&file, 4_999, 12), b"\x07not synced\x07");
     assert!(read(&file, 6_000, (2 << 20) - 6_000).iter().all(|byte| *byte == 7));
     assert_eq!(file.len().unwrap(), 2 << 20);

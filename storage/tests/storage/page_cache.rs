@@ -29,14 +29,34 @@ fn append(shard: &mut LogShard<impl Disk>, number: i32, bytes: usize) {
     flush(shard);
 }
 
-#[test]
-fn a_consumer_that_catches_up_reads_ahead() {
-    let disk = SimDisk::new(1);
-    let mut shard = open(&disk, ShardOptions { hot_bytes: 1 << 20, ..ShardOptions::default() });
+/// A shard whose log has twelve batches of 1 MB, of which only the last is recent.
+fn with_backlog(disk: &SimDisk) -> LogShard<SimDisk> {
+    let mut shard = open(disk, ShardOptions { hot_bytes: 1 << 20, ..ShardOptions::default() });
     let _ = shard.create_log(partition(0), LogConfig::default()).unwrap();
     for _ in 0..12 {
         append(&mut shard, 0, 1_000_000);
     }
+    shard
+}
+
+/// Regression: the kernel's read-ahead filled the queue of the volume, and commits took 400 ms.
+#[test]
+fn old_records_are_loaded_in_pieces_while_records_are_committed() {
+    let disk = SimDisk::new(1);
+    let reader = with_backlog(&disk).log(&partition(0)).unwrap().reader();
+    let _ = reader.read(Offset(11), 1 << 20, reader.log_end(), true).unwrap();
+    assert_eq!(disk.counts().loads, 0, "recent records take no turn");
+    let _ = reader.read(Offset(0), 4_000_000, reader.log_end(), true).unwrap();
+    let counts = disk.counts();
+    assert_eq!((counts.sequential_hints, counts.loads), (0, 7));
+    assert_eq!(counts.bytes_loaded, 7 * (512 << 10) - 4_096);
+}
+
+#[test]
+fn a_consumer_that_catches_up_on_a_quiet_disk_reads_ahead() {
+    let disk = SimDisk::new(1);
+    let mut shard = with_backlog(&disk);
+    maintain(&mut shard, NOW.0 + 10_000);
     let reader = shard.log(&partition(0)).unwrap().reader();
     let is_sequential = |from: i64, max_bytes: usize| {
         let before = disk.counts().sequential_hints;

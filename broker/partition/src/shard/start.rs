@@ -87,7 +87,7 @@ impl Shards {
         let workers = spawn::executor();
         // The shards limit how many jobs they start.
         let (compaction, jobs) = mpsc::unbounded_channel();
-        let compacting = run_compaction(jobs, Arc::clone(vitals));
+        let compacting = run_compaction(jobs);
         Thread::start("compaction", ThreadKind::Background)?.run("compaction", compacting);
 
         let parts = logs.into_iter().zip(receivers).zip(threads);

@@ -50,9 +50,6 @@ const BATCH_MAX: usize = 512;
 const TICK: Duration = Duration::from_millis(100);
 /// The interval between two rounds of maintenance.
 const MAINTENANCE_MS: i64 = 1_000;
-/// While flushes are running, compaction pauses for this multiple of the time that it has worked.
-const COMPACTION_PAUSE_FACTOR: u32 = 4;
-const COMPACTION_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// The state of the shard thread.
 pub(super) struct ShardThread {
@@ -466,23 +463,9 @@ async fn return_result(queue: &mpsc::Sender<Message>, done: MaintenanceDone<AnyD
 }
 
 /// Runs the compaction jobs of all shards, on the compaction thread.
-pub(super) async fn run_compaction(
-    mut jobs: mpsc::UnboundedReceiver<SentJob>,
-    vitals: Arc<Vitals>,
-) {
+pub(super) async fn run_compaction(mut jobs: mpsc::UnboundedReceiver<SentJob>) {
     while let Some(SentJob { job, queue }) = jobs.recv().await {
-        let mut resumed = clock::now();
-        let mut flushes = vitals.flush_count();
-        let done = job.run_paced(&mut || {
-            // Pause only if there were flushes, because they compete for the disk.
-            let flushes_now = vitals.flush_count();
-            if flushes_now != std::mem::replace(&mut flushes, flushes_now) {
-                let pause = clock::since(resumed).saturating_mul(COMPACTION_PAUSE_FACTOR);
-                std::thread::sleep(pause.min(COMPACTION_PAUSE_MAX));
-            }
-            resumed = clock::now();
-        });
-        return_result(&queue, done).await;
+        return_result(&queue, job.run()).await;
     }
 }
 
@@ -510,7 +493,6 @@ async fn run_flush(
     let began = clock::now();
     let log_count = job.log_count();
     let (done, duration) = vitals.syncs.measure(|| job.run()).await;
-    vitals.on_flushed();
     metrics.storage.fsync_duration.observe(duration);
     metrics.storage.committed_partitions.add(log_count as u64);
     (done, (log_count > 0).then_some(FlushTime { began, duration }))

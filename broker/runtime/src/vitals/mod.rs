@@ -20,7 +20,6 @@ pub struct Vitals {
     pub syncs: Syncs,
     pub recovery: RecoveryProgress,
     appended_bytes: AtomicU64,
-    flush_count: AtomicU64,
     /// Held for a copy or an assignment.
     disk: Mutex<DiskState>,
     /// Held for a copy or an assignment.
@@ -105,16 +104,6 @@ impl Vitals {
     #[must_use]
     pub fn appended_bytes(&self) -> u64 {
         self.appended_bytes.load(Ordering::Relaxed)
-    }
-
-    pub fn on_flushed(&self) {
-        self.flush_count.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// The number of group commits. Probes of the disk do not count.
-    #[must_use]
-    pub fn flush_count(&self) -> u64 {
-        self.flush_count.load(Ordering::Relaxed)
     }
 
     /// The runtime that handles requests calls this at each [`Syncs::HEARTBEAT_INTERVAL`].

@@ -19,6 +19,9 @@ pub struct SimCounts {
     pub bytes_written_back: u64,
     /// Hints that a file is read in order.
     pub sequential_hints: u64,
+    /// Calls of [`DiskFile::load`](crate::DiskFile::load), and their bytes.
+    pub loads: u64,
+    pub bytes_loaded: u64,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -50,6 +53,7 @@ pub(super) struct Faults {
     pub(super) skips_syncs_of: Option<&'static str>,
     /// Syncs of directories have no effect.
     pub(super) skips_directories: bool,
+    pub(super) panics_at_advice: bool,
 }
 
 impl Faults {

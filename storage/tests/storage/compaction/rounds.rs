@@ -88,9 +88,9 @@ fn a_round_ends_when_the_shard_is_about_to_close() {
     run.shard().close().unwrap();
 }
 
-/// Regression: a round used the disk without pauses, and delayed acknowledgements.
+/// Regression: a round filled the queue of the disk, and delayed acknowledgements.
 #[test]
-fn a_round_pauses_after_every_64_kib() {
+fn a_round_takes_turns_with_other_readers_while_records_are_committed() {
     const RECORD_BYTES: usize = 16 << 10;
     const SEGMENT_RECORDS: usize = 32;
     let config = LogConfig {
@@ -106,13 +106,14 @@ fn a_round_pauses_after_every_64_kib() {
     for _ in 0..=SEGMENT_RECORDS {
         run.put("key", ".".repeat(RECORD_BYTES));
     }
-    let mut pauses = 0;
-    for job in until_compaction(&mut run) {
-        let done = job.run_paced(&mut || pauses += 1);
-        run.shard().finish_maintenance(done).unwrap();
-    }
+    let jobs = until_compaction(&mut run);
+    run.put("key", String::new());
+    run.flush().unwrap();
+    let before = run.disk.counts().bytes_loaded;
+    run.finish(jobs).unwrap();
     // The segment is read twice: for its keys, and to rewrite it.
-    assert_eq!(pauses, 2 * SEGMENT_RECORDS * RECORD_BYTES / (64 << 10));
+    let loaded = run.disk.counts().bytes_loaded - before;
+    assert_eq!(loaded as usize / (SEGMENT_RECORDS * RECORD_BYTES), 2);
 }
 
 /// Regression: a panic in a round ended the process, and nothing reported a failed round.
@@ -129,12 +130,13 @@ fn a_round_that_panics_is_reported_and_repeated_later() {
         run.put("key", ".".repeat(16 << 10));
     }
     let mut failures = Vec::new();
+    run.disk.panic_at_next_cold_read();
     for job in until_compaction(&mut run) {
-        let done = job.run_paced(&mut || panic!("a bug"));
+        let done = job.run();
         failures.extend(done.compaction_failure());
         run.shard().finish_maintenance(done).unwrap();
     }
-    assert_eq!(failures, [(tp(), "the job panicked, which is a bug: a bug".to_owned())]);
+    assert_eq!(failures, [(tp(), "the job panicked, which is a bug: simulated bug".to_owned())]);
     run.maintain(30_000).unwrap();
     assert_eq!(run.shard().failed_compaction_count(), 1);
     assert_eq!(run.records().len(), 10, "no round during the backoff");
