@@ -30,11 +30,13 @@
 pub(crate) mod checkpoint;
 mod durable_mark;
 mod read;
+mod writer;
 
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use varve_protocol::vocabulary::TopicIdPartition;
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -43,6 +45,7 @@ pub(crate) use durable_mark::{
 };
 pub(crate) use read::{JournalContent, JournalFault, read_entries};
 
+use self::writer::SectorWriter;
 use crate::config::ShardId;
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, is_unreadable, parent, with_reserve};
 use crate::format::fields::FieldWriter;
@@ -123,14 +126,14 @@ enum Renewal {
 /// One write of several entries. The shard's thread creates it, and the sync thread runs it.
 #[derive(Debug)]
 pub(crate) struct JournalWrite<D: Disk> {
-    file: Arc<D::File>,
+    file: Arc<JournalFile<D::File>>,
     position: u64,
     lap: u64,
     first_sequence: u64,
     synced_position: u64,
     entries: Vec<OutgoingEntry>,
     /// The previous file, if it has marks that are not synced yet.
-    previous_file: Option<Arc<D::File>>,
+    previous_file: Option<Arc<JournalFile<D::File>>>,
     /// Whether the write must be synced before the flush completes.
     pub(crate) must_sync: bool,
 }
@@ -138,8 +141,8 @@ pub(crate) struct JournalWrite<D: Disk> {
 impl<D: Disk> JournalWrite<D> {
     /// Writes the entries, and syncs the file if necessary.
     pub(crate) fn run(&self) -> io::Result<()> {
-        if let Some(file) = &self.previous_file {
-            file.sync()?;
+        if let Some(previous) = &self.previous_file {
+            previous.file.sync()?;
         }
         let mut headers = Vec::with_capacity(self.entries.len());
         for (entry, sequence) in self.entries.iter().zip(self.first_sequence..) {
@@ -159,8 +162,11 @@ impl<D: Disk> JournalWrite<D> {
         let last_sequence = self.first_sequence + self.entries.len() as u64 - 1;
         let end = end_entry(self.lap, last_sequence, self.synced_position);
         pieces.push(&end);
-        self.file.write_at(self.position, &pieces)?;
-        if self.must_sync { self.file.sync() } else { Ok(()) }
+        let JournalFile { file, bytes, writer } = &*self.file;
+        let mut writer = writer.lock();
+        let writer = writer.get_or_insert_with(|| SectorWriter::new(file, *bytes));
+        writer.write(file, self.position, &pieces, end.len())?;
+        if self.must_sync { file.sync() } else { Ok(()) }
     }
 
     fn header(&self, entry: &OutgoingEntry, sequence: u64) -> [u8; ENTRY_HEADER_BYTES] {
@@ -202,11 +208,17 @@ fn end_entry(lap: u64, last_sequence: u64, synced_position: u64) -> Vec<u8> {
 /// One of the two files, with its actual size. The configured size may be another one.
 #[derive(Debug)]
 struct JournalFile<F> {
-    file: Arc<F>,
+    file: F,
     bytes: u64,
+    /// `None` until the first entry is written. Held during a write; only one runs at a time.
+    writer: Mutex<Option<SectorWriter>>,
 }
 
 impl<F> JournalFile<F> {
+    fn new(file: F, bytes: u64) -> Arc<Self> {
+        Arc::new(Self { file, bytes, writer: Mutex::new(None) })
+    }
+
     /// The space for entries from `position` on.
     fn room_from(&self, position: u64) -> u64 {
         self.bytes.saturating_sub(position + END_BYTES)
@@ -216,7 +228,7 @@ impl<F> JournalFile<F> {
 /// The journal, as the shard's thread uses it.
 #[derive(Debug)]
 pub(crate) struct Journal<D: Disk> {
-    files: [JournalFile<D::File>; 2],
+    files: [Arc<JournalFile<D::File>>; 2],
     disk: D,
     current: usize,
     /// The position of the next entry in the current file.
@@ -309,7 +321,7 @@ impl<D: Disk> Journal<D> {
         let file_bytes = file_bytes.max(FILE_BYTES_MIN);
         for (number, renewal) in self.renewals.into_iter().enumerate() {
             let header = file_header(shard, number, file_bytes);
-            let JournalFile { file, bytes } = &self.files[number];
+            let JournalFile { file, bytes, .. } = &*self.files[number];
             let mut found = vec![0; header.len()];
             let is_wanted =
                 *bytes == file_bytes && file.read_at(0, &mut found).is_ok() && found == header;
@@ -346,7 +358,7 @@ impl<D: Disk> Journal<D> {
         let mut previous_file = None;
         if len > self.files[self.current].room_from(self.position) {
             assert!(self.other_last_sequence.is_none());
-            previous_file = self.has_unsynced.then(|| Arc::clone(&self.files[self.current].file));
+            previous_file = self.has_unsynced.then(|| Arc::clone(&self.files[self.current]));
             self.other_last_sequence = Some(self.sequence);
             self.current = 1 - self.current;
             self.position = JOURNAL_START;
@@ -356,7 +368,7 @@ impl<D: Disk> Journal<D> {
         }
         let must_sync = entries.iter().any(|entry| entry.target.kind != EntryKind::Marks);
         let write = JournalWrite {
-            file: Arc::clone(&self.files[self.current].file),
+            file: Arc::clone(&self.files[self.current]),
             position: self.position,
             lap: self.lap,
             first_sequence: self.sequence + 1,
@@ -386,14 +398,14 @@ fn open_or_create<D: Disk>(
     shard: ShardId,
     number: usize,
     file_bytes: u64,
-) -> io::Result<JournalFile<D::File>> {
+) -> io::Result<Arc<JournalFile<D::File>>> {
     match disk.open(&journal_file(shard, number), OpenMode::Write) {
         Ok(file) => {
             let bytes = file.len()?;
             if bytes != file_bytes && sabotage::is_on(Sabotage::ReplaceJournalEarly) {
                 return create_file(disk, shard, number, file_bytes);
             }
-            Ok(JournalFile { file: Arc::new(file), bytes })
+            Ok(JournalFile::new(file, bytes))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => {
             disk.remove(&journal_file(shard, number))?;
@@ -419,7 +431,7 @@ fn create_file<D: Disk>(
     shard: ShardId,
     number: usize,
     file_bytes: u64,
-) -> io::Result<JournalFile<D::File>> {
+) -> io::Result<Arc<JournalFile<D::File>>> {
     let path = journal_file(shard, number);
     let file_bytes = file_bytes.max(FILE_BYTES_MIN);
     let header = file_header(shard, number, file_bytes);
@@ -443,7 +455,7 @@ fn create_file<D: Disk>(
     disk.rename(&scratch, &path)?;
     disk.sync_dir(parent(&path))?;
     let bytes = file.len()?;
-    Ok(JournalFile { file: Arc::new(file), bytes })
+    Ok(JournalFile::new(file, bytes))
 }
 
 fn file_header(shard: ShardId, number: usize, file_bytes: u64) -> Vec<u8> {
