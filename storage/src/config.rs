@@ -165,6 +165,9 @@ pub struct ShardOptions {
     /// The size of the end of a log that counts as recent. Readers expect it in the page cache,
     /// except for what was released; see `page_cache_bytes_max`.
     pub hot_bytes: u32,
+    /// The memory for copies of the newest batches, from which readers get them until the next
+    /// maintenance.
+    pub batch_copy_bytes_max: usize,
     /// How much appended data stays in the page cache. Older data is released once it is synced. 0
     /// leaves the page cache to the kernel. Readers also release the old data that they have read,
     /// if its log is larger than a quarter of this. The logs that nobody reads share an eighth of
@@ -206,6 +209,7 @@ impl Default for ShardOptions {
             segments_max: usize::MAX,
             index_bytes_max: usize::MAX,
             hot_bytes: 16 << 20,
+            batch_copy_bytes_max: 512 << 10,
             page_cache_bytes_max: 1 << 30,
             allocation_step_bytes_max: 16 << 20,
             fast_append_bytes: 4 << 20,

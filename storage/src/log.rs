@@ -415,6 +415,9 @@ impl<D: Disk> Log<D> {
             &config,
         )?;
         self.publish(&header, &head, marker, &config, now);
+        let context = self.files.context();
+        let bytes_max = context.options().batch_copy_bytes_max;
+        context.batch_copies().add(self.active.segment(), &header, [&head, &records], bytes_max);
         self.keep_for_flush(Bytes::copy_from_slice(&head), records, &config);
         Ok(Appended {
             base_offset: header.base_offset,
@@ -1126,8 +1129,8 @@ impl<D: Disk> Log<D> {
         let reader = self.reader();
         let end = self.log_end();
         // A read that returns batches ends before the corruption.
-        let read = reader.read(offset, CONFIRM_BYTES, end, true);
-        let read = read.and_then(|read| reader.read(read.next_offset, 1, end, true)).err();
+        let read = reader.read_stored(offset, CONFIRM_BYTES, end);
+        let read = read.and_then(|read| reader.read_stored(read.next_offset, 1, end)).err();
         let is_unreadable = read.is_some();
         let error = read.or_else(|| reader.aborted_transactions(offset, offset + 1).err());
         let Some(ReadError::Corrupt(corruption)) = error else { return None };

@@ -209,7 +209,38 @@ impl<D: Disk> LogReader<D> {
     ) -> Result<ReadSlices<D>, ReadError> {
         self.shared.note_read();
         let request = ReadRequest { max_bytes, upper, at_least_one, is_for_replica: false };
+        self.read_newest(from, request).map_or_else(|| self.read_with_retries(from, request), Ok)
+    }
+
+    /// Like [`Self::read`], but always from the files, and at least one batch.
+    pub(crate) fn read_stored(
+        &self,
+        from: Offset,
+        max_bytes: usize,
+        upper: Offset,
+    ) -> Result<ReadSlices<D>, ReadError> {
+        let request = ReadRequest { max_bytes, upper, at_least_one: true, is_for_replica: false };
         self.read_with_retries(from, request)
+    }
+
+    /// The last batch of the log, if it is the whole result and has a copy in memory.
+    fn read_newest(&self, from: Offset, request: ReadRequest) -> Option<ReadSlices<D>> {
+        let segments = self.shared.segments();
+        let segment = segments.last()?;
+        let copy = segment.newest_batch(from.0)?;
+        let next_offset = copy.header.next_offset();
+        let len = copy.bytes.len();
+        let is_wanted = from >= self.log_start()
+            && next_offset <= request.upper.min(self.log_end())
+            && (request.at_least_one || len <= request.max_bytes);
+        if !is_wanted {
+            return None;
+        }
+        let mut offsets_checksum = OffsetsChecksum::default();
+        offsets_checksum.add_batch(&copy.header);
+        let slice = FileSlice::with_copy(Arc::clone(segment), segment.try_file().ok()?, &copy);
+        let slices = vec![slice];
+        Some(ReadSlices { slices, first_batch: Some(from), next_offset, len, offsets_checksum })
     }
 
     /// Like [`Self::read`], for a follower, which checks what it appends. Batches that this process
@@ -225,7 +256,7 @@ impl<D: Disk> LogReader<D> {
         at_least_one: bool,
     ) -> Result<ReadSlices<D>, ReadError> {
         let request = ReadRequest { max_bytes, upper, at_least_one, is_for_replica: true };
-        self.replicate(from, request)
+        self.read_newest(from, request).map_or_else(|| self.replicate(from, request), Ok)
     }
 
     /// Like [`Self::read_for_replication`], but checks all batches.
@@ -290,9 +321,7 @@ impl<D: Disk> LogReader<D> {
         if from >= log_end {
             return Ok(None);
         }
-        let request =
-            ReadRequest { max_bytes, upper: log_end, at_least_one: true, is_for_replica: false };
-        let read = self.read_with_retries(from, request)?;
+        let read = self.read_stored(from, max_bytes, log_end)?;
         let has_limit = self.shared.cached_log_bytes_max().is_some();
         for slice in &read.slices {
             let partition = self.shared.partition();

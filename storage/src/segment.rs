@@ -7,6 +7,7 @@
 
 mod corruption;
 mod lookup;
+mod newest;
 mod open_file;
 pub(crate) mod open_files;
 mod published;
@@ -15,8 +16,8 @@ mod transactions;
 
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
@@ -34,6 +35,7 @@ use crate::segment::published::PublishedEnd;
 
 pub use self::corruption::{Corruption, CorruptionKind};
 pub(crate) use self::lookup::FoundBatch;
+pub(crate) use self::newest::{BatchCopies, BatchCopy};
 pub(crate) use self::replay::{Replay, newest_snapshot, producers_at};
 
 /// A segment of a log.
@@ -64,6 +66,8 @@ pub(crate) struct Segment<D: Disk> {
     /// The file was removed or is about to be. It is never opened again.
     is_retired: AtomicBool,
     published: PublishedEnd,
+    /// Guards the copy of a batch that was the last one.
+    newest: Mutex<Weak<BatchCopy>>,
     /// [`Self::newest_ms`] in the form of [`encode_optional`]. Only the log's thread changes it.
     newest_ms: AtomicI64,
     /// [`Self::first_append_ms`] in the same form.
@@ -238,6 +242,7 @@ impl<D: Disk> Segment<D> {
             released_position: AtomicU64::new(0),
             is_name_synced: AtomicBool::new(false),
             index: RwLock::new(index),
+            newest: Mutex::default(),
             is_index_used: AtomicBool::new(true),
             transactions: RwLock::new(None),
         }

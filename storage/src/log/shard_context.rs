@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
+use parking_lot::{Mutex, MutexGuard};
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use crate::config::{ShardId, ShardOptions};
 use crate::disk::Disk;
 use crate::format::segment_header::SegmentHeader;
+use crate::segment::BatchCopies;
 use crate::segment::open_files::OpenFiles;
 
 /// The largest step in which an append extends a segment, if [`Disk::allocates_memory`].
@@ -28,6 +30,8 @@ pub(crate) struct ShardContext<D: Disk> {
     next_generation: AtomicU32,
     /// The producer snapshots of the segments that were closed since the last checkpoint was taken.
     pending_snapshot_bytes: AtomicUsize,
+    /// Only the shard's thread takes this lock.
+    batch_copies: Mutex<BatchCopies>,
 }
 
 impl<D: Disk> ShardContext<D> {
@@ -45,11 +49,16 @@ impl<D: Disk> ShardContext<D> {
             is_compaction_stopped: AtomicBool::new(false),
             next_generation: AtomicU32::new(next_generation),
             pending_snapshot_bytes: AtomicUsize::new(0),
+            batch_copies: Mutex::default(),
         })
     }
 
     pub(crate) fn disk(&self) -> &D {
         &self.disk
+    }
+
+    pub(crate) fn batch_copies(&self) -> MutexGuard<'_, BatchCopies> {
+        self.batch_copies.lock()
     }
 
     pub(crate) fn shard(&self) -> ShardId {

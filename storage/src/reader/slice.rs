@@ -2,14 +2,14 @@
 
 use std::any::Any;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use varve_protocol::wire::RecordSource;
 
 use crate::disk::{Disk, DiskFile, LARGE_PAGE_BYTES, PAGE_BYTES};
-use crate::segment::Segment;
 use crate::segment::open_files::HeldFile;
+use crate::segment::{BatchCopy, Segment};
 
 /// A range of complete batches in one file.
 ///
@@ -24,11 +24,18 @@ pub struct FileSlice<D: Disk> {
     position: u64,
     len: usize,
     is_hot: bool,
+    /// Contains the range, for as long as the shard keeps it.
+    copy: Weak<BatchCopy>,
 }
 
 impl<D: Disk> Clone for FileSlice<D> {
     fn clone(&self) -> Self {
-        Self { segment: Arc::clone(&self.segment), held: self.held.clone(), ..*self }
+        Self {
+            segment: Arc::clone(&self.segment),
+            held: self.held.clone(),
+            copy: self.copy.clone(),
+            ..*self
+        }
     }
 }
 
@@ -41,7 +48,17 @@ impl<D: Disk> FileSlice<D> {
         is_hot: bool,
     ) -> Self {
         let held = segment.hold_file(file);
-        Self { segment, held, position, len, is_hot }
+        Self { segment, held, position, len, is_hot, copy: Weak::new() }
+    }
+
+    /// The range of a batch that has a copy in memory.
+    pub(crate) fn with_copy(
+        segment: Arc<Segment<D>>,
+        file: Arc<D::File>,
+        copy: &Arc<BatchCopy>,
+    ) -> Self {
+        let slice = Self::new(segment, file, copy.position, copy.bytes.len(), true);
+        Self { copy: Arc::downgrade(copy), ..slice }
     }
 
     /// The position of the range in [`Self::file`].
@@ -120,6 +137,10 @@ impl<D: Disk> FileSlice<D> {
     /// # Errors
     /// An error of the operating system, or of [`Self::file`].
     pub fn bytes(&self) -> io::Result<Bytes> {
+        if let Some(copy) = self.copy.upgrade() {
+            let start = usize::try_from(self.position - copy.position).expect("within the batch");
+            return Ok(copy.bytes.slice(start..start + self.len));
+        }
         if !self.is_hot() {
             let mut copy = vec![0; self.len];
             self.file()?.read_at(self.position, &mut copy)?;

@@ -20,6 +20,7 @@ use super::job::{
 };
 use crate::disk::{AppendOrigin, DirectoryFailed, Disk};
 use crate::journal::checkpoint::Checkpoint;
+use crate::segment::BatchCopies;
 
 impl<D: Disk> LogShard<D> {
     /// Whether [`Self::maintain`] should be called now rather than at its next regular turn: the
@@ -61,6 +62,9 @@ impl<D: Disk> LogShard<D> {
         if self.context.disk().latch().is_closed() {
             return Vec::new();
         }
+        self.context.disk().cold_reads().on_tick(self.clock.elapsed_ms());
+        // Later readers get the batches from the disk, and so check it.
+        *self.context.batch_copies() = BatchCopies::default();
         self.limit_indexes(now.0);
         let mut work = self.maintain_logs(now.0);
         work.extend(self.repairs.maintain(&mut self.logs, &mut self.checkpoints, now));

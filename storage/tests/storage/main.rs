@@ -2,6 +2,7 @@
 //! failures.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod batch_copies;
 mod caching;
 mod check;
 mod clock;
