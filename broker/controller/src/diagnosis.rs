@@ -9,6 +9,8 @@ use varve_protocol::vocabulary::BrokerId;
 
 /// A sync that has run for this long may hang.
 const HUNG_SYNC_MS_MIN: i64 = 800;
+/// The same, while its volume is at the limit.
+const HUNG_AT_LIMIT_MS_MIN: i64 = 4_000;
 /// A disk is slow if its syncs take this many times as long as those of its peers.
 const SLOW_FACTOR: i64 = 8;
 /// A broker that appends this many times as much as another is expected to sync more slowly.
@@ -22,9 +24,11 @@ pub(crate) type Reports<'a> = BTreeMap<BrokerId, &'a HealthReport>;
 /// The fault that a report shows without a comparison.
 #[must_use]
 pub fn disk_fault(report: &HealthReport) -> Option<BrokerFault> {
+    let hung_ms_min =
+        if report.is_volume_at_limit { HUNG_AT_LIMIT_MS_MIN } else { HUNG_SYNC_MS_MIN };
     if report.has_failed {
         Some(BrokerFault::FailedDisk)
-    } else if report.unfinished_sync_ms >= HUNG_SYNC_MS_MIN {
+    } else if report.unfinished_sync_ms >= hung_ms_min {
         Some(BrokerFault::HungDisk)
     } else {
         report.is_full.then_some(BrokerFault::FullDisk)
@@ -61,7 +65,8 @@ fn diagnose_disk(
     match disk_fault(own) {
         Some(BrokerFault::HungDisk) if !is_slower(own.unfinished_sync_ms, &peers) => None,
         Some(fault) => (!peers.is_empty()).then_some(fault),
-        None if own.sync_ms < slow_sync_ms_min => None,
+        // Another broker would reach the same limit with its load.
+        None if own.sync_ms < slow_sync_ms_min || own.is_volume_at_limit => None,
         None => {
             let load = |report: &HealthReport| {
                 report.appended_bytes_per_second.max(BUSY_BYTES_PER_SECOND_MIN)
@@ -150,6 +155,15 @@ mod tests {
         let busy = |ms| HealthReport { appended_bytes_per_second: 200 << 20, ..syncs(ms) };
         check(&[busy(90), busy(90), healthy(), healthy(), healthy()], &[]);
         check(&[busy(900), busy(90), healthy(), healthy(), healthy()], &[(1, SlowDisk)]);
+    }
+
+    /// Regression: the first broker that reached the limit of its volume was ejected.
+    #[test]
+    fn a_broker_at_the_limit_of_its_volume_is_not_sick() {
+        let at_limit = |report| HealthReport { is_volume_at_limit: true, ..report };
+        check(&[at_limit(syncs(500)), healthy(), healthy()], &[]);
+        check(&[at_limit(waits(900)), healthy(), healthy()], &[]);
+        check(&[at_limit(waits(4_000)), healthy(), healthy()], &[(1, HungDisk)]);
     }
 
     #[test]

@@ -69,7 +69,11 @@ pub fn why_slow(facts: &Facts) -> Vec<Finding> {
                 .next("wait for the moves, or cancel them", "varve cluster partitions move-status"),
         );
     }
-    if !has_sick_broker {
+    let at_limit = facts.activity.iter().filter_map(|(id, activity)| volume_limit(*id, activity));
+    let at_limit: Vec<_> = at_limit.collect();
+    let has_cause = has_sick_broker || !at_limit.is_empty();
+    findings.extend(at_limit);
+    if !has_cause {
         let slow = facts
             .activity
             .iter()
@@ -84,6 +88,27 @@ pub fn why_slow(facts: &Facts) -> Vec<Finding> {
         findings.extend(slowest.map(|(.., finding)| finding.evidence(others)));
     }
     findings
+}
+
+fn volume_limit(id: i32, activity: &BrokerActivity) -> Option<Finding> {
+    let limited = activity.samples.iter().rev().take_while(|sample| sample.is_volume_at_limit);
+    let limited: Vec<_> = limited.collect();
+    let last = *limited.first().filter(|_| limited.len() >= SLOW_SAMPLES_MIN)?;
+    let first = *limited.last()?;
+    let per_second = |amount: u64| amount * 1_000 / last.duration_ms.max(1);
+    let finding =
+        Finding::new("volume-limit", format!("the volume of broker {id} is at its limit"))
+            .since(first.time_ms - first.duration_ms.cast_signed())
+            .evidence(format!(
+                "it reads and writes {} a second, in {}; a sync takes {}",
+                size(per_second(last.volume_bytes)),
+                plural(per_second(last.volume_operations), "operation"),
+                latency(last.sync_us)
+            ));
+    Some(finding.next(
+        "raise the throughput or the IOPS of the volume, let producers compress, or add brokers",
+        "varve cluster brokers",
+    ))
 }
 
 /// Where the Produce requests of a broker spend their time, if they are slow.
@@ -138,4 +163,29 @@ fn slow_requests(id: i32, activity: &BrokerActivity) -> Option<Finding> {
         latency(last.produce_p99_us)
     );
     Some(finding.since(first.time_ms - first.duration_ms.cast_signed()).evidence(times))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn find(limits: &[bool]) -> Option<Finding> {
+        let sample = |is_volume_at_limit: &bool| ActivitySample {
+            duration_ms: 5_000,
+            volume_bytes: 625 << 20,
+            volume_operations: 6_000,
+            is_volume_at_limit: *is_volume_at_limit,
+            ..ActivitySample::default()
+        };
+        let samples = limits.iter().map(sample).collect();
+        volume_limit(2, &BrokerActivity { samples, ..BrokerActivity::default() })
+    }
+
+    #[test]
+    fn a_volume_is_the_cause_while_it_stays_at_its_limit() {
+        assert!(find(&[false, true]).is_none());
+        assert!(find(&[true, true, false]).is_none());
+        let evidence = find(&[false, true, true]).unwrap().evidence.concat();
+        assert!(evidence.contains("125 MiB a second"), "{evidence}");
+    }
 }

@@ -130,8 +130,13 @@ impl Broker {
             free_bytes: disk.free_bytes,
             total_bytes: disk.total_bytes,
             unfinished_sync_ms: i64::try_from(unfinished.as_millis()).unwrap_or(i64::MAX),
+            is_volume_at_limit: self.is_volume_at_limit(),
             ..sampled
         }
+    }
+
+    pub(crate) fn is_volume_at_limit(&self) -> bool {
+        self.health_samples.lock().volume.is_at_limit(varve_runtime::clock::monotonic())
     }
 
     /// Whether a write or a sync has failed. Only a restart ends this.

@@ -8,6 +8,8 @@ use varve_protocol::messages::broker_heartbeat::HealthReport;
 use varve_protocol::vocabulary::BrokerId;
 use varve_runtime::vitals::FinishedSyncs;
 
+use crate::volume_load::VolumeLoad;
+
 /// The interval between two samples.
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of samples that are kept of the disk, and of each link.
@@ -26,6 +28,7 @@ pub(crate) struct HealthSamples {
     appended_bytes: u64,
     /// For each interval in which the disk was syncing: how long a sync took, and the appended bytes.
     disk: VecDeque<(Duration, u64)>,
+    pub(crate) volume: VolumeLoad,
     pings: BTreeMap<BrokerId, Pings>,
     /// The shortest round trip to each broker since the start.
     distances: BTreeMap<BrokerId, Duration>,

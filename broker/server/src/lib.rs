@@ -47,6 +47,7 @@ mod share;
 pub mod start_error;
 mod tiering;
 mod token_bucket;
+mod volume_load;
 
 pub use handlers::permissions_table;
 pub use secrets::check_files;

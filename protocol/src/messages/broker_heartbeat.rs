@@ -52,6 +52,9 @@ message! {
         appended_bytes_per_second: i64 = 0, 0..;
         /// The brokers that often respond late to pings or not at all, or that records do not reach.
         slow_peers: Vec<BrokerId> = Vec::new(), 0..;
+    } tagged {
+        // Its syncs are slow because its volume does as much as it can.
+        0 => is_volume_at_limit: bool = false, 0..;
     }
 }
 

@@ -106,6 +106,12 @@ message! {
         produce_remote_us: u64 = 0, 0..;
         /// The mean duration of a sync.
         sync_us: u64 = 0, 0..;
+    } tagged {
+        // What the volume has read and written, for all programs. 0 if the system does not report it.
+        0 => volume_bytes: u64 = 0, 0..;
+        1 => volume_operations: u64 = 0, 0..;
+        // Whether the volume did as much as it can, at the end of this time.
+        2 => is_volume_at_limit: bool = false, 0..;
     }
 
     /// The size and the rates of a topic on one broker.

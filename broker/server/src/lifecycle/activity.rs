@@ -12,6 +12,7 @@ use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::metrics::{Durations, Phase, RejectReason};
 use varve_runtime::vitals::FinishedSyncs;
 use varve_runtime::{clock, spawn};
+use varve_storage::{Disk, VolumeTraffic};
 
 use crate::broker::Broker;
 use crate::history::{LagRow, NameHash, Traffic};
@@ -58,6 +59,7 @@ struct Totals {
     /// Of whole Produce requests, and of their wait for others.
     produce: [Durations; 2],
     syncs: FinishedSyncs,
+    volume: Option<VolumeTraffic>,
 }
 
 #[expect(clippy::disallowed_methods, reason = "exports metrics through DescribeActivity")]
@@ -70,7 +72,13 @@ impl Totals {
         let [whole, remote] = [0, 1].map(|index| produce[index].since(&self.produce[index]));
         let syncs = broker.vitals.syncs.finished();
         let sync_us = (syncs.duration - self.syncs.duration).as_micros() as u64;
+        let traffic = broker.disk.traffic();
+        let before = std::mem::replace(&mut self.volume, traffic);
+        let volume = traffic.zip(before).map(|(now, before)| now - before).unwrap_or_default();
         let mut sample = ActivitySample {
+            volume_bytes: volume.bytes,
+            volume_operations: volume.operations,
+            is_volume_at_limit: broker.is_volume_at_limit(),
             time_ms: now.wall.0,
             duration_ms: (now.monotonic - self.at).unsigned_abs(),
             produce_count: whole.count(),

@@ -46,6 +46,12 @@ impl BrokerMonitor {
             "Age of the oldest sync that is running.",
             self.vitals.syncs.unfinished_with_pauses().as_secs_f64(),
         );
+        out.one(
+            "varve_volume_at_limit",
+            Kind::Gauge,
+            "1 while syncs wait because the volume reads and writes as much as it can.",
+            self.broker.get().is_some_and(|broker| broker.is_volume_at_limit()).into(),
+        );
     }
 }
 

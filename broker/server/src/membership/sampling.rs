@@ -9,6 +9,7 @@ use varve_net::peers::Peers;
 use varve_protocol::vocabulary::BrokerId;
 use varve_runtime::clock;
 use varve_runtime::spawn::Tasks;
+use varve_storage::Disk;
 
 use crate::broker::Broker;
 use crate::health_samples::SAMPLE_INTERVAL;
@@ -42,7 +43,11 @@ pub(super) async fn take_samples(
         let limit =
             Duration::from_millis(layers.broker_integer(EJECTION_ROUND_TRIP).unsigned_abs());
 
+        let traffic = broker.disk.traffic();
         let mut samples = broker.health_samples.lock();
+        if let Some(traffic) = traffic {
+            samples.volume.on_sample(clock::monotonic(), traffic, broker.vitals.appended_bytes());
+        }
         let syncs = &broker.vitals.syncs;
         samples.on_disk(syncs.finished(), syncs.unfinished(), broker.vitals.appended_bytes());
         samples.retain_peers(&others);
