@@ -24,7 +24,7 @@ use super::connection::Client;
 use super::connection::{self, Ended, ListenerContext};
 use super::open_connection::OpenConnection;
 use super::quic::{IncomingConnection, QuicError, QuicPort};
-use super::retrying_stream::{RetryingStream, TlsIncoming};
+use super::retrying_stream::RetryingStream;
 use super::slots::{Admission, Ticket};
 use super::tls::{PeerCertificate, Tls};
 use super::{Peer, ServerLimits, ServerMemory, Service, limit_unsent_bytes};
@@ -291,17 +291,15 @@ async fn serve_tcp<S: Service>(
     match secured {
         Ok(Secured::Plain(socket)) => {
             let _open = OpenConnection::new(&shared.metrics, TransportKind::Tcp);
-            connection::run_plain(shared, socket, peer, ticket, stop).await;
+            let client = Client::new(peer, shared.service.open(&peer, None), ticket);
+            connection::run_plain(shared, socket, client, stop).await;
         }
         Ok(Secured::Tls(mut stream, certificate)) => {
             let _open = OpenConnection::new(&shared.metrics, TransportKind::Tls);
             stream.get_mut().0.allow_read_ahead(shared.memory.windows.clone(), ticket.watch());
-            let client =
-                Client::pinned(over_tls, shared.service.open(&over_tls, certificate), ticket);
-            let threshold = Arc::clone(&stream.get_ref().0.wake_threshold);
-            let (incoming, outgoing) = tokio::io::split(stream);
-            let incoming = TlsIncoming(incoming, threshold);
-            connection::run(shared, incoming, outgoing, client, stop).await;
+            let session = shared.service.open(&over_tls, certificate);
+            connection::run_tls(shared, *stream, Client::new(over_tls, session, ticket), stop)
+                .await;
         }
         Ok(Secured::Closed) => {}
         Err(reason) => shared.on_ended(&over_tls, &Ended::Handshake(reason)),

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use futures_util::FutureExt;
 use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
+use tokio_rustls::server::TlsStream;
 use tracing::Instrument;
 use varve_protocol::wire::EncodedFrame;
 use varve_runtime::log_rate_limit::LogRateLimit;
@@ -22,6 +24,7 @@ use varve_runtime::turns::{CallQueue, Place};
 use varve_runtime::{Executor, Socket, clock};
 
 use super::frame_reader::{Frame, FrameError, FrameReader};
+use super::retrying_stream::{RetryingStream, TlsIncoming};
 use super::slots::{Admission, Revoked, Ticket};
 use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress, Transferred};
 use super::transport::{Incoming, Outgoing};
@@ -199,6 +202,10 @@ pub(super) struct Client<S: Service> {
 }
 
 impl<S: Service> Client<S> {
+    pub(super) fn new(peer: Peer, session: S::State, ticket: Ticket) -> Self {
+        Self { peer, session, ticket, can_move: true }
+    }
+
     /// A client whose connection stays on its executor.
     pub(super) fn pinned(peer: Peer, session: S::State, ticket: Ticket) -> Self {
         Self { peer, session, ticket, can_move: false }
@@ -220,12 +227,9 @@ pub(super) async fn run<S: Service>(
 pub(super) async fn run_plain<S: Service>(
     shared: Arc<ListenerContext<S>>,
     socket: Socket,
-    peer: Peer,
-    ticket: Ticket,
+    mut client: Client<S>,
     stop: tokio::sync::watch::Receiver<bool>,
 ) {
-    let mut client =
-        Client { peer, session: shared.service.open(&peer, None), ticket, can_move: true };
     let mut moved = Tasks::new();
     match socket {
         Socket::Tcp(stream) => {
@@ -248,6 +252,33 @@ pub(super) async fn run_plain<S: Service>(
             });
         }
     }
+    moved.join_all().await;
+}
+
+/// Like [`run_plain`], with TLS.
+pub(super) async fn run_tls<S: Service>(
+    shared: Arc<ListenerContext<S>>,
+    stream: TlsStream<RetryingStream>,
+    mut client: Client<S>,
+    stop: tokio::sync::watch::Receiver<bool>,
+) {
+    let split = |stream: TlsStream<RetryingStream>| {
+        let threshold = Arc::clone(&stream.get_ref().0.wake_threshold);
+        let (incoming, outgoing) = tokio::io::split(stream);
+        (TlsIncoming(incoming, threshold), outgoing)
+    };
+    let (mut incoming, mut outgoing) = split(stream);
+    let next = run_session(&shared, &mut incoming, &mut outgoing, &mut client, stop.clone());
+    let Some(executor) = next.await else { return };
+    let mut moved = Tasks::new();
+    moved.spawn_on(&*executor, "connection", async move {
+        let mut stream = incoming.0.unsplit(outgoing);
+        // If it fails, the peer connects again.
+        if stream.get_mut().0.move_to_this_thread().is_ok() {
+            let (mut incoming, mut outgoing) = split(stream);
+            run_session(&shared, &mut incoming, &mut outgoing, &mut client, stop).await;
+        }
+    });
     moved.join_all().await;
 }
 
@@ -383,9 +414,11 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         mut self,
         mut stop: tokio::sync::watch::Receiver<bool>,
     ) -> Result<Arc<dyn Executor>, Ended> {
+        // One future for all events, because each new one would take a lock that all connections share.
+        let mut stopped = pin!(stop.wait_for(|stop| *stop).map(drop));
         loop {
             self.finish_login()?;
-            let event = self.next_event(&mut stop).await?;
+            let event = self.next_event(stopped.as_mut()).await?;
             self.check_session(false)?;
             if !matches!(event, Event::Quiet(_)) {
                 self.idle = Duration::ZERO;
@@ -470,7 +503,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
     /// Waits for the oldest pending response. Also reads the next request if the limits allow one.
     async fn next_event(
         &mut self,
-        stop: &mut tokio::sync::watch::Receiver<bool>,
+        stopped: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<Event, Ended> {
         let limits = &self.limits;
         let ends_with_peer = self.waiting.back().is_some_and(|last| last.ends_with_peer);
@@ -510,10 +543,10 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                     None => Err(self.reader.closed().await),
                 }
             }, if queued_bytes.is_some() || has_room || ends_with_peer => Ok(event?),
-            _ = stop.wait_for(|stop| *stop) => Ok(Event::Stop),
+            () = stopped => Ok(Event::Stop),
             () = async { tokio::time::sleep_until(muted_until.expect("checked")).await },
                 if muted_until.is_some() => Ok(Event::Unmuted),
-            () = tokio::time::sleep(quiet), if is_alone => Ok(Event::Quiet(quiet)),
+            () = async { tokio::time::sleep(quiet).await }, if is_alone => Ok(Event::Quiet(quiet)),
         }
     }
 
@@ -626,12 +659,12 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         };
         let mut transfer_progress = None;
         let written = {
-            let mut writing = std::pin::pin!(self.outgoing.send(response, &on_sent));
+            let mut writing = pin!(self.outgoing.send(response, &on_sent));
             loop {
                 tokio::select! {
                     biased;
                     written = &mut writing => break written.map_err(Ended::Write),
-                    () = tokio::time::sleep(CHECK_INTERVAL) => {}
+                    () = async { tokio::time::sleep(CHECK_INTERVAL).await } => {}
                 }
                 let moved = sent.load(Ordering::Relaxed);
                 let now = clock::monotonic();

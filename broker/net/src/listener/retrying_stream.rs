@@ -2,6 +2,7 @@
 //! encrypt.
 
 use std::io::{self, IoSlice};
+use std::os::fd::AsFd;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -60,6 +61,13 @@ impl RetryingStream {
     /// After its login, the connection reads ahead while `budget` admits it.
     pub(super) fn allow_read_ahead(&mut self, budget: Budget, ticket: TicketWatch) {
         self.windows = Some((budget, ticket));
+    }
+
+    /// Registers the socket with the runtime of the calling thread.
+    pub(super) fn move_to_this_thread(&mut self) -> io::Result<()> {
+        self.stream = TcpStream::from_std(self.stream.as_fd().try_clone_to_owned()?.into())?;
+        self.retry = None;
+        Ok(())
     }
 
     fn take_buffer(&self) -> Option<(BytesMut, Charge)> {

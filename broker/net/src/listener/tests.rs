@@ -134,6 +134,16 @@ fn with_service(
     memory: ServerMemory,
     client: impl FnOnce(SocketAddr) + Send + 'static,
 ) -> Arc<Metrics> {
+    with_listener(|listener| listener, service, limits, memory, client)
+}
+
+fn with_listener(
+    configure: impl FnOnce(Listener) -> Listener,
+    service: impl Service,
+    limits: ServerLimits,
+    memory: ServerMemory,
+    client: impl FnOnce(SocketAddr) + Send + 'static,
+) -> Arc<Metrics> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let metrics = Arc::new(Metrics::new());
     let served = Arc::clone(&metrics.connections);
@@ -147,7 +157,7 @@ fn with_service(
         });
         let shutdown = async { drop(is_done.await) };
         serve(
-            Listener::new(Box::new(listener)),
+            configure(Listener::new(Box::new(listener))),
             service,
             ServeOptions {
                 admission: admission(),
@@ -486,24 +496,60 @@ fn connections_are_accepted_while_the_disk_hangs() {
     });
 }
 
-#[test]
-fn a_connection_continues_on_the_runtime_that_the_service_chooses() {
+/// Runs `client` against a service that moves each connection to another runtime.
+fn with_moving_service(
+    configure: impl FnOnce(Listener) -> Listener,
+    client: impl FnOnce(SocketAddr) + Send + 'static,
+) {
     let mut other = tokio::runtime::Builder::new_multi_thread();
     let other = other.worker_threads(1).enable_all().build().unwrap();
     let service = Moving(other.handle().clone());
-    with_service(service, limits(), memory(1 << 20, 1 << 20), |address| {
-        let mut stream = connect(address);
-        for is_moved in [0, 1, 1] {
-            // The second frame is larger than the first buffer of a connection.
-            for length in [100, 100_000] {
-                stream.write_all(&frame(9, length)).unwrap();
-                let mut response = vec![0; 4 + length];
-                stream.read_exact(&mut response).unwrap();
-                let expected = if length == 100 { is_moved } else { 1 };
-                assert_eq!(response, frame(expected, length));
-            }
+    with_listener(configure, service, limits(), memory(1 << 20, 1 << 20), client);
+}
+
+fn expect_move_after_first_request(mut stream: impl Read + Write) {
+    for is_moved in [0, 1, 1] {
+        // The second frame is larger than the first buffer of a connection.
+        for length in [100, 100_000] {
+            stream.write_all(&frame(9, length)).unwrap();
+            let mut response = vec![0; 4 + length];
+            stream.read_exact(&mut response).unwrap();
+            let expected = if length == 100 { is_moved } else { 1 };
+            assert_eq!(response, frame(expected, length));
         }
-    });
+    }
+}
+
+#[test]
+fn a_connection_continues_on_the_runtime_that_the_service_chooses() {
+    with_moving_service(
+        |listener| listener,
+        |address| expect_move_after_first_request(connect(address)),
+    );
+}
+
+#[test]
+fn a_connection_with_tls_moves_too() {
+    let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), issued.cert.pem() + &issued.signing_key.serialize_pem()).unwrap();
+    let cert = file.path().to_owned();
+    let files =
+        TlsFiles { key: cert.clone(), cert, ca: None, crl: None, is_certificate_optional: false };
+    let tls = Arc::new(Tls::open(files).unwrap());
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(issued.cert.der().clone()).unwrap();
+    let config = rustls::ClientConfig::builder_with_provider(crate::crypto::provider());
+    let config = config.with_safe_default_protocol_versions().unwrap();
+    let config = config.with_root_certificates(roots).with_no_client_auth();
+    let session = rustls::ClientConnection::new(config.into(), "localhost".try_into().unwrap());
+    with_moving_service(
+        |listener| listener.with_tls(tls, false),
+        |address| {
+            let stream = rustls::StreamOwned::new(session.unwrap(), connect(address));
+            expect_move_after_first_request(stream);
+        },
+    );
 }
 
 /// Regression: each connection took its number in its own task, so an abandoned connection could

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thiserror::Error;
+use tokio::time::Sleep;
 use varve_net::listener::{Frame, FrameError, FrameReader, Outgoing as _};
 use varve_net::peers::{self, Dialed, Lane, PeerOutgoing, PeerVersions, Peers, Reconnect};
 use varve_protocol::error_code::ErrorCode;
@@ -188,7 +189,7 @@ impl Fetcher {
                 return Ended::Idle;
             }
             if !was_waiting && !in_flight.is_empty() {
-                silence.set(tokio::time::sleep(RESPONSE_TIMEOUT));
+                restart(silence.as_mut());
             }
             let is_appending = appending.is_some();
             let resume = self.plan.next_resume().map(|until| {
@@ -202,7 +203,7 @@ impl Fetcher {
                 {
                     *appending = None;
                     self.on_appended(&tps, results);
-                    silence.set(tokio::time::sleep(RESPONSE_TIMEOUT));
+                    restart(silence.as_mut());
                 }
                 frame = reader.next(), if !is_appending => {
                     let responded = frame.map_err(Ended::from)
@@ -211,11 +212,11 @@ impl Fetcher {
                         Ok(appended) => *appending = appended,
                         Err(ended) => return ended,
                     }
-                    silence.set(tokio::time::sleep(RESPONSE_TIMEOUT));
+                    restart(silence.as_mut());
                 }
                 // The updates are taken above.
                 () = self.inbox.woken() => {}
-                () = tokio::time::sleep(resume.unwrap_or_default()), if resume.is_some() => {
+                () = async { tokio::time::sleep(resume.expect("checked")).await }, if resume.is_some() => {
                     self.plan.resume(clock::monotonic());
                 }
                 () = silence.as_mut(), if !is_appending && !in_flight.is_empty() => {
@@ -224,7 +225,7 @@ impl Fetcher {
                     if !reader.is_within_frame() {
                         return Ended::ResponseTimeout;
                     }
-                    silence.set(tokio::time::sleep(RESPONSE_TIMEOUT));
+                    restart(silence.as_mut());
                 }
             }
         }
@@ -327,6 +328,11 @@ impl Fetcher {
             ),
         }
     }
+}
+
+/// Postponing a timer costs less than a new one.
+fn restart(timeout: Pin<&mut Sleep>) {
+    timeout.reset((clock::now() + RESPONSE_TIMEOUT).into());
 }
 
 /// The correlation id of the request with this number. It wraps around.

@@ -150,7 +150,7 @@ impl LeaderSession {
             tokio::select! {
                 biased;
                 () = self.outbox.woken() => {}
-                () = tokio::time::sleep(THROTTLE_CHECK_INTERVAL), if is_throttled => {}
+                () = async { tokio::time::sleep(THROTTLE_CHECK_INTERVAL).await }, if is_throttled => {}
                 () = &mut deadline => break true,
             }
         };

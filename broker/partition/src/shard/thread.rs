@@ -6,7 +6,7 @@
 //! load is low and the disk is fast, the shard thread runs small flushes itself.
 //!
 //! The shard thread also runs the tasks that fetch records for this shard from other brokers, and
-//! those that send its records to followers, unless the brokers use TLS or QUIC. One thread then
+//! those that send its records to followers, unless the brokers use QUIC. One thread then
 //! receives, appends, syncs and sends a record, without waking another one.
 //!
 //! Maintenance runs on the blocking threads of the runtime. Compaction runs on a low-priority
