@@ -8,14 +8,19 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// In bytes per second.
-const RATE_START: i64 = 4 << 20;
+const RATE_START: i64 = 16 << 20;
 /// Every move ends, however slow the acknowledgements are.
 const RATE_MIN: i64 = 1 << 20;
 const RATE_MAX: i64 = 16 << 30;
+/// A follower gets one burst for each round trip, so a distant one uses only a part of the rate. This
+/// allows for 320 ms.
+const UNUSED_FACTOR_MAX: i64 = 64;
 /// The share of the acknowledgements that are faster than the time that is compared.
 const QUANTILE: f64 = 0.9;
 /// Acknowledgements are slower if they take this many times as long, plus [`NOISE_US`].
-const SLOWDOWN_MAX: f64 = 1.5;
+const SLOWDOWN_MAX: f64 = 2.0;
+/// Up to this factor, the rate rises quickly.
+const SLOWDOWN_UNNOTICED: f64 = 1.25;
 const NOISE_US: f64 = 200.0;
 /// The usual time is the median of this many seconds.
 const USUAL_SECONDS: usize = 21;
@@ -76,14 +81,18 @@ impl Pace {
         let mut sorted = Vec::from(self.usual_us.clone());
         sorted.sort_by(f64::total_cmp);
         let usual_us = sorted.get(sorted.len() / 2);
-        let is_slower = ack_us.is_some_and(|ack_us| {
-            usual_us.is_none_or(|usual_us| ack_us > SLOWDOWN_MAX * usual_us + NOISE_US)
-        });
+        let is_slower = |factor: f64| {
+            ack_us.is_some_and(|ack_us| {
+                usual_us.is_none_or(|usual_us| ack_us > factor * usual_us + NOISE_US)
+            })
+        };
         let rate = match () {
             () if sent_bytes == 0 => self.rate.min(RATE_START),
-            () if is_slower => self.rate / 2,
-            () if sent_bytes < self.rate / 2 => self.rate,
+            () if is_slower(SLOWDOWN_MAX) => self.rate / 2,
+            () if sent_bytes < self.rate / UNUSED_FACTOR_MAX => self.rate,
             () if ack_us.is_none() => self.rate * 4,
+            () if !is_slower(SLOWDOWN_UNNOTICED) => self.rate + self.rate / 2,
+            () if sent_bytes < self.rate / 2 => self.rate,
             () => self.rate + self.rate / 5,
         };
         self.rate = rate.clamp(RATE_MIN, RATE_MAX);
@@ -110,7 +119,7 @@ mod tests {
     fn a_move_takes_what_clients_do_not_notice() {
         let beyond_100 = |rate| Some(if rate > 100 { 5_000.0 } else { 1_100.0 });
         assert!((50..=150).contains(&copy(&mut after_quiet_seconds(), 60, beyond_100)));
-        assert_eq!(copy(&mut after_quiet_seconds(), 4, |_| None), 1_024);
+        assert_eq!(copy(&mut after_quiet_seconds(), 4, |_| None), 4_096);
         assert_eq!(copy(&mut after_quiet_seconds(), 4, |_| Some(5_000.0)), 1);
     }
 
@@ -124,7 +133,7 @@ mod tests {
         let mut pace = Pace::default();
         (0..60).for_each(|_| pace.on_second(Some(50_000.0), 0));
         (0..11).for_each(|_| pace.on_second(Some(1_000.0), 0));
-        assert_eq!(copy(&mut pace, 2, |_| Some(5_000.0)), 1);
+        assert_eq!(copy(&mut pace, 4, |_| Some(5_000.0)), 1);
     }
 
     #[test]

@@ -36,7 +36,7 @@ const PARTITION_BYTES_MIN: usize = 1 << 20;
 const CONFIRMATIONS_MS_MAX: i64 = 1_000;
 
 /// The pause before throttled partitions are checked again.
-const THROTTLE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+const THROTTLE_CHECK_INTERVAL: Duration = Duration::from_millis(4);
 
 /// The leader's side of one follower's connection.
 #[derive(Debug, Default)]

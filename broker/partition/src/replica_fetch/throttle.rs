@@ -21,8 +21,9 @@ use varve_protocol::vocabulary::{BrokerId, MonotonicMs, TopicIdPartition};
 
 use super::pace::{AckTimes, Pace};
 
-/// A move sends at most the bytes of this many milliseconds at once. Larger bursts delay clients.
-const MOVE_BURST_MS: i64 = 20;
+/// A move sends at most the bytes of this many milliseconds at once. Commits wait while the leader
+/// reads them, and while the follower syncs them.
+const MOVE_BURST_MS: i64 = 5;
 const LEADER_REPLICAS: &str = "leader.replication.throttled.replicas";
 const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.replicas";
 

@@ -20,8 +20,9 @@ use varve_protocol::vocabulary::{
     TimestampMs, TopicIdPartition,
 };
 use varve_replication::{
-    Action, AppendRequest, Context, Deletion, Durability, FollowerPosition, Replica, ReplicaLog,
-    ReplicaSettings, ReplicateError, RoleView, choose_removal, lacks_producers,
+    Action, AppendRequest, Context, Deletion, Durability, FollowerPosition, LeaderResponse,
+    Replica, ReplicaLog, ReplicaSettings, ReplicateError, RoleView, choose_removal,
+    lacks_producers,
 };
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{
@@ -68,6 +69,9 @@ pub struct ShardCore<D: Disk, A> {
     /// See [`LogShard::is_creation_delayed`]. Bounded, because the sender awaits each response.
     delayed_creations: Vec<(Vec<NewLog>, A)>,
     effects: Vec<Effect<A>>,
+    /// Responses that wait for the running flush, and for the next. At most one for each fetcher.
+    after_flush: Vec<Effect<A>>,
+    after_next_flush: Vec<Effect<A>>,
     /// Empty between two inputs.
     actions: Vec<Action>,
     /// The time of the last input that had one.
@@ -101,6 +105,8 @@ impl<D: Disk, A> ShardCore<D, A> {
             deletions: Vec::new(),
             delayed_creations: Vec::new(),
             effects: Vec::new(),
+            after_flush: Vec::new(),
+            after_next_flush: Vec::new(),
             actions: Vec::new(),
             now: Now { monotonic: MonotonicMs(0), wall: TimestampMs(0) },
             is_space_low: false,
@@ -212,8 +218,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                 self.respond(response, Outcome::LogsChanged(results));
             }
             Command::ReplicaAppend { appends, response } => {
-                let results = appends.iter().map(|append| self.replica_append(append)).collect();
-                self.respond(response, Outcome::ReplicaAppended(results));
+                self.on_replica_appends(&appends, response);
             }
             Command::FollowerProgress { follower, broker_epoch, progress } => {
                 self.on_follower_progress(follower, broker_epoch, progress);
@@ -235,7 +240,13 @@ impl<D: Disk, A> ShardCore<D, A> {
     /// Returns a job that makes all appends since the last flush durable. `None` while another
     /// flush is running.
     pub fn poll_flush(&mut self) -> Option<FlushJob<D>> {
-        self.logs.take_flush()
+        if self.logs.is_flush_in_flight() {
+            return None;
+        }
+        let job = self.logs.take_flush();
+        let next = if job.is_some() { &mut self.after_flush } else { &mut self.effects };
+        next.append(&mut self.after_next_flush);
+        job
     }
 
     /// Whether a flush is running.
@@ -245,6 +256,7 @@ impl<D: Disk, A> ShardCore<D, A> {
 
     /// Processes the result of a flush.
     pub fn on_flushed(&mut self, done: FlushDone) {
+        self.effects.append(&mut self.after_flush);
         match self.logs.finish_flush(done) {
             Ok(durable) => {
                 for (tp, _) in durable {
@@ -628,6 +640,25 @@ impl<D: Disk, A> ShardCore<D, A> {
     ) -> Result<(), LogSetError> {
         self.step(&partition, |replica, cx| replica.on_assignment(assignment, cx))
             .ok_or(LogSetError::Unknown)
+    }
+
+    /// No producer's window limits a follower that catches up. So its fetcher waits until the records
+    /// are synced. Otherwise they could pile up, and commits would wait for all of them.
+    fn on_replica_appends(&mut self, appends: &[ReplicaAppend], to: A) {
+        let results: Vec<_> = appends.iter().map(|append| self.replica_append(append)).collect();
+        let is_catching_up = appends.iter().zip(&results).any(|(append, result)| {
+            matches!(
+                (&append.fetched.response, result),
+                (LeaderResponse::Records(leader), Ok(position))
+                    if position.fetch_offset < leader.high_watermark
+            )
+        });
+        let response = Effect::Response { to, outcome: Outcome::ReplicaAppended(results) };
+        if is_catching_up {
+            self.after_next_flush.push(response);
+        } else {
+            self.effects.push(response);
+        }
     }
 
     fn replica_append(

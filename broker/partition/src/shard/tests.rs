@@ -10,7 +10,7 @@ use varve_protocol::vocabulary::{
     Acks, BrokerId, LeaderEpoch, MonotonicMs, Now, Offset, PartitionIndex, ProducerEpoch,
     ProducerId, TimestampMs, TopicId, TopicIdPartition,
 };
-use varve_replication::{AckRule, Assignment, Fetched, LeaderResponse};
+use varve_replication::{AckRule, Assignment, Fetched, LeaderOffsets, LeaderResponse};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{
     AppendError, AppendOrigin, Disk, LogShard, OffsetsChecksum, SimDisk, SpaceLimits,
@@ -163,6 +163,11 @@ impl TestShard {
 
     /// Receives the producer's first two batches from the leader of epoch 4. Returns the log end.
     fn copy(&mut self, change: impl FnOnce(&mut [u8])) -> Offset {
+        self.copy_below(Offset(0), change)
+    }
+
+    /// Like [`Self::copy`], from a leader with this high watermark.
+    fn copy_below(&mut self, high_watermark: Offset, change: impl FnOnce(&mut [u8])) -> Offset {
         let mut bytes = Vec::new();
         for sequence in 0..2 {
             let mut batch = batch_at(sequence).bytes.to_vec();
@@ -175,7 +180,10 @@ impl TestShard {
         let fetched = Fetched {
             epoch: LeaderEpoch(4),
             offset: Offset(0),
-            response: LeaderResponse::Records(Default::default()),
+            response: LeaderResponse::Records(LeaderOffsets {
+                high_watermark,
+                ..Default::default()
+            }),
             batches: Bytes::from(bytes).into(),
             producers: Bytes::new(),
         };
@@ -696,5 +704,25 @@ fn a_log_whose_producers_all_keep_writing_admits_new_ones_after_two_minutes() {
         }
         assert_eq!(world.send_as("ann", 31, 0) == rejected, sequence < 3);
         world.now_ms += 50_000;
+    }
+}
+
+/// Regression: the records of a move piled up before a flush, and commits waited for them.
+#[test]
+fn a_follower_that_catches_up_fetches_again_after_its_flush() {
+    for (high_watermark, expected) in [(2, [true, false]), (3, [false, true])] {
+        let mut shard = TestShard::open(SimDisk::new(1));
+        shard.create(0, LogConfig::default());
+        shard.assign(2, 4, &[2]);
+        shard.flush();
+        shard.output();
+        let has_response = |shard: &mut TestShard| {
+            shard.core.take_effects().any(|effect| matches!(effect, Effect::Response { .. }))
+        };
+        assert_eq!(shard.copy_below(Offset(high_watermark), |_| {}), Offset(2));
+        let job = shard.core.poll_flush().unwrap();
+        let before = has_response(&mut shard);
+        shard.core.on_flushed(job.run());
+        assert_eq!([before, has_response(&mut shard)], expected);
     }
 }
