@@ -407,7 +407,7 @@ settings! {
         /// with little memory.
         connections_max: u32 = 10_000;
         /// Maximum number of requests of one connection that are handled at the same time.
-        connection_requests_max: u32 = 64;
+        connection_requests_max: u32 = 256;
         /// Closes a connection that has sent no request for this time, or has read nothing of a response.
         connection_idle_ms: DurationMs = DurationMs::seconds(600);
         /// Closes a connection if a request makes no progress for this time. If other requests wait
