@@ -160,7 +160,7 @@ fn record_lasting_incidents(broker: &Broker) {
     if let Some(fault) = disk_fault(&report) {
         record(IncidentKind::DiskFault { fault });
     }
-    if report.sync_ms >= SLOW_SYNC_MS_MIN {
+    if report.sync_ms >= SLOW_SYNC_MS_MIN && !report.is_volume_at_limit {
         record(IncidentKind::SlowSyncs);
     }
     report.slow_peers.iter().for_each(|peer| record(IncidentKind::SlowLink { peer: peer.0 }));
