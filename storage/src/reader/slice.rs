@@ -5,9 +5,11 @@ use std::io;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use varve_protocol::records::BatchHeader;
 use varve_protocol::wire::RecordSource;
 
 use crate::disk::{Disk, DiskFile, LARGE_PAGE_BYTES, PAGE_BYTES};
+use crate::format::scan::check_batch;
 use crate::segment::open_files::HeldFile;
 use crate::segment::{BatchCopy, Segment};
 
@@ -24,8 +26,17 @@ pub struct FileSlice<D: Disk> {
     position: u64,
     len: usize,
     is_hot: bool,
-    /// Contains the range, for as long as the shard keeps it.
-    copy: Weak<BatchCopy>,
+    /// Set if the read has checked a copy of the batch, and not the file.
+    copy: Option<CheckedCopy>,
+}
+
+/// A batch that contains the range of a slice.
+#[derive(Clone, Debug)]
+struct CheckedCopy {
+    /// Lasts for as long as the shard keeps it.
+    batch: Weak<BatchCopy>,
+    position: u64,
+    header: BatchHeader,
 }
 
 impl<D: Disk> Clone for FileSlice<D> {
@@ -48,7 +59,7 @@ impl<D: Disk> FileSlice<D> {
         is_hot: bool,
     ) -> Self {
         let held = segment.hold_file(file);
-        Self { segment, held, position, len, is_hot, copy: Weak::new() }
+        Self { segment, held, position, len, is_hot, copy: None }
     }
 
     /// The range of a batch that has a copy in memory.
@@ -58,7 +69,9 @@ impl<D: Disk> FileSlice<D> {
         copy: &Arc<BatchCopy>,
     ) -> Self {
         let slice = Self::new(segment, file, copy.position, copy.bytes.len(), true);
-        Self { copy: Arc::downgrade(copy), ..slice }
+        let batch = Arc::downgrade(copy);
+        let copy = CheckedCopy { batch, position: copy.position, header: copy.header };
+        Self { copy: Some(copy), ..slice }
     }
 
     /// The position of the range in [`Self::file`].
@@ -131,15 +144,28 @@ impl<D: Disk> FileSlice<D> {
         self.file()?.read_at(self.position, buffer)
     }
 
+    /// The copy, or else the batch from the file, after the check that the read has left out.
+    fn checked_batch(&self, copy: &CheckedCopy) -> io::Result<Bytes> {
+        if let Some(batch) = copy.batch.upgrade() {
+            return Ok(batch.bytes.clone());
+        }
+        let mut bytes = vec![0; copy.header.size()];
+        self.file()?.read_at(copy.position, &mut bytes)?;
+        if !check_batch(&bytes).is_ok_and(|found| found == copy.header) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "a stored batch is corrupt"));
+        }
+        Ok(bytes.into())
+    }
+
     /// The bytes of the range. Recent data is mapped. Other data is read from the file, because a
     /// disk error then returns an error instead of raising a signal.
     ///
     /// # Errors
     /// An error of the operating system, or of [`Self::file`].
     pub fn bytes(&self) -> io::Result<Bytes> {
-        if let Some(copy) = self.copy.upgrade() {
+        if let Some(copy) = &self.copy {
             let start = usize::try_from(self.position - copy.position).expect("within the batch");
-            return Ok(copy.bytes.slice(start..start + self.len));
+            return Ok(self.checked_batch(copy)?.slice(start..start + self.len));
         }
         if !self.is_hot() {
             let mut copy = vec![0; self.len];

@@ -67,6 +67,18 @@ fn a_slice_outlives_its_copy() {
     assert_eq!(part.bytes().unwrap(), copied);
 }
 
+/// Regression: after its copy was dropped, a slice returned bytes of the file that no read had checked.
+#[test]
+fn a_slice_without_its_copy_returns_no_corrupt_bytes() {
+    let disk = SimDisk::new(1);
+    let mut shard = open(&disk);
+    disk.flip_bit(&segments(&disk)[0], RECORDS_POSITION, 0);
+    let reader = shard.log(&partition(0)).unwrap().reader();
+    let read = reader.read(Offset(0), 1 << 20, Offset(1), true).unwrap();
+    maintain(&mut shard, NOW.0);
+    assert_eq!(read.slices[0].bytes().unwrap_err().kind(), std::io::ErrorKind::InvalidData);
+}
+
 #[test]
 fn a_copy_hides_no_later_batch() {
     let mut shard = open(&SimDisk::new(1));
