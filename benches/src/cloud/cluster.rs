@@ -46,10 +46,11 @@ impl<'a> Cluster<'a> {
     ) -> Result<Self, Failure> {
         let brokers = Varve::new(program, &options.folder, volumes.len().try_into()?)?;
         let mut brokers = brokers.with_settings(&options.settings);
-        let mount = |(id, volume): (i32, &Volume)| {
-            volume.mount(options.file_system, &brokers.folder().join(format!("broker-{id}")))
-        };
-        let mounts = (1..).zip(volumes).map(mount).collect::<Result<_, _>>()?;
+        let mut mounts = Vec::new();
+        for (id, volume) in (1..).zip(volumes) {
+            let folder = brokers.folder().join(format!("broker-{id}"));
+            mounts.push(volume.mount(options.file_system, &folder)?);
+        }
         brokers.start()?;
         Ok(Self { mounts, brokers, volumes })
     }
