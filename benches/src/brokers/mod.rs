@@ -22,7 +22,7 @@ use varve_harness::clock::retry;
 use crate::Failure;
 
 /// A broker or a cluster. Its data is on the disk that is measured.
-pub trait Brokers {
+pub trait Brokers: Send {
     /// The name in the table.
     fn name(&self) -> &'static str;
     /// Limits the memory of each broker. The brokers must not have started yet.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 /// The tests, in the order in which they run.
-pub(crate) const TESTS: [&str; 23] = [
+pub(crate) const TESTS: [&str; 25] = [
     "idle",
     "throughput",
     "cached",
@@ -15,6 +15,8 @@ pub(crate) const TESTS: [&str; 23] = [
     "paced",
     "e2e",
     "many",
+    "producers",
+    "keys",
     "catch-up",
     "sustained",
     "queue",
@@ -72,6 +74,12 @@ pub struct Arguments {
     /// The duration of the test `sustained`.
     #[arg(long, default_value_t = 600, default_value_if("short", "true", "40"))]
     pub(crate) sustained_seconds: u64,
+    /// Records per second in the test `sustained`.
+    #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) sustained_rate: u64,
+    /// Runs both systems at the same time. Only for tests with a fixed rate.
+    #[arg(long)]
+    pub(crate) together: bool,
     /// What is stored before the restart.
     #[arg(long, default_value_t = 5, default_value_if("short", "true", "1"))]
     pub(crate) restart_gigabytes: u64,
@@ -90,7 +98,7 @@ pub struct Arguments {
     /// The data folder of the brokers. It must be on the disk to measure.
     #[arg(long, default_value = "target/compare")]
     pub(crate) folder: PathBuf,
-    /// The HTML page to write.
+    /// The HTML page to write. A CSV file beside it gets the values of all rounds.
     #[arg(long, default_value = "target/compare.html")]
     pub(crate) page: PathBuf,
     /// The `varve` binary, as a release build.

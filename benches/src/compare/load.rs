@@ -6,7 +6,7 @@
 //! coordinated omission.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::latency::Latencies;
@@ -22,6 +22,8 @@ use crate::Failure;
 /// The usual size of a producer's buffer.
 const BUFFER_KIB: u32 = 256 * 1024;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Records are taken from this many incompressible bytes.
+const NOISE_BYTES: usize = 16 << 20;
 
 /// The options for producing.
 #[derive(Clone)]
@@ -120,8 +122,31 @@ impl ProducerContext for Deliveries {
     }
 }
 
+/// Runs `count` producers, each with its own connections. They share the rate and the buffer of `work`.
+pub(crate) fn produce_with_several(work: &Produce<'_>, count: u32) -> Result<Outcome, Failure> {
+    let rate = work.rate.map(|rate| rate / u64::from(count));
+    let part = Produce { rate, buffer_kib: work.buffer_kib / count, ..work.clone() };
+    std::thread::scope(|scope| {
+        let start = |_| {
+            // Otherwise all producers would send at the same moments.
+            std::thread::sleep(Duration::from_millis(25) / count);
+            scope.spawn(|| produce(&part))
+        };
+        let mut sum = Outcome::default();
+        for producer in Vec::from_iter((0..count).map(start)) {
+            let outcome = producer.join().expect("a producer does not panic")?;
+            sum.records += outcome.records;
+            sum.bytes += outcome.bytes;
+            sum.seconds = sum.seconds.max(outcome.seconds);
+            sum.latencies.append(outcome.latencies);
+        }
+        Ok(sum)
+    })
+}
+
 /// Produces, waits for every acknowledgement, and returns the result.
 pub(crate) fn produce(work: &Produce<'_>) -> Result<Outcome, Failure> {
+    LazyLock::force(&NOISE);
     let outcome = Arc::new(Mutex::new(Outcome::default()));
     let started = Instant::now();
     let measured_from_us = usize::try_from(work.unmeasured_seconds * 1_000_000)?;
@@ -132,7 +157,7 @@ pub(crate) fn produce(work: &Produce<'_>) -> Result<Outcome, Failure> {
         producer.init_transactions(COMMIT_TIMEOUT)?;
         producer.begin_transaction()?;
     }
-    send(work, &producer, started, |_, payload| payload)?;
+    send(work, &producer, started)?;
     if work.transaction.is_some() {
         commit(&producer)?;
     }
@@ -183,17 +208,13 @@ fn commit<C: ProducerContext + 'static>(producer: &ThreadedProducer<C>) -> Resul
     Ok(producer.commit_transaction(COMMIT_TIMEOUT)?)
 }
 
-/// Sends records until the time is over. `stamp` may write into a payload.
-fn send<C>(
+/// Sends records until the time is over. Each begins with the microsecond at which it was due.
+fn send(
     work: &Produce<'_>,
-    producer: &ThreadedProducer<C>,
+    producer: &ThreadedProducer<Deliveries>,
     started: Instant,
-    mut stamp: impl for<'p> FnMut(u64, &'p mut [u8]) -> &'p mut [u8],
-) -> Result<(), Failure>
-where
-    C: ProducerContext<DeliveryOpaque = usize> + 'static,
-{
-    let mut noise = noise(16 << 20, work.record_bytes);
+) -> Result<(), Failure> {
+    let mut payload = vec![0; work.record_bytes];
     let end = Duration::from_secs(work.seconds);
     let mut sent = 0_u64;
     let mut transaction_began = Instant::now();
@@ -210,9 +231,10 @@ where
         if let Some(left) = due.checked_sub(started.elapsed()) {
             std::thread::sleep(left);
         }
-        let from = (sent as usize * 65_528) % (16 << 20);
+        let from = (sent as usize * 65_528) % (NOISE_BYTES - work.record_bytes);
         let due_us = due.as_micros() as u64;
-        let payload = stamp(due_us, &mut noise[from..from + work.record_bytes]);
+        payload.copy_from_slice(&NOISE[from..from + work.record_bytes]);
+        payload[..8].copy_from_slice(&due_us.to_le_bytes());
         let key = sent.to_be_bytes();
         let record: BaseRecord<'_, [u8], [u8], usize> = BaseRecord {
             key: work.has_keys.then_some(&key[..]),
@@ -229,18 +251,11 @@ where
     Ok(())
 }
 
-/// Incompressible bytes. The `extra` bytes allow a record to start at the end of the pool.
-fn noise(pool: usize, extra: usize) -> Vec<u8> {
-    let mut state = 88_172_645_463_325_252_u64;
-    let mut bytes = Vec::with_capacity(pool + extra + 8);
-    while bytes.len() < pool + extra {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        bytes.extend_from_slice(&state.to_le_bytes());
-    }
+static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let mut bytes = vec![0; NOISE_BYTES];
+    rand::fill(&mut bytes[..]);
     bytes
-}
+});
 
 /// Reads `records` records from the start of all partitions.
 pub(crate) fn consume(bootstrap: &str, topic: &str, records: u64) -> Result<Outcome, Failure> {
@@ -295,6 +310,7 @@ fn assigned(
 /// Produces at a fixed rate and reads the same records. Measures the latency from the time at which
 /// a record was due until it is received.
 pub(crate) fn end_to_end(work: &Produce<'_>) -> Result<Outcome, Failure> {
+    LazyLock::force(&NOISE);
     let consumer = assigned(work, Offset::End, "500")?;
     // The first poll determines the end positions. Earlier records do not count.
     drop(consumer.poll(Duration::from_secs(2)));
@@ -308,10 +324,7 @@ pub(crate) fn end_to_end(work: &Produce<'_>) -> Result<Outcome, Failure> {
     let ignored = Deliveries { started, measured_from_us: usize::MAX, outcome: Arc::default() };
     let producer: ThreadedProducer<Deliveries> =
         producer_config(work).create_with_context(ignored)?;
-    send(work, &producer, started, |due_us, payload| {
-        payload[..8].copy_from_slice(&due_us.to_le_bytes());
-        payload
-    })?;
+    send(work, &producer, started)?;
     producer.flush(Duration::from_secs(60))?;
     std::thread::sleep(Duration::from_millis(700));
     stop.store(true, Ordering::Relaxed);

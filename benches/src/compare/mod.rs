@@ -83,6 +83,7 @@ pub fn run(mut arguments: Arguments) -> Result<(), Failure> {
     let charts = page::charts(&mut varve.latencies, &mut kafka.latencies);
     let page = Page { facts: &facts, notes: &notes, rows: &rows, charts: &charts };
     std::fs::write(&arguments.page, page.to_string())?;
+    std::fs::write(arguments.page.with_extension("csv"), report::csv(&rows))?;
     println!("The page with the distributions is {}", arguments.page.display());
     measured
 }
@@ -145,24 +146,42 @@ fn alternate_warm(
     arguments: &Arguments,
 ) -> Result<Option<String>, Failure> {
     let limit = Duration::from_secs(arguments.warm_up_seconds_max);
-    let mut warm_ups = Vec::new();
-    for suite in suites.iter_mut() {
-        warm_ups.push(WarmUp::run(suite, test, limit)?);
-    }
+    let warm_ups = for_each(suites, arguments, |suite| WarmUp::run(suite, test, limit))?;
     let mut percents = [Vec::new(), Vec::new()];
     for round in 1..=arguments.rounds {
-        for (system, suite) in suites.iter_mut().enumerate() {
+        let rounds = for_each(suites, arguments, |suite| {
             suite.pause();
-            percents[system].push(compiler_percent(&suite.brokers().processes(), || {
-                results[system].append(suite.run(test, Round::Measured(round))?);
+            let mut measured = Results::default();
+            let percent = compiler_percent(&suite.brokers().processes(), || {
+                measured = suite.run(test, Round::Measured(round))?;
                 Ok(())
-            })?);
+            })?;
+            Ok((measured, percent))
+        })?;
+        for (system, (measured, percent)) in rounds.into_iter().enumerate() {
+            results[system].append(measured);
+            percents[system].push(percent);
         }
     }
     suites.iter_mut().for_each(Suite::end_test);
     let [_, kafka_percents] = percents;
     let kafka = warm_ups.get(1).zip(Spread::of(kafka_percents));
     Ok(kafka.map(|(warm_up, rounds)| format!("{test}: {}", warm_up.note(rounds))))
+}
+
+/// Runs `work` for each system: in turn, or with `--together` at the same time.
+fn for_each<T: Send>(
+    suites: &mut [Suite<'_>],
+    arguments: &Arguments,
+    work: impl Fn(&mut Suite<'_>) -> Result<T, Failure> + Sync,
+) -> Result<Vec<T>, Failure> {
+    if !arguments.together {
+        return suites.iter_mut().map(work).collect();
+    }
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter(suites.iter_mut().map(|suite| scope.spawn(|| work(suite))));
+        threads.into_iter().map(|thread| thread.join().expect("a test does not panic")).collect()
+    })
 }
 
 /// Measures the systems in turn. Each round has new brokers, so that earlier kills do not affect it.

@@ -18,7 +18,7 @@ pub(crate) struct Page<'a> {
 
 /// The latencies of one test.
 pub(crate) struct Chart {
-    name: &'static str,
+    name: String,
     /// Milliseconds, at evenly spaced positions of the horizontal axis.
     varve: Vec<f64>,
     kafka: Vec<f64>,
@@ -157,14 +157,14 @@ fn position(share: f64) -> f64 {
 
 /// One chart for each test of varve.
 pub(crate) fn charts(
-    varve: &mut [(&'static str, Latencies)],
-    kafka: &mut [(&'static str, Latencies)],
+    varve: &mut [(String, Latencies)],
+    kafka: &mut [(String, Latencies)],
 ) -> Vec<Chart> {
     let mut charts = Vec::new();
     for (name, latencies) in varve {
         let peer = kafka.iter_mut().find(|peer| peer.0 == *name);
         charts.push(Chart {
-            name,
+            name: name.clone(),
             varve: curve(latencies),
             kafka: peer.map(|peer| curve(&mut peer.1)).unwrap_or_default(),
         });
@@ -184,7 +184,7 @@ fn write_chart(f: &mut fmt::Formatter<'_>, chart: &Chart) -> fmt::Result {
     let top = exponents().fold(bottom + 1.0, f64::max).ceil();
     let x = |position: f64| 44.0 + 300.0 * position;
     let y = |exponent: f64| 180.0 - 170.0 * (exponent - bottom) / (top - bottom);
-    let name = escape(chart.name);
+    let name = escape(&chart.name);
     write!(
         f,
         "<div><h3>{name}</h3><svg viewBox=\"0 0 360 204\" role=\"img\" aria-label=\"{name}\">"
@@ -246,7 +246,10 @@ mod tests {
         let kafka = [Figure::lower("a < b & c", "ms", 4.0)];
         let mut latencies = Latencies::default();
         (1..1_000).for_each(|micros| latencies.record(Duration::from_micros(micros)));
-        let charts = charts(&mut [("all", latencies), ("none", Latencies::default())], &mut []);
+        let charts = charts(
+            &mut [("all".into(), latencies), ("none".into(), Latencies::default())],
+            &mut [],
+        );
         let page = Page {
             facts: &[("Command", "just compare --folder \"/a b\"".to_owned())],
             notes: &["The run ended early: <nothing>.".to_owned()],

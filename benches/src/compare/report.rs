@@ -45,7 +45,7 @@ impl Figure {
 pub(crate) struct Results {
     pub(crate) figures: Vec<Figure>,
     /// The latencies of each test.
-    pub(crate) latencies: Vec<(&'static str, Latencies)>,
+    pub(crate) latencies: Vec<(String, Latencies)>,
 }
 
 impl Results {
@@ -116,6 +116,18 @@ pub(crate) fn table(rows: &[Row]) -> String {
     text
 }
 
+/// The value of each figure in each round, with commas between the fields.
+pub(crate) fn csv(rows: &[Row]) -> String {
+    let mut text = String::from("figure,unit,round,varve,kafka\n");
+    for Row { name, unit, varve, kafka, .. } in rows {
+        for (index, varve) in varve.iter().enumerate() {
+            let kafka = kafka.get(index).map_or(String::new(), |kafka| format!("{kafka:.2}"));
+            let _ = writeln!(text, "\"{name}\",{unit},{},{varve:.2},{kafka}", index + 1);
+        }
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -128,6 +140,7 @@ mod tests {
         let line = "| latency | ms | 2.00 (1.00 to 3.00) | 5.00 (4.00 to 10.00) | \
                     0.40 (0.10 to 0.75) | lower |";
         assert_eq!(lines.lines().last(), Some(line));
+        assert_eq!(csv(&rows(&varve, &kafka)).lines().last(), Some("\"latency\",ms,3,2.00,5.00"));
     }
 
     #[test]

@@ -23,7 +23,11 @@ const TRANSACTION_BUFFER_KIB: u32 = 8 * 1024;
 /// The records of 1 KiB that are read from the page cache, and how often.
 const CACHED_RECORDS: u64 = 500_000;
 const CACHED_READS: usize = 6;
-const SUSTAINED_RECORDS_PER_SECOND: u64 = 20_000;
+/// As in Vanlightly, "Kafka vs Redpanda Performance", 2023.
+const MANY_PRODUCERS: u32 = 50;
+const SPREAD_PARTITIONS: i32 = 288;
+/// Nearly each of these records has its own request, so two cores cannot take many more.
+const SPREAD_RECORDS_PER_SECOND: u64 = 2_000;
 /// A warm-up would fill the disk, so each partition keeps only two full segments.
 const SHORT_LIVED: &Config = &[("retention.bytes", "134217728"), ("segment.bytes", "67108864")];
 
@@ -85,6 +89,8 @@ impl<'a> Suite<'a> {
             "paced" => self.paced(),
             "e2e" => self.end_to_end(),
             "many" => self.many(),
+            "producers" => self.spread("50 producers", MANY_PRODUCERS, false),
+            "keys" => self.spread("keys", 4, true),
             "catch-up" => self.catch_up(),
             "sustained" => self.sustained(round),
             "queue" => self.queue(),
@@ -332,7 +338,7 @@ impl<'a> Suite<'a> {
     }
 
     /// Adds the latencies of a test, and their percentiles as figures.
-    fn add_latencies(&mut self, name: &'static str, outcome: Outcome) -> Result<(), Failure> {
+    fn add_latencies(&mut self, name: &str, outcome: Outcome) -> Result<(), Failure> {
         let mut latencies = outcome.latencies;
         for (percentile, share) in [("p50", 0.5), ("p99", 0.99)] {
             let value = latencies.percentile_ms(share).ok_or("no latency was measured")?;
@@ -340,7 +346,7 @@ impl<'a> Suite<'a> {
             let name = format!("{name}: {percentile}");
             self.results.figures.push(Figure::lower(name, "ms", value));
         }
-        self.results.latencies.push((name, latencies));
+        self.results.latencies.push((name.to_owned(), latencies));
         Ok(())
     }
 
@@ -364,6 +370,31 @@ impl<'a> Suite<'a> {
             Figure::higher("1,000 partitions", "MB/s", many.megabytes_per_second()),
             Figure::higher("1,000 partitions: share of what six reach", "", share),
             Figure::lower("1,000 partitions: broker CPU", "s/GB", cost),
+        ]);
+        Ok(())
+    }
+
+    /// Several producers write to many partitions with a linger of 1 ms, so their batches are small.
+    /// They run at a fixed rate, and then at full speed.
+    fn spread(&mut self, name: &str, producers: u32, has_keys: bool) -> Result<(), Failure> {
+        let bootstrap = self.broker.bootstrap().to_owned();
+        let topic = self.create_for_round(&name.replace(' ', "-"), SPREAD_PARTITIONS)?;
+        let mut work = self.work(&bootstrap, &topic);
+        (work.linger_ms, work.idempotent, work.has_keys) = (1, false, has_keys);
+        let paced = Produce {
+            rate: Some(SPREAD_RECORDS_PER_SECOND),
+            unmeasured_seconds: 5,
+            seconds: 5 + work.seconds,
+            ..work.clone()
+        };
+        let (paced, paced_cost) =
+            self.measured(|| load::produce_with_several(&paced, producers))?;
+        let (full, cost) = self.measured(|| load::produce_with_several(&work, producers))?;
+        self.add_latencies(&format!("{name}, 2,000/s"), paced)?;
+        self.results.figures.extend([
+            Figure::lower(format!("{name}, 2,000/s: broker CPU"), "s/GB", paced_cost),
+            Figure::higher(format!("{name}, full speed"), "MB/s", full.megabytes_per_second()),
+            Figure::lower(format!("{name}, full speed: broker CPU"), "s/GB", cost),
         ]);
         Ok(())
     }
@@ -423,17 +454,19 @@ impl<'a> Suite<'a> {
         let bootstrap = self.broker.bootstrap().to_owned();
         self.create("sustained", 6, SHORT_LIVED)?;
         let mut work = self.work(&bootstrap, "sustained");
-        (work.rate, work.idempotent) = (Some(SUSTAINED_RECORDS_PER_SECOND), false);
+        (work.rate, work.idempotent) = (Some(self.arguments.sustained_rate), false);
         if round != Round::WarmUp {
             work.unmeasured_seconds = 5;
             work.seconds = 5 + self.arguments.sustained_seconds;
         }
         let (mut outcome, cost) = self.measured(|| load::produce(&work))?;
         let tail = outcome.latencies.percentile_ms(0.999).ok_or("no latency was measured")?;
-        self.add_latencies("20,000/s with retention", outcome)?;
+        let (_, anonymous) = self.broker.processes().resident_mib()?;
+        self.add_latencies("with retention", outcome)?;
         self.results.figures.extend([
-            Figure::lower("20,000/s with retention: p99.9", "ms", tail),
-            Figure::lower("20,000/s with retention: broker CPU", "s/GB", cost),
+            Figure::lower("with retention: p99.9", "ms", tail),
+            Figure::lower("with retention: broker CPU", "s/GB", cost),
+            Figure::lower("with retention: anonymous memory", "MiB", anonymous),
         ]);
         Ok(())
     }
