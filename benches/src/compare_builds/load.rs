@@ -11,6 +11,7 @@ use varve_protocol::ErrorCode;
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::TimestampMs;
 
+use super::floor::Floor;
 use crate::Failure;
 
 /// The brokers of a cluster. Each has a replica of every partition.
@@ -140,6 +141,13 @@ impl Load {
             work.replicated_records += records * after.in_sync_count;
         }
         Ok(work)
+    }
+
+    /// Gives the batches of `seconds` to the floor. Returns its processor seconds.
+    pub(super) fn run_on_floor(&self, floor: &Floor, seconds: u32) -> Result<f64, Failure> {
+        let rate = self.batches_per_second * u32::try_from(self.partitions)?;
+        let interval = Duration::from_secs(1) / rate;
+        Ok(floor.run(&self.batch()?, rate * seconds, interval, self.consumers)?)
     }
 
     fn batch(&self) -> Result<Bytes, Failure> {

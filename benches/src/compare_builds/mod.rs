@@ -1,7 +1,9 @@
 //! Compares the processor time of two builds of varve.
 //!
-//! Both clusters run at the same time under the same load, so noise on the machine affects both.
+//! Both clusters run at the same time under the same load, so noise on the machine affects both. So does
+//! the floor, which shows how much of that time no broker can save.
 
+mod floor;
 mod load;
 
 use std::path::{Path, PathBuf};
@@ -15,6 +17,7 @@ use varve_harness::runtime::block_on;
 use crate::Failure;
 use crate::brokers::{Brokers, Varve};
 use crate::spread::Spread;
+use floor::Floor;
 use load::{BROKERS, LOADS, Load, Work};
 
 /// How much longer one cluster may take than the other. A cluster that falls behind syncs more
@@ -64,15 +67,19 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     let clusters = [start(&options.old, "old")?, start(&options.new, "new")?];
     println!("Processor seconds of all brokers in a round: median (lowest to highest)\n");
     println!(
-        "| load | old | new | new / old | anonymous MiB, old and new |\n|---|---|---|---|---|"
+        "| load | old | new | new / old | floor / old | anonymous MiB, old and new |\n|---|---|---|---|---|---|"
     );
     let is_chosen = |name| options.only.is_empty() || options.only.iter().any(|one| one == name);
     for load in LOADS.into_iter().filter(|load| is_chosen(load.name)) {
-        let [old, new, ratio] = measure(&load.scaled(options.rate_percent), &clusters, options)
-            .map_err(|error| format!("failed to measure {}: {error}", load.name))?;
+        let [old, new, ratio, floor] =
+            measure(&load.scaled(options.rate_percent), &clusters, options)
+                .map_err(|error| format!("failed to measure {}: {error}", load.name))?;
         let (_, old_mib) = clusters[0].processes().resident_mib()?;
         let (_, new_mib) = clusters[1].processes().resident_mib()?;
-        println!("| {} | {old} | {new} | {ratio} | {old_mib:.0}, {new_mib:.0} |", load.name);
+        println!(
+            "| {} | {old} | {new} | {ratio} | {floor} | {old_mib:.0}, {new_mib:.0} |",
+            load.name
+        );
     }
     Ok(())
 }
@@ -84,24 +91,33 @@ async fn disable_balancer(bootstrap: &str) -> Result<(), Failure> {
     Ok(admin.alter_config(&ConfigResource::Cluster, &[change], false).await?)
 }
 
-/// Returns the processor seconds of the old and of the new build, and their ratio.
-fn measure(load: &Load, clusters: &[Varve; 2], options: &Options) -> Result<[Spread; 3], Failure> {
+/// Returns the processor seconds of the old and of the new build, and the ratios of the new build and
+/// of the floor to the old one.
+fn measure(load: &Load, clusters: &[Varve; 2], options: &Options) -> Result<[Spread; 4], Failure> {
     clusters.iter().try_for_each(|cluster| load.create_topic(cluster.bootstrap()))?;
     // The first round creates files and buffers, so it does not count.
     run_round(load, clusters, options.seconds)?;
     let [old, new] = clusters.each_ref().map(Varve::processes);
     let mut old_seconds = Vec::new();
     let mut new_seconds = Vec::new();
+    let mut floor_seconds = Vec::new();
+    let floor = Floor::new(&options.folder)?;
     for _ in 0..options.rounds {
         let old_before = old.cpu_seconds()?;
         let new_before = new.cpu_seconds()?;
-        check_same_work(&run_round(load, clusters, options.seconds)?)?;
+        floor_seconds.push(thread::scope(|scope| {
+            let floor = scope.spawn(|| load.run_on_floor(&floor, options.seconds));
+            check_same_work(&run_round(load, clusters, options.seconds)?)?;
+            floor.join().expect("the floor does not panic")
+        })?);
         old_seconds.push(old.cpu_seconds()? - old_before);
         new_seconds.push(new.cpu_seconds()? - new_before);
     }
-    let ratio = Spread::of_ratios(&new_seconds, &old_seconds).ok_or("the rounds are too short")?;
+    let to_old =
+        |seconds| Spread::of_ratios(seconds, &old_seconds).ok_or("the rounds are too short");
+    let (ratio, floor_ratio) = (to_old(&new_seconds)?, to_old(&floor_seconds)?);
     let spread = |seconds| Spread::of(seconds).expect("there is at least one round");
-    Ok([spread(old_seconds), spread(new_seconds), ratio])
+    Ok([spread(old_seconds), spread(new_seconds), ratio, floor_ratio])
 }
 
 fn run_round(load: &Load, clusters: &[Varve; 2], seconds: u32) -> Result<[Work; 2], Failure> {
