@@ -19,6 +19,7 @@ use crate::compare::load::{self, Produce};
 /// The topic for background work.
 const BACKLOG: &str = "old-records";
 const BACKLOG_RECORDS: u64 = 1_200_000;
+const RESTARTED: i32 = 2;
 /// Keeps a load at full speed within the volume.
 const RECORDS_MAX: u64 = 1_500_000;
 /// New logs and deleted topics use the volumes for a while.
@@ -56,8 +57,8 @@ impl<'a> Cluster<'a> {
     }
 
     /// Prints the rows of a load.
-    pub(super) fn measure(&self, load: &Load, seconds: u64) -> Result<(), Failure> {
-        let bootstrap = self.brokers.bootstrap();
+    pub(super) fn measure(&mut self, load: &Load, seconds: u64) -> Result<(), Failure> {
+        let bootstrap = &self.brokers.bootstrap().to_owned();
         let mut names = vec![load.name.to_owned()];
         topics::create(bootstrap, load.name, load.partitions, 3, &[])?;
         let produce = Produce { idempotent: false, ..Produce::new(bootstrap, load.name, seconds) };
@@ -78,7 +79,10 @@ impl<'a> Cluster<'a> {
         }
         thread::sleep(SETTLING_TIME);
         if let Some(background) = load.background {
-            println!("| without {} | {} |", load.name, self.row(&produce)?);
+            // Before the restart, only two brokers run.
+            if background != Background::Restart {
+                println!("| without {} | {} |", load.name, self.row(&produce)?);
+            }
             println!("| beside {} | {} |", load.name, self.row_beside(&produce, background)?);
         } else {
             println!("| {} | {} |", load.name, self.row(&produce)?);
@@ -87,28 +91,41 @@ impl<'a> Cluster<'a> {
     }
 
     /// Fills [`BACKLOG`] on broker 1, and removes it from the page cache.
-    fn store_backlog(&self, background: Background) -> Result<(), Failure> {
+    fn store_backlog(&mut self, background: Background) -> Result<(), Failure> {
         let mut topic = NewTopic::new(BACKLOG);
         if background == Background::Compaction {
             // Only closed segments are compacted.
             topic = topic.config("segment.bytes", "268435456");
         }
         let partitions = if background == Background::ColdReaders { 0..6 } else { 0..1 };
-        let topic = partitions.fold(topic, |topic, partition| topic.assignment(partition, vec![1]));
+        let replicas =
+            if background == Background::Restart { vec![1, 3, RESTARTED] } else { vec![1] };
+        let topic = partitions
+            .fold(topic, |topic, partition| topic.assignment(partition, replicas.clone()));
         self.administer(async |admin| {
             let change = ConfigChange::set("balancer.enable", "false");
             admin.alter_config(&ConfigResource::Cluster, &[change], false).await?;
             admin.create_topic(topic).await.map(drop)
         })?;
+        if background == Background::Restart {
+            self.brokers.kill_one(RESTARTED)?;
+        }
         let produce = Produce::new(self.brokers.bootstrap(), BACKLOG, 600);
         let records_max = BACKLOG_RECORDS;
         load::produce(&Produce { records_max, idempotent: false, has_keys: true, ..produce })?;
         evict(self.brokers.folder())
     }
 
-    fn row_beside(&self, produce: &Produce<'_>, background: Background) -> Result<String, Failure> {
+    fn row_beside(
+        &mut self,
+        produce: &Produce<'_>,
+        background: Background,
+    ) -> Result<String, Failure> {
+        if background == Background::Restart {
+            self.brokers.restart_one(RESTARTED)?;
+        }
         self.administer(async |admin| match background {
-            Background::ColdReaders => Ok(()),
+            Background::ColdReaders | Background::Restart => Ok(()),
             Background::Move => {
                 let target = (TopicPartition::new(BACKLOG, 0), Some(vec![2]));
                 admin.alter_reassignments(&[target]).await.map(drop)

@@ -24,6 +24,8 @@ pub(super) enum Background {
     ColdReaders,
     /// A partition moves to another broker.
     Move,
+    /// A broker starts, and copies the records that it has missed.
+    Restart,
     Compaction,
 }
 
@@ -37,7 +39,7 @@ const FULL: Load = Load {
 };
 const LIGHT: Load = Load { partitions: 6, rate: Some(5_000), linger_ms: 5, ..FULL };
 
-pub(super) const LOADS: [Load; 10] = [
+pub(super) const LOADS: [Load; 11] = [
     Load { name: "single", rate: Some(100), linger_ms: 0, ..LIGHT },
     Load { name: "typical", partitions: 30, properties: &[("batch.size", "16384")], ..LIGHT },
     Load { name: "keyed", partitions: 300, rate: Some(500), properties: &[SPREAD], ..LIGHT },
@@ -54,4 +56,5 @@ pub(super) const LOADS: [Load; 10] = [
     Load { name: "backlog", background: Some(Background::ColdReaders), ..LIGHT },
     Load { name: "move", background: Some(Background::Move), ..LIGHT },
     Load { name: "compaction", background: Some(Background::Compaction), ..LIGHT },
+    Load { name: "restart", background: Some(Background::Restart), ..LIGHT },
 ];

@@ -80,7 +80,7 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     let is_chosen = |name| options.only.is_empty() || options.only.iter().any(|one| one == name);
     for program in &options.programs {
         println!("\n{}, emulated volumes\n\n{HEADER}", program.display());
-        let cluster = Cluster::start(program, &volumes, options)?;
+        let mut cluster = Cluster::start(program, &volumes, options)?;
         for load in LOADS.iter().filter(|load| is_chosen(load.name)) {
             cluster
                 .measure(load, options.seconds)
