@@ -84,7 +84,7 @@ impl DiskFile for AnyFile {
         fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()>;
         fn uncache(&self, from: u64, to: u64) -> io::Result<()>;
         fn advise(&self, pattern: ReadPattern);
-        fn load(&self, from: u64, to: u64);
+        fn load(&self, from: u64, to: u64) -> u64;
         fn bypass_cache(&self) -> usize;
         fn allocate(&self, len: u64) -> io::Result<()>;
         fn erase(&self, from: u64, to: u64, release: bool) -> io::Result<()>;

@@ -4,6 +4,9 @@
 //! read-ahead puts megabytes there for each file, and a cloud volume needs 8 ms for one. So while
 //! records are being committed, the kernel reads nothing ahead. The readers of a disk instead take
 //! turns to load one piece each.
+//!
+//! On a fast disk, the turns would halve the speed of the readers, and commits would gain nothing. So
+//! they end for a while when they show that the disk is fast.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,6 +20,12 @@ use super::file::{DiskFile, ReadPattern};
 const PIECE_BYTES: u64 = 512 << 10;
 /// Reads are paced for this long after a commit.
 const PACED_MS: i64 = 10_000;
+/// A disk is fast if it loads this much in turns.
+const FAST_BYTES_PER_MS: u64 = 400_000;
+/// A volume can exceed its limit for a moment, so its speed is measured over at least this time.
+const MEASUREMENT_MS: u64 = 1_000;
+/// After this time, the speed of a fast disk is measured again.
+const FAST_MS: i64 = 30_000;
 
 /// The turns of the readers of one disk. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -27,8 +36,29 @@ struct Shared {
     /// The latest time on the clock of a shard. These clocks start together, and never go back.
     now_ms: AtomicI64,
     paced_until_ms: AtomicI64,
+    fast_until_ms: AtomicI64,
     /// Held while one piece is loaded.
-    turn: Mutex<()>,
+    turn: Mutex<Measurement>,
+}
+
+/// What the turns have read from the disk.
+#[derive(Debug, Default)]
+struct Measurement {
+    since_ms: i64,
+    bytes: u64,
+}
+
+impl Measurement {
+    /// Adds a piece. Returns true if it ends a measurement, and the disk was fast.
+    fn add(&mut self, bytes: u64, now_ms: i64) -> bool {
+        let duration_ms = now_ms.abs_diff(self.since_ms);
+        if duration_ms < MEASUREMENT_MS {
+            self.bytes += bytes;
+            return false;
+        }
+        let ended = std::mem::replace(self, Self { since_ms: now_ms, bytes });
+        ended.bytes / duration_ms >= FAST_BYTES_PER_MS
+    }
 }
 
 /// Loads one file into the page cache for a reader that goes through it in order.
@@ -50,7 +80,8 @@ impl ColdReads {
     }
 
     /// Prepares a file for reads below `end`. Call it before the first one, which could start the
-    /// kernel's read-ahead. Without recent commits, it leaves `pattern` to the kernel and returns `None`.
+    /// kernel's read-ahead. Without recent commits, or on a fast disk, it leaves `pattern` to the kernel
+    /// and returns `None`.
     pub(crate) fn begin(
         &self,
         file: &impl DiskFile,
@@ -58,8 +89,9 @@ impl ColdReads {
         pattern: ReadPattern,
     ) -> Option<ReadAhead<'_>> {
         let shared = &*self.0;
-        let is_paced =
-            shared.now_ms.load(Ordering::Relaxed) < shared.paced_until_ms.load(Ordering::Relaxed);
+        let paced_ms = shared.fast_until_ms.load(Ordering::Relaxed)
+            ..shared.paced_until_ms.load(Ordering::Relaxed);
+        let is_paced = paced_ms.contains(&shared.now_ms.load(Ordering::Relaxed));
         file.advise(if is_paced { ReadPattern::Random } else { pattern });
         is_paced.then_some(ReadAhead { shared, loaded_end: 0, end })
     }
@@ -72,10 +104,43 @@ impl ReadAhead<'_> {
         while self.loaded_end < range.end.min(self.end) {
             // All readers use the same pieces, so that short reads do not cause small operations.
             let piece_end = (self.loaded_end + 1).next_multiple_of(PIECE_BYTES).min(self.end);
-            let turn = self.shared.turn.lock();
-            file.load(self.loaded_end, piece_end);
+            let mut turn = self.shared.turn.lock();
+            let read_bytes = file.load(self.loaded_end, piece_end);
+            let now_ms = self.shared.now_ms.load(Ordering::Relaxed);
+            if turn.add(read_bytes, now_ms) {
+                self.shared.fast_until_ms.store(now_ms.saturating_add(FAST_MS), Ordering::Relaxed);
+            }
             parking_lot::MutexGuard::unlock_fair(turn);
             self.loaded_end = piece_end;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::{Disk, OpenMode, SimDisk};
+
+    /// Commits and reads for one second at each of these speeds. Returns in which seconds reads took turns.
+    fn paced_seconds(megabytes_per_second: &[u64]) -> Vec<i64> {
+        let file = SimDisk::new(1).open("segment", OpenMode::Replace).unwrap();
+        let cold_reads = ColdReads::default();
+        let mut paced = Vec::new();
+        for (second, megabytes) in (0..).zip(megabytes_per_second) {
+            cold_reads.on_tick(second * 1_000);
+            cold_reads.on_commit(second * 1_000);
+            if let Some(mut read_ahead) = cold_reads.begin(&file, u64::MAX, ReadPattern::Normal) {
+                read_ahead.load(&file, 0..megabytes * 1_000_000);
+                paced.push(second);
+            }
+        }
+        paced
+    }
+
+    /// Regression: on a disk of 1,100 MB/s, a consumer got 600 MB/s.
+    #[test]
+    fn a_fast_disk_takes_turns_only_to_measure_its_speed() {
+        assert_eq!(paced_seconds(&[600; 35]), [0, 1, 31, 32]);
+        assert_eq!(paced_seconds(&[131, 390, 131, 131]), [0, 1, 2, 3]);
     }
 }

@@ -202,9 +202,9 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// Announces how the file is read from now on. Only a hint: it reports no errors.
     fn advise(&self, pattern: ReadPattern);
 
-    /// Reads `from..to` into the page cache, and waits for that. Only a hint: a later read reports
-    /// the errors.
-    fn load(&self, from: u64, to: u64);
+    /// Reads `from..to` into the page cache, and waits for that. Returns how many bytes are known to
+    /// have come from the disk. Only a hint: a later read reports the errors.
+    fn load(&self, from: u64, to: u64) -> u64;
 
     /// Lets later writes go straight to the disk, if the system can do that. They still need a sync.
     ///

@@ -495,10 +495,11 @@ impl DiskFile for SimFile {
         state.counts.sequential_hints += u64::from(pattern == ReadPattern::Sequential);
     }
 
-    fn load(&self, from: u64, to: u64) {
+    fn load(&self, from: u64, to: u64) -> u64 {
         let counts = &mut self.disk.state.lock().counts;
         counts.loads += 1;
         counts.bytes_loaded += to - from;
+        to - from
     }
 
     fn bypass_cache(&self) -> usize {

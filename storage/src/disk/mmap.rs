@@ -30,7 +30,7 @@
 //!   would save is not on the append path anyway.
 
 use std::fs::File;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::num::NonZeroU64;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
@@ -40,7 +40,7 @@ use bytes::Bytes;
 use memmap2::{MmapOptions, MmapRaw};
 use parking_lot::Mutex;
 use rustix::fs::{Advice, AtFlags, FallocateFlags, FsWord, OFlags, SeekFrom, StatxFlags};
-use rustix::io::Errno;
+use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::disk::cold_reads::ColdReads;
 use crate::disk::descriptors::DescriptorWaits;
@@ -397,7 +397,7 @@ impl DiskFile for RealFile {
         let _ = rustix::fs::fadvise(&self.file, 0, None, advice);
     }
 
-    fn load(&self, from: u64, to: u64) {
+    fn load(&self, from: u64, to: u64) -> u64 {
         // One call reads no more than the largest operation of the disk, which can be this small.
         const STEP_BYTES: u64 = 256 << 10;
         let steps =
@@ -406,9 +406,14 @@ impl DiskFile for RealFile {
             let count = NonZeroU64::new(step.end - step.start);
             let _ = rustix::fs::fadvise(&self.file, step.start, count, Advice::WillNeed);
         }
+        let mut byte = [0];
+        let last = &mut [IoSliceMut::new(&mut byte)];
+        let was_missing = rustix::io::preadv2(&self.file, last, to - 1, ReadWriteFlags::NOWAIT)
+            == Err(Errno::AGAIN);
         for step in steps() {
             let _ = self.read_at(step.end - 1, &mut [0]);
         }
+        if was_missing { to - from } else { 0 }
     }
 
     fn bypass_cache(&self) -> usize {
