@@ -9,7 +9,7 @@ use varve_protocol::records::{
 };
 use varve_protocol::vocabulary::Offset;
 
-use crate::disk::{Disk, DiskFile, ReadPattern};
+use crate::disk::{Disk, DiskFile, ReadAhead, ReadPattern};
 use crate::format::scan::{
     HEADERS_READ_BYTES, HeaderScan, ScanError, ScannedBatch, headers_crc_append,
 };
@@ -66,7 +66,8 @@ pub(super) fn each_batch<D: Disk>(
 ) -> Result<(), CompactionError> {
     let file = segment.file()?;
     let cold_reads = context.disk().cold_reads();
-    let mut read_ahead = cold_reads.begin(&*file, segment.end_position(), ReadPattern::Normal);
+    let read_ahead = cold_reads.begin(&*file, segment.end_position(), ReadPattern::Normal);
+    let mut read_ahead = read_ahead.map(ReadAhead::without_turns);
     let mut scan = HeaderScan::new(&*file, u64::from(HEADER_PAGE_BYTES), segment.end_position());
     let mut expected = segment.base_offset;
     let mut headers_crc = 0;

@@ -65,6 +65,7 @@ impl Measurement {
 #[derive(Debug)]
 pub(crate) struct ReadAhead<'a> {
     shared: &'a Shared,
+    takes_turns: bool,
     loaded_end: u64,
     /// The end of the data.
     end: u64,
@@ -93,24 +94,33 @@ impl ColdReads {
             ..shared.paced_until_ms.load(Ordering::Relaxed);
         let is_paced = paced_ms.contains(&shared.now_ms.load(Ordering::Relaxed));
         file.advise(if is_paced { ReadPattern::Random } else { pattern });
-        is_paced.then_some(ReadAhead { shared, loaded_end: 0, end })
+        is_paced.then_some(ReadAhead { shared, takes_turns: true, loaded_end: 0, end })
     }
 }
 
 impl ReadAhead<'_> {
+    /// For a thread with a low priority. Other readers would wait until it gets a processor.
+    pub(crate) fn without_turns(self) -> Self {
+        Self { takes_turns: false, ..self }
+    }
+
     /// Loads the range, and the rest of its last piece. Waits for the disk, and for other readers.
     pub(crate) fn load(&mut self, file: &impl DiskFile, range: Range<u64>) {
         self.loaded_end = self.loaded_end.max(range.start);
         while self.loaded_end < range.end.min(self.end) {
             // All readers use the same pieces, so that short reads do not cause small operations.
             let piece_end = (self.loaded_end + 1).next_multiple_of(PIECE_BYTES).min(self.end);
-            let mut turn = self.shared.turn.lock();
+            let turn = self.takes_turns.then(|| self.shared.turn.lock());
             let read_bytes = file.load(self.loaded_end, piece_end);
-            let now_ms = self.shared.now_ms.load(Ordering::Relaxed);
-            if turn.add(read_bytes, now_ms) {
-                self.shared.fast_until_ms.store(now_ms.saturating_add(FAST_MS), Ordering::Relaxed);
+            if let Some(mut turn) = turn {
+                let now_ms = self.shared.now_ms.load(Ordering::Relaxed);
+                if turn.add(read_bytes, now_ms) {
+                    self.shared
+                        .fast_until_ms
+                        .store(now_ms.saturating_add(FAST_MS), Ordering::Relaxed);
+                }
+                parking_lot::MutexGuard::unlock_fair(turn);
             }
-            parking_lot::MutexGuard::unlock_fair(turn);
             self.loaded_end = piece_end;
         }
     }
