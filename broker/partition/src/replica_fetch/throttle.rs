@@ -47,6 +47,7 @@ impl ReplicationThrottle {
         if now - moves.paced_at >= 1_000 {
             moves.pace.on_second(self.ack_times.take_us(), std::mem::take(&mut moves.sent_bytes));
             moves.sizes.retain(|_, (_, seen_at)| *seen_at >= moves.paced_at);
+            moves.bucket.bytes = moves.bucket.bytes.min(0);
             moves.paced_at = now;
         }
     }
@@ -69,8 +70,10 @@ impl Moves {
     fn room(&mut self, replica: (TopicIdPartition, BrokerId), size: u64, now: MonotonicMs) -> i64 {
         let before = self.sizes.insert(replica, (size, now)).map_or(size, |(size, _)| size);
         let grown = i64::try_from(size.saturating_sub(before)).unwrap_or(i64::MAX);
-        self.bucket.fill(self.pace.rate, MOVE_BURST_MS, now);
-        self.bucket.bytes = self.bucket.bytes.saturating_add(grown);
+        // The room for new records may exceed a burst, and stays until the next tick.
+        let unspent = self.bucket.bytes;
+        let filled = self.bucket.fill(self.pace.rate, MOVE_BURST_MS, now);
+        self.bucket.bytes = filled.max(unspent).saturating_add(grown);
         self.bucket.bytes
     }
 }
@@ -261,6 +264,20 @@ mod tests {
         assert_eq!(paced.room(&TIP, || 7_000, || MonotonicMs(100_000)), Some(7_000));
         let off = config(ConfigTarget::Cluster, MOVE_THROTTLE_ENABLE, "false");
         assert_eq!(room(&limits(&image(&[begin.into(), off])), 100_000), None);
+    }
+
+    /// Regression: the second check before a read cut the room down to one burst.
+    #[test]
+    fn the_room_for_new_records_lasts_until_the_next_tick() {
+        let throttle = ReplicationThrottle::default();
+        let room = |size, now_ms| {
+            throttle.buckets.lock().moves.room((TIP, BrokerId(2)), size, MonotonicMs(now_ms))
+        };
+        let burst = room(0, 100_000);
+        assert_eq!(room(1 << 20, 100_001), burst + (1 << 20));
+        assert_eq!(room(1 << 20, 100_002), burst + (1 << 20));
+        throttle.on_tick(MonotonicMs(101_000));
+        assert_eq!(room(1 << 20, 101_000), burst);
     }
 
     #[test]
