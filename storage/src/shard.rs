@@ -484,7 +484,7 @@ impl<D: Disk> LogShard<D> {
         let mut budget = self.journal.room().saturating_sub(used);
         let append_bytes_max = self.journal_append_bytes_max();
         if !self.dirty.is_empty() {
-            self.context.disk().cold_reads().on_commit(self.clock.elapsed_ms());
+            self.context.disk().cold_reads().on_commit();
         }
         let mut job = FlushJob::new(self.context.disk(), confirmations);
         for tp in std::mem::take(&mut self.dirty) {

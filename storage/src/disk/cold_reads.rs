@@ -33,7 +33,7 @@ pub struct ColdReads(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// The latest time on the clock of a shard. These clocks start together, and never go back.
+    /// The latest time on the clock of a shard. These clocks never go back, but can start at different times.
     now_ms: AtomicI64,
     paced_until_ms: AtomicI64,
     fast_until_ms: AtomicI64,
@@ -72,7 +72,8 @@ pub(crate) struct ReadAhead<'a> {
 }
 
 impl ColdReads {
-    pub(crate) fn on_commit(&self, now_ms: i64) {
+    pub(crate) fn on_commit(&self) {
+        let now_ms = self.0.now_ms.load(Ordering::Relaxed);
         self.0.paced_until_ms.fetch_max(now_ms.saturating_add(PACED_MS), Ordering::Relaxed);
     }
 
@@ -138,7 +139,7 @@ mod tests {
         let mut paced = Vec::new();
         for (second, megabytes) in (0..).zip(megabytes_per_second) {
             cold_reads.on_tick(second * 1_000);
-            cold_reads.on_commit(second * 1_000);
+            cold_reads.on_commit();
             if let Some(mut read_ahead) = cold_reads.begin(&file, u64::MAX, ReadPattern::Normal) {
                 read_ahead.load(&file, 0..megabytes * 1_000_000);
                 paced.push(second);
