@@ -18,6 +18,9 @@ use crate::log::ShardContext;
 use crate::reader::ReadError;
 use crate::segment::Segment;
 
+/// Commits can begin during the scan of a segment, so it decides again on its read-ahead after this much.
+const DECISION_BYTES: u64 = 4 << 20;
+
 /// Why a round stopped. Segments that are complete are installed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CompactionError {
@@ -66,8 +69,8 @@ pub(super) fn each_batch<D: Disk>(
 ) -> Result<(), CompactionError> {
     let file = segment.file()?;
     let cold_reads = context.disk().cold_reads();
-    let read_ahead = cold_reads.begin(&*file, segment.end_position(), ReadPattern::Normal);
-    let mut read_ahead = read_ahead.map(ReadAhead::without_turns);
+    let mut read_ahead = None;
+    let mut decided_until = 0;
     let mut scan = HeaderScan::new(&*file, u64::from(HEADER_PAGE_BYTES), segment.end_position());
     let mut expected = segment.base_offset;
     let mut headers_crc = 0;
@@ -80,6 +83,11 @@ pub(super) fn each_batch<D: Disk>(
         }
         expected = scanned.header.next_offset().0;
         headers_crc = headers_crc_append(headers_crc, &scanned.header.encode());
+        if scanned.position >= decided_until {
+            let begun = cold_reads.begin(&*file, segment.end_position(), ReadPattern::Normal);
+            read_ahead = begun.map(ReadAhead::without_turns);
+            decided_until = scanned.position + DECISION_BYTES;
+        }
         if let Some(read_ahead) = &mut read_ahead {
             read_ahead.load(&*file, scanned.position..scanned.end_position() + HEADERS_READ_BYTES);
         }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::file::{DiskFile, ReadPattern};
 
-/// A commit waits for at most this much. A smaller piece would leave a fast volume idle.
+/// A commit waits for one piece, and for one of compaction. A smaller piece would leave a fast volume idle.
 const PIECE_BYTES: u64 = 512 << 10;
 /// Reads are paced for this long after a commit.
 const PACED_MS: i64 = 10_000;
