@@ -31,6 +31,10 @@ pub(crate) const TESTS: [&str; 25] = [
     SECURE,
 ];
 
+/// The tests in which both systems can run at the same time.
+pub(crate) const FIXED_RATE_TESTS: [&str; 5] =
+    ["fixed", "fixed-cached", "paced", "e2e", "sustained"];
+
 /// The tests of a short run.
 const SHORT_TESTS: [&str; 2] = ["throughput", "paced"];
 

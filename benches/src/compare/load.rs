@@ -126,18 +126,20 @@ impl ProducerContext for Deliveries {
 pub(crate) fn produce_with_several(work: &Produce<'_>, count: u32) -> Result<Outcome, Failure> {
     let rate = work.rate.map(|rate| rate / u64::from(count));
     let part = Produce { rate, buffer_kib: work.buffer_kib / count, ..work.clone() };
+    let began = Instant::now();
     std::thread::scope(|scope| {
         let start = |_| {
             // Otherwise all producers would send at the same moments.
             std::thread::sleep(Duration::from_millis(25) / count);
-            scope.spawn(|| produce(&part))
+            scope.spawn(|| (began.elapsed(), produce(&part)))
         };
         let mut sum = Outcome::default();
         for producer in Vec::from_iter((0..count).map(start)) {
-            let outcome = producer.join().expect("a producer does not panic")?;
+            let (delay, outcome) = producer.join().expect("a producer does not panic");
+            let outcome = outcome?;
             sum.records += outcome.records;
             sum.bytes += outcome.bytes;
-            sum.seconds = sum.seconds.max(outcome.seconds);
+            sum.seconds = sum.seconds.max(delay.as_secs_f64() + outcome.seconds);
             sum.latencies.append(outcome.latencies);
         }
         Ok(sum)

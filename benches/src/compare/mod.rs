@@ -32,7 +32,7 @@ use crate::brokers::{Brokers, Kafka, MemoryLimit, Varve};
 use crate::spread::Spread;
 
 pub use arguments::Arguments;
-use arguments::{LIMITED, SECURE, TESTS, TRANSACTIONS};
+use arguments::{FIXED_RATE_TESTS, LIMITED, SECURE, TESTS, TRANSACTIONS};
 use page::Page;
 use report::Results;
 use suite::{Round, Suite};
@@ -52,6 +52,13 @@ const SYNCS: [(&str, &str); 2] = [
 
 /// Runs the comparison, prints its table and writes its page.
 pub fn run(mut arguments: Arguments) -> Result<(), Failure> {
+    if arguments.together && arguments.only.iter().any(|test| !FIXED_RATE_TESTS.contains(&&**test))
+    {
+        let tests = FIXED_RATE_TESTS.join(",");
+        return Err(
+            format!("--together needs a fixed rate; use --only with some of {tests}").into()
+        );
+    }
     let words: Vec<String> = std::env::args().skip(1).collect();
     std::fs::create_dir_all(&arguments.folder)?;
     let mut notes = Vec::new();

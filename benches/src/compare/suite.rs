@@ -387,12 +387,21 @@ impl<'a> Suite<'a> {
             seconds: 5 + work.seconds,
             ..work.clone()
         };
-        let (paced, paced_cost) =
-            self.measured(|| load::produce_with_several(&paced, producers))?;
+        let processes = self.broker.processes();
+        let (paced, paced_ms) = std::thread::scope(|scope| {
+            let producers = scope.spawn(|| load::produce_with_several(&paced, producers));
+            // New logs and connections do not count.
+            std::thread::sleep(Duration::from_secs(paced.unmeasured_seconds));
+            let before = processes.cpu_seconds()?;
+            std::thread::sleep(Duration::from_secs(work.seconds));
+            let used_ms = 1e3 * (processes.cpu_seconds()? - before);
+            let outcome = producers.join().expect("the producers do not panic")?;
+            Ok::<_, Failure>((outcome, used_ms / (SPREAD_RECORDS_PER_SECOND * work.seconds) as f64))
+        })?;
         let (full, cost) = self.measured(|| load::produce_with_several(&work, producers))?;
         self.add_latencies(&format!("{name}, 2,000/s"), paced)?;
         self.results.figures.extend([
-            Figure::lower(format!("{name}, 2,000/s: broker CPU"), "s/GB", paced_cost),
+            Figure::lower(format!("{name}, 2,000/s: broker CPU per record"), "ms", paced_ms),
             Figure::higher(format!("{name}, full speed"), "MB/s", full.megabytes_per_second()),
             Figure::lower(format!("{name}, full speed: broker CPU"), "s/GB", cost),
         ]);
