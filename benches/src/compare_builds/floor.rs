@@ -1,7 +1,7 @@
 //! The least work that three brokers must do for a load: receive, check, write, sync and send.
 //!
 //! Each broker is one thread with blocking sockets. It has no protocol, no partitions and no timers, and it
-//! overwrites one small file.
+//! overwrites one small file. It syncs each batch, so a broker that is busy enough to group them can need less.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

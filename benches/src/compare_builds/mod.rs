@@ -1,7 +1,6 @@
 //! Compares the processor time of two builds of varve.
 //!
-//! Both clusters run at the same time under the same load, so noise on the machine affects both. So does
-//! the floor, which shows how much of that time no broker can save.
+//! Both clusters run at the same time under the same load, so noise on the machine affects both.
 
 mod floor;
 mod load;
@@ -44,6 +43,9 @@ pub struct Options {
     #[arg(long, value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(LOADS.map(|load| load.name)))]
     only: Vec<String>,
+    /// Also runs the least work of three brokers that sync each batch. Needs a fast disk.
+    #[arg(long)]
+    floor: bool,
     /// The transport between the brokers.
     #[arg(long, default_value = "tcp", value_parser = ["tcp", "tls", "quic"])]
     internal_transport: String,
@@ -71,9 +73,10 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     );
     let is_chosen = |name| options.only.is_empty() || options.only.iter().any(|one| one == name);
     for load in LOADS.into_iter().filter(|load| is_chosen(load.name)) {
-        let [old, new, ratio, floor] =
+        let ([old, new, ratio], floor) =
             measure(&load.scaled(options.rate_percent), &clusters, options)
                 .map_err(|error| format!("failed to measure {}: {error}", load.name))?;
+        let floor = floor.map_or("–".to_owned(), |floor| floor.to_string());
         let (_, old_mib) = clusters[0].processes().resident_mib()?;
         let (_, new_mib) = clusters[1].processes().resident_mib()?;
         println!(
@@ -91,9 +94,13 @@ async fn disable_balancer(bootstrap: &str) -> Result<(), Failure> {
     Ok(admin.alter_config(&ConfigResource::Cluster, &[change], false).await?)
 }
 
-/// Returns the processor seconds of the old and of the new build, and the ratios of the new build and
-/// of the floor to the old one.
-fn measure(load: &Load, clusters: &[Varve; 2], options: &Options) -> Result<[Spread; 4], Failure> {
+/// Returns the processor seconds of the old and of the new build, and their ratio. Also returns the
+/// ratio of the floor to the old build.
+fn measure(
+    load: &Load,
+    clusters: &[Varve; 2],
+    options: &Options,
+) -> Result<([Spread; 3], Option<Spread>), Failure> {
     clusters.iter().try_for_each(|cluster| load.create_topic(cluster.bootstrap()))?;
     // The first round creates files and buffers, so it does not count.
     run_round(load, clusters, options.seconds)?;
@@ -101,23 +108,26 @@ fn measure(load: &Load, clusters: &[Varve; 2], options: &Options) -> Result<[Spr
     let mut old_seconds = Vec::new();
     let mut new_seconds = Vec::new();
     let mut floor_seconds = Vec::new();
-    let floor = Floor::new(&options.folder)?;
+    let floor = options.floor.then(|| Floor::new(&options.folder)).transpose()?;
     for _ in 0..options.rounds {
         let old_before = old.cpu_seconds()?;
         let new_before = new.cpu_seconds()?;
-        floor_seconds.push(thread::scope(|scope| {
-            let floor = scope.spawn(|| load.run_on_floor(&floor, options.seconds));
+        thread::scope(|scope| {
+            let start = |floor| scope.spawn(move || load.run_on_floor(floor, options.seconds));
+            let floor = floor.as_ref().map(start);
             check_same_work(&run_round(load, clusters, options.seconds)?)?;
-            floor.join().expect("the floor does not panic")
-        })?);
-        old_seconds.push(old.cpu_seconds()? - old_before);
-        new_seconds.push(new.cpu_seconds()? - new_before);
+            old_seconds.push(old.cpu_seconds()? - old_before);
+            new_seconds.push(new.cpu_seconds()? - new_before);
+            if let Some(floor) = floor {
+                floor_seconds.push(floor.join().expect("the floor does not panic")?);
+            }
+            Ok::<_, Failure>(())
+        })?;
     }
-    let to_old =
-        |seconds| Spread::of_ratios(seconds, &old_seconds).ok_or("the rounds are too short");
-    let (ratio, floor_ratio) = (to_old(&new_seconds)?, to_old(&floor_seconds)?);
+    let ratio = Spread::of_ratios(&new_seconds, &old_seconds).ok_or("the rounds are too short")?;
+    let floor_ratio = Spread::of_ratios(&floor_seconds, &old_seconds);
     let spread = |seconds| Spread::of(seconds).expect("there is at least one round");
-    Ok([spread(old_seconds), spread(new_seconds), ratio, floor_ratio])
+    Ok(([spread(old_seconds), spread(new_seconds), ratio], floor_ratio))
 }
 
 fn run_round(load: &Load, clusters: &[Varve; 2], seconds: u32) -> Result<[Work; 2], Failure> {
