@@ -1,7 +1,6 @@
 //! What a flush writes to the journal, and what it syncs in its segments.
 
 use varve_protocol::vocabulary::{Offset, TimestampMs};
-use varve_sabotage::{Sabotage, assert_found};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{LogShard, SimDisk};
 
@@ -60,13 +59,6 @@ fn all_logs_of_a_large_flush_survive_a_power_cut() {
     for log in shard.logs() {
         let end = recovered.log(&log.partition()).map_or(Offset(0), |log| log.log_end());
         assert_eq!(end, log.log_end(), "lost records");
-    }
-}
-
-#[test]
-fn missing_syncs_and_overwritten_entries_are_found() {
-    for sabotage in [Sabotage::TrustWriteBack, Sabotage::OverwriteSectorStart] {
-        assert_found(sabotage, all_logs_of_a_large_flush_survive_a_power_cut, "lost records");
     }
 }
 

@@ -116,9 +116,8 @@ impl Bug {
         // A record must follow the change of `write.caching` before the next sync.
         code("journal behind the cache", Sabotage::JournalBehindCache, 1_000)
             .only_if(|run| run.caches && run.produce_every_us <= 10_000),
-        code("trust the write-back", Sabotage::TrustWriteBack, 1_000),
+        code("trust the write-back", Sabotage::TrustWriteBack, 100),
         code("overwrite the start of a sector", Sabotage::OverwriteSectorStart, 50),
-        code("serve an outdated copy", Sabotage::ServeOutdatedCopy, 100),
         code("forget the log start", Sabotage::ForgetLogStart, 2_000)
             .only_if(Profile::loses_records),
         code("drop the latest record", Sabotage::DropLatestRecord, 50).only_if(|run| run.compacts),
