@@ -118,11 +118,12 @@ pub(crate) fn table(rows: &[Row]) -> String {
 
 /// The value of each figure in each round, with commas between the fields.
 pub(crate) fn csv(rows: &[Row]) -> String {
-    let mut text = String::from("figure,unit,round,varve,kafka\n");
-    for Row { name, unit, varve, kafka, .. } in rows {
+    let mut text = String::from("figure,unit,better,round,varve,kafka\n");
+    for Row { name, unit, better, varve, kafka } in rows {
+        let better = better.word();
         for (index, varve) in varve.iter().enumerate() {
             let kafka = kafka.get(index).map_or(String::new(), |kafka| format!("{kafka:.2}"));
-            let _ = writeln!(text, "\"{name}\",{unit},{},{varve:.2},{kafka}", index + 1);
+            let _ = writeln!(text, "\"{name}\",{unit},{better},{},{varve:.2},{kafka}", index + 1);
         }
     }
     text
@@ -140,7 +141,10 @@ mod tests {
         let line = "| latency | ms | 2.00 (1.00 to 3.00) | 5.00 (4.00 to 10.00) | \
                     0.40 (0.10 to 0.75) | lower |";
         assert_eq!(lines.lines().last(), Some(line));
-        assert_eq!(csv(&rows(&varve, &kafka)).lines().last(), Some("\"latency\",ms,3,2.00,5.00"));
+        assert_eq!(
+            csv(&rows(&varve, &kafka)).lines().last(),
+            Some("\"latency\",ms,lower,3,2.00,5.00")
+        );
     }
 
     #[test]
