@@ -26,7 +26,7 @@ const CACHED_READS: usize = 6;
 /// As in Vanlightly, "Kafka vs Redpanda Performance", 2023.
 const MANY_PRODUCERS: u32 = 50;
 const SPREAD_PARTITIONS: i32 = 288;
-/// Nearly each of these records has its own request, so two cores cannot take many more.
+/// Almost every record has its own request, so two cores cannot take many more.
 const SPREAD_RECORDS_PER_SECOND: u64 = 2_000;
 /// A warm-up would fill the disk, so each partition keeps only two full segments.
 const SHORT_LIVED: &Config = &[("retention.bytes", "134217728"), ("segment.bytes", "67108864")];

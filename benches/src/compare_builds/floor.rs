@@ -51,9 +51,10 @@ impl Floor {
                 followers.push(follower);
                 brokers.push(scope.spawn(move || serve(file, size, count, leader, &[], &[])));
             }
-            let (readers, to_readers): (Vec<_>, Vec<_>) =
-                (0..consumers).map(|_| connect()).collect::<io::Result<_>>()?;
-            for mut reader in readers {
+            let mut to_readers = Vec::new();
+            for _ in 0..consumers {
+                let (mut reader, to_reader) = connect()?;
+                to_readers.push(to_reader);
                 scope.spawn(move || io::copy(&mut reader, &mut io::sink()));
             }
             let (producer, mut leader) = connect()?;
