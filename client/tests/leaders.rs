@@ -248,6 +248,21 @@ async fn a_hint_is_followed_without_asking() {
     assert_eq!(brokers.script.lock().taken_by, [1, 2]);
 }
 
+/// Regression: the producer ignored the hint, and did not ask for metadata because it had one.
+#[tokio::test]
+async fn a_leader_is_found_after_a_lagging_broker_has_denied_the_topic() {
+    let brokers = Brokers::start().await;
+    let producer = brokers.producer().await;
+    send(&producer, "first").await;
+    brokers.script.lock().topic_error = Some(ErrorCode::TopicAuthorizationFailed);
+    // An unknown partition makes the producer ask for metadata.
+    producer.send(ProducerRecord::new("t", "denied").partition(1)).await.unwrap_err();
+    brokers.script.lock().topic_error = None;
+    brokers.move_leader();
+    send(&producer, "second").await;
+    assert_eq!(brokers.script.lock().taken_by, [1, 2]);
+}
+
 #[tokio::test]
 async fn a_dead_leader_is_abandoned() {
     let mut brokers = Brokers::start().await;

@@ -205,10 +205,11 @@ impl Cluster {
         self.metadata.subscribe()
     }
 
-    /// Applies leaders from the response to another request. Returns whether one has changed.
-    pub(crate) fn apply_hints(&self, hints: &[LeaderHint]) -> bool {
+    /// Applies leaders from the response to another request. The caller still refreshes the
+    /// metadata, because a hint for a partition that the cache lacks has no effect.
+    pub(crate) fn apply_hints(&self, hints: &[LeaderHint]) {
         if hints.is_empty() {
-            return false;
+            return;
         }
         self.metadata.send_if_modified(|metadata| {
             let mut next = (**metadata).clone();
@@ -220,7 +221,7 @@ impl Cluster {
                 *metadata = Arc::new(next);
             }
             has_changed
-        })
+        });
     }
 
     /// Closes and removes the connections of unused lanes.

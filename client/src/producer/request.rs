@@ -190,7 +190,6 @@ impl Sent {
             let result = SendResult::Rejected {
                 code: ErrorCode::UnknownServerError,
                 message: Some("the response does not contain the partition".to_owned()),
-                names_leader: false,
                 bytes,
             };
             results.push((reference, result));
@@ -237,15 +236,9 @@ fn partition_result(response: PartitionProduceResponse, bytes: Bytes) -> SendRes
             size: bytes.len(),
         },
         code => {
-            let names_leader = response.current_leader.leader_id >= 0;
             let first = response.record_errors.into_iter().next();
             let of_record = first.and_then(|first| first.batch_index_error_message);
-            SendResult::Rejected {
-                code,
-                message: of_record.or(response.error_message),
-                names_leader,
-                bytes,
-            }
+            SendResult::Rejected { code, message: of_record.or(response.error_message), bytes }
         }
     }
 }

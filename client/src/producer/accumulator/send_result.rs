@@ -39,8 +39,6 @@ pub(in crate::producer) enum SendResult {
     Rejected {
         code: ErrorCode,
         message: Option<String>,
-        /// The response contains the new leader, so no metadata request is necessary.
-        names_leader: bool,
         bytes: Bytes,
     },
     Failed {
@@ -112,11 +110,9 @@ impl Accumulator {
                     }
                 }
             }
-            SendResult::Rejected { code, message, names_leader, bytes } => {
+            SendResult::Rejected { code, message, bytes } => {
                 batch.restore_body(bytes);
-                let mut follow_up = self.on_rejected(key, batch, code, message, jitter, now);
-                follow_up.must_refresh &= !names_leader;
-                follow_up
+                self.on_rejected(key, batch, code, message, jitter, now)
             }
         };
         self.reschedule(key);

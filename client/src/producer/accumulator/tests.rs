@@ -221,7 +221,7 @@ fn an_expired_batch_is_not_split() {
 }
 
 fn rejected(code: ErrorCode, bytes: bytes::Bytes) -> SendResult {
-    SendResult::Rejected { code, message: None, names_leader: false, bytes }
+    SendResult::Rejected { code, message: None, bytes }
 }
 
 fn failure(delivery: Delivery) -> ProduceError {
