@@ -9,7 +9,7 @@ use varve_client::{Client, ClientBuilder, Dial, Stream};
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::ApiKey;
 use varve_protocol::messages::delete_records::{DeleteRecordsRequest, DeleteRecordsTopic};
-use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, PartitionIndex, TopicIdPartition};
 use varve_protocol::wire::{Message, Reader, RequestHeader};
 use varve_server::broker::Broker;
 use varve_server::coordinator::groups::partition_of;
@@ -206,6 +206,14 @@ impl ClusterHandle {
     #[must_use]
     pub fn newest_image(&self) -> Option<Arc<MetadataImage>> {
         Some(self.serving().max_by_key(|broker| broker.metadata.applied_index())?.metadata.image())
+    }
+
+    /// The newest leader epoch of any running replica of a partition.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn newest_leader_epoch(&self, partition: &TopicIdPartition) -> Option<LeaderEpoch> {
+        let replicas = self.serving().filter_map(|broker| broker.partitions.get(partition));
+        replicas.map(|replica| replica.leader_epoch()).max()
     }
 
     /// The machine of a broker in [`Self::simulation`].

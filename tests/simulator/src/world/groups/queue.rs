@@ -255,15 +255,17 @@ impl Worker {
         self.ledger.0.lock().locks.retain(|_, lock| lock.worker != self.index);
     }
 
-    /// The oldest and the newest leader epoch that a broker has.
+    /// The oldest and the newest leader epoch that a broker has. A replica gets its role before the
+    /// broker publishes the metadata, so the replicas have the newest one.
     fn leader_epochs(&self) -> (i32, i32) {
-        let epochs = Cell::new((i32::MAX, 0));
-        let _ = self.link.run.cluster.has_applied(|image| {
+        let cluster = &self.link.run.cluster;
+        let oldest = Cell::new(i32::MAX);
+        let _ = cluster.has_applied(|image| {
             let epoch = image.partition(&self.name).map_or(0, |it| it.leader_epoch.0);
-            epochs.set((epochs.get().0.min(epoch), epochs.get().1.max(epoch)));
+            oldest.set(oldest.get().min(epoch));
             true
         });
-        epochs.get()
+        (oldest.get(), cluster.newest_leader_epoch(&self.name).map_or(0, |epoch| epoch.0))
     }
 
     /// Acknowledges the held records, and returns the next ones. `None` ends the session.
