@@ -238,7 +238,7 @@ async fn send(producer: &Producer, value: &'static str) -> RecordMetadata {
 }
 
 #[tokio::test]
-async fn a_hint_is_followed_without_asking() {
+async fn a_hint_is_followed_without_waiting_for_metadata() {
     let brokers = Brokers::start().await;
     let producer = brokers.producer().await;
     send(&producer, "first").await;

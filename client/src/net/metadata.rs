@@ -57,7 +57,7 @@ pub(crate) struct TopicMetadata {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PartitionMetadata {
     pub(crate) leader: Option<i32>,
-    /// -1 if unknown. Invariant: never falls while the topic id stays.
+    /// -1 if unknown. Invariant: never falls while the cache has the partition of this topic ID.
     pub(crate) leader_epoch: i32,
     pub(crate) replicas: Vec<i32>,
 }
