@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -16,8 +17,6 @@ use crate::Failure;
 const BACKLOG_RECORDS: u64 = 3_000_000;
 /// The maximum time for producing the backlog.
 const BACKLOG_SECONDS: u64 = 600;
-/// The consumer starts this long before the latencies are measured.
-const CONSUMER_HEAD_START: Duration = Duration::from_secs(2);
 
 /// Stores records, removes them from the page cache, and measures the producer with and without a
 /// consumer that reads them. The producer sends `rate` records per second. The default is half of
@@ -43,10 +42,14 @@ pub(crate) fn measure(
         ..backlog.clone()
     };
     let mut alone = load::produce(&at_a_rate)?;
+    // Latencies count only while the consumer runs. Otherwise a fast consumer would hide its effect.
+    let has_consumed = AtomicBool::new(false);
+    let at_a_rate = Produce { stop: Some(&has_consumed), ..at_a_rate };
     let (mut beside, consumed) = thread::scope(|scope| {
         let producer = scope.spawn(|| load::produce(&at_a_rate).map_err(|error| error.to_string()));
-        thread::sleep(Duration::from_secs(at_a_rate.unmeasured_seconds) - CONSUMER_HEAD_START);
+        thread::sleep(Duration::from_secs(at_a_rate.unmeasured_seconds));
         let consumed = load::consume_as(backlog, stored.records, || !producer.is_finished());
+        has_consumed.store(true, Ordering::Relaxed);
         let produced = producer.join().expect("the producer does not panic");
         Ok::<_, Failure>((produced?, consumed?))
     })?;

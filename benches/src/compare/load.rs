@@ -42,6 +42,8 @@ pub(crate) struct Produce<'a> {
     pub(crate) unmeasured_seconds: u64,
     /// The maximum number of records.
     pub(crate) records_max: u64,
+    /// Ends the load early when it is set.
+    pub(crate) stop: Option<&'a AtomicBool>,
     /// The size of the buffer for records without an acknowledgement.
     pub(crate) buffer_kib: u32,
     /// How long each transaction is open. `None` means without transactions.
@@ -65,6 +67,7 @@ impl<'a> Produce<'a> {
             idempotent: true,
             unmeasured_seconds: 0,
             records_max: u64::MAX,
+            stop: None,
             buffer_kib: BUFFER_KIB,
             transaction: None,
             has_keys: false,
@@ -220,7 +223,8 @@ fn send(
     let end = Duration::from_secs(work.seconds);
     let mut sent = 0_u64;
     let mut transaction_began = Instant::now();
-    while sent < work.records_max && started.elapsed() < end {
+    let is_stopped = || work.stop.is_some_and(|stop| stop.load(Ordering::Relaxed));
+    while sent < work.records_max && started.elapsed() < end && !is_stopped() {
         if work.transaction.is_some_and(|open| transaction_began.elapsed() >= open) {
             commit(producer)?;
             producer.begin_transaction()?;
