@@ -248,7 +248,7 @@ async fn a_hint_is_followed_without_waiting_for_metadata() {
     assert_eq!(brokers.script.lock().taken_by, [1, 2]);
 }
 
-/// Regression: the producer ignored the hint, and did not ask for metadata because it had one.
+/// Regression: the hint had no effect on the cache, but it prevented the metadata request.
 #[tokio::test]
 async fn a_leader_is_found_after_a_lagging_broker_has_denied_the_topic() {
     let brokers = Brokers::start().await;
