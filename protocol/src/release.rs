@@ -20,8 +20,10 @@ impl ClusterVersion {
     pub const GROUPS: Self = Self(6);
     /// Adds tiered topics.
     pub const TIERING: Self = Self(7);
+    /// Adds the history of operations that can be undone, and backups of all topics.
+    pub const UNDO: Self = Self(8);
     /// The highest version that this build supports.
-    pub const NEWEST: Self = Self(7);
+    pub const NEWEST: Self = Self::UNDO;
     /// Its name among Kafka's features.
     pub const FEATURE: &str = "cluster.version";
 
