@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use varve_budget::Owner;
 use varve_controller::{ChangeError, CreatedTopic, NewTopic, ProducerIdBlock, TopicError};
@@ -191,19 +192,18 @@ impl Forwarder {
         self.send_to_broker(controller, request, FORWARD_TIMEOUT, &mut controllers).await?.ok()
     }
 
-    /// Sends a request to one broker; none if another becomes the controller before it responds.
+    /// Sends a request to one broker; none if it ceases to be the controller before it responds.
     async fn send_to_broker<R: Request>(
         &self,
         controller: BrokerId,
         request: &R,
         timeout: Duration,
-        controllers: &mut tokio::sync::watch::Receiver<Option<BrokerId>>,
+        controllers: &mut watch::Receiver<Option<BrokerId>>,
     ) -> Option<Result<R::Response, PeerError>> {
         tokio::select! {
             biased;
             responded = self.peers.request(controller, request, timeout) => Some(responded),
-            // While there is no new controller, the old one may still respond.
-            Ok(_) = controllers.wait_for(|now| now.is_some_and(|now| now != controller)) => None,
+            () = replaced(controller, controllers) => None,
         }
     }
 
@@ -269,6 +269,22 @@ impl ControllerGateway for Forwarder {
 
     fn allocate_producer_ids(&self) -> HostFuture<'_, Result<ProducerIdBlock, ChangeError>> {
         Box::pin(self.allocate())
+    }
+}
+
+/// Waits until another broker is the controller, or none has been for [`CONTROLLER_WAIT_TIMEOUT`].
+/// During an election, the old controller may still respond.
+async fn replaced(controller: BrokerId, controllers: &mut watch::Receiver<Option<BrokerId>>) {
+    loop {
+        if controllers.wait_for(|now| *now != Some(controller)).await.is_err() {
+            // The broker is shutting down, which also ends the request.
+            return std::future::pending().await;
+        }
+        let elected = controllers.wait_for(Option::is_some);
+        let elected = tokio::time::timeout(CONTROLLER_WAIT_TIMEOUT, elected).await;
+        if !matches!(elected, Ok(Ok(now)) if *now == Some(controller)) {
+            return;
+        }
     }
 }
 
@@ -423,6 +439,18 @@ mod tests {
         assert!(held.is_some());
         assert!(turns.acquire(&first, 1 << 20).await.is_none());
         assert!(turns.acquire(&Owner::parse("User:second"), 1 << 20).await.is_some());
+    }
+
+    /// Regression: a request for a controller that had just died waited 30 s for its successor,
+    /// although no quorum was left.
+    #[tokio::test(start_paused = true)]
+    async fn request_ends_when_no_controller_is_elected() {
+        let (controller, mut controllers) = watch::channel(Some(BrokerId(1)));
+        let waiting = replaced(BrokerId(1), &mut controllers);
+        let mut waiting = std::pin::pin!(waiting);
+        assert!(tokio::time::timeout(FORWARD_TIMEOUT, &mut waiting).await.is_err());
+        controller.send_replace(None);
+        assert!(tokio::time::timeout(2 * CONTROLLER_WAIT_TIMEOUT, waiting).await.is_ok());
     }
 
     #[tokio::test]
