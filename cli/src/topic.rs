@@ -414,7 +414,9 @@ async fn trim_prefix(
 /// DeleteRecords has no message for an error.
 fn explain_refused_trim(error: &AdminError) -> String {
     let reason = match error.code() {
-        Some(ErrorCode::PolicyViolation) => "a trim needs delete in cleanup.policy",
+        Some(ErrorCode::PolicyViolation) => {
+            "a trim needs delete in cleanup.policy, and deletion.protection=false"
+        }
         Some(ErrorCode::InvalidTopicException) => "an internal topic cannot be trimmed",
         _ => return error.to_string(),
     };

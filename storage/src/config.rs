@@ -54,6 +54,8 @@ pub struct LogConfig {
     pub compression: Option<Compression>,
     /// `compression.*.level` of that codec. `None` for the codec's default.
     pub compression_level: Option<i32>,
+    /// `read.only`: new batches of clients are rejected.
+    pub is_read_only: bool,
     /// `write.caching`: acknowledge from the page cache instead of from the disk.
     pub write_caching: bool,
     /// A producer's state is removed after this time without a write (`producer.id.expiration.ms`).
@@ -85,6 +87,7 @@ impl Default for LogConfig {
             compaction_backoff_ms: 0,
             compression: None,
             compression_level: None,
+            is_read_only: false,
             write_caching: false,
             producer_expiration_ms: DAY_MS,
             producers_max: 10_000,

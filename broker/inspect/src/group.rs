@@ -134,6 +134,9 @@ pub async fn check_dead_letter_topic(admin: &Admin, group: &str) -> Option<Findi
         Ok(entries) if value(&entries, ENABLE)? == "false" => {
             (format!("lacks {ENABLE}=true"), set(&format!("{ENABLE}=true")))
         }
+        Ok(entries) if value(&entries, "read.only").as_deref() == Some("true") => {
+            ("is read-only".to_owned(), set("read.only=false"))
+        }
         Ok(entries) if value(&entries, "cleanup.policy")?.contains("compact") => {
             ("is compacted, but letters may have no key".to_owned(), set("cleanup.policy=delete"))
         }

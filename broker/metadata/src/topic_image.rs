@@ -48,6 +48,13 @@ impl TopicImage {
         self.configs.get(crate::topic_config::REMOTE_ENABLE).is_some_and(|value| value == "true")
     }
 
+    /// Whether the brokers reject operations that remove its records.
+    #[must_use]
+    pub fn is_protected(&self) -> bool {
+        let value = self.configs.get(crate::topic_config::DELETION_PROTECTION);
+        value.is_some_and(|value| value == "true")
+    }
+
     /// The replication factor of the first partition.
     #[must_use]
     pub fn replication_factor(&self) -> usize {

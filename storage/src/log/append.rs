@@ -85,6 +85,9 @@ pub enum AppendError {
     /// The topic is compacted, and a record has no key.
     #[error("a record without a key cannot be written to a compacted topic")]
     KeylessRecord,
+    /// The topic accepts no new records.
+    #[error("the topic is read-only; to write to it, set read.only=false")]
+    ReadOnly,
     /// The leader epoch is older than the newest one in the log.
     #[error("stale leader epoch {found}, the log has epoch {latest}")]
     StaleLeaderEpoch {
@@ -254,6 +257,9 @@ fn check_limits(
     origin: AppendOrigin,
     now: TimestampMs,
 ) -> Result<(), AppendError> {
+    if config.is_read_only && origin == AppendOrigin::Client {
+        return Err(AppendError::ReadOnly);
+    }
     let size = batch.bytes.len();
     let size_max = config.max_message_bytes.min(config.segment_bytes) as usize;
     if size > size_max && origin == AppendOrigin::Client {

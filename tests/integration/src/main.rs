@@ -19,6 +19,7 @@ mod memory;
 mod metrics;
 mod odd;
 mod producer_state;
+mod protection;
 mod quorum;
 mod readme;
 mod rejected;

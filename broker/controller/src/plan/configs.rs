@@ -20,6 +20,7 @@ use varve_protocol::vocabulary::BrokerId;
 
 use super::broker_state::plan_maintenance;
 use super::partition_changes::apply_topic_rules;
+use super::protection::{check_enforceable, check_protection};
 use super::topics::{CLEANUP_POLICY, COMPACT};
 
 const GROUP_NAME_BYTES_MAX: usize = 1_024;
@@ -101,6 +102,12 @@ pub enum ConfigError {
         "Compaction cannot be turned on for a topic that was tiered, because some replicas may lack its older records. Copy its records to a new topic."
     )]
     CompactionAfterTiering,
+    /// A topic with `deletion.protection` would keep fewer records.
+    #[error(
+        "This would change {setting} of the topic {topic}, which is protected against deletion. First set deletion.protection=false \
+         for it. To change only a default, first give the topic its own value."
+    )]
+    Protected { topic: String, setting: &'static str },
     /// An edit is rejected.
     #[error(transparent)]
     Rejected(#[from] AlterError),
@@ -126,6 +133,7 @@ impl ConfigError {
             | Self::NotForOneBroker(_) => ErrorCode::InvalidRequest,
             Self::NeedsVersion(_) => ErrorCode::UnsupportedVersion,
             Self::CompactionAfterTiering => ErrorCode::InvalidConfig,
+            Self::Protected { .. } => ErrorCode::PolicyViolation,
             Self::Rejected(error) => error.code(),
             Self::Unavailable(code, _) => *code,
         }
@@ -161,6 +169,7 @@ pub fn plan_config_change(
             if !topic.is_internal {
                 image.check_setting_room(&topic.configs, &changes)?;
             }
+            check_enforceable(image, &changes)?;
             check_policy(topic, &changes, &layers)?;
             let is_switched = changes.iter().any(|(name, _)| name == REMOTE_ENABLE);
             if is_switched && topic.is_tiered() {
@@ -202,7 +211,9 @@ pub fn plan_config_change(
     };
     check_default_policy(image, &changes)?;
     let record = |(name, value)| MetadataRecord::Config(ConfigRecord { target, name, value });
-    Ok(changes.into_iter().map(record).chain(effects).collect())
+    let records: Vec<_> = changes.into_iter().map(record).chain(effects).collect();
+    check_protection(image, fixed, &change.resource, &records)?;
+    Ok(records)
 }
 
 fn plan_group_change(

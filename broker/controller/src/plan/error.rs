@@ -34,6 +34,11 @@ pub enum TopicError {
     /// An internal topic cannot be deleted or get more partitions.
     #[error("Internal topic {0} cannot be deleted, and its partition count cannot change.")]
     Internal(String),
+    /// The topic has `deletion.protection`.
+    #[error(
+        "Topic {0} is protected against deletion. To delete it, first set deletion.protection=false."
+    )]
+    Protected(String),
     /// A name came twice in one request.
     #[error("Duplicate topic name.")]
     DuplicateName,
@@ -192,7 +197,8 @@ impl TopicError {
             Self::NoPartitions | Self::SamePartitionCount(_) | Self::FewerPartitions { .. } => {
                 ErrorCode::InvalidPartitions
             }
-            Self::TooManyNewPartitions
+            Self::Protected(_)
+            | Self::TooManyNewPartitions
             | Self::TooManyTopicPartitions(_)
             | Self::TooManyPartitions { .. } => ErrorCode::PolicyViolation,
             Self::NoReplicas | Self::TooFewBrokers { .. } => ErrorCode::InvalidReplicationFactor,

@@ -16,6 +16,7 @@ mod labels;
 mod partition_changes;
 mod partitions;
 mod producer_ids;
+mod protection;
 mod reassign;
 mod recovery;
 mod remaining_copies;

@@ -15,6 +15,7 @@ use varve_replication::choose_replicas;
 
 use super::super::placement::candidates;
 use super::error::{DrainedBroker, TopicError};
+use super::protection::check_enforceable;
 use super::{PlanSettings, partition_record};
 
 pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
@@ -136,6 +137,9 @@ pub fn plan_delete_topic(
     if topic.is_internal {
         return Err(TopicError::Internal(topic.name.to_string()));
     }
+    if topic.is_protected() {
+        return Err(TopicError::Protected(topic.name.to_string()));
+    }
     Ok((vec![RemoveTopicRecord { id: topic.id }.into()], topic.clone()))
 }
 
@@ -219,6 +223,7 @@ fn check_configs(
     let layers = image.config_layers(None, &settings.fixed);
     let changes = alter_topic_configs(&ConfigMap::new(), &edits, &layers);
     let changes = changes.map_err(TopicError::Config)?;
+    check_enforceable(image, &changes).map_err(TopicError::Config)?;
     Ok(changes.into_iter().filter_map(|(name, value)| Some((name, value?))).collect())
 }
 

@@ -170,6 +170,17 @@ fn invalid_topic_configurations() {
 }
 
 #[test]
+fn settings_that_older_brokers_ignore_need_the_cluster_version() {
+    let mut image = image_with(3, &[]);
+    apply(&mut image, &[ClusterVersionRecord { version: ClusterVersion::TIERING }.into()]);
+    for name in ["read.only", "deletion.protection"] {
+        let request = configured(name, Some("true"));
+        let planned = plan_create_topic(&image, &PlanSettings::default(), &request, TopicId(1));
+        assert_eq!(planned.unwrap_err().code(), ErrorCode::UnsupportedVersion, "{name}");
+    }
+}
+
+#[test]
 fn a_topic_gets_what_it_asks_for() {
     let mut image = image_with(3, &[]);
     let request = NewTopic {

@@ -95,6 +95,7 @@ impl ConfigLayers<'_> {
             compaction_backoff_ms: self.broker_integer(COMPACTION_BACKOFF),
             compression,
             compression_level,
+            is_read_only: values.boolean(super::READ_ONLY),
             write_caching: values.boolean("write.caching"),
             producer_expiration_ms: self.broker_integer("producer.id.expiration.ms"),
             ..LogConfig::default()

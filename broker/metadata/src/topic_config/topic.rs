@@ -17,6 +17,10 @@ pub fn topic_config(name: &str) -> Option<&'static ConfigDefinition> {
         .map(|index| &TOPIC_CONFIGS[index])
 }
 
+/// Whether the brokers reject operations that remove records of a topic.
+pub const DELETION_PROTECTION: &str = "deletion.protection";
+/// Whether a topic rejects new records.
+pub const READ_ONLY: &str = "read.only";
 /// Whether a topic is tiered.
 pub const REMOTE_ENABLE: &str = "remote.storage.enable";
 /// Whether a tiered topic has stopped its uploads.
@@ -157,6 +161,14 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         Some("log.cleaner.delete.retention.ms"),
         "How long tombstones of a compacted topic are kept, in milliseconds. A consumer that \
          starts at the beginning must reach the end within this time to see every deletion.",
+    ),
+    boolean(
+        DELETION_PROTECTION,
+        "false",
+        None,
+        "Only in varve: rejects the deletion of the topic, trims, and changes of any settings \
+         that would shorten its retention, change its cleanup policy or turn its tiering off. \
+         The present retention still applies.",
     ),
     boolean(
         "errors.deadletterqueue.group.enable",
@@ -350,6 +362,13 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         Support::Ignored(
             "varve always preallocates segment files, depending on the partition's write rate",
         ),
+    ),
+    boolean(
+        READ_ONLY,
+        "false",
+        None,
+        "Only in varve: rejects new records with POLICY_VIOLATION. Open transactions can still \
+         end, and retention and compaction still apply.",
     ),
     ignored(
         long(

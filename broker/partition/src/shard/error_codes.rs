@@ -75,6 +75,7 @@ fn append_error(error: &AppendError) -> ErrorCode {
         AppendError::TooLarge { .. } => ErrorCode::MessageTooLarge,
         AppendError::InvalidTimestamp { .. } => ErrorCode::InvalidTimestamp,
         AppendError::KeylessRecord => ErrorCode::InvalidRecord,
+        AppendError::ReadOnly => ErrorCode::PolicyViolation,
         AppendError::NotConfigured
         | AppendError::StaleLeaderEpoch { .. }
         | AppendError::OffsetGap { .. } => ErrorCode::NotLeaderOrFollower,

@@ -123,9 +123,10 @@ async fn finish(
     delta.partitions_changed.extend(unmade.iter().copied());
     let failed = create_logs(&previous, &image, &delta, shared, host, unmade).await;
     set_roles(&image, &delta, shared, host).await;
+    // `read.only` is a fence: once this broker describes a setting, its logs must apply it.
+    change_configs(&previous, &image, &delta, shared, host).await;
     show(shared, &image, &delta);
     undeleted.extend(remove_logs(&previous, &image, &delta, shared, host).await);
-    change_configs(&previous, &image, &delta, shared, host).await;
     publish(batch, shared, &failed);
 }
 

@@ -8,8 +8,8 @@ use varve_harness::clock::wait_for;
 use varve_harness::connection::Connection;
 use varve_harness::process::BrokerProcess;
 use varve_metadata::topic_config::{Support, TOPIC_CONFIGS};
-use varve_protocol::messages::IncrementalAlterConfigsRequest;
 use varve_protocol::messages::incremental_alter_configs::{AlterConfigsResource, AlterableConfig};
+use varve_protocol::messages::{DeleteTopicsRequest, IncrementalAlterConfigsRequest};
 use varve_protocol::records::{BatchHeader, Batches, DecompressLimits};
 
 use super::comparison::{both, check_all, check_seen, check_used};
@@ -55,6 +55,7 @@ static EFFECTS: &[TopicEffect] = &[
     difference(&[("compression.type", "gzip")], ("compression.gzip.level", "1"), stored_bytes),
     difference(&[("compression.type", "zstd")], ("compression.zstd.level", "19"), stored_bytes),
     effect(COMPACT, ("delete.retention.ms", "0"), tombstone, ("kept", "gone")),
+    effect(&[], ("deletion.protection", "true"), deletion, ("0", "44")),
     difference(&[("segment.bytes", "1048576")], ("index.interval.bytes", "1000000"), index_bytes),
     effect(
         &[("cleanup.policy", "compact")],
@@ -70,6 +71,7 @@ static EFFECTS: &[TopicEffect] = &[
     effect(COMPACT, ("min.compaction.lag.ms", "3600000"), updates, ("compacted", "kept")),
     effect(&[], ("min.insync.domains", "2"), produced, ("0", "19")),
     effect(&[], ("min.insync.replicas", "2"), produced, ("0", "19")),
+    effect(&[], ("read.only", "true"), produced, ("0", "44")),
     effect(
         &[("internal.segment.bytes", "30000")],
         ("retention.bytes", "20000"),
@@ -179,6 +181,16 @@ fn stored_codec(trial: &Trial<'_>) -> String {
 
 fn stored_bytes(trial: &Trial<'_>) -> String {
     stored(trial).size().to_string()
+}
+
+/// The error code for the deletion of the topic.
+fn deletion(trial: &Trial<'_>) -> String {
+    let request = DeleteTopicsRequest {
+        topic_names: vec![trial.name.clone()],
+        timeout_ms: 30_000,
+        ..Default::default()
+    };
+    topic(trial).call(4, &request).unwrap().responses[0].error_code.to_string()
 }
 
 /// A record with a timestamp ten minutes in the future.

@@ -111,6 +111,9 @@ async fn begin(
         if topic.is_internal {
             return Err(ErrorCode::InvalidTopicException);
         }
+        if topic.is_protected() {
+            return Err(ErrorCode::PolicyViolation);
+        }
         let partition = PartitionIndex(wanted.partition_index);
         let name = TopicIdPartition { topic_id: topic.id, partition };
         leader_partition(&image, &broker.partitions, &name, -1)?
