@@ -80,15 +80,18 @@ pub fn setting(name: &str, value: &str) -> Option<String> {
 /// The number for a setting that was entered with a unit, as [`setting`] prints it. Other values stay.
 #[must_use]
 pub fn setting_value(name: &str, text: &str) -> String {
-    let compact = text.replace(' ', "");
-    let number = match name.rsplit('.').next() {
-        _ if text.parse::<i64>().is_ok() => None,
-        Some("ms" | "bytes") if text == "unlimited" && name.starts_with("retention") => Some(-1),
-        Some("ms") if text == "unlimited" => Some(i64::MAX),
-        Some("ms") => varve_config::DurationMs::parse_with_unit(&compact)
+    let is_total_or_local = ["retention.", "local.retention."]
+        .iter()
+        .any(|prefix| name.strip_prefix("log.").unwrap_or(name).starts_with(prefix));
+    let unit = name.trim_end_matches(".per.second").rsplit('.').next();
+    let number = match (unit, text.trim()) {
+        (_, text) if text.parse::<i64>().is_ok() => None,
+        (Some("ms" | "bytes"), "unlimited") if is_total_or_local => Some(-1),
+        (Some("ms" | "bytes" | "rate" | "messages"), "unlimited") => Some(i64::MAX),
+        (Some("ms"), text) => varve_config::DurationMs::parse_with_unit(text)
             .and_then(|duration| duration.0.try_into().ok()),
-        Some("bytes") => {
-            varve_config::ByteSize::parse(&compact).and_then(|size| size.0.try_into().ok())
+        (Some("bytes" | "rate"), text) => {
+            varve_config::ByteSize::parse(text).and_then(|size| size.0.try_into().ok())
         }
         _ => None,
     };
@@ -104,11 +107,16 @@ mod tests {
         for (name, value) in [
             ("retention.ms", "604800000"),
             ("retention.bytes", "-1"),
+            ("log.retention.bytes", "-1"),
+            ("local.retention.ms", "-1"),
+            ("flush.messages", "9223372036854775807"),
+            ("segment.ms", "5400000"),
             ("segment.bytes", "1073741824"),
             ("flush.ms", "9223372036854775807"),
         ] {
             assert_eq!(setting_value(name, &setting(name, value).unwrap()), value);
         }
+        assert_eq!(setting_value("leader.replication.throttled.rate", "1MiB"), "1048576");
         assert_eq!(setting_value("retention.ms", "soon"), "soon");
     }
 
