@@ -7,11 +7,13 @@ use clap::Subcommand;
 use serde_json::json;
 use varve_client::{Admin, ConfigChange, ConfigEntry, ConfigResource, ConfigSource};
 use varve_config::{BrokerConfig, KeyInfo, Origin, Sources, cluster_setting, nearest};
+use varve_inspect::units::setting_value;
 use varve_metadata::topic_config::{
     BROKER_CONFIGS, ConfigDefinition, ConfigScope, GROUP_CONFIGS, Support, TOPIC_CONFIGS,
     Validator, broker_config, group_config, is_cluster_setting, topic_config,
 };
 
+use super::confirmation::{ConfirmArgs, Confirmation, preview};
 use super::connection::ConnectionArgs;
 use super::exit::CliError;
 use super::output::{OutputArgs, print_json, print_text};
@@ -58,15 +60,14 @@ pub(crate) struct GetArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SetArgs {
-    /// Keys and values, such as log.retention.ms=604800000
+    /// Keys and values, such as log.retention.ms=7d
     #[arg(required = true, value_name = "KEY=VALUE")]
     settings: Vec<String>,
     /// Only for this broker
     #[arg(long, value_name = "ID")]
     broker: Option<i32>,
-    /// Validate the request without changing anything
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -77,6 +78,8 @@ pub(crate) struct ResetArgs {
     /// Only for this broker
     #[arg(long, value_name = "ID")]
     broker: Option<i32>,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// The commands about configuration that need no broker.
@@ -111,11 +114,17 @@ pub(crate) async fn run_cluster(
             table(&entries).print(&arguments.output)
         }
         ClusterConfigCommand::Get(arguments) => get(&admin, arguments).await,
-        ClusterConfigCommand::Set(arguments) => set(&admin, arguments).await,
-        ClusterConfigCommand::Reset(arguments) => {
-            let changes: Vec<_> = arguments.keys.iter().map(ConfigChange::delete).collect();
-            alter(&admin, arguments.broker, &changes, false).await?;
-            print_text(&format!("{} reset to the default", arguments.keys.join(", ")))
+        ClusterConfigCommand::Set(SetArgs { settings, broker, confirm }) => {
+            let changes = parse_settings(settings, &BROKER_CONFIGS)?;
+            alter(connection, &admin, *broker, &changes, *confirm).await?;
+            let verb = if confirm.dry_run { "would be set" } else { "set" };
+            print_text(&format!("{} {verb}", settings.join(", ")))
+        }
+        ClusterConfigCommand::Reset(ResetArgs { keys, broker, confirm }) => {
+            let changes: Vec<_> = keys.iter().map(ConfigChange::delete).collect();
+            alter(connection, &admin, *broker, &changes, *confirm).await?;
+            let verb = if confirm.dry_run { "would be reset" } else { "reset" };
+            print_text(&format!("{} {verb} to the default", keys.join(", ")))
         }
     }
 }
@@ -206,7 +215,7 @@ fn unknown<'a>(key: &str, known: impl Iterator<Item = &'a str>) -> CliError {
     }
 }
 
-/// Parses words of the form `KEY=VALUE`.
+/// Parses words of the form `KEY=VALUE`. Durations and sizes can have units.
 pub(crate) fn parse_settings(
     settings: &[String],
     known: &[ConfigDefinition],
@@ -220,26 +229,26 @@ pub(crate) fn parse_settings(
         if known.iter().all(|definition| definition.name != key) {
             return Err(unknown(key, known.iter().map(|definition| definition.name)));
         }
-        Ok(ConfigChange::set(key, value))
+        Ok(ConfigChange::set(key, setting_value(key, value)))
     };
     settings.iter().map(parse).collect()
 }
 
-async fn set(admin: &Admin, arguments: &SetArgs) -> Result<(), CliError> {
-    let changes = parse_settings(&arguments.settings, &BROKER_CONFIGS)?;
-    alter(admin, arguments.broker, &changes, arguments.dry_run).await?;
-    let verb = if arguments.dry_run { "would be set" } else { "set" };
-    print_text(&format!("{} {verb}", arguments.settings.join(", ")))
-}
-
 async fn alter(
+    connection: &ConnectionArgs,
     admin: &Admin,
     broker: Option<i32>,
     changes: &[ConfigChange],
-    dry_run: bool,
+    confirm: ConfirmArgs,
 ) -> Result<(), CliError> {
     let resource = broker.map_or(ConfigResource::Cluster, ConfigResource::Broker);
-    Ok(admin.alter_config(&resource, changes, dry_run).await?)
+    admin.alter_config(&resource, changes, true).await?;
+    let impact = preview(admin).configure(std::slice::from_ref(&resource), changes).await;
+    Confirmation::of_settings(impact).ask_unless_dry_run(connection, admin, confirm).await?;
+    if !confirm.dry_run {
+        admin.alter_config(&resource, changes, false).await?;
+    }
+    Ok(())
 }
 
 fn explain(arguments: &ExplainArgs) -> Result<(), CliError> {

@@ -8,7 +8,7 @@ use super::exit::{CliError, is_connect_unreachable};
 use super::profile::{Profile, Profiles};
 
 /// The address of a broker with the default configuration.
-const DEFAULT_BROKER: &str = "127.0.0.1:9092";
+pub(crate) const DEFAULT_BROKER: &str = "127.0.0.1:9092";
 
 /// The options of every command that talks to a cluster.
 #[derive(Clone, Debug, clap::Args)]
@@ -129,11 +129,17 @@ impl ConnectionArgs {
                 profiles.position(name).map(|index| Some(profiles.all.remove(index)))
             })?,
             None if given.command_config.is_some() => None,
-            None if given.brokers.is_empty() => Profiles::load()?.all.into_iter().next(),
+            None if given.brokers.is_empty() => Profiles::load()?.current().cloned(),
             None => Profiles::load().unwrap_or_default().all.into_iter().find(|profile| {
                 given.brokers.iter().all(|broker| profile.brokers.contains(broker))
             }),
         };
+        if let Some(Profile { name, .. }) = stored.as_ref().filter(|stored| stored.has_ended()) {
+            let message = format!("the `varve dev` of the profile {name} has ended");
+            return Err(CliError::unreachable(message).help(format!(
+                "start it again, select another cluster with varve profile use NAME, or run varve profile delete {name}"
+            )));
+        }
         let profile = stored.as_ref().map(|profile| profile.name.clone());
         let origin = match (&profile, given.brokers.is_empty()) {
             (Some(name), true) => format!("the profile {name}"),
@@ -217,6 +223,12 @@ impl ConnectionArgs {
 }
 
 impl Target {
+    /// The first bootstrap broker, and how it was selected: `localhost:9092, from the profile test`.
+    pub(crate) fn address(&self) -> String {
+        let broker = self.config.bootstrap_servers.first().map_or(DEFAULT_BROKER, String::as_str);
+        format!("{broker}, from {}", self.origin)
+    }
+
     /// See [`ConnectionArgs::connect_within`].
     pub(crate) fn config_within(&self, api_timeout: std::time::Duration) -> ClientConfig {
         let mut config = self.config.clone();

@@ -10,6 +10,7 @@ mod child;
 mod clock;
 mod cluster;
 mod config;
+mod confirmation;
 mod connection;
 mod consume;
 mod demo;

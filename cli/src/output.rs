@@ -1,6 +1,6 @@
-//! Prints results to standard output, and asks for confirmation on the terminal.
+//! Prints results to standard output, and notes to standard error.
 
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 
 use serde_json::Value;
 
@@ -57,29 +57,4 @@ pub(crate) fn quiet_pipe(outcome: std::io::Result<()>) -> Result<(), CliError> {
             CliError::failed(format!("failed to write to standard output: {error}"))
         }),
     }
-}
-
-/// Asks the user to confirm an operation that deletes data. Without a terminal, exact names need no
-/// confirmation, and a `wide` selection, such as a regular expression, needs `--yes`.
-pub(crate) fn confirm(question: &str, is_confirmed: bool, wide: bool) -> Result<(), CliError> {
-    if is_confirmed {
-        return Ok(());
-    }
-    if !std::io::stdin().is_terminal() {
-        if wide {
-            return Err(CliError::usage(format!(
-                "{question} Confirmation is not possible without a terminal"
-            ))
-            .help("use --yes to confirm"));
-        }
-        return Ok(());
-    }
-    eprint!("{} [y/N] ", printable(question));
-    std::io::stderr().flush()?;
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line)?;
-    if matches!(line.trim().to_lowercase().as_str(), "y" | "yes") {
-        return Ok(());
-    }
-    Err(CliError::failed("cancelled, nothing was changed"))
 }

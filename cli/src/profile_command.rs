@@ -34,17 +34,19 @@ pub(crate) fn run(connection: &ConnectionArgs, command: &ProfileCommand) -> Resu
             profiles.add(name, profile);
             Ok(())
         }),
-        ProfileCommand::Use { name } => change(|profiles| {
-            profiles.position(name).map(|index| profiles.all[..=index].rotate_right(1))
-        }),
+        ProfileCommand::Use { name } => {
+            change(|profiles| profiles.position(name).map(|index| profiles.select(index)))
+        }
         ProfileCommand::Delete { name } => {
             change(|profiles| profiles.position(name).map(|index| drop(profiles.all.remove(index))))
         }
         ProfileCommand::List(output) => {
             let mut table = Table::new(["CURRENT", "NAME", "BROKERS", "USER"]);
-            for (index, profile) in Profiles::load()?.all.into_iter().enumerate() {
+            let profiles = Profiles::load()?;
+            let current = profiles.current().map(|profile| profile.name.clone());
+            for profile in profiles.all {
                 table.row([
-                    if index == 0 { "*" } else { "" }.into(),
+                    if current.as_ref() == Some(&profile.name) { "*" } else { "" }.into(),
                     profile.name.into(),
                     profile.brokers.join(",").into(),
                     profile.user.into(),
@@ -57,7 +59,7 @@ pub(crate) fn run(connection: &ConnectionArgs, command: &ProfileCommand) -> Resu
 
 fn change(change: impl FnOnce(&mut Profiles) -> Result<(), CliError>) -> Result<(), CliError> {
     let current = Profiles::update(|profiles| {
-        change(profiles).map(|()| profiles.all.first().map(|profile| profile.name.clone()))
+        change(profiles).map(|()| profiles.current().map(|profile| profile.name.clone()))
     })?;
     print_text(&current.map_or("There is no profile.".to_owned(), |name| {
         format!("Commands now use the profile {name}.")

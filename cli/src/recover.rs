@@ -16,8 +16,9 @@ use varve_server::data_dir::{self, DataDir};
 use varve_server::recovery::{self, Loss, RecoveredPartition, Recovery, RecoveryError, Survivor};
 
 use crate::clock;
+use crate::confirmation::{Risk, ask_user};
 use crate::exit::CliError;
-use crate::output::{OutputArgs, confirm, print_json, print_text};
+use crate::output::{OutputArgs, print_json, print_text};
 use crate::storage::with_check_progress;
 use crate::style::Style;
 use crate::table::Table;
@@ -276,7 +277,9 @@ fn apply(sources: &Sources, plan_id: Option<&str>, is_confirmed: bool) -> Result
     let local = paths.iter().zip(brokers).filter(|(path, _)| path.is_dir());
     let directories = local.map(|(path, broker)| Ok((broker, lock(path)?)));
     let directories = directories.collect::<Result<Vec<_>, CliError>>()?;
-    confirm("Recover the cluster? This cannot be undone.", is_confirmed, true)?;
+    if !is_confirmed {
+        ask_user("Recover the cluster? This cannot be undone.", Risk::Wide)?;
+    }
     for (broker, directory) in &directories {
         recovery
             .apply(*broker, directory.disk(), TimestampMs(clock::unix_ms()))

@@ -5,13 +5,16 @@ use varve_client::{
     AdminError, ConfigChange, ConfigResource, ErrorCode, NewPartitions, NewTopic, PlacementChange,
     TopicPartition,
 };
+use varve_inspect::impact::Offsets;
+use varve_inspect::units::{plural, setting_value};
 
+use super::confirmation::{ConfirmArgs, Confirmation, Risk, preview};
 use super::connection::ConnectionArgs;
 use super::exit::CliError;
 use super::moves::{MoveOptions, follow};
 use super::name_filter::{NameFilter, matching};
 use super::offsets::Position;
-use super::output::{OutputArgs, confirm};
+use super::output::OutputArgs;
 use super::positions;
 use super::table::{Cell, Table};
 
@@ -103,7 +106,7 @@ pub(crate) struct AlterConfigArgs {
     /// Topic names
     #[arg(required = true, value_name = "TOPIC")]
     topics: Vec<String>,
-    /// Set a key
+    /// Set a key, such as retention.ms=7d or retention.bytes=10GiB
     #[arg(short, long = "set", value_name = "KEY=VALUE")]
     sets: Vec<String>,
     /// Reset a key to its default
@@ -115,9 +118,8 @@ pub(crate) struct AlterConfigArgs {
     /// Remove a value from a list
     #[arg(long = "subtract", value_name = "KEY=VALUE")]
     subtracts: Vec<String>,
-    /// Validate the request without changing anything
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -145,9 +147,8 @@ pub(crate) struct DeleteArgs {
     /// Treat topics as regular expressions
     #[arg(short = 'r', long)]
     regex: bool,
-    /// Do not ask for confirmation on a terminal
-    #[arg(short, long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -163,9 +164,8 @@ pub(crate) struct TrimPrefixArgs {
     /// Only these partitions
     #[arg(short, long, value_delimiter = ',', value_name = "LIST")]
     partitions: Vec<i32>,
-    /// Do not ask for confirmation on a terminal
-    #[arg(short, long, visible_alias = "no-confirm")]
-    yes: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -301,11 +301,24 @@ async fn alter_config(
         .iter()
         .map(|name| (ConfigResource::Topic(name.clone()), changes.clone()))
         .collect();
-    let results = admin.alter_configs(&all, arguments.dry_run).await?;
+    let dry_run = arguments.confirm.dry_run;
+    // A change that the cluster rejects removes nothing.
+    let mut results = admin.alter_configs(&all, true).await?;
+    let valid = results.iter().filter(|(_, result)| result.is_ok());
+    let valid: Vec<_> = valid.map(|(resource, _)| resource.clone()).collect();
+    let impact = preview(&admin).configure(&valid, &changes).await;
+    Confirmation::of_settings(impact)
+        .ask_unless_dry_run(connection, &admin, arguments.confirm)
+        .await?;
+    if !dry_run {
+        for (resource, result) in results.iter_mut().filter(|(_, result)| result.is_ok()) {
+            *result = admin.alter_config(resource, &changes, false).await;
+        }
+    }
     let mut statuses = Statuses::new();
     for (name, (_, result)) in arguments.topics.iter().zip(results) {
         match result {
-            Ok(()) if arguments.dry_run => statuses.ok(name.clone(), "WOULD BE CHANGED"),
+            Ok(()) if dry_run => statuses.ok(name.clone(), "WOULD BE CHANGED"),
             Ok(()) => statuses.ok(name.clone(), "OK"),
             Err(error) => statuses.failed(name.clone(), &error),
         }
@@ -347,8 +360,11 @@ async fn delete(connection: &ConnectionArgs, arguments: &DeleteArgs) -> Result<(
     let admin = connection.admin().await?;
     let names = matching(&admin, &arguments.topics, arguments.regex).await?;
     let question = format!("Delete these topics and all their records: {}?", names.join(", "));
-    confirm(&question, arguments.yes, arguments.regex)?;
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    Confirmation::new(question, Risk::wide_if(arguments.regex))
+        .with(preview(&admin).delete_topics(&names).await)
+        .ask(connection, &admin, arguments.confirm)
+        .await?;
     let mut statuses = Statuses::new();
     for (name, result) in admin.delete_topics(&names).await? {
         match result {
@@ -382,21 +398,24 @@ async fn trim_prefix(
     }
     let resolved = positions::resolve(&admin, &arguments.topic, &partitions, &range.from).await?;
     let question = format!(
-        "Delete the records of {} before {} in {} partitions?",
+        "Delete the records of {} before {} in {}?",
         arguments.topic,
         arguments.offset,
-        partitions.len()
+        plural(partitions.len(), "partition")
     );
-    confirm(&question, arguments.yes, arguments.partitions.is_empty() && partitions.len() > 1)?;
-    let before: Vec<(TopicPartition, i64)> = resolved
+    let before: Offsets = resolved
         .into_iter()
         .map(|(partition, offset)| {
             (TopicPartition::new(arguments.topic.as_str(), partition), offset)
         })
         .collect();
+    Confirmation::new(question, Risk::wide_if(arguments.partitions.is_empty() && before.len() > 1))
+        .with(preview(&admin).trim(&before).await)
+        .ask(connection, &admin, arguments.confirm)
+        .await?;
     let mut table = Table::new(["TOPIC", "PARTITION", "NEW-START-OFFSET", "ERROR"]);
     let mut has_failed = false;
-    for (at, result) in admin.delete_records(&before).await? {
+    for (at, result) in admin.delete_records(&Vec::from_iter(before)).await? {
         has_failed |= result.is_err();
         let (start, error) = match result {
             Ok(start) => (Cell::Number(start), Cell::None),
@@ -454,7 +473,7 @@ impl Statuses {
     }
 }
 
-/// Parses options such as `-c KEY=VALUE`.
+/// Parses options such as `-c KEY=VALUE`. Durations and sizes can have units.
 pub(crate) fn key_values(
     option: &str,
     words: &[String],
@@ -465,7 +484,7 @@ pub(crate) fn key_values(
             let (key, value) = word.split_once('=').ok_or_else(|| {
                 CliError::usage(format!("{option} {word}: invalid format, expected KEY=VALUE"))
             })?;
-            Ok((key.trim().to_owned(), value.to_owned()))
+            Ok((key.trim().to_owned(), setting_value(key.trim(), value)))
         })
         .collect()
 }

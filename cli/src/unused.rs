@@ -4,12 +4,14 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use varve_client::{UnusedFilter, UnusedKind, UnusedListing};
+use varve_inspect::impact::Impact;
 use varve_inspect::units::plural;
 
 use super::bench::parse_duration;
+use super::confirmation::{ConfirmArgs, Confirmation, Risk, preview};
 use super::connection::ConnectionArgs;
 use super::exit::{CliError, EXIT_FAILED};
-use super::output::{OutputArgs, confirm, print_note};
+use super::output::{OutputArgs, print_note};
 use super::style::one_line;
 use super::table::{Cell, Table};
 
@@ -34,9 +36,6 @@ pub(crate) struct UnusedArgs {
     /// Keep what was used within this time [default: 1h]
     #[arg(long, requires = "owner", value_name = "DURATION", value_parser = parse_duration)]
     idle: Option<Duration>,
-    /// Only list what would be deleted
-    #[arg(long, requires = "owner")]
-    dry_run: bool,
 }
 
 impl UnusedArgs {
@@ -44,7 +43,7 @@ impl UnusedArgs {
         &self,
         connection: &ConnectionArgs,
         kind: UnusedKind,
-        is_confirmed: bool,
+        confirm: ConfirmArgs,
         output: &OutputArgs,
     ) -> Result<(), CliError> {
         let owner = self.owner.clone().ok_or_else(|| CliError::usage("--owner is required"))?;
@@ -66,7 +65,17 @@ impl UnusedArgs {
         if !listed.is_empty() && filter.owner.parse::<IpAddr>().is_ok() {
             print_note(SHARED_ADDRESS);
         }
-        if self.dry_run || listed.is_empty() {
+        if !listed.is_empty() {
+            let names: Vec<&str> = listed.iter().map(|unused| unused.name.as_str()).collect();
+            let impact = match kind {
+                UnusedKind::Groups => preview(&admin).delete_offsets(&names, &|_| true).await,
+                UnusedKind::TransactionalIds => Impact::default(),
+            };
+            let question = format!("Delete {selection} ({})? {consequence}", some_names(&listed));
+            let confirmation = Confirmation::new(question, Risk::Wide).with(impact);
+            confirmation.ask_unless_dry_run(connection, &admin, confirm).await?;
+        }
+        if confirm.dry_run || listed.is_empty() {
             let next = if listed.is_empty() {
                 NOTHING_FOUND
             } else {
@@ -79,8 +88,6 @@ impl UnusedArgs {
             }
             return table.print(output);
         }
-        let question = format!("Delete {selection} ({})? {consequence}", some_names(&listed));
-        confirm(&question, is_confirmed, true)?;
         let mut table = Table::new([heading, "STATUS"]);
         let mut has_failed = false;
         for (name, result) in admin.delete_unused(&filter, &listed).await? {

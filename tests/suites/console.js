@@ -274,6 +274,7 @@ const tests = {
   async "a topic is emptied and deleted, after its name was typed"() {
     await open("/topics/orders/settings");
     assert.match(await submit("Empty topic", { confirm: "order" }), /Nothing was changed/);
+    await see("Topic orders loses");
     await change("Empty topic", { confirm: "orders" });
     await see("No records here");
     await follow("link", "Settings");

@@ -4,6 +4,7 @@
 
 const REFRESH_MS = 5000;
 const LIVE_MS = 1000;
+const TYPING_MS = 300;
 const LIVE_ROWS_MAX = 500;
 const root = document.documentElement;
 const parse = (text) => new DOMParser().parseFromString(text, "text/html");
@@ -56,6 +57,19 @@ async function follow() {
   }
 }
 
+// Shows what a destructive form would remove. Only the result of the latest call appears.
+async function showImpact(form, delay) {
+  const place = form?.querySelector("[data-impact]");
+  if (!place) return;
+  const call = (place.latestCall = {});
+  place.textContent = "Checking what would be removed …";
+  await sleep(delay);
+  if (place.latestCall !== call) return;
+  const fields = new URLSearchParams([...new FormData(form)].filter(([name]) => name === "name" || name === "value"));
+  const page = await load(`${place.dataset.impact}&${fields}`);
+  if (place.latestCall === call) place.replaceChildren(page?.querySelector(".impact") ?? "Failed to check what would be removed.");
+}
+
 async function submit(form, button) {
   let problem;
   button.disabled = true;
@@ -85,8 +99,14 @@ addEventListener("submit", (event) => {
   submit(event.target, event.target.querySelector("button:not([type=button])"));
 });
 
+addEventListener("input", ({ target }) => {
+  if (target.name === "value") showImpact(target.form, TYPING_MS);
+});
+
 addEventListener("click", ({ target }) => {
-  target.closest("[data-open]")?.nextElementSibling.showModal();
+  const dialog = target.closest("[data-open]")?.nextElementSibling;
+  dialog?.showModal();
+  showImpact(dialog?.querySelector("form"), 0);
   target.closest("[data-close]")?.closest("dialog").close();
   if (target.closest("[data-switch-theme]")) {
     const isDark = root.dataset.theme ? root.dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;

@@ -1,14 +1,17 @@
 //! Resets the offsets of a group. It commits exactly the values that the preview has shown.
 
 use axum::extract::Query;
+use axum::http::HeaderMap;
 use axum::response::Redirect;
 use axum::{Extension, Form};
 use maud::{Markup, html};
 use serde::Deserialize;
 use varve_client::{CommittedOffset, GroupLag, OffsetSpec, TopicPartition};
+use varve_inspect::impact::Offsets;
 use varve_inspect::units::{count, plural};
 
 use crate::groups::subheading;
+use crate::impact::describe;
 use crate::page::{Page, Section};
 use crate::scan::{offsets, readable_ranges};
 use crate::visit::Visit;
@@ -30,6 +33,7 @@ pub(crate) struct Reset {
 
 pub(crate) async fn preview(
     Extension(visit): Extension<Visit>,
+    headers: HeaderMap,
     Query(reset): Query<Reset>,
 ) -> Result<Page, Page> {
     let lag = visit.admin.describe_lag(&reset.name).await?;
@@ -38,7 +42,18 @@ pub(crate) async fn preview(
             "Choose the new position",
             html! { "You see the old and the new offsets before anything changes." },
         ),
-        false => changes(&reset, &lag, &new_offsets(&visit, &reset).await?),
+        false => {
+            let offsets = new_offsets(&visit, &reset).await?;
+            let new: Offsets = (offsets.iter())
+                .map(|(number, offset)| (TopicPartition::new(&reset.topic, *number), *offset))
+                .collect();
+            let old: Offsets = (lag.partitions().filter(|(_, lag)| lag.committed >= 0))
+                .map(|(topic, lag)| (TopicPartition::new(topic, lag.partition), lag.committed))
+                .collect();
+            let impact = visit.preview().seek(&reset.name, &old, &new).await;
+            let impact = describe(&visit, &headers, &impact).await;
+            html! { (impact) (changes(&reset, &lag, &offsets)) }
+        }
     };
     let body = html! {
         (subheading(&reset.name, "Reset offsets"))

@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 
 use crate::page::Page;
-use crate::{groups, overview, records, reset, security, topic, topics};
+use crate::{groups, impact, overview, records, reset, security, topic, topics};
 
 /// The same as the default limit of axum's extractors.
 pub(crate) const FORM_BYTES_MAX: usize = 2 << 20;
@@ -26,6 +26,7 @@ pub(crate) fn router() -> Router {
         .route("/ui/topics/{topic}/settings", get(topic::settings).post(topic::configure))
         .route("/ui/topics/{topic}/empty", post(topic::empty))
         .route("/ui/topics/{topic}/delete", post(topic::delete))
+        .route("/ui/impact", get(impact::show))
         .route("/ui/groups", get(groups::list))
         .route("/ui/group", get(groups::show))
         .route("/ui/group/why", get(groups::why))

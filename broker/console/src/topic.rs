@@ -12,6 +12,7 @@ use varve_client::{
     ConfigChange, ConfigEntry, ConfigResource, ConfigSource, PartitionDescription, RemoteLog,
     TopicDescription, TopicPartition,
 };
+use varve_inspect::impact::is_retention_setting;
 use varve_inspect::units::{count, setting, setting_value, size};
 
 use crate::page::{Page, Section};
@@ -156,7 +157,15 @@ pub(crate) async fn settings(
 }
 
 fn may_delete_records(setting: &str) -> bool {
-    setting.contains("retention") || setting == "cleanup.policy"
+    setting.contains("retention") || is_retention_setting(setting)
+}
+
+/// An empty value stands for the default.
+pub(crate) fn config_change(name: &str, value: &str) -> ConfigChange {
+    match value.trim() {
+        "" => ConfigChange::delete(name),
+        value => ConfigChange::set(name, setting_value(name, value)),
+    }
 }
 
 fn edit_dialog(topic: &str, entry: &ConfigEntry) -> Markup {
@@ -172,7 +181,7 @@ fn edit_dialog(topic: &str, entry: &ConfigEntry) -> Markup {
     .with(html! {
         p.muted { (entry.documentation.as_deref().unwrap_or_default()) }
         input type="hidden" name="name" value=(entry.name);
-        label { "Value; leave it empty for the default" input name="value" value=[&entry.value]; }
+        label { "Value, with a unit such as 7d or 10GiB if it has one; leave it empty for the default" input name="value" value=[&entry.value]; }
     })
 }
 
@@ -192,10 +201,7 @@ pub(crate) async fn configure(
     if may_delete_records(&form.name) {
         confirm(&form.confirm, &topic)?;
     }
-    let change = match form.value.trim() {
-        "" => ConfigChange::delete(form.name),
-        value => ConfigChange::set(&form.name, setting_value(&form.name, value)),
-    };
+    let change = config_change(&form.name, &form.value);
     visit.admin.alter_config(&ConfigResource::Topic(topic.clone()), &[change], false).await?;
     Ok(Redirect::to(&format!("/ui/topics/{topic}/settings")))
 }

@@ -9,6 +9,7 @@ use maud::{Markup, html};
 use varve_client::acl::{Operation, Resource};
 use varve_client::{Admin, Client, Dial, Dialing, GroupLag, Stream};
 use varve_inspect::ask_each;
+use varve_inspect::impact::Preview;
 use varve_runtime::clock;
 use varve_server::http::ConsoleUser;
 
@@ -72,6 +73,11 @@ impl Visit {
     /// Whether a page offers a change.
     pub(crate) fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
         !self.user.is_read_only() && self.user.allows(operation, resource)
+    }
+
+    pub(crate) fn preview(&self) -> Preview<'_> {
+        let may_describe_cluster = self.user.allows(Operation::Describe, Resource::CLUSTER);
+        Preview { admin: &self.admin, now_ms: self.now_ms, may_describe_cluster }
     }
 
     pub(crate) async fn broker_ids(&self) -> Result<Vec<i32>, Page> {

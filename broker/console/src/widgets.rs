@@ -142,7 +142,7 @@ pub(crate) struct Dialog<'a> {
     pub(crate) action: &'a str,
     /// The message after a success.
     pub(crate) done: &'a str,
-    /// A destructive form asks for this name; see [`confirm`].
+    /// A destructive form shows its [impact](crate::impact), and asks for this name; see [`confirm`].
     pub(crate) confirms: Option<&'a str>,
 }
 
@@ -155,7 +155,10 @@ impl Dialog<'_> {
                 form method="post" action=(self.action) data-done=(self.done) {
                     h2 { (self.title) }
                     (fields)
-                    @if let Some(name) = self.confirms { (confirmation(name)) }
+                    @if let Some(name) = self.confirms {
+                        div data-impact=(url("/ui/impact", &[("action", self.action)])) aria-live="polite" {}
+                        (confirmation(name))
+                    }
                     div.actions {
                         button type="button" data-close { "Cancel" }
                         button.primary[!is_destructive].danger[is_destructive] { (self.button) }

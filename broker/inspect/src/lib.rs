@@ -2,7 +2,8 @@
 //! the console both use it.
 //!
 //! [`Facts`] are gathered once. The rules in `brokers`, `bucket`, `budgets`, `partition`, `group`, `slow` and
-//! `doctor` turn them into [`Finding`]s, with the most direct cause first.
+//! `doctor` turn them into [`Finding`]s, with the most direct cause first. [`impact`] describes
+//! what a destructive operation would remove.
 #![forbid(unsafe_code)]
 
 mod brokers;
@@ -14,6 +15,7 @@ mod finding;
 pub mod gather;
 mod group;
 mod hot_key;
+pub mod impact;
 mod partition;
 mod slow;
 pub mod timestamp;

@@ -12,9 +12,10 @@ use varve_inspect::timestamp::readable;
 use varve_inspect::units::{plural, size, span};
 use varve_metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 
+use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
-use crate::output::{OutputArgs, confirm, print_json, print_note, print_text};
+use crate::output::{OutputArgs, print_json, print_note, print_text};
 use crate::progress::Progress;
 use crate::style::Style;
 use crate::table::Table;
@@ -342,14 +343,9 @@ pub(super) async fn restore(
         "{}\n\nBefore you restore:{notes}",
         describe(&backup, Some(backup.broker_count))
     ))?;
-    if arguments.dry_run {
-        return Ok(());
-    }
-    confirm(
-        &format!("Restore backup {}, and take over its bucket?", backup.number),
-        arguments.yes,
-        true,
-    )?;
+    let question = format!("Restore backup {}, and take over its bucket?", backup.number);
+    let confirm = ConfirmArgs { yes: arguments.yes, dry_run: arguments.dry_run };
+    Confirmation::new(question, Risk::Wide).ask(connection, &admin, confirm).await?;
     let mut timeouts = 0;
     while let Err(error) = admin.restore(&backup, arguments.ignore_damaged_offsets).await {
         timeouts += 1;

@@ -10,10 +10,11 @@ use varve_metadata::topic_config::MAINTENANCE;
 use varve_server::overview::PartitionOverview;
 
 use super::health::{complete_overview, unknown_broker};
+use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
 use crate::moves::{MoveOptions, follow};
-use crate::output::{OutputArgs, confirm, print_json, print_note, print_text};
+use crate::output::{OutputArgs, print_json, print_note, print_text};
 use crate::style::Style;
 use crate::table::Table;
 
@@ -71,9 +72,8 @@ struct RemoveArgs {
     /// Allow an even number of voters, on the way to another odd number
     #[arg(long)]
     allow_even: bool,
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -200,7 +200,10 @@ async fn decommission(
     let admin = connection.admin().await?;
     let question =
         format!("Decommission broker {broker}? Its data directory cannot be used again.");
-    confirm(&question, arguments.yes || options.dry_run, false)?;
+    let confirm = ConfirmArgs { yes: arguments.yes, dry_run: options.dry_run };
+    Confirmation::new(question, Risk::Named)
+        .ask_unless_dry_run(connection, &admin, confirm)
+        .await?;
     if !options.request(&admin, PlacementChange::Decommission { broker, allow_fewer_racks }).await?
     {
         return Ok(());
@@ -229,7 +232,7 @@ async fn remove(connection: &ConnectionArgs, arguments: &RemoveArgs) -> Result<(
     let admin = connection.admin().await?;
     let id = arguments.broker;
     let question = format!("Remove broker {id} from the cluster? Its id can be used again.");
-    confirm(&question, arguments.yes, false)?;
+    Confirmation::new(question, Risk::Named).ask(connection, &admin, arguments.confirm).await?;
     let overview = complete_overview(&admin).await?;
     let is_dead = overview.brokers.iter().any(|broker| broker.id == id && broker.is_fenced);
     let is_empty = overview.partitions.iter().all(|partition| !partition.replicas.contains(&id));

@@ -9,11 +9,12 @@ use varve_inspect::gather::gather;
 use varve_server::overview::{PartitionOverview, PartitionState};
 
 use super::health::unknown_broker;
+use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
 use crate::moves::{MoveOptions, follow, log_sizes, print_plan, print_status};
 use crate::name_filter::NameFilter;
-use crate::output::{OutputArgs, confirm, print_text};
+use crate::output::{OutputArgs, print_text};
 use crate::table::{Cell, Table, list_of};
 
 #[derive(Debug, clap::Args)]
@@ -113,9 +114,8 @@ struct CancelArgs {
     /// Only these topics
     #[arg(value_name = "TOPIC")]
     topics: Vec<String>,
-    /// Do not ask for confirmation
-    #[arg(short, long, visible_alias = "no-confirm")]
-    yes: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -140,9 +140,8 @@ struct ElectArgs {
     /// Elect any live replica for partitions without a leader; acknowledged records can be lost
     #[arg(long)]
     unclean: bool,
-    /// Do not ask for confirmation of an unclean election
-    #[arg(short, long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -168,7 +167,7 @@ pub(super) async fn run(
         None => list(&admin, &arguments.list).await,
         Some(PartitionsCommand::List(arguments)) => list(&admin, arguments).await,
         Some(PartitionsCommand::Move(arguments)) => move_replicas(&admin, arguments).await,
-        Some(PartitionsCommand::Cancel(arguments)) => cancel(&admin, arguments).await,
+        Some(PartitionsCommand::Cancel(arguments)) => cancel(connection, &admin, arguments).await,
         Some(PartitionsCommand::MoveStatus(arguments)) => status(&admin, arguments).await,
         Some(PartitionsCommand::Plan(PlanArgs { output })) => {
             print_plan(&admin.describe_placement().await?, output)
@@ -179,7 +178,7 @@ pub(super) async fn run(
             admin.alter_placement(change, false).await?;
             print_text(&format!("the balancer may move these partitions of {topic} again"))
         }
-        Some(PartitionsCommand::Elect(arguments)) => elect(&admin, arguments).await,
+        Some(PartitionsCommand::Elect(arguments)) => elect(connection, &admin, arguments).await,
         Some(PartitionsCommand::TransferLeadership(arguments)) => transfer(&admin, arguments).await,
     }
 }
@@ -288,7 +287,11 @@ async fn print_moves(
     table.print(output)
 }
 
-async fn cancel(admin: &Admin, arguments: &CancelArgs) -> Result<(), CliError> {
+async fn cancel(
+    connection: &ConnectionArgs,
+    admin: &Admin,
+    arguments: &CancelArgs,
+) -> Result<(), CliError> {
     let moves = admin.list_reassignments().await?;
     let is_wanted = |topic: &str| {
         arguments.topics.is_empty() || arguments.topics.iter().any(|wanted| wanted == topic)
@@ -302,7 +305,7 @@ async fn cancel(admin: &Admin, arguments: &CancelArgs) -> Result<(), CliError> {
         return Err(CliError::failed("no reassignments are in progress"));
     }
     let question = format!("Cancel {} reassignments?", reassignments.len());
-    confirm(&question, arguments.yes, false)?;
+    Confirmation::new(question, Risk::Named).ask(connection, admin, arguments.confirm).await?;
     let results = admin.alter_reassignments(&reassignments).await?;
     print_results(results, "CANCELLED", &arguments.output)
 }
@@ -314,15 +317,23 @@ async fn status(admin: &Admin, arguments: &StatusArgs) -> Result<(), CliError> {
     print_status(admin, &arguments.output).await
 }
 
-async fn elect(admin: &Admin, arguments: &ElectArgs) -> Result<(), CliError> {
+async fn elect(
+    connection: &ConnectionArgs,
+    admin: &Admin,
+    arguments: &ElectArgs,
+) -> Result<(), CliError> {
     let election = match arguments.unclean {
         true => ElectionType::Unclean,
         false => ElectionType::Preferred,
     };
-    if arguments.unclean {
-        let question = "An unclean election can lose acknowledged records. Continue?";
-        confirm(question, arguments.yes, true)?;
-    }
+    let confirmation = match arguments.unclean {
+        true => Confirmation::new(
+            "An unclean election can lose acknowledged records. Continue?",
+            Risk::Wide,
+        ),
+        false => Confirmation::new("Elect the preferred leaders?", Risk::None),
+    };
+    confirmation.ask(connection, admin, arguments.confirm).await?;
     let mut partitions = Vec::new();
     let names: Vec<&str> = arguments.topics.iter().map(String::as_str).collect();
     for (name, described) in admin.describe_topic_partitions(&names).await? {

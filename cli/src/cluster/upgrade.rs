@@ -5,9 +5,10 @@ use serde_json::json;
 use varve_client::{Admin, BrokerDescription};
 use varve_inspect::gather::{RESPONSE_TIMEOUT, describe_brokers};
 
+use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
-use crate::output::{OutputArgs, confirm, print_json, print_text};
+use crate::output::{OutputArgs, print_json, print_text};
 use crate::style::Style;
 use crate::table::Table;
 
@@ -21,12 +22,8 @@ pub(crate) enum UpgradeCommand {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct FinalizeArgs {
-    /// Only check whether the upgrade can be finalized
-    #[arg(long)]
-    dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// The versions in a cluster.
@@ -57,7 +54,9 @@ pub(super) async fn run(
         Versions { current, newest: newest.unwrap_or(current), brokers: cluster.brokers };
     match command {
         UpgradeCommand::Status(output) => status(&versions, output),
-        UpgradeCommand::Finalize(arguments) => finalize(&admin, &versions, arguments).await,
+        UpgradeCommand::Finalize(arguments) => {
+            finalize(connection, &admin, &versions, arguments).await
+        }
     }
 }
 
@@ -89,6 +88,7 @@ fn status(versions: &Versions, output: &OutputArgs) -> Result<(), CliError> {
 }
 
 async fn finalize(
+    connection: &ConnectionArgs,
     admin: &Admin,
     versions: &Versions,
     arguments: &FinalizeArgs,
@@ -100,15 +100,17 @@ async fn finalize(
         ));
     }
     admin.finalize_upgrade(newest, true).await?;
-    if arguments.dry_run {
+    let question = format!(
+        "Raise the cluster version from {current} to {newest}? Older releases cannot start afterwards."
+    );
+    Confirmation::new(question, Risk::Wide)
+        .ask_unless_dry_run(connection, admin, arguments.confirm)
+        .await?;
+    if arguments.confirm.dry_run {
         return print_text(&format!(
             "the cluster version can be raised from {current} to {newest}"
         ));
     }
-    let question = format!(
-        "Raise the cluster version from {current} to {newest}? Older releases cannot start afterwards."
-    );
-    confirm(&question, arguments.yes, true)?;
     let help =
         "some brokers may already have the new version: do not go back, and repeat the command";
     admin

@@ -31,7 +31,7 @@ impl BrokerSelector {
         if let Some(folder) = &self.persist {
             return Ok(folder.clone());
         }
-        Profiles::load()?.all.into_iter().find_map(|profile| profile.dev_folder).ok_or_else(|| {
+        Profiles::load()?.dev_folder().map(PathBuf::from).ok_or_else(|| {
             CliError::usage("the profile has no running `varve dev`").help(
                 "use --persist DIR with the directory that `varve dev` prints after \"files\"",
             )

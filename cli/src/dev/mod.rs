@@ -139,15 +139,13 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
     });
     let ended = runtime.block_on(end(&mut cluster, &mut events.signals, outcome.is_ok()));
     if !arguments.no_profile {
-        let is_own = |profile: &Profile| profile.dev_folder.as_deref() == Some(folder.path());
-        // The next start removes a profile that remains.
+        // The next start replaces a profile that remains.
         let _ = Profiles::update(|profiles| {
-            profiles.all.retain(|profile| !is_own(profile));
-            if let Some(current) = profiles.all.first() {
-                crate::output::print_note(&format!(
-                    "Commands now use the profile {}.",
-                    current.name
-                ));
+            if profiles.dev_folder() == Some(folder.path()) {
+                profiles.end_dev();
+            }
+            if profiles.current().is_some_and(Profile::has_ended) {
+                crate::output::print_note("To use another cluster: varve profile use NAME");
             }
             Ok(())
         });
@@ -184,33 +182,37 @@ fn node_count(asked: Option<u16>, folder: &Folder) -> Result<u16, CliError> {
     }
 }
 
-/// Returns whether other commands now find these brokers.
-fn save_profile(folder: &Folder, profile: Profile) -> bool {
+/// Returns the option with which other terminals find these brokers. `None` if there is no profile.
+fn save_profile(folder: &Folder, profile: Profile) -> Option<String> {
     let saved = Profiles::update(|profiles| {
-        let is_in_use = |other: &PathBuf| folder.is_other_in_use(other);
-        profiles.all.retain(|profile| profile.dev_folder.as_ref().is_none_or(is_in_use));
-        if let Some(other) = profiles.all.first().and_then(|current| current.dev_folder.as_ref()) {
-            eprintln!(
-                "commands without --brokers still use the `varve dev` in {}",
-                other.display()
-            );
-            return Ok(false);
+        if let Some(other) = profiles.dev_folder().filter(|other| folder.is_other_in_use(other)) {
+            eprintln!("the profile still belongs to the `varve dev` in {}", other.display());
+            return Ok(None);
         }
-        profiles.add("dev", Profile { dev_folder: Some(folder.path().to_owned()), ..profile });
-        Ok(true)
+        let saved =
+            profiles.start_dev(Profile { dev_folder: Some(folder.path().to_owned()), ..profile });
+        Ok(Some(match saved.terminals {
+            Some(_) => format!(" --profile {}", saved.name),
+            None => String::new(),
+        }))
     });
-    saved.inspect_err(CliError::print).unwrap_or(false)
+    saved.inspect_err(CliError::print).ok().flatten()
 }
 
-fn welcome(folder: &Folder, cluster: &DevCluster, no_profile: bool, has_prompt: bool) {
+fn welcome(
+    folder: &Folder,
+    cluster: &DevCluster,
+    profile_option: Option<String>,
+    has_prompt: bool,
+) {
     let brokers = &cluster.entries()[..];
     let style = Style::of_stdout();
     let list: Vec<&str> = brokers.iter().map(|broker| broker.kafka.as_str()).collect();
     let certificates = folder.path().join(internal_transport::CERTIFICATES).display().to_string();
-    let option = match (no_profile, cluster.admin.is_some()) {
-        (false, _) => String::new(),
-        (true, false) => format!(" --brokers {}", list.join(",")),
-        (true, true) => format!(
+    let option = match (profile_option, cluster.admin.is_some()) {
+        (Some(option), _) => option,
+        (None, false) => format!(" --brokers {}", list.join(",")),
+        (None, true) => format!(
             " --brokers tls://{} --ca {certificates}/ca.pem --user admin --password-file {certificates}/admin-password",
             list[0]
         ),
@@ -416,8 +418,8 @@ async fn watch(
             let brokers =
                 cluster.entries().iter().map(|entry| format!("{scheme}{}", entry.kafka)).collect();
             let profile = Profile { brokers, ..cluster.admin.clone().unwrap_or_default() };
-            let has_profile = !no_profile && save_profile(folder, profile);
-            welcome(folder, cluster, !has_profile, events.lines.is_some());
+            let option = if no_profile { None } else { save_profile(folder, profile) };
+            welcome(folder, cluster, option, events.lines.is_some());
         }
         match events.next().await {
             Event::CheckBrokers => {}

@@ -184,7 +184,7 @@ impl Lags {
                 );
             }
         } else {
-            let positions = lookup::positions_of(admin, &group.group, false).await?.into_iter();
+            let positions = lookup::positions_of(admin, &group.group).await?.into_iter();
             partitions
                 .extend(positions.map(|(at, committed)| (at, Lag { committed, ..Lag::default() })));
         }

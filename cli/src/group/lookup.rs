@@ -6,16 +6,11 @@ use varve_client::{Admin, AdminError, TopicPartition};
 
 use crate::exit::CliError;
 
-/// The offset of each partition from which a group continues.
+/// The committed offset of each partition of a consumer group.
 pub(super) async fn positions_of(
     admin: &Admin,
     group: &str,
-    is_share: bool,
 ) -> Result<BTreeMap<TopicPartition, Option<i64>>, AdminError> {
-    if is_share {
-        let offsets = admin.list_share_offsets(group).await?.into_iter();
-        return offsets.map(|(at, offset)| Ok((at, offset?.start))).collect();
-    }
     let offsets = admin.list_group_offsets(group, None).await?.into_iter();
     offsets.map(|(at, committed)| Ok((at, committed?.map(|committed| committed.offset)))).collect()
 }

@@ -11,9 +11,10 @@ use varve_inspect::units::plural;
 use varve_metadata::topic_config::GROUP_CONFIGS;
 
 use self::lookup::{check_complete, coordinators, is_share};
+use super::confirmation::{ConfirmArgs, Confirmation, Risk, preview};
 use super::connection::ConnectionArgs;
 use super::exit::{CliError, EXIT_FAILED};
-use super::output::{OutputArgs, confirm, print_note, print_text};
+use super::output::{OutputArgs, print_note, print_text};
 use super::style::one_line;
 use super::table::{Cell, Table};
 use super::unused::UnusedArgs;
@@ -69,15 +70,14 @@ pub(crate) struct DeleteArgs {
     /// Group ids
     #[arg(
         required_unless_present = "owner",
-        conflicts_with_all = ["owner", "prefix", "idle", "dry_run"],
+        conflicts_with_all = ["owner", "prefix", "idle"],
         value_name = "GROUP"
     )]
     groups: Vec<String>,
     #[command(flatten)]
     unused: UnusedArgs,
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -90,6 +90,8 @@ pub(crate) struct OffsetDeleteArgs {
     /// Topic, or partitions of it as TOPIC:PARTITION,PARTITION
     #[arg(short, long = "topic", required = true, value_name = "TOPIC[:LIST]")]
     topics: Vec<String>,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -160,17 +162,20 @@ async fn config(connection: &ConnectionArgs, arguments: &ConfigArgs) -> Result<(
 }
 
 async fn delete(connection: &ConnectionArgs, arguments: &DeleteArgs) -> Result<(), CliError> {
-    let DeleteArgs { unused, yes, output, .. } = arguments;
+    let DeleteArgs { unused, confirm, output, .. } = arguments;
     if unused.owner.is_some() {
-        return unused.delete(connection, UnusedKind::Groups, *yes, output).await;
+        return unused.delete(connection, UnusedKind::Groups, *confirm, output).await;
     }
     let question = format!(
         "Delete these groups and their committed offsets: {}?",
         arguments.groups.join(", ")
     );
-    confirm(&question, arguments.yes, false)?;
     let admin = connection.admin().await?;
     let groups: Vec<&str> = arguments.groups.iter().map(String::as_str).collect();
+    Confirmation::new(question, Risk::Named)
+        .with(preview(&admin).delete_offsets(&groups, &|_| true).await)
+        .ask(connection, &admin, *confirm)
+        .await?;
     let mut table = Table::new(["GROUP", "STATUS"]);
     let mut has_failed = false;
     for (group, result) in admin.delete_groups(&groups).await? {
@@ -188,7 +193,7 @@ async fn offset_delete(
     let form = Regex::new(r"^([^:]+)(?::([0-9,]+))?$").map_err(CliError::failed)?;
     let admin = connection.admin().await?;
     if is_share(&admin, &arguments.group).await {
-        return delete_share_offsets(&admin, arguments).await;
+        return delete_share_offsets(connection, &admin, arguments).await;
     }
     let committed = admin.list_group_offsets(&arguments.group, None).await?;
     let mut partitions = Vec::new();
@@ -213,6 +218,7 @@ async fn offset_delete(
             ),
         }
     }
+    confirm_offset_delete(connection, &admin, arguments, &|at| partitions.contains(at)).await?;
     let mut table = Table::new(["TOPIC", "PARTITION", "STATUS"]);
     let mut has_failed = false;
     let results = admin.delete_group_offsets(&arguments.group, &partitions).await?;
@@ -224,12 +230,31 @@ async fn offset_delete(
     if has_failed { Err(CliError::reported(EXIT_FAILED)) } else { Ok(()) }
 }
 
-async fn delete_share_offsets(admin: &Admin, arguments: &OffsetDeleteArgs) -> Result<(), CliError> {
+async fn confirm_offset_delete(
+    connection: &ConnectionArgs,
+    admin: &Admin,
+    arguments: &OffsetDeleteArgs,
+    is_selected: &(dyn Fn(&TopicPartition) -> bool + Sync),
+) -> Result<(), CliError> {
+    let OffsetDeleteArgs { group, topics, confirm, .. } = arguments;
+    let question = format!("Delete the offsets of group {group} in {}?", topics.join(", "));
+    Confirmation::new(question, Risk::Named)
+        .with(preview(admin).delete_offsets(&[group.as_str()], is_selected).await)
+        .ask(connection, admin, *confirm)
+        .await
+}
+
+async fn delete_share_offsets(
+    connection: &ConnectionArgs,
+    admin: &Admin,
+    arguments: &OffsetDeleteArgs,
+) -> Result<(), CliError> {
     let topics: Vec<&str> = arguments.topics.iter().map(String::as_str).collect();
     if topics.iter().any(|topic| topic.contains(':')) {
         return Err(CliError::usage("a share group can only forget whole topics")
             .help("to move partitions: varve group seek"));
     }
+    confirm_offset_delete(connection, admin, arguments, &|at| topics.contains(&&*at.topic)).await?;
     let results = admin.delete_share_offsets(&arguments.group, &topics).await?;
     let has_failed = results.iter().any(|(_, result)| result.is_err());
     let mut table = Table::new(["TOPIC", "STATUS"]);

@@ -6,8 +6,10 @@ use std::path::PathBuf;
 use varve_client::{
     Admin, AdminError, CommittedOffset, IsolationLevel, OffsetSpec, TopicPartition,
 };
+use varve_inspect::impact::group_offsets;
 
 use super::lookup;
+use crate::confirmation::{ConfirmArgs, Confirmation, Risk, preview};
 use crate::connection::ConnectionArgs;
 use crate::exit::{CliError, EXIT_FAILED};
 use crate::offsets::{OffsetRange, Position};
@@ -39,9 +41,8 @@ pub(crate) struct SeekArgs {
     /// The group is a share group; create it and add the topics if necessary
     #[arg(long)]
     share: bool,
-    /// Print the new offsets without committing them
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -55,7 +56,7 @@ pub(super) async fn seek(
         lookup::check_type(&admin, &arguments.group, true).await?;
     }
     let is_share = arguments.share || lookup::is_share(&admin, &arguments.group).await;
-    let prior = known_positions(&admin, &arguments.group, is_share).await?;
+    let prior = group_offsets(&admin, &arguments.group, is_share).await?;
     let wanted = wanted_offsets(&admin, arguments, &prior).await?;
     if wanted.is_empty() && arguments.to.is_none() {
         return Err(CliError::failed("the source has no offsets for these topics"));
@@ -68,8 +69,14 @@ pub(super) async fn seek(
         .help("to commit offsets of new topics, use --topics LIST with --share for a share group, or with --allow-new-topics for any other group"));
     }
     check_ends(&admin, &wanted).await?;
+    let impact = preview(&admin).seek(&arguments.group, &prior, &wanted).await;
+    let risk = if impact.may_lose_records() { Risk::Named } else { Risk::None };
+    Confirmation::new(format!("Change the offsets of group {}?", arguments.group), risk)
+        .with(impact)
+        .ask_unless_dry_run(connection, &admin, arguments.confirm)
+        .await?;
     let offsets = wanted.iter().map(|(at, offset)| (at.clone(), *offset));
-    let results: Vec<(TopicPartition, Result<(), AdminError>)> = if arguments.dry_run {
+    let results: Vec<(TopicPartition, Result<(), AdminError>)> = if arguments.confirm.dry_run {
         offsets.map(|(at, _)| (at, Ok(()))).collect()
     } else if is_share {
         admin.alter_share_offsets(&arguments.group, &Vec::from_iter(offsets)).await?
@@ -98,15 +105,6 @@ pub(super) async fn seek(
     if has_failed { Err(CliError::reported(EXIT_FAILED)) } else { Ok(()) }
 }
 
-async fn known_positions(
-    admin: &Admin,
-    group: &str,
-    is_share: bool,
-) -> Result<BTreeMap<TopicPartition, i64>, AdminError> {
-    let positions = lookup::positions_of(admin, group, is_share).await?.into_iter();
-    Ok(positions.filter_map(|(at, offset)| Some((at, offset?))).collect())
-}
-
 async fn wanted_offsets(
     admin: &Admin,
     arguments: &SeekArgs,
@@ -114,7 +112,7 @@ async fn wanted_offsets(
 ) -> Result<BTreeMap<TopicPartition, i64>, CliError> {
     let mut wanted = BTreeMap::new();
     if let Some(group) = &arguments.to_group {
-        wanted = known_positions(admin, group, lookup::is_share(admin, group).await).await?;
+        wanted = group_offsets(admin, group, lookup::is_share(admin, group).await).await?;
     } else if let Some(path) = &arguments.to_file {
         let text = std::fs::read_to_string(path)
             .map_err(|error| CliError::failed(format!("{}: {error}", path.display())))?;

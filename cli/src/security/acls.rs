@@ -10,9 +10,10 @@ use varve_client::acl::{
 use varve_metadata::covers_host;
 
 use super::names::{self, Pattern};
+use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
-use crate::output::{OutputArgs, confirm, print_note, print_text};
+use crate::output::{OutputArgs, print_note, print_text};
 use crate::table::Table;
 
 #[derive(Debug, clap::Args)]
@@ -75,9 +76,8 @@ pub(crate) enum AclCommand {
         /// Only those with exactly this address or range
         #[arg(long, value_name = "ADDRESS")]
         host: Option<String>,
-        /// Do not ask for confirmation
-        #[arg(short, long)]
-        yes: bool,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
 }
 
@@ -176,7 +176,7 @@ pub(super) async fn run(connection: &ConnectionArgs, command: &AclCommand) -> Re
             }
             table.print(output)
         }
-        AclCommand::Delete { principal, operation, resource, deny, host, yes } => {
+        AclCommand::Delete { principal, operation, resource, deny, host, confirm } => {
             let principal = Some(principal.clone());
             let permission = deny.then_some(Permission::Deny);
             let filter = AclFilter {
@@ -193,11 +193,10 @@ pub(super) async fn run(connection: &ConnectionArgs, command: &AclCommand) -> Re
                     CliError::failed("no ACL matches").help("list them: varve security acl list")
                 );
             }
-            confirm(
-                &format!("{}\nDelete these ACLs?", lines("", &found)),
-                *yes,
-                resource.is_none(),
-            )?;
+            let question = format!("{}\nDelete these ACLs?", lines("", &found));
+            Confirmation::new(question, Risk::wide_if(resource.is_none()))
+                .ask(connection, &admin, *confirm)
+                .await?;
             print_text(&lines("deleted: ", &admin.delete_acls(&[filter]).await?))
         }
     }

@@ -3,6 +3,7 @@
 use varve_client::{Admin, AdminError, RequestError, RoleMember};
 
 use super::names;
+use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
 use crate::output::{OutputArgs, print_text};
@@ -13,7 +14,12 @@ pub(crate) enum RoleCommand {
     /// Add users to a role; the members of `administrators` may do everything
     Add(MembersArgs),
     /// Remove users from a role
-    Remove(MembersArgs),
+    Remove {
+        #[command(flatten)]
+        members: MembersArgs,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+    },
     /// List the members of all roles, without those that tokens name
     List(OutputArgs),
 }
@@ -35,7 +41,7 @@ pub(super) async fn run(
             admin.alter_role(bare(role), users, &[]).await?;
             print_text(&format!("Added to the role {}: {}", bare(role), users.join(", ")))
         }
-        RoleCommand::Remove(MembersArgs { role, users }) => {
+        RoleCommand::Remove { members: MembersArgs { role, users }, confirm } => {
             let role = bare(role);
             let members = members(&admin).await?;
             if let Some(user) = users.iter().find(|user| {
@@ -44,6 +50,8 @@ pub(super) async fn run(
                 return Err(CliError::failed(format!("{user} is no member of {role}"))
                     .help("list the members: varve security role list"));
             }
+            let question = format!("Remove from the role {role}: {}?", users.join(", "));
+            Confirmation::new(question, Risk::Named).ask(connection, &admin, *confirm).await?;
             admin.alter_role(role, &[], users).await?;
             print_text(&format!("Removed from the role {role}: {}", users.join(", ")))
         }

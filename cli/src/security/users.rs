@@ -9,10 +9,11 @@ use super::certificates::PASSWORD_FILE;
 use super::client_config::{ClientKind, client_config};
 use super::init::generate_password;
 use super::{names, roles};
+use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
 use crate::files::write_private;
-use crate::output::{OutputArgs, confirm, print_note, print_text};
+use crate::output::{OutputArgs, print_note, print_text};
 use crate::profile::Profiles;
 use crate::table::Table;
 
@@ -39,9 +40,8 @@ pub(crate) enum UserCommand {
     Delete {
         #[arg(value_parser = names::user)]
         name: String,
-        /// Do not ask for confirmation
-        #[arg(short, long)]
-        yes: bool,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
 }
 
@@ -107,7 +107,7 @@ pub(super) async fn run(
             }
             table.print(output)
         }
-        UserCommand::Delete { name, yes } => delete(&connection.admin().await?, name, *yes).await,
+        UserCommand::Delete { name, confirm } => delete(connection, name, *confirm).await,
     }
 }
 
@@ -163,7 +163,12 @@ async fn create(
 }
 
 /// The ACLs go last: without those that deny, a user could do more than before.
-async fn delete(admin: &Admin, name: &str, is_confirmed: bool) -> Result<(), CliError> {
+async fn delete(
+    connection: &ConnectionArgs,
+    name: &str,
+    confirm: ConfirmArgs,
+) -> Result<(), CliError> {
+    let admin = &connection.admin().await?;
     let filter =
         AclFilter { principal: Some(format!("{USER_PREFIX}{name}")), ..AclFilter::default() };
     let acls = match admin.describe_acls(&filter).await {
@@ -173,7 +178,8 @@ async fn delete(admin: &Admin, name: &str, is_confirmed: bool) -> Result<(), Cli
     if !exists(admin, name).await? {
         return Err(unknown(name));
     }
-    confirm(&format!("Delete the user {name} and its {} ACLs?", acls.len()), is_confirmed, false)?;
+    let question = format!("Delete the user {name} and its {} ACLs?", acls.len());
+    Confirmation::new(question, Risk::Named).ask(connection, admin, confirm).await?;
     let members = roles::members(admin).await?;
     let quotas = admin.describe_quotas().await?;
     admin.delete_user(name).await?;

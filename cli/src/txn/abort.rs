@@ -2,9 +2,10 @@
 
 use varve_client::{Admin, AdminError, ProducerDescription, TopicPartition};
 
+use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
 use crate::connection::ConnectionArgs;
 use crate::exit::{CliError, EXIT_FAILED};
-use crate::output::{OutputArgs, confirm};
+use crate::output::OutputArgs;
 use crate::table::{Cell, Table};
 
 #[derive(Debug, clap::Args)]
@@ -22,9 +23,8 @@ pub(crate) struct AbortArgs {
     /// First offset of the hanging transaction
     #[arg(long, value_name = "OFFSET", requires = "topic")]
     start_offset: Option<i64>,
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -33,20 +33,20 @@ pub(super) async fn abort(
     connection: &ConnectionArgs,
     arguments: &AbortArgs,
 ) -> Result<(), CliError> {
+    let admin = connection.admin().await?;
     let hanging = arguments.topic.as_deref().zip(arguments.partition).zip(arguments.start_offset);
     if let Some(((topic, partition), start_offset)) = hanging {
         let at = TopicPartition::new(topic, partition);
         let question =
             format!("Abort the transaction of {at} that starts at offset {start_offset}?");
-        confirm(&question, arguments.yes, false)?;
-        return abort_hanging(&connection.admin().await?, &at, start_offset).await;
+        Confirmation::new(question, Risk::Named).ask(connection, &admin, arguments.confirm).await?;
+        return abort_hanging(&admin, &at, start_offset).await;
     }
     let question = format!(
         "Abort these transactions and fence their producers: {}?",
         arguments.ids.join(", ")
     );
-    confirm(&question, arguments.yes, false)?;
-    let admin = connection.admin().await?;
+    Confirmation::new(question, Risk::Named).ask(connection, &admin, arguments.confirm).await?;
     let mut table = Table::new(["TRANSACTIONAL-ID", "STATUS"]);
     let mut has_failed = false;
     for id in &arguments.ids {

@@ -8,6 +8,7 @@ use varve_client::{AdminError, TransactionDescription, UnusedKind};
 use varve_inspect::units::span;
 
 use super::clock;
+use super::confirmation::ConfirmArgs;
 use super::connection::ConnectionArgs;
 use super::exit::{CliError, EXIT_FAILED};
 use super::output::OutputArgs;
@@ -53,9 +54,8 @@ pub(crate) struct DescribeArgs {
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     unused: UnusedArgs,
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -65,8 +65,8 @@ pub(crate) async fn run(connection: &ConnectionArgs, command: &TxnCommand) -> Re
         TxnCommand::List(arguments) => list(connection, arguments).await,
         TxnCommand::Describe(arguments) => describe(connection, arguments).await,
         TxnCommand::Abort(arguments) => abort::abort(connection, arguments).await,
-        TxnCommand::Delete(DeleteArgs { unused, yes, output }) => {
-            unused.delete(connection, UnusedKind::TransactionalIds, *yes, output).await
+        TxnCommand::Delete(DeleteArgs { unused, confirm, output }) => {
+            unused.delete(connection, UnusedKind::TransactionalIds, *confirm, output).await
         }
         TxnCommand::FindHanging(arguments) => hanging::find(connection, arguments).await,
     }

@@ -196,7 +196,10 @@ struct Dev {
 
 impl Dev {
     fn start(arguments: &[&str]) -> Self {
-        let home = tempfile::tempdir().expect("a temporary folder");
+        Self::start_in(tempfile::tempdir().expect("a temporary folder"), arguments)
+    }
+
+    fn start_in(home: tempfile::TempDir, arguments: &[&str]) -> Self {
         let mut child = command(&["dev", "--nodes", "1", "--any-port"], home.path())
             .args(arguments)
             .env("TMPDIR", home.path())
@@ -224,6 +227,16 @@ impl Dev {
         let err = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{arguments:?}: {}\n{out}\n{err}", output.status);
         out
+    }
+
+    /// Checks the exit code of a command and parts of its standard error, which it returns.
+    #[track_caller]
+    fn notes(&self, words: &str, code: i32, parts: &[&str]) -> String {
+        let output = self.varve(&Vec::from_iter(words.split(' ')), "");
+        let notes = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(code), "{words}: {output:?}");
+        assert!(parts.iter().all(|part| notes.contains(part)), "{words}: {notes}");
+        notes
     }
 
     fn signal(&self, signal: Signal) {
@@ -313,6 +326,88 @@ fn a_first_hour() {
     assert_eq!(unknown.status.code(), Some(1));
     dev.says(&["topic", "delete", "orders"], "");
     assert_eq!(dev.says(&["topic", "list"], ""), "NAME  PARTITIONS  REPLICAS\n");
+}
+
+/// A topic `t` with five records, of which the group `g` has read two.
+fn with_unread_records() -> Dev {
+    let dev = Dev::start(&[]);
+    dev.says(&["topic", "create", "t", "-p", "1", "-c", "retention.ms=7d"], "");
+    dev.says(&["produce", "t", "-k", "key"], "1\n2\n3\n4\n5\n");
+    dev.says(&["group", "seek", "g", "--to", "2", "--topics", "t", "--allow-new-topics"], "");
+    dev
+}
+
+#[test]
+fn a_destructive_command_names_the_cluster_and_what_would_go() {
+    let dev = with_unread_records();
+    let cluster = format!("at {}, from the profile dev", dev.address);
+    for (words, parts) in [
+        ("topic delete t", &["t loses 5 records (about ", "g has not read 3 records"][..]),
+        ("topic trim-prefix t -o 3", &["t loses 3 records", "g has not read 1 record "]),
+        ("topic alter-config t --set retention.ms=1s", &["t loses 5 records"]),
+        ("group seek g --to end", &["g skips 3 records"]),
+        ("group seek g --to start", &["g reads 2 records"]),
+        ("group delete g", &["g loses its offsets in t, where it has not read 3 records"]),
+        ("group offset-delete g -t t", &["g loses its offsets in t"]),
+        ("cluster partitions elect --unclean", &["can lose acknowledged records"]),
+    ] {
+        dev.notes(&format!("{words} --dry-run"), 0, &[parts, &[cluster.as_str()]].concat());
+    }
+    // No dry run has changed anything.
+    dev.notes("topic delete t", 0, &[&cluster, "t loses 5 records", "g has not read 3 records"]);
+}
+
+#[test]
+fn settings_need_confirmation_only_if_they_remove_records() {
+    let dev = with_unread_records();
+    let refused = |words: &str, part: &str| dev.notes(words, 2, &[part, "use --yes"]);
+    let silent = |words: &str| assert_eq!(dev.notes(words, 0, &[]), "", "{words}");
+    refused("topic alter-config t --set retention.ms=1000", "t loses 5 records");
+    refused("topic alter-config t --set retention.bytes=1", "t loses 5 records");
+    refused("topic alter-config t --append cleanup.policy=compact", "Compaction cannot be undone");
+    silent("topic alter-config t --set retention.ms=1h --set retention.bytes=10GiB");
+    let described = dev.says(&["topic", "describe", "t", "-c"], "");
+    assert!(described.contains("3600000") && described.contains("10737418240"), "{described}");
+
+    // The topic has its own value, until that is deleted.
+    silent("cluster config set log.retention.ms=1s");
+    refused("topic alter-config t --delete retention.ms", "t loses 5 records");
+    silent("cluster config reset log.retention.ms");
+    silent("topic alter-config t --delete retention.ms");
+    refused("cluster config set log.retention.ms=1s", "g has not read 3 records");
+
+    dev.notes("topic alter-config t --set cleanup.policy=compact --yes", 0, &["cannot be undone"]);
+    silent("topic alter-config t --set retention.ms=1s");
+    refused("topic alter-config t --set cleanup.policy=compact,delete", "t loses 5 records");
+    silent("group config g share.record.lock.duration.ms=20s");
+}
+
+#[test]
+fn dev_changes_the_cluster_of_no_other_terminal() {
+    let home = tempfile::tempdir().expect("a temporary folder");
+    let production = ["profile", "create", "production", "--brokers", "127.0.0.1:1"];
+    assert!(run(&production, home.path(), "").status.success());
+    let mut dev = Dev::start_in(home, &[]);
+    let mut elsewhere = Command::new("setsid");
+    elsewhere.args(["--wait", env!("CARGO_BIN_EXE_varve"), "profile", "list"]);
+    elsewhere
+        .env_remove("VARVE_PROFILE")
+        .env_remove("XDG_CONFIG_HOME")
+        .env("HOME", dev.home.path());
+    let mut check_other_terminal = || {
+        let listed = String::from_utf8(elsewhere.output().expect("it runs").stdout).unwrap();
+        let is_current = |line: &str| line.starts_with('*') && line.contains("production");
+        assert!(listed.lines().any(is_current), "{listed}");
+    };
+    check_other_terminal();
+    dev.says(&["topic", "create", "t"], "");
+
+    dev.signal(Signal::TERM);
+    assert!(dev.child.wait().expect("it ends").success());
+    check_other_terminal();
+    dev.notes("topic delete t", 3, &["the profile dev has ended"]);
+    dev.says(&["profile", "use", "production"], "");
+    assert!(!dev.says(&["profile", "list"], "").contains("dev"));
 }
 
 #[test]
@@ -546,7 +641,8 @@ fn dev_removes_what_it_made() {
     assert!(reported.contains("broker 1 is already running"), "{reported}");
     dev.signal(Signal::INT);
     assert!(dev.child.wait().expect("it ends").success());
-    assert!(!profile.exists(), "the profile is taken away");
+    // The file stays if another test has a broker at the default address.
+    assert!(!std::fs::read_to_string(&profile).unwrap_or_default().contains(&dev.address));
     let left: Vec<_> = std::fs::read_dir(dev.home.path())
         .expect("the home is there")
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())

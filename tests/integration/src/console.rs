@@ -62,6 +62,23 @@ fn a_change_needs_a_page_of_the_console_and_a_destructive_one_the_name() {
 }
 
 #[test]
+fn a_destructive_form_names_the_cluster_and_what_would_go() {
+    let broker = with_record(BrokerProcess::temporary(&[]));
+    let reset = "name=g&topic=t&offsets=0:0&confirm=g";
+    assert_eq!(post(broker.http(), "/ui/group/reset", OWN_PAGE, reset).0, 303);
+    assert!(get(broker.http(), "/ui/topics/t/settings").1.contains("data-impact"));
+    for (path, part) in [
+        ("impact?action=/ui/topics/t/delete", "Group g has not read 1 record (about "),
+        ("impact?action=/ui/topics/t/settings&name=retention.ms&value=1s", "t loses 1 record"),
+        ("impact?action=/ui/topics/t/settings&name=cleanup.policy&value=compact", "be undone"),
+        ("group/reset?name=g&topic=t&to=end", "Group g skips 1 record"),
+    ] {
+        let (_, page) = get(broker.http(), &format!("/ui/{path}"));
+        assert!(page.contains("<strong>Cluster ") && page.contains(part), "{path}: {page}");
+    }
+}
+
+#[test]
 fn a_read_only_console_changes_nothing() {
     let broker = with_record(BrokerProcess::temporary(&[("http.console", "\"read-only\"")]));
     for (path, form) in CHANGES.into_iter().chain(SECURITY_CHANGES) {
@@ -109,6 +126,7 @@ fn a_user_has_the_rights_of_its_acls() {
         ("", 200),
         ("/topics", 200),
         ("/topics/t", 200),
+        ("/impact?action=/ui/topics/t/delete", 200),
         ("/topics/t/live", 403),
         ("/topics/t/records/0/0", 403),
         ("/security", 403),

@@ -121,7 +121,7 @@ fn a_survivor_that_was_out_of_sync_keeps_what_the_plan_says() {
     assert_eq!(produce(&cluster, TOPIC, None, 5), 5);
 
     // Old settings delete nothing before the operator has checked them.
-    order(&cluster, &["topic", "alter-config", TOPIC, "--set", "retention.ms=1"]);
+    order(&cluster, &["topic", "alter-config", TOPIC, "--set", "retention.ms=1", "--yes"]);
     sleep(Duration::from_secs(3));
     check_records(&cluster, 6);
     order(&cluster, &["cluster", "config", "reset", "log.cleanup.paused"]);
