@@ -13,9 +13,10 @@ use varve_harness::process::{BrokerProcess, binary};
 use super::{order, order_json, start, varve};
 
 /// Each section, and a file below `tests` that follows it.
-const SECTIONS: [(&str, &str); 21] = [
+const SECTIONS: [(&str, &str); 22] = [
     ("Start a cluster", "integration/src/cluster/peer_transports.rs"),
     ("Change the configuration", "integration/src/cluster/procedures.rs"),
+    ("Protect a topic", "integration/src/protection.rs"),
     ("Give a broker memory", "suites/tenants"),
     ("Monitor a cluster", "integration/src/metrics.rs"),
     ("Find out what happened", "integration/src/cluster/procedures.rs"),
