@@ -55,7 +55,13 @@ impl World {
         self.submit(route, &request, |_| None);
     }
 
+    /// A protected topic only loses its protection, so that a later call deletes it.
     pub(crate) fn delete_topics(&mut self, topic_names: Vec<String>) {
+        for name in &topic_names {
+            if self.invariants.newest.image.topic(name).is_some_and(|topic| topic.is_protected()) {
+                self.set_topic_config(name, "deletion.protection", "false");
+            }
+        }
         let request =
             DeleteTopicsRequest { topics: Vec::new(), topic_names, timeout_ms: TIMEOUT_MS };
         let route = self.any_broker().version(5);

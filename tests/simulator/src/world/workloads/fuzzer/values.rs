@@ -24,12 +24,14 @@ type Setting = (&'static str, &'static [&'static str]);
 const TOPIC_SETTINGS: &[Setting] = &[
     ("cleanup.policy", &["compact", "delete"]),
     ("compression.type", &["producer", "lz4", "uncompressed"]),
+    ("deletion.protection", &["true", "false"]),
     ("follower.replication.throttled.replicas", &["*", "0:1,0:2"]),
     ("leader.replication.throttled.replicas", &["*", "0:1,0:2"]),
     ("max.message.bytes", &["100", "100000"]),
     ("message.timestamp.type", &["CreateTime", "LogAppendTime"]),
     ("min.insync.domains", &["1", "2"]),
     ("min.insync.replicas", &["1", "2"]),
+    ("read.only", &["true", "false"]),
     ("retention.ms", &["-1", "100"]),
     ("unclean.leader.election.enable", &["true", "false"]),
 ];
