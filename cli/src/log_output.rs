@@ -121,7 +121,7 @@ fn with_names(line: &str, image: &MetadataImage) -> String {
             continue;
         };
         let id = line.get(start..dash).and_then(varve_client::TopicId::parse);
-        if let Some(topic) = id.and_then(|id| image.topic_by_id(id)) {
+        if let Some(topic) = id.and_then(|id| image.stored_topic(id)) {
             named.extend([&line[copied..start], &topic.name, "/"]);
             copied = dash + 1;
         }

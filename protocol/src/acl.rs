@@ -184,6 +184,14 @@ impl Acl {
             PatternType::Prefixed => name.starts_with(&self.name),
         }
     }
+
+    /// Whether its creation, or else its deletion, can let somebody read a topic.
+    #[must_use]
+    pub fn grants_reading(&self, is_created: bool) -> bool {
+        self.resource_type == ResourceType::Topic
+            && matches!(self.operation, Operation::Read | Operation::All)
+            && (self.permission == Permission::Allow) == is_created
+    }
 }
 
 impl fmt::Display for Acl {

@@ -9,6 +9,7 @@ pub mod codec;
 pub mod condition;
 pub mod consumer_protocol;
 pub mod error_code;
+pub mod history;
 pub mod messages;
 pub mod quota;
 pub mod records;

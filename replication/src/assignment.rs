@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
 
 use crate::evidence::{LogEnd, Recovery};
 
@@ -29,6 +29,8 @@ pub struct Assignment {
     pub recovery: Option<Recovery>,
     /// What the bucket has of the partition.
     pub remote: RemoteLog,
+    /// Clients cannot read below this offset. The log keeps those records, so that they can return.
+    pub hidden_end: Offset,
     /// The replicas on sick brokers. They join the ISR only while it is too small without them.
     pub ejected: Vec<BrokerId>,
     /// Whether the controller waits for the leader to hand over.
@@ -68,6 +70,7 @@ impl Default for Assignment {
             elr: Vec::new(),
             recovery: None,
             remote: RemoteLog::default(),
+            hidden_end: Offset(0),
             ejected: Vec::new(),
             is_handover_due: false,
             rule: AckRule::default(),

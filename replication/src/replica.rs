@@ -476,7 +476,8 @@ impl Replica {
     /// The role to publish.
     #[must_use]
     pub fn view(&self) -> RoleView {
-        let Assignment { leader, leader_epoch, partition_epoch, remote, .. } = self.assignment;
+        let Assignment { leader, leader_epoch, partition_epoch, remote, hidden_end, .. } =
+            self.assignment;
         let isr = match self.leader().map(LeaderReplica::isr) {
             Some(isr) => {
                 self.assignment.brokers().filter(|id| isr.members().contains(id)).collect()
@@ -497,6 +498,7 @@ impl Replica {
             epoch_start: self.leader().map_or(Offset(0), LeaderReplica::epoch_start),
             may_be_replaced: self.sent.may_be_replaced,
             pointer: remote,
+            hidden_end,
         }
     }
 
@@ -979,7 +981,8 @@ impl Replica {
                 return;
             }
         }
-        let start = *uploaded_end;
+        // No client could read new records at hidden offsets.
+        let start = (*uploaded_end).max(self.assignment.hidden_end);
         // After an error, the next tick tries again.
         if (is_behind || positions.log_end < start) && self.replace_log(start, cx).is_err() {
             return;

@@ -19,7 +19,7 @@ mod job;
 mod maintain;
 mod removals;
 mod repairs;
-mod retention;
+pub(crate) mod retention;
 mod tracked_map;
 mod visits;
 mod write_backs;

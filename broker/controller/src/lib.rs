@@ -7,6 +7,7 @@
 //! - `liveness`: which brokers are alive. `diagnosis`: which of them are sick. `ejections`: when
 //!   those lose their partitions.
 //! - [`balancer`]: where replicas, leaders and votes should be. `loads`: its measurements.
+//! - `history`: which operations can be undone.
 //! - `reports`: the logs that replicas have reported for elections.
 //! - `voters`: changes of the metadata quorum.
 //!
@@ -19,6 +20,7 @@ mod change;
 mod changes;
 mod diagnosis;
 mod ejections;
+mod history;
 mod liveness;
 mod loads;
 mod placement;
@@ -32,16 +34,18 @@ mod voters;
 
 pub use change::{Change, ChangeError, FailedLogs, check_item_count};
 pub use changes::{
-    AllocateProducerIds, AlterConfigs, AlterCredentials, AlterPartitions, AlterQuotas, AlterRole,
-    BeginBackup, CommitRemoteLogs, CreateAcls, CreatePartitions, CreateTopics, CreatedTopic,
-    CredentialChange, DeleteAcls, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing,
-    FinalizeUpgrade, HandOver, LivenessChange, NAME_BYTES_MAX, QuotaChanges, Reassign,
-    RegisterBroker, RegisterMember, ReleasePartitions, RemoveBroker, ReportLogs, RequestUploads,
-    Restore, RestoreError, SecurityError, SetBucketOwner, SetLostOffsets, SetStopPermit,
-    StartMoves, Withdraw, check_restore, check_security_version, is_user_name,
+    AllocateProducerIds, AlterConfigs, AlterCredentials, AlterHistory, AlterPartitions,
+    AlterQuotas, AlterRole, BeginBackup, CommitRemoteLogs, CreateAcls, CreatePartitions,
+    CreateTopics, CreatedTopic, CredentialChange, DeleteAcls, DeleteTopics, ElectLeaders,
+    EnsureClusterId, Fencing, FinalizeUpgrade, HandOver, LivenessChange, NAME_BYTES_MAX,
+    QuotaChanges, Reassign, RegisterBroker, RegisterMember, ReleasePartitions, RemoveBroker,
+    ReportLogs, RequestUploads, Restore, RestoreError, SecurityError, SetBucketOwner,
+    SetLostOffsets, SetStopPermit, StartMoves, UndoError, UndoOperation, Withdraw, check_restore,
+    check_security_version, is_user_name,
 };
 pub use diagnosis::disk_fault;
 pub use ejections::{Ejections, QUIET_MS_MAX};
+pub use history::{DiskRoom, ExpireOperations};
 pub use liveness::{Heartbeat, HeartbeatOutcome, Liveness};
 pub use loads::Loads;
 pub use plan::{

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use varve_metadata::{MetadataImage, PartitionImage};
+use varve_metadata::{MetadataImage, PartitionImage, TopicImage};
 use varve_protocol::messages::broker_heartbeat::{HealthReport, LogSize};
 use varve_protocol::vocabulary::{BrokerId, MonotonicMs, Offset, PartitionIndex, TopicIdPartition};
 
@@ -82,6 +82,16 @@ impl Loads {
                 partition.leader.is_none() || self.partitions.contains_key(&name)
             })
         })
+    }
+
+    /// About the size of one replica of a topic, in both tiers.
+    #[must_use]
+    pub fn topic_bytes(&self, topic: &TopicImage) -> u64 {
+        let bytes = |(name, partition): (TopicIdPartition, &PartitionImage)| {
+            let local = self.partition(&name).map_or(0, |load| load.copied_bytes(partition));
+            local.saturating_add(partition.remote.served().size_bytes)
+        };
+        topic.topic_id_partitions().zip(&topic.partitions).map(bytes).fold(0, u64::saturating_add)
     }
 
     pub(crate) fn space(&self, broker: BrokerId) -> Option<Space> {

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, HashSet};
 use varve_metadata::record::MetadataRecord;
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{Delta, MetadataImage};
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
+use varve_protocol::history::Actor;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TimestampMs, TopicId, TopicIdPartition};
 use varve_replication::LogState;
 use varve_replication::quorum::{MembershipChange, Quorum};
 
@@ -25,6 +26,10 @@ pub struct Planning<'a> {
     pub records: Vec<MetadataRecord>,
     /// Why the records are planned, for operators. A change that no client has requested sets it.
     pub reason: String,
+    /// The client that has requested the change.
+    pub actor: Actor,
+    /// By the clock of the cluster.
+    pub now: TimestampMs,
     /// A planned change of the quorum's members, which becomes a log entry of its own.
     pub membership: Option<MembershipChange>,
     pub settings: &'a PlanSettings,
@@ -107,7 +112,7 @@ impl<'a> Planning<'a> {
         let mut tried = HashSet::new();
         loop {
             let id = TopicId((self.ids)());
-            if id != TopicId::ZERO && self.image.topic_by_id(id).is_none() {
+            if id != TopicId::ZERO && self.image.stored_topic(id).is_none() {
                 return id;
             }
             assert!(tried.insert(id), "the source of ids repeats itself");

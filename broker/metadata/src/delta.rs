@@ -15,10 +15,12 @@ pub struct Delta {
     pub brokers: BTreeSet<BrokerId>,
     /// Those of them that have another rack now, were ejected, or have returned from an ejection.
     pub brokers_changed_for_leaders: BTreeSet<BrokerId>,
-    /// Topics that exist now and did not before.
+    /// Topics that clients see now and did not before: new ones, and deleted ones that have returned.
     pub topics_created: BTreeSet<TopicId>,
-    /// Deleted topics, in their last state.
+    /// Deleted topics, as clients saw them last. They may be kept for an undo, or have returned since.
     pub topics_removed: Vec<Arc<TopicImage>>,
+    /// Topics that are no longer stored, in their last state.
+    pub topics_dropped: Vec<Arc<TopicImage>>,
     /// Partitions that exist now and did not before, those of new topics too.
     pub partitions_created: BTreeSet<TopicIdPartition>,
     /// Partitions that existed and have another leader, other replicas or other in-sync replicas.
@@ -34,5 +36,17 @@ impl Delta {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    pub(crate) fn on_topic_removed(&mut self, topic: Arc<TopicImage>) {
+        if !self.topics_created.remove(&topic.id) {
+            self.topics_removed.push(topic);
+        }
+    }
+
+    pub(crate) fn on_partition_changed(&mut self, name: TopicIdPartition) {
+        if !self.partitions_created.contains(&name) {
+            self.partitions_changed.insert(name);
+        }
     }
 }

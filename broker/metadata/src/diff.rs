@@ -28,6 +28,7 @@ pub fn diff(old: &MetadataImage, new: &MetadataImage) -> Delta {
         ids_by_name: _,
         ids_by_folded_name: _,
         partition_count: _,
+        deleted_partition_count: _,
         setting_bytes: _,
         // A delta does not contain these.
         cluster_id: _,
@@ -40,6 +41,7 @@ pub fn diff(old: &MetadataImage, new: &MetadataImage) -> Delta {
         group_settings: _,
         bucket: _,
         session_timeout_ms: _,
+        history: _,
     } = new;
     diff_brokers(&old.brokers, brokers, &mut delta);
     diff_topics(&old.topics, topics, &mut delta);
@@ -79,14 +81,26 @@ fn diff_topics(
     new: &OrdMap<TopicId, Arc<TopicImage>>,
     delta: &mut Delta,
 ) {
-    let is_gone = |topic: &&Arc<TopicImage>| !new.contains_key(&topic.id);
-    delta.topics_removed = old.values().filter(is_gone).cloned().collect();
+    let is_visible = |topic: &TopicImage, topics: &OrdMap<TopicId, Arc<TopicImage>>| {
+        let other = topics.get(&topic.id);
+        other.is_some_and(|other| other.deleted_by.is_none() && other.name == topic.name)
+    };
+    for topic in old.values() {
+        if topic.deleted_by.is_none() && !is_visible(topic, new) {
+            delta.topics_removed.push(Arc::clone(topic));
+        }
+        if !new.contains_key(&topic.id) {
+            delta.topics_dropped.push(Arc::clone(topic));
+        }
+    }
     for topic in new.values() {
         let before = old.get(&topic.id);
-        if before.is_none() {
+        if topic.deleted_by.is_none() && !is_visible(topic, old) {
             delta.topics_created.insert(topic.id);
         }
-        if before.is_some_and(|before| before.configs != topic.configs) {
+        if before.is_some_and(|before| {
+            before.configs != topic.configs || before.former_retentions != topic.former_retentions
+        }) {
             delta.topic_configs_changed.insert(topic.id);
         }
         for (name, partition) in topic.topic_id_partitions().zip(&topic.partitions) {

@@ -2,16 +2,25 @@
 
 use std::collections::BTreeMap;
 
-use varve_protocol::codec::Text;
+use varve_protocol::acl::Acl;
+use varve_protocol::codec::{Float64, Text};
+use varve_protocol::history::{
+    Action, Actor, AdminOperation, OperationId, OperationState, QuotaChange, SettingChange,
+    SettingsTarget,
+};
 use varve_protocol::messages::describe_events::{Subject, Transition};
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
 
 use crate::image::MetadataImage;
 use crate::record::{
-    BrokerChangeRecord, ConfigRecord, ConfigTarget, MetadataRecord, PartitionChangeRecord,
+    BrokerChangeRecord, CauseRecord, ConfigTarget, MetadataRecord, PartitionChangeRecord,
 };
 use crate::topic_image::PartitionImage;
 
+/// The reason of a change that has no other one.
+pub const CLIENT_REASON: &str = "requested by a client";
+/// The settings, ACLs or quotas that the event of one operation names.
+const ITEMS_MAX: usize = 10;
 /// Further events of one kind in one entry are only counted.
 const LISTED_MAX: usize = 100;
 /// Longer configuration values are cut.
@@ -28,6 +37,28 @@ pub struct Event {
     /// Such as "leader 1 -> 2".
     pub change: Text,
     pub reason: Text,
+    /// Empty unless a client has requested the change.
+    pub actor: Actor,
+    /// The operation in the history that this event begins.
+    pub operation: Option<OperationId>,
+}
+
+impl Event {
+    /// The event with which an operation has begun.
+    #[must_use]
+    pub fn of_operation(operation: &AdminOperation) -> Self {
+        let (kind, subject, change) = describe_action(&operation.action);
+        Self {
+            time: operation.time,
+            kind,
+            subject,
+            transition: Transition::Other,
+            change: Text::new(change),
+            reason: Text::new(CLIENT_REASON),
+            actor: operation.actor.clone(),
+            operation: Some(operation.id),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,7 +90,11 @@ impl EventKind {
 /// Collects the events of one log entry. An entry without a cause has none.
 #[derive(Debug, Default)]
 pub struct EntryEvents {
-    cause: Option<(TimestampMs, Text)>,
+    cause: Option<CauseRecord>,
+    /// Whether the entry has an operation. Its event replaces those of single settings, ACLs and quotas.
+    has_operation: bool,
+    /// The new operations.
+    operations: Vec<Event>,
     counts: BTreeMap<EventKind, usize>,
     listed: Vec<(EventKind, Subject, Transition, Text)>,
     /// The topic of the last topic record. Its partitions are no events of their own.
@@ -67,10 +102,17 @@ pub struct EntryEvents {
 }
 
 impl EntryEvents {
+    /// For an entry with these records.
+    #[must_use]
+    pub fn new(records: &[MetadataRecord]) -> Self {
+        let is_operation = |record| matches!(record, &MetadataRecord::Operation(_));
+        Self { has_operation: records.iter().any(is_operation), ..Self::default() }
+    }
+
     /// Call it before the record is applied to `image`.
     pub fn on_record(&mut self, record: &MetadataRecord, image: &MetadataImage) {
         if let MetadataRecord::Cause(cause) = record {
-            self.cause = Some((cause.time, Text::new(&cause.reason)));
+            self.cause = Some(cause.clone());
         } else if self.cause.is_some() {
             self.describe(record, image);
         }
@@ -78,7 +120,11 @@ impl EntryEvents {
 
     /// The events in the order of the records, then the counts of those that are not listed.
     pub fn finish(self) -> impl Iterator<Item = Event> {
-        let (time, reason) = self.cause.unwrap_or((TimestampMs(0), Text::default()));
+        let CauseRecord { time, reason, actor } = self.cause.unwrap_or_default();
+        let reason = Text::new(reason);
+        let operations = self.operations.into_iter();
+        let operations: Vec<_> =
+            operations.map(|event| Event { reason: reason.clone(), ..event }).collect();
         let unlisted = self.counts.into_iter().filter(|(_, count)| *count > LISTED_MAX);
         let unlisted = unlisted.map(|(kind, count)| {
             (
@@ -88,21 +134,37 @@ impl EntryEvents {
                 Text::new("not listed"),
             )
         });
-        self.listed.into_iter().chain(unlisted).map(move |(kind, subject, transition, change)| {
-            Event { time, kind, subject, transition, change, reason: reason.clone() }
-        })
+        let others = self.listed.into_iter().chain(unlisted);
+        operations.into_iter().chain(others.map(move |(kind, subject, transition, change)| Event {
+            time,
+            kind,
+            subject,
+            transition,
+            change,
+            reason: reason.clone(),
+            actor: actor.clone(),
+            operation: None,
+        }))
     }
 
     /// `None` if the record does not fit the image.
     fn describe(&mut self, record: &MetadataRecord, image: &MetadataImage) -> Option<()> {
+        // Nobody needs the elections of deleted topics.
         let name = |id| image.topic_by_id(id).map(|topic| topic.name.to_string());
         let transition = transition(record, image).unwrap_or(Transition::Other);
+        let has_operation = self.has_operation;
         let mut of_broker = |id: BrokerId, change: &str| {
             self.push(EventKind::Broker, transition.clone(), Subject::Broker { id: id.0 }, || {
                 change.to_owned()
             });
         };
         match record {
+            MetadataRecord::Operation(operation) => self.describe_operation(operation, image),
+            MetadataRecord::Config(_)
+            | MetadataRecord::GroupConfig(_)
+            | MetadataRecord::Acl(_)
+            | MetadataRecord::Quota(_)
+                if has_operation => {}
             MetadataRecord::RegisterBroker(broker) => of_broker(broker.id, "registered"),
             MetadataRecord::BrokerChange(change) => of_broker(change.id, broker_change(change)?),
             MetadataRecord::Ejection(ejection) if ejection.fault.is_some() => {
@@ -155,7 +217,9 @@ impl EntryEvents {
                     ConfigTarget::Broker(id) => Subject::Broker { id: id.0 },
                     ConfigTarget::Cluster => Subject::Cluster,
                 };
-                self.push(EventKind::Config, transition, subject, || config_change(config));
+                self.push(EventKind::Config, transition, subject, || {
+                    config_change(&config.name, config.value.as_deref())
+                });
             }
             MetadataRecord::GroupConfig(config) => {
                 self.push(EventKind::Config, transition, Subject::Cluster, || {
@@ -186,9 +250,32 @@ impl EntryEvents {
             | MetadataRecord::ClusterSettings(_)
             | MetadataRecord::LostDirectories(_)
             | MetadataRecord::ProducerIdBlock(_)
+            | MetadataRecord::HideTopic(_)
+            | MetadataRecord::RestoreTopic(_)
+            | MetadataRecord::Trim(_)
+            | MetadataRecord::FormerRetention(_)
+            | MetadataRecord::Release(_)
+            | MetadataRecord::History(_)
             | MetadataRecord::TopicsCreated(_) => {}
         }
         Some(())
+    }
+
+    /// An operation has an event when it begins, when it is undone, and when its records are destroyed.
+    fn describe_operation(&mut self, operation: &AdminOperation, image: &MetadataImage) {
+        let id = operation.id;
+        let Some(old) = image.history().get(id) else {
+            return self.operations.push(Event::of_operation(operation));
+        };
+        let change = match &operation.state {
+            OperationState::Undone => format!("operation {id} undone"),
+            OperationState::Dropped { reason } if !old.is_routine && image.keeps_records(old) => {
+                format!("records of operation {id} destroyed: {reason}")
+            }
+            _ => return,
+        };
+        let (kind, subject, _) = describe_action(&operation.action);
+        self.push(kind, Transition::Other, subject, || change);
     }
 
     fn push(
@@ -204,6 +291,51 @@ impl EntryEvents {
             self.listed.push((kind, subject, transition, Text::new(change())));
         }
     }
+}
+
+fn describe_action(action: &Action) -> (EventKind, Subject, String) {
+    let topic = |name: &String| Subject::Topic { name: name.clone() };
+    match action {
+        Action::DeleteTopic { name, .. } => (EventKind::Topic, topic(name), "deleted".to_owned()),
+        Action::Trim { name, .. } => (EventKind::Topic, topic(name), "trimmed".to_owned()),
+        Action::ChangeSettings { target, changes } => {
+            let subject = match target {
+                SettingsTarget::Cluster => Subject::Cluster,
+                SettingsTarget::Broker { id } => Subject::Broker { id: id.0 },
+                SettingsTarget::Topic { name, .. } => topic(name),
+                SettingsTarget::Group { name } => Subject::Group { name: name.clone() },
+                SettingsTarget::Other => Subject::Other,
+            };
+            let describe = |SettingChange { name, old, new }: &SettingChange| {
+                let old = old.as_deref().map_or("the default".to_owned(), shown_value);
+                format!("{} (was {old})", config_change(name, new.as_deref()))
+            };
+            (EventKind::Config, subject, items(changes, describe))
+        }
+        Action::ChangeAcls { acls, are_created } => {
+            let verb = if *are_created { "created" } else { "deleted" };
+            let describe = |acl: &Acl| format!("ACL {verb}: {}", acl.to_string().escape_debug());
+            (EventKind::Security, Subject::Acls, items(acls, describe))
+        }
+        Action::ChangeQuotas { changes } => {
+            let value = |value: Float64| match value.get() {
+                value if value > 0.0 => value.to_string(),
+                _ => "none".to_owned(),
+            };
+            let describe = |QuotaChange { entity, key, old, new }: &QuotaChange| {
+                let entity = entity.to_string();
+                let entity = entity.escape_debug();
+                format!("{} of {entity}: {} (was {})", key.name(), value(*new), value(*old))
+            };
+            (EventKind::Security, Subject::Cluster, items(changes, describe))
+        }
+        Action::Other => (EventKind::Config, Subject::Other, String::new()),
+    }
+}
+
+fn items<T>(all: &[T], describe: impl Fn(&T) -> String) -> String {
+    let more = (all.len() > ITEMS_MAX).then(|| format!("{} more", all.len() - ITEMS_MAX));
+    all.iter().take(ITEMS_MAX).map(describe).chain(more).collect::<Vec<_>>().join("; ")
 }
 
 fn transition(record: &MetadataRecord, image: &MetadataImage) -> Option<Transition> {
@@ -279,12 +411,16 @@ fn partition_change(old: &PartitionImage, change: &PartitionChangeRecord) -> Str
     changed.chain(pin.into_iter().chain(loss).map(str::to_owned)).collect::<Vec<_>>().join("; ")
 }
 
+fn config_change(name: &str, value: Option<&str>) -> String {
+    let name = name.escape_debug();
+    value.map_or(format!("{name} reset"), |value| format!("{name}={}", shown_value(value)))
+}
+
 /// Values come from clients, so control characters are escaped.
-fn config_change(ConfigRecord { name, value, .. }: &ConfigRecord) -> String {
-    let Some(value) = value else { return format!("{} reset", name.escape_debug()) };
+fn shown_value(value: &str) -> String {
     let shown: String = value.chars().take(VALUE_CHARACTERS_MAX).collect();
     let rest = if shown.len() < value.len() { "..." } else { "" };
-    format!("{}={}{rest}", name.escape_debug(), shown.escape_debug())
+    format!("{}{rest}", shown.escape_debug())
 }
 
 /// Brokers for people to read, such as `1,2,3` or `none`.
@@ -299,14 +435,15 @@ mod tests {
     use varve_protocol::vocabulary::{PartitionIndex, TopicId};
 
     use super::*;
-    use crate::record::{CauseRecord, PartitionRecord, TopicRecord};
+    use crate::record::{CauseRecord, ConfigRecord, PartitionRecord, TopicRecord};
 
     const TOPIC: TopicId = TopicId(1);
 
     /// Applies one entry, and returns its events as text.
     fn apply(image: &mut MetadataImage, records: Vec<MetadataRecord>) -> Vec<String> {
         let mut events = EntryEvents::default();
-        let cause = CauseRecord { time: TimestampMs(7), reason: "a test".to_owned() };
+        let cause =
+            CauseRecord { time: TimestampMs(7), reason: "a test".to_owned(), ..Default::default() };
         for record in std::iter::once(cause.into()).chain(records) {
             events.on_record(&record, image);
             image.apply_all(&[record]).unwrap();

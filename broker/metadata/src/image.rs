@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use varve_protocol::history::OperationId;
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, TopicId, TopicIdPartition};
 use varve_replication::{AckRule, Assignment};
@@ -19,6 +20,7 @@ use super::broker_image::BrokerImage;
 use super::topic_image::{PartitionImage, TopicImage};
 use crate::bucket::BucketRecord;
 use crate::group_settings::GroupSettings;
+use crate::history::History;
 use crate::security_image::SecurityImage;
 use crate::shared_list::SharedList;
 use crate::topic_config::{
@@ -37,13 +39,16 @@ pub struct MetadataImage {
     pub(crate) cluster_version: ClusterVersion,
     pub(crate) brokers: BTreeMap<BrokerId, Arc<BrokerImage>>,
     pub(crate) lost_directories: BTreeSet<DirectoryId>,
+    /// Also the deleted topics that are kept for an undo.
     pub(crate) topics: OrdMap<TopicId, Arc<TopicImage>>,
-    /// Invariant: exactly the names of `topics`.
+    /// Invariant: exactly the names of the `topics` that are not deleted.
     pub(crate) ids_by_name: OrdMap<Arc<str>, TopicId>,
     /// The names with `.` read as `_`, which must not collide in metric names.
     pub(crate) ids_by_folded_name: OrdMap<Arc<str>, TopicId>,
     /// Invariant: the sum of the partitions of `topics`.
     pub(crate) partition_count: usize,
+    /// Invariant: those of them in deleted topics.
+    pub(crate) deleted_partition_count: usize,
     /// Invariant: the sum of [`setting_size`] for all settings of topics.
     pub(crate) setting_bytes: usize,
     pub(crate) broker_configs: BTreeMap<BrokerId, Arc<ConfigMap>>,
@@ -58,6 +63,7 @@ pub struct MetadataImage {
     pub(crate) security: SecurityImage,
     pub(crate) bucket: BucketRecord,
     pub(crate) session_timeout_ms: Option<i64>,
+    pub(crate) history: History,
 }
 
 /// The last block of producer ids that a broker was given.
@@ -125,6 +131,11 @@ impl MetadataImage {
     }
 
     #[must_use]
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
+    #[must_use]
     pub fn bucket(&self) -> &BucketRecord {
         &self.bucket
     }
@@ -138,7 +149,7 @@ impl MetadataImage {
     /// Whether some records may exist only in the bucket.
     #[must_use]
     pub fn has_remote_records(&self) -> bool {
-        self.topics()
+        self.stored_topics()
             .flat_map(|topic| &topic.partitions)
             .any(|partition| partition.remote.served().has_records())
     }
@@ -149,9 +160,16 @@ impl MetadataImage {
         self.ids_by_name.get(name).and_then(|id| self.topics.get(id))
     }
 
-    /// A topic by id. Does not allocate.
+    /// A topic by id, unless it is deleted. Does not allocate.
     #[must_use]
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<TopicImage>> {
+        self.stored_topic(id).filter(|topic| topic.deleted_by.is_none())
+    }
+
+    /// A topic by id, also if it is deleted and kept for an undo. For code that takes care of replicas
+    /// and objects; clients must not see the result.
+    #[must_use]
+    pub fn stored_topic(&self, id: TopicId) -> Option<&Arc<TopicImage>> {
         self.topics.get(&id)
     }
 
@@ -161,19 +179,25 @@ impl MetadataImage {
         self.ids_by_name.get(name).copied()
     }
 
+    /// A partition of a [stored topic](Self::stored_topic).
     #[must_use]
     pub fn partition(&self, partition: &TopicIdPartition) -> Option<&PartitionImage> {
         self.topics.get(&partition.topic_id)?.partition(partition.partition)
     }
 
-    /// All topics, by id.
+    /// The topics that are not deleted, by id.
     pub fn topics(&self) -> impl Iterator<Item = &Arc<TopicImage>> {
+        self.stored_topics().filter(|topic| topic.deleted_by.is_none())
+    }
+
+    /// All [stored topics](Self::stored_topic), by id.
+    pub fn stored_topics(&self) -> impl Iterator<Item = &Arc<TopicImage>> {
         self.topics.values()
     }
 
     #[must_use]
     pub fn topics_by_name(&self) -> Vec<&Arc<TopicImage>> {
-        let mut topics: Vec<_> = self.topics.values().collect();
+        let mut topics: Vec<_> = self.topics().collect();
         topics.sort_unstable_by(|left, right| left.name.cmp(&right.name));
         topics
     }
@@ -187,12 +211,18 @@ impl MetadataImage {
 
     #[must_use]
     pub fn topic_count(&self) -> usize {
-        self.topics.len()
+        self.ids_by_name.len()
     }
 
-    /// The number of partitions of all topics.
+    /// The number of partitions of all topics that are not deleted.
     #[must_use]
     pub fn partition_count(&self) -> usize {
+        self.partition_count - self.deleted_partition_count
+    }
+
+    /// The number of partitions of all [stored topics](Self::stored_topic).
+    #[must_use]
+    pub fn stored_partition_count(&self) -> usize {
         self.partition_count
     }
 
@@ -354,6 +384,8 @@ impl MetadataImage {
             is_internal,
             partitions: SharedList::default(),
             configs: ConfigMap::new(),
+            deleted_by: None,
+            former_retentions: Vec::new(),
         };
         self.ids_by_folded_name.insert(fold_name(&name), id);
         self.ids_by_name.insert(name, id);
@@ -365,15 +397,53 @@ impl MetadataImage {
     /// exist.
     pub(crate) fn remove_topic(&mut self, id: TopicId) -> Option<Arc<TopicImage>> {
         let topic = self.topics.remove(&id)?;
-        self.ids_by_name.remove(&topic.name);
-        let folded = fold_name(&topic.name);
-        if self.ids_by_folded_name.get(&folded) == Some(&id) {
-            self.ids_by_folded_name.remove(&folded);
+        match topic.deleted_by {
+            Some(_) => self.deleted_partition_count -= topic.partitions.len(),
+            None => self.free_name(&topic),
         }
         self.partition_count -= topic.partitions.len();
         let sizes = topic.configs.iter().map(|(name, value)| setting_size(name, Some(value)));
         self.setting_bytes -= sizes.sum::<usize>();
         Some(topic)
+    }
+
+    /// Makes a topic a deleted one. Returns it as it was.
+    pub(crate) fn hide_topic(
+        &mut self,
+        topic_id: TopicId,
+        operation: OperationId,
+    ) -> Result<Arc<TopicImage>, ApplyError> {
+        let record = "hide topic";
+        let topic = self.topic_by_id(topic_id).cloned();
+        let topic = topic.ok_or(ApplyError::UnknownTopic { record, topic_id })?;
+        self.free_name(&topic);
+        self.deleted_partition_count += topic.partitions.len();
+        self.topic_mut(topic_id, record)?.deleted_by = Some(operation);
+        Ok(topic)
+    }
+
+    /// Gives a deleted topic a name.
+    pub(crate) fn restore_topic(&mut self, id: TopicId, name: &str) -> Result<(), ApplyError> {
+        if self.topic_by_id(id).is_some() || self.ids_by_name.contains_key(name) {
+            return Err(ApplyError::TopicExists { id, name: name.to_owned() });
+        }
+        let name: Arc<str> = Arc::from(name);
+        let topic = self.topic_mut(id, "restore topic")?;
+        topic.name = Arc::clone(&name);
+        topic.deleted_by = None;
+        let partition_count = topic.partitions.len();
+        self.deleted_partition_count -= partition_count;
+        self.ids_by_folded_name.insert(fold_name(&name), id);
+        self.ids_by_name.insert(name, id);
+        Ok(())
+    }
+
+    fn free_name(&mut self, topic: &TopicImage) {
+        self.ids_by_name.remove(&topic.name);
+        let folded = fold_name(&topic.name);
+        if self.ids_by_folded_name.get(&folded) == Some(&topic.id) {
+            self.ids_by_folded_name.remove(&folded);
+        }
     }
 
     /// The registration that a record changes.
@@ -425,6 +495,7 @@ impl MetadataImage {
                 domains_min: rule.domains(),
             },
             remote: partition.remote,
+            hidden_end: partition.hidden_end(),
         }
     }
 }

@@ -5,6 +5,7 @@
 //! - [`MetadataImage`]: the state that results. `snapshot`: the image as records. `diff`: what
 //!   changed between two images. [`events`]: the records as text for operators.
 //! - [`SecurityImage`]: users, roles and quotas. [`Acls`]: whether an operation is allowed.
+//! - [`History`]: the operations that can be undone.
 //! - [`topic_config`]: the configuration keys, and the layers that determine their values.
 //!
 //! This crate does no I/O and reads no clock. The crate `varve-broker` stores and replicates the
@@ -21,6 +22,7 @@ mod diff;
 pub mod events;
 mod fenced_since;
 mod group_settings;
+mod history;
 mod image;
 pub mod record;
 mod security_image;
@@ -40,6 +42,7 @@ pub use codec::{DecodeError, batch_version, decode_batch, encode_batch};
 pub use delta::Delta;
 pub use diff::diff;
 pub use fenced_since::FencedSince;
+pub use history::{FormerRetention, History, stored_size};
 pub use image::{ApplyError, MetadataImage};
 pub use security_image::{Decision, Requester, SecurityImage, User};
 pub use shared_list::SharedList;

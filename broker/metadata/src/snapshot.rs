@@ -1,6 +1,7 @@
 //! The records of a snapshot: those that lead to an image, without its history.
 
 use bytes::Bytes;
+use varve_protocol::history::AdminOperation;
 use varve_protocol::release::ClusterVersion;
 
 use super::broker_image::BrokerImage;
@@ -8,11 +9,13 @@ use super::codec::encode_batch;
 use super::image::{MetadataImage, ProducerIdsImage};
 use super::record::{
     AclRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord, ConfigRecord,
-    ConfigTarget, LostDirectoriesRecord, MetadataRecord, PartitionRecord, ProducerIdBlockRecord,
-    QuotaRecord, RemoteLogRecord, RoleMemberRecord, SecretRecord, SessionTimeoutRecord,
-    TopicRecord, TopicsCreatedRecord,
+    ConfigTarget, FormerRetentionRecord, HideTopicRecord, HistoryRecord, LostDirectoriesRecord,
+    MetadataRecord, PartitionRecord, ProducerIdBlockRecord, QuotaRecord, RemoteLogRecord,
+    RoleMemberRecord, SecretRecord, SessionTimeoutRecord, TopicRecord, TopicsCreatedRecord,
+    TrimRecord,
 };
 use super::topic_image::{PartitionImage, TopicImage};
+use crate::history::FormerRetention;
 use crate::security_image::{SecurityImage, User};
 use crate::topic_config::ConfigMap;
 
@@ -37,10 +40,12 @@ impl MetadataImage {
             security,
             bucket,
             session_timeout_ms,
+            history,
             // They follow from the topics.
             ids_by_name: _,
             ids_by_folded_name: _,
             setting_bytes: _,
+            deleted_partition_count: _,
             partition_count,
             // Replay sets it to the highest epoch of the registered brokers.
             broker_epoch_last: _,
@@ -67,7 +72,9 @@ impl MetadataImage {
         for (id, configs) in broker_configs {
             records.extend(config_records(ConfigTarget::Broker(*id), configs));
         }
-        for topic in topics.values() {
+        // Each deleted topic frees its name before the next one takes it.
+        let deleted = topics.values().filter(|topic| topic.deleted_by.is_some());
+        for topic in deleted.chain(self.topics()) {
             push_topic_records(topic, &mut records);
         }
         if let Some(ProducerIdsImage { broker, broker_epoch, next }) = *producer_ids {
@@ -82,6 +89,13 @@ impl MetadataImage {
             session_timeout_ms.map(|timeout_ms| SessionTimeoutRecord { timeout_ms }.into()),
         );
         records.extend(group_settings.records().map(MetadataRecord::from));
+        records.extend(history.iter().map(|operation| AdminOperation::clone(operation).into()));
+        let counters = HistoryRecord {
+            removed: Vec::new(),
+            last_id: history.last_id,
+            unlisted_grants_after: history.unlisted_grants_after,
+        };
+        records.extend((counters != HistoryRecord::default()).then(|| counters.into()));
         records
     }
 
@@ -131,7 +145,8 @@ fn push_security_records(security: &SecurityImage, records: &mut Vec<MetadataRec
 }
 
 fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
-    let TopicImage { id, name, is_internal, partitions, configs } = topic;
+    let TopicImage { id, name, is_internal, partitions, configs, deleted_by, former_retentions } =
+        topic;
     let record = TopicRecord { id: *id, name: name.to_string(), is_internal: *is_internal };
     records.push(record.into());
     for (name, partition) in topic.topic_id_partitions().zip(partitions) {
@@ -149,6 +164,7 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
             chosen_replicas,
             is_handover_due,
             remote,
+            trims,
         } = partition.clone();
         let record = PartitionRecord {
             topic_id: name.topic_id,
@@ -170,6 +186,12 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
         let pointer =
             RemoteLogRecord { topic_id: name.topic_id, partition: name.partition, log: remote };
         records.extend((remote != Default::default()).then(|| pointer.into()));
+        let record = |trim| TrimRecord { topic_id: *id, partition: name.partition, trim }.into();
+        records.extend(trims.into_iter().map(record));
     }
     records.extend(config_records(ConfigTarget::Topic(*id), configs));
+    for FormerRetention { operation, limits } in former_retentions.iter().copied() {
+        records.push(FormerRetentionRecord { topic_id: *id, operation, limits }.into());
+    }
+    records.extend(deleted_by.map(|operation| HideTopicRecord { id: *id, operation }.into()));
 }

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use varve_protocol::history::{OperationId, Trim};
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{
-    BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition,
+    BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition,
 };
 use varve_replication::Recovery;
 
+use crate::history::FormerRetention;
 use crate::shared_list::SharedList;
 use crate::topic_config::ConfigMap;
 
@@ -22,6 +24,10 @@ pub struct TopicImage {
     pub partitions: SharedList<PartitionImage>,
     /// Its own configuration values.
     pub configs: ConfigMap,
+    /// The operation that has deleted it. Clients cannot find it then, and its name is free.
+    pub deleted_by: Option<OperationId>,
+    /// For each operation that has shortened its retention and can be undone, oldest first.
+    pub former_retentions: Vec<FormerRetention>,
 }
 
 impl TopicImage {
@@ -100,9 +106,23 @@ pub struct PartitionImage {
     pub is_handover_due: bool,
     /// What the bucket has of it.
     pub remote: RemoteLog,
+    /// The records that it hides for operations that can be undone. Invariant: ordered by operation.
+    pub trims: Vec<Trim>,
 }
 
 impl PartitionImage {
+    /// Clients cannot read below this offset, although the logs may have such records.
+    #[must_use]
+    pub fn hidden_end(&self) -> Offset {
+        self.trims.iter().map(|trim| trim.end).max().unwrap_or_default()
+    }
+
+    /// What it hides for an operation.
+    #[must_use]
+    pub fn trim(&self, operation: OperationId) -> Option<Trim> {
+        self.trims.iter().copied().find(|trim| trim.operation == operation)
+    }
+
     /// Whether electing `leader` is an unclean election: it was not eligible, and was not chosen for
     /// having the longest log. `recovery` is what the election records.
     #[must_use]

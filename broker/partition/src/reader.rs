@@ -117,6 +117,7 @@ impl<'a> PartitionReader<'a> {
     /// # Errors
     /// [`ReadFailure`].
     pub fn poll_read(self, request: &ReadRequest) -> Poll<Result<Records, ReadFailure>> {
+        self.check_visible(request.offsets.start)?;
         let error = match read_disk(self.handle.reader(), request) {
             Ok(records) => return Poll::Ready(Ok(records)),
             Err(error) => error,
@@ -140,6 +141,7 @@ impl<'a> PartitionReader<'a> {
     /// # Errors
     /// [`ReadFailure`].
     pub async fn read_batch(self, offset: Offset) -> Result<Records, ReadFailure> {
+        self.check_visible(offset)?;
         let log = self.handle.reader().clone();
         let source = match spawn::blocking(move || log.read(offset, 1, log.log_end(), true)).await {
             Ok(read) => return Ok(Records::of_disk(read, Vec::new())),
@@ -161,13 +163,14 @@ impl<'a> PartitionReader<'a> {
         owner: &Owner,
     ) -> Result<Option<TimestampOffset>, ReadFailure> {
         // The disk comes first: what it deletes in the meantime is in the pointer that is read later.
-        let mut local = self.search_disk(wanted, Offset(0)..upper, owner).await;
-        let uploaded = self.handle.remote().log;
+        let visible = self.handle.hidden_end().min(upper)..upper;
+        let mut local = self.search_disk(wanted, visible, owner).await;
+        let uploaded = self.visible_remote().log;
         let is_disk_corrupt = matches!(local, Err(ReadError::Corrupt(_))) && uploaded.has_records();
         if is_disk_corrupt {
             local = self.search_disk(wanted, uploaded.end..upper, owner).await;
         }
-        let log_start = self.handle.remote().log.log_start;
+        let log_start = self.visible_remote().log.log_start;
         if matches!(local, Ok(Some(record)) if record.offset < log_start) {
             return Err(ReadFailure::Deleting);
         }
@@ -215,7 +218,7 @@ impl<'a> PartitionReader<'a> {
         // The local log knows the end of every epoch from its first one on.
         let is_older =
             log.epochs().first().is_some_and(|first| (0..first.epoch.0).contains(&epoch.0));
-        let log_start = self.handle.remote().log.log_start;
+        let log_start = self.visible_remote().log.log_start;
         if !is_older || !self.is_only_remote(log_start) {
             return Ok(local);
         }
@@ -247,6 +250,21 @@ impl<'a> PartitionReader<'a> {
             }
             ReadFailure::Bucket { .. } | ReadFailure::NoBucket => ErrorCode::KafkaStorageError,
         }
+    }
+
+    /// To a client, hidden records look like deleted ones.
+    fn check_visible(self, offset: Offset) -> Result<(), ReadFailure> {
+        let log_start = self.handle.hidden_end();
+        if offset >= log_start {
+            return Ok(());
+        }
+        Err(ReadError::OutOfRange { offset, log_start, log_end: self.handle.log_end() }.into())
+    }
+
+    /// The uploaded records that are not hidden.
+    fn visible_remote(self) -> RemotePartition {
+        let at = self.handle.remote();
+        RemotePartition { log: at.log.starting_at(self.handle.hidden_end()), ..at }
     }
 
     async fn search_disk(
@@ -288,7 +306,7 @@ impl<'a> PartitionReader<'a> {
         offset: Offset,
         is_disk_corrupt: bool,
     ) -> Result<BucketSource, ReadFailure> {
-        let at = self.handle.remote();
+        let at = self.visible_remote();
         let bucket = self.resources.bucket().filter(|_| at.log.contains(offset));
         Ok(BucketSource { bucket: bucket.ok_or(ReadFailure::NoBucket)?, at, is_disk_corrupt })
     }

@@ -47,6 +47,7 @@ mod share;
 pub mod start_error;
 mod tiering;
 mod token_bucket;
+mod undo;
 mod volume_load;
 
 pub use handlers::permissions_table;

@@ -326,7 +326,7 @@ impl Recovery {
         for SurvivingLog { topic_id, partition, .. } in &survivor.logs {
             let name = TopicIdPartition { topic_id: *topic_id, partition: *partition };
             let (label, index) =
-                match image.broker(survivor.broker).zip(image.topic_by_id(*topic_id)) {
+                match image.broker(survivor.broker).zip(image.stored_topic(*topic_id)) {
                     Some((broker, topic)) => (Some(Label::of(image, broker, topic)), index),
                     None => (load_label(disk, &name), 0),
                 };

@@ -45,6 +45,7 @@ impl Admin {
             topic: topic.map(str::to_owned),
             since_ms,
             count_max,
+            is_history: false,
         };
         self.call(WHAT, Target::Any, request, |response, _| {
             check(

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::reader::STRING_BYTES_MAX;
 use super::{DecodeError, EncodeError, Reader, RecordSet, Writer};
 use crate::error_code::ErrorCode;
+use crate::history::OperationId;
 use crate::release::ClusterVersion;
 use crate::vocabulary::{
     BrokerEpoch, BrokerId, DirectoryId, IncarnationId, LeaderEpoch, Offset, PartitionIndex,
@@ -122,6 +123,7 @@ newtypes!(
     IncarnationId,
     LeaderEpoch,
     Offset,
+    OperationId,
     PartitionIndex,
     ProducerEpoch,
     ProducerId,
@@ -130,7 +132,8 @@ newtypes!(
 );
 
 /// A 64-bit floating-point number. Numbers are equal if their bits are, so a NaN equals itself.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// They are ordered by their bits too.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Float64 {
     bits: u64,
 }

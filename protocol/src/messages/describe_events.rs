@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::acl::Resource;
 use crate::codec::{Text, message, variants};
+use crate::history::{Actor, OperationId, OperationState, SettingChange};
 
 variants! {
     /// What has changed.
@@ -14,6 +15,8 @@ variants! {
         3 => Partition { topic: String, index: i32 },
         /// Subjects whose events are too many to list.
         4 => More { count: u64 },
+        5 => Group { name: String },
+        6 => Acls,
     }
 
     /// The changes that programs can tell apart.
@@ -33,7 +36,8 @@ impl Subject {
     pub fn resource(&self) -> Resource<'_> {
         match self {
             Self::Topic { name } | Self::Partition { topic: name, .. } => Resource::topic(name),
-            Self::Cluster | Self::Broker { .. } | Self::More { .. } | Self::Other => {
+            Self::Group { name } => Resource::group(name),
+            Self::Cluster | Self::Broker { .. } | Self::More { .. } | Self::Acls | Self::Other => {
                 Resource::CLUSTER
             }
         }
@@ -45,7 +49,7 @@ impl Subject {
         match self {
             Self::Topic { name } | Self::Partition { topic: name, .. } => name == topic,
             Self::More { .. } | Self::Other => true,
-            Self::Cluster | Self::Broker { .. } => false,
+            Self::Cluster | Self::Broker { .. } | Self::Group { .. } | Self::Acls => false,
         }
     }
 }
@@ -58,19 +62,24 @@ impl fmt::Display for Subject {
             Self::Topic { name } => write!(f, "{name}"),
             Self::Partition { topic, index } => write!(f, "{topic}/{index}"),
             Self::More { count } => write!(f, "{count} more"),
+            Self::Group { name } => write!(f, "group {}", name.escape_debug()),
+            Self::Acls => write!(f, "ACLs"),
             Self::Other => write!(f, "other"),
         }
     }
 }
 
 message! {
-    /// Returns the latest events that match both filters.
+    /// Returns the latest events that match all filters.
     pub struct DescribeEventsRequest, versions 0..=0, flexible 0 {
         /// Only events of this topic, and summaries that may include it.
         topic: Option<String> = None, 0..;
         /// Only events at this time or later, in milliseconds since 1970.
         since_ms: i64 = 0, 0..;
         count_max: i32 = 0, 0..;
+    } tagged {
+        // Only what clients have requested. Of routine operations, only the last one of each series.
+        0 => is_history: bool = false, 0..;
     }
 
     /// The response to [`DescribeEventsRequest`].
@@ -92,5 +101,24 @@ message! {
         transition: Transition = Transition::Other, 0..;
         change: Text = Text::default(), 0..;
         reason: Text = Text::default(), 0..;
+    } tagged {
+        0 => actor: Actor = Actor::default(), 0..;
+        1 => operation: Option<DescribedOperation> = None::<DescribedOperation>, 0..;
+    }
+
+    /// Part of [`DescribedEvent`], for an operation of a kind that can be undone.
+    #[derive(Eq)]
+    pub struct DescribedOperation, versions 0..=0, flexible 0 {
+        id: OperationId = OperationId(0), 0..;
+        state: OperationState = OperationState::Kept, 0..;
+        /// How much longer it can be undone, if the disks have room.
+        remaining_ms: i64 = 0, 0..;
+        /// Whether its user does the same again and again.
+        is_routine: bool = false, 0..;
+        /// Whether an undo brings records back.
+        keeps_records: bool = false, 0..;
+        /// About the size of those records, for one replica.
+        kept_bytes: u64 = 0, 0..;
+        settings: Vec<SettingChange> = Vec::new(), 0..;
     }
 }

@@ -99,6 +99,7 @@ macro_rules! with_apis {
         ManageBackups = 31007, 0..=0, manage_backups::{ManageBackupsRequest, ManageBackupsResponse};
         DescribeTiering = 31008, 0..=0, describe_tiering::{DescribeTieringRequest, DescribeTieringResponse};
         DeleteUnused = 31009, 0..=0, delete_unused::{DeleteUnusedRequest, DeleteUnusedResponse};
+        UndoOperation = 31020, 0..=0, undo_operation::{UndoOperationRequest, UndoOperationResponse};
     }
     brokers {
         AlterPartition = 56, 3..=3, alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
@@ -121,6 +122,7 @@ macro_rules! with_apis {
         FetchCopies = 30011, 0..=0, fetch_copies::{FetchCopiesRequest, FetchCopiesResponse};
         ReportLogs = 30012, 0..=0, report_logs::{ReportLogsRequest, ReportLogsResponse};
         StepDown = 30013, 0..=0, step_down::{StepDownRequest, StepDownResponse};
+        AlterHistory = 30020, 0..=0, alter_history::{AlterHistoryRequest, AlterHistoryResponse};
     }
     }};
 }

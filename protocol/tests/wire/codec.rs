@@ -150,6 +150,12 @@ macro_rules! oracle {
     (clients, DeleteUnusedResponse) => {
         no_oracle
     };
+    (clients, UndoOperationRequest) => {
+        no_oracle
+    };
+    (clients, UndoOperationResponse) => {
+        no_oracle
+    };
     ($section:ident, $message:ident) => {
         recode_by_oracle::<oracle::$message>
     };

@@ -170,6 +170,8 @@ pub struct RoleView {
     pub may_be_replaced: bool,
     /// What the bucket has of the partition. This replica deletes nothing beyond it.
     pub pointer: RemoteLog,
+    /// See [`Assignment::hidden_end`](crate::Assignment::hidden_end).
+    pub hidden_end: Offset,
 }
 
 /// Why a replica leaves this broker.

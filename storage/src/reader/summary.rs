@@ -4,16 +4,42 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
+use varve_protocol::history::RetentionLimits;
 use varve_protocol::records::Batches;
-use varve_protocol::vocabulary::{Offset, TimestampMs};
+use varve_protocol::vocabulary::{Offset, Retention, TimestampMs};
 
 use super::{LogReader, ReadError};
+use crate::config::{CleanupPolicy, LogConfig};
 use crate::disk::Disk;
 use crate::producers::{ProducerStates, marker_in};
+use crate::shard::retention::{RetentionInput, SegmentSummary, choose_retention};
 
 const READ_BYTES_MAX: usize = 1 << 20;
 
 impl<D: Disk> LogReader<D> {
+    /// The end of the segments below `limit` that a retention with these limits would remove.
+    #[must_use]
+    pub fn end_beyond(&self, limits: RetentionLimits, limit: Offset, now: TimestampMs) -> Offset {
+        let segments = self.shared.segments();
+        let summarize = |segment| SegmentSummary::of(segment, Retention::Delete);
+        let summaries: Vec<_> = segments.iter().map(summarize).collect();
+        let config = LogConfig {
+            retention_ms: limits.ms,
+            retention_bytes: limits.bytes,
+            cleanup: CleanupPolicy { delete: true, compact: false },
+            ..LogConfig::default()
+        };
+        let choice = choose_retention(&RetentionInput {
+            segments: &summaries,
+            log_start: self.log_start().0,
+            limit: limit.0,
+            config: &config,
+            now_ms: now.0,
+        });
+        let removed = &summaries[..choice.segments + usize::from(choice.rolls_active)];
+        Offset(removed.last().map_or(0, |segment| segment.next_offset))
+    }
+
     /// The end of the segments that the last retention check has found expired. See
     /// [`Log::set_cleanup`](crate::Log::set_cleanup).
     #[must_use]

@@ -1,7 +1,9 @@
 //! Requests that concern brokers.
 
 use varve_metadata::BrokerIntent;
+use varve_metadata::record::PartitionChangeRecord;
 use varve_metadata::record::{EjectionRecord, MetadataRecord, SessionTimeoutRecord};
+use varve_protocol::history::DropReason;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -91,7 +93,47 @@ impl Change for RemoveBroker {
             planning.reason = format!("broker {} is decommissioned", self.0);
         }
         let planned = plan_remove_broker(planning.image, &voters, self.0);
-        Ok(planned.map(|planned| planning.apply(planned)))
+        Ok(planned.map(|planned| {
+            leave_deleted_topics(planning, self.0);
+            planning.apply(planned);
+        }))
+    }
+}
+
+/// The balancer moves no deleted topic, so a removed broker can have replicas of some. Other brokers
+/// take them over. If it has the last copy of committed records, the topic is dropped.
+fn leave_deleted_topics(planning: &mut Planning<'_>, id: BrokerId) {
+    let image = planning.image.clone();
+    for topic in image.stored_topics() {
+        let Some(deletion) = topic.deleted_by else { continue };
+        let mut held: Vec<_> = topic.topic_id_partitions().zip(&topic.partitions).collect();
+        held.retain(|(_, partition)| partition.replicas.contains(&id));
+        if held.iter().any(|(_, partition)| partition.leader.is_none_or(|leader| leader == id)) {
+            planning.drop_operation(deletion, &DropReason::BrokerRemoved { broker: id });
+            continue;
+        }
+        for (name, partition) in held {
+            let without = |list: &[BrokerId]| {
+                Vec::from_iter(list.iter().copied().filter(|other| *other != id))
+            };
+            let others = image.brokers().filter(|other| {
+                other.intent == BrokerIntent::default() && !partition.replicas.contains(&other.id)
+            });
+            let others: Vec<_> = others.map(|other| other.id).collect();
+            let turn = usize::try_from(name.partition.0).unwrap_or(0) % others.len().max(1);
+            let is_leaving = partition.removing.contains(&id);
+            let mut replicas = without(&partition.replicas);
+            replicas.extend(others.get(turn).filter(|_| !is_leaving));
+            let record = PartitionChangeRecord {
+                replicas: Some(replicas),
+                isr: Some(without(&partition.isr)),
+                elr: Some(without(&partition.elr)),
+                adding: Some(without(&partition.adding)),
+                removing: Some(without(&partition.removing)),
+                ..PartitionChangeRecord::new(name.topic_id, name.partition)
+            };
+            planning.apply(vec![record.into()]);
+        }
     }
 }
 

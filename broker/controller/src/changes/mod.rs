@@ -6,16 +6,19 @@
 mod brokers;
 mod cluster;
 mod configs;
+mod history;
 mod partitions;
 mod placement;
 mod restore;
 mod security;
 mod tiering;
 mod topics;
+mod undo;
 
 pub use brokers::{Fencing, LivenessChange, RegisterBroker, RegisterMember, RemoveBroker};
 pub use cluster::{AllocateProducerIds, EnsureClusterId, FinalizeUpgrade};
 pub use configs::AlterConfigs;
+pub use history::AlterHistory;
 pub use partitions::{AlterPartitions, ElectLeaders, HandOver, Reassign, ReportLogs, Withdraw};
 pub use placement::{ReleasePartitions, SetStopPermit, StartMoves};
 pub use restore::{Restore, RestoreError, check_restore};
@@ -25,3 +28,4 @@ pub use security::{
 };
 pub use tiering::{BeginBackup, CommitRemoteLogs, RequestUploads, SetBucketOwner, SetLostOffsets};
 pub use topics::{CreatePartitions, CreateTopics, CreatedTopic, DeleteTopics};
+pub use undo::{UndoError, UndoOperation};

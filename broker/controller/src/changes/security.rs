@@ -1,6 +1,8 @@
 //! Requests that concern users, roles, ACLs and quotas. The items of a request become visible
 //! together, so replacing ACLs in one request never interrupts access.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use varve_metadata::record::{AclRecord, QuotaRecord, RoleMemberRecord, SecretRecord};
 use varve_metadata::{MetadataImage, User};
 use varve_protocol::acl::{
@@ -8,6 +10,7 @@ use varve_protocol::acl::{
 };
 use varve_protocol::codec::Secret;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::history::{Action, QuotaChange};
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::scram::{Credential, ITERATIONS, ScramMechanism};
@@ -67,9 +70,13 @@ fn plan_each<T, O>(
     items: Vec<T>,
     plan: impl Fn(&mut Planning<'_>, T) -> O,
 ) -> Result<Vec<O>, ChangeError> {
-    check_security_version(planning.image)?;
-    check_item_count(planning.image, items.len())?;
+    check_request(planning.image, items.len())?;
     Ok(items.into_iter().map(|item| plan(planning, item)).collect())
+}
+
+fn check_request(image: &MetadataImage, item_count: usize) -> Result<(), ChangeError> {
+    check_security_version(image)?;
+    check_item_count(image, item_count)
 }
 
 fn require(condition: bool, error: SecurityError) -> Result<(), SecurityError> {
@@ -94,7 +101,18 @@ impl Change for CreateAcls {
     type Outcome = Vec<Result<(), SecurityError>>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        plan_each(planning, self.0, |planning, acl| {
+        check_request(planning.image, self.0.len())?;
+        Ok(self.plan_unlimited(planning))
+    }
+}
+
+impl CreateAcls {
+    pub(super) fn plan_unlimited(
+        self,
+        planning: &mut Planning<'_>,
+    ) -> Vec<Result<(), SecurityError>> {
+        let mut created = Vec::new();
+        let create = |acl: Acl| {
             let invalid = SecurityError::Invalid;
             let is_named = acl.resource_type != ResourceType::Cluster || acl.name == CLUSTER_NAME;
             require(is_named, invalid("the name of the cluster resource must be kafka-cluster"))?;
@@ -105,10 +123,16 @@ impl Change for CreateAcls {
             let acls = &planning.image.security().acls;
             if !acls.contains(&acl) {
                 require(acls.len() < ENTRIES_MAX, SecurityError::TooMany("ACLs"))?;
-                planning.apply(vec![AclRecord { acl, is_present: true }.into()]);
+                planning.apply(vec![AclRecord { acl: acl.clone(), is_present: true }.into()]);
+                created.push(acl);
             }
             Ok(())
-        })
+        };
+        let results = self.0.into_iter().map(create).collect();
+        if !created.is_empty() {
+            planning.record(Action::ChangeAcls { acls: created, are_created: true });
+        }
+        results
     }
 }
 
@@ -124,14 +148,24 @@ impl Change for DeleteAcls {
         if self.0.len() > filters_max {
             return Err(ChangeError::TooManyItems(filters_max));
         }
-        plan_each(planning, self.0, |planning, filter| {
+        check_request(planning.image, self.0.len())?;
+        let mut found = BTreeSet::new();
+        let mut matching = |filter: &AclFilter| {
             let all = planning.image.security().acls.iter();
-            let deleted: Vec<Acl> = all.filter(|acl| filter.matches(acl)).cloned().collect();
-            let records =
-                deleted.iter().rev().cloned().map(|acl| AclRecord { acl, is_present: false });
-            planning.apply(records.map(Into::into).collect());
-            deleted
-        })
+            all.filter(|acl| filter.matches(acl) && found.insert(*acl)).cloned().collect()
+        };
+        let deleted: Vec<Vec<Acl>> = self.0.iter().map(&mut matching).collect();
+        delete_acls(planning, deleted.concat());
+        Ok(deleted)
+    }
+}
+
+/// Deletes ACLs that exist.
+pub(super) fn delete_acls(planning: &mut Planning<'_>, acls: Vec<Acl>) {
+    let records = acls.iter().rev().cloned().map(|acl| AclRecord { acl, is_present: false });
+    planning.apply(records.map(Into::into).collect());
+    if !acls.is_empty() {
+        planning.record(Action::ChangeAcls { acls, are_created: false });
     }
 }
 
@@ -263,7 +297,19 @@ impl Change for AlterQuotas {
     type Outcome = Vec<Result<(), SecurityError>>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        plan_each(planning, self.entities, |planning, (entity, values)| {
+        check_request(planning.image, self.entities.len())?;
+        Ok(self.plan_unlimited(planning))
+    }
+}
+
+impl AlterQuotas {
+    pub(super) fn plan_unlimited(
+        self,
+        planning: &mut Planning<'_>,
+    ) -> Vec<Result<(), SecurityError>> {
+        // The first and the last value of each quota.
+        let mut changed = BTreeMap::new();
+        let alter = |(entity, values): QuotaChanges| {
             let invalid = SecurityError::Invalid;
             let mut names = entity.parts().filter_map(|(_, name)| name);
             let fit = names.all(|name| name.len() <= NAME_BYTES_MAX);
@@ -278,13 +324,25 @@ impl Change for AlterQuotas {
                 let fits = value.is_none() || quotas.len() < ENTRIES_MAX;
                 require(fits, SecurityError::TooMany("quotas"))?;
                 let value = value.unwrap_or(0.0).into();
-                records.push(QuotaRecord { entity: entity.clone(), key, value }.into());
+                records.push(QuotaRecord { entity: entity.clone(), key, value });
             }
-            if !self.validate_only {
-                planning.apply(records);
+            for record in records.into_iter().filter(|_| !self.validate_only) {
+                let key = (record.key, record.entity.clone());
+                let old = planning.image.security().quotas.get(&key).copied().unwrap_or_default();
+                changed.entry(key).or_insert((old, old)).1 = record.value;
+                planning.apply(vec![record.into()]);
             }
             Ok(())
-        })
+        };
+        let results = self.entities.into_iter().map(alter).collect();
+        let changed = changed.into_iter().filter(|(_, (old, new))| old != new);
+        let changes: Vec<_> = changed
+            .map(|((key, entity), (old, new))| QuotaChange { entity, key, old, new })
+            .collect();
+        if !changes.is_empty() {
+            planning.record(Action::ChangeQuotas { changes });
+        }
+        results
     }
 }
 

@@ -51,7 +51,7 @@ impl CommitRemoteLogs {
         fixed: &StaticConfig,
         commit: &RemoteCommit,
     ) -> Result<(RemoteLog, RemoteLog), ErrorCode> {
-        let topic = image.topic_by_id(commit.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
+        let topic = image.stored_topic(commit.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
         let partition =
             topic.partition(commit.partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         let old = partition.remote;

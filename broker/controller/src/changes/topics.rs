@@ -8,8 +8,8 @@ use varve_protocol::vocabulary::TopicId;
 
 use crate::change::{Change, ChangeError, FailedLogs, check_item_count};
 use crate::plan::{
-    NewPartitions, NewTopic, TopicError, TopicSelector, plan_create_partitions, plan_create_topic,
-    plan_delete_topic,
+    NewPartitions, NewTopic, TopicError, TopicSelector, deletable_topic, plan_create_partitions,
+    plan_create_topic,
 };
 use crate::planning::Planning;
 
@@ -74,8 +74,8 @@ impl Change for DeleteTopics {
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         check_item_count(planning.image, self.0.len())?;
         let mut delete = |selector: &TopicSelector| {
-            let (removal, topic) = plan_delete_topic(planning.image, selector)?;
-            planning.apply(removal);
+            let topic = deletable_topic(planning.image, selector)?;
+            planning.delete_topic(&topic);
             Ok(topic)
         };
         Ok(self.0.iter().map(&mut delete).collect())

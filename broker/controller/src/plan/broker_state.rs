@@ -213,7 +213,7 @@ pub fn plan_ejection(
 pub fn leads_nothing_movable(image: &MetadataImage, id: BrokerId) -> bool {
     let broker_states = BrokerStates::of(image);
     let is_ready = |member: &BrokerId| broker_states.get(*member) == BrokerState::Ready;
-    let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
+    let mut partitions = image.stored_topics().flat_map(|topic| &topic.partitions);
     !partitions.any(|partition| {
         let hands_over = partition.is_handover_due && partition.isr.len() > 1;
         partition.leader == Some(id) && (hands_over || partition.isr.iter().any(is_ready))

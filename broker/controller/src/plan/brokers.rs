@@ -40,7 +40,7 @@ pub fn plan_register_broker(
 ) -> Vec<MetadataRecord> {
     let id = registration.id;
     let mut records = vec![register_record(image, registration, false)];
-    for topic in image.topics() {
+    for topic in image.stored_topics() {
         for (index, partition) in (0..).zip(&topic.partitions) {
             if partition.leader == Some(id) {
                 records.push(MetadataRecord::PartitionChange(PartitionChangeRecord {

@@ -6,8 +6,8 @@ use varve_metadata::record::{
 };
 use varve_metadata::topic_config::{
     AlterError, ConfigEdit, ConfigLayers, ConfigMap, ConfigScope, MAINTENANCE, MIN_INSYNC_REPLICAS,
-    REMOTE_ENABLE, REMOTE_URL, StaticConfig, alter_broker_configs, alter_group_configs,
-    alter_topic_configs, broker_config,
+    REMOTE_ENABLE, REMOTE_URL, StaticConfig, UNDO_RETENTION, alter_broker_configs,
+    alter_group_configs, alter_topic_configs, broker_config,
 };
 use varve_metadata::{
     CONSUMER_OFFSETS, InvalidTopicName, MetadataImage, TRANSACTION_STATE, TopicImage,
@@ -38,6 +38,19 @@ pub enum ConfigResource {
     Broker(BrokerId),
     /// The default of all brokers.
     Cluster,
+}
+
+impl ConfigResource {
+    /// Its own values. `None` if it has none.
+    #[must_use]
+    pub fn values<'a>(&self, image: &'a MetadataImage) -> Option<&'a ConfigMap> {
+        match self {
+            Self::Topic(name) => image.topic(name).map(|topic| &topic.configs),
+            Self::Group(name) => Some(image.group_values(name).overrides),
+            Self::Broker(id) => image.broker_configs(*id),
+            Self::Cluster => Some(image.cluster_configs()),
+        }
+    }
 }
 
 /// A request for other configuration values.
@@ -91,7 +104,7 @@ pub enum ConfigError {
     InvalidGroupName,
     #[error(
         "{REMOTE_URL} cannot change while topic {0} is tiered. Keep the bucket at its former place, or turn tiering off for \
-         all topics that are not internal, which deletes uploaded records."
+         all topics that are not internal, which deletes uploaded records. If the topic is deleted, run varve purge --topic {0}."
     )]
     BucketInUse(String),
     #[error(
@@ -280,7 +293,7 @@ pub fn plan_cluster_settings(image: &MetadataImage, fixed: &StaticConfig) -> Vec
 /// Whether one broker must not have its own value. This includes what an acknowledgement means: the
 /// controller relies on it to elect leaders (KIP-966), and any broker can become the controller.
 fn is_same_on_all_brokers(name: &str) -> bool {
-    [MIN_INSYNC_REPLICAS, "min.insync.domains", "write.caching"].contains(&name)
+    [MIN_INSYNC_REPLICAS, UNDO_RETENTION, "min.insync.domains", "write.caching"].contains(&name)
         || broker_config(name).is_some_and(|definition| definition.scope == ConfigScope::Cluster)
 }
 
@@ -304,7 +317,7 @@ fn plan_other_bucket(
         }
         .into(),
     ];
-    for topic in image.topics().filter(|topic| topic.is_tiered()) {
+    for topic in image.stored_topics().filter(|topic| topic.is_tiered()) {
         if !topic.is_internal {
             return Err(ConfigError::BucketInUse(topic.name.to_string()));
         }
@@ -351,7 +364,7 @@ fn check_default_policy(
     if !changes.iter().any(|(name, _)| name == "log.cleanup.policy") {
         return Ok(());
     }
-    let topic = image.topics().find(|topic| {
+    let topic = image.stored_topics().find(|topic| {
         (topic.is_tiered() || may_have_partial_replicas(topic))
             && !topic.configs.contains_key(CLEANUP_POLICY)
     });

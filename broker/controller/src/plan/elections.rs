@@ -77,7 +77,7 @@ pub fn plan_election(
     election: Election,
     name: TopicIdPartition,
 ) -> Result<Vec<MetadataRecord>, ElectionError> {
-    let topic = image.topic_by_id(name.topic_id);
+    let topic = image.stored_topic(name.topic_id);
     let unknown = || ElectionError::UnknownPartition {
         topic: topic.map_or(String::new(), |topic| topic.name.to_string()),
         partition: name.partition.0,
@@ -123,7 +123,7 @@ pub fn plan_reported_election(
     reports: &LogReports,
     name: TopicIdPartition,
 ) -> Option<MetadataRecord> {
-    let (topic, old) = image.topic_by_id(name.topic_id).zip(image.partition(&name))?;
+    let (topic, old) = image.stored_topic(name.topic_id).zip(image.partition(&name))?;
     let planner = PartitionChangePlanner::new(image, fixed);
     let rule = planner.rule(topic);
     let logs = reported_logs(&planner, old, |broker| reports.get(&name, broker, image));
@@ -239,7 +239,7 @@ pub fn plan_preferred_leaders(image: &MetadataImage) -> Vec<MetadataRecord> {
 pub fn unbalanced(image: &MetadataImage, count_max: usize) -> Vec<TopicIdPartition> {
     let broker_states = BrokerStates::of(image);
     let mut found = Vec::new();
-    for topic in image.topics() {
+    for topic in image.stored_topics() {
         for (name, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
             let is_led_by_another = partition.leader.is_some()
                 && partition.leader != partition.replicas.first().copied();

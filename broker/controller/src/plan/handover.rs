@@ -39,7 +39,7 @@ pub fn plan_handover(
     leader: BrokerId,
     Handover { partition: name, partition_epoch }: Handover,
 ) -> Result<Vec<MetadataRecord>, ErrorCode> {
-    let topic = image.topic_by_id(name.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
+    let topic = image.stored_topic(name.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
     let old = topic.partition(name.partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     if partition_epoch != old.partition_epoch {
         return Err(ErrorCode::InvalidUpdateVersion);

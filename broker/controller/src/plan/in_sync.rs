@@ -50,7 +50,7 @@ pub fn plan_alter_partition(
     request: &IsrChange,
 ) -> Result<(Vec<MetadataRecord>, AlteredPartition), ErrorCode> {
     let TopicIdPartition { topic_id, partition: index } = request.partition;
-    let topic = image.topic_by_id(topic_id).ok_or(ErrorCode::UnknownTopicId)?;
+    let topic = image.stored_topic(topic_id).ok_or(ErrorCode::UnknownTopicId)?;
     let old = topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     if request.leader_epoch > old.leader_epoch || request.partition_epoch > old.partition_epoch {
         return Err(ErrorCode::NotController);
@@ -109,7 +109,7 @@ pub fn plan_withdrawal(
     broker: BrokerId,
     request: PartitionVersion,
 ) -> Result<Vec<MetadataRecord>, ErrorCode> {
-    let topic = image.topic_by_id(request.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
+    let topic = image.stored_topic(request.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
     let old = topic.partition(request.partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     if request.leader_epoch > old.leader_epoch || request.partition_epoch > old.partition_epoch {
         return Err(ErrorCode::NotController);

@@ -103,7 +103,7 @@ fn holders_of(survivors: &[Survivor]) -> Holders {
 /// A topic that is still tiered keeps its pointers. Without them, its objects would become garbage.
 fn plan_pointers(image: &MetadataImage, label: &Label) -> Vec<MetadataRecord> {
     let is_tiered = label.configs.get(REMOTE_ENABLE).is_some_and(|value| value == "true");
-    let topic = image.topic_by_id(label.topic_id).filter(|_| is_tiered);
+    let topic = image.stored_topic(label.topic_id).filter(|_| is_tiered);
     let partitions =
         topic.into_iter().flat_map(|topic| (0..label.partition_count).zip(&topic.partitions));
     let record = |(index, partition): (i32, &PartitionImage)| {

@@ -49,8 +49,9 @@ pub use producer_ids::{PRODUCER_ID_BLOCK_SIZE, ProducerIdBlock, plan_producer_id
 pub use reassign::{Reassignment, ReassignmentError, plan_move, plan_reassignment};
 pub use recovery::{Loss, RecoveredPartition, RecoveryPlan, plan_recovery};
 pub use survivor::{Label, SurvivingLog, Survivor};
+pub(crate) use topics::check_new_name;
 pub use topics::{
-    NewTopic, PlannedTopic, ReplicaAssignment, TopicSelector, plan_create_topic, plan_delete_topic,
+    NewTopic, PlannedTopic, ReplicaAssignment, TopicSelector, deletable_topic, plan_create_topic,
 };
 pub use upgrade::{UpgradeError, plan_upgrade};
 

@@ -214,7 +214,7 @@ pub(super) fn for_each_partition(
     planner: &PartitionChangePlanner<'_>,
     mut visit: impl FnMut(TopicIdPartition, &PartitionImage, TopicRule),
 ) {
-    for topic in image.topics() {
+    for topic in image.stored_topics() {
         let rule = planner.rule(topic);
         for (index, partition) in (0..).map(PartitionIndex).zip(&topic.partitions) {
             visit(TopicIdPartition { topic_id: topic.id, partition: index }, partition, rule);

@@ -170,7 +170,7 @@ pub fn plan_move<'a>(
 ) -> Vec<MetadataRecord> {
     let planner = PartitionChangePlanner::new(image, fixed);
     let plan = |(name, target): (TopicIdPartition, &[BrokerId])| {
-        let (topic, old) = image.topic_by_id(name.topic_id).zip(image.partition(&name))?;
+        let (topic, old) = image.stored_topic(name.topic_id).zip(image.partition(&name))?;
         let rule = planner.rule(topic);
         let mut next = old.clone();
         begin(&mut next, target);

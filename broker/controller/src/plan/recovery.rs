@@ -79,8 +79,10 @@ pub fn plan_recovery(mut image: MetadataImage, index: u64, survivors: &[Survivor
     // Otherwise a survivor may have seen elections that the metadata lacks.
     let is_current = survivors.iter().all(|survivor| survivor.is_intact);
     let mut logs = logs_by_partition(survivors);
+    let mut topics: Vec<_> = fenced.stored_topics().collect();
+    topics.sort_by_key(|topic| &topic.name);
     let mut partitions = Vec::with_capacity(image.partition_count());
-    for topic in fenced.topics_by_name() {
+    for topic in topics {
         // Records that were only in the page cache may be gone on every replica.
         let is_certain = is_current && !planner.rule(topic).is_cached;
         let least = if is_certain { Loss::Nothing } else { Loss::End };
@@ -115,7 +117,7 @@ pub fn plan_recovery(mut image: MetadataImage, index: u64, survivors: &[Survivor
         }
     }
     let unknown_logs = logs.values().map(Vec::len).sum();
-    let was_tiered = image.topics().any(|topic| topic.is_tiered());
+    let was_tiered = image.stored_topics().any(|topic| topic.is_tiered());
     RecoveryPlan { image: apply(records), lost_brokers, partitions, unknown_logs, was_tiered }
 }
 

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use varve_metadata::record::{
-    ConfigRecord, ConfigTarget, MetadataRecord, RemoveTopicRecord, TopicRecord,
-};
+use varve_metadata::record::{ConfigRecord, ConfigTarget, MetadataRecord, TopicRecord};
 use varve_metadata::topic_config::{AlterError, ConfigEdit, ConfigMap, alter_topic_configs};
 use varve_metadata::{
     BrokerIntent, CLUSTER_METADATA, MetadataImage, TopicImage, check_topic_name, is_internal_topic,
@@ -121,15 +119,14 @@ pub fn plan_create_topic(
     Ok(PlannedTopic { records, id, partition_count, replication_factor, configs })
 }
 
-/// Plans the end of a topic. Returns its last state.
+/// Finds a topic that a client may delete.
 ///
 /// # Errors
-/// [`TopicError::UnknownTopic`] or [`TopicError::UnknownTopicId`]; [`TopicError::Internal`] for
-/// what the broker keeps for itself, with which all committed offsets would go.
-pub fn plan_delete_topic(
+/// [`TopicError`] if it does not exist, or is internal or protected.
+pub fn deletable_topic(
     image: &MetadataImage,
     selector: &TopicSelector,
-) -> Result<(Vec<MetadataRecord>, Arc<TopicImage>), TopicError> {
+) -> Result<Arc<TopicImage>, TopicError> {
     let topic = match selector {
         TopicSelector::Name(name) => image.topic(name).ok_or(TopicError::UnknownTopic)?,
         TopicSelector::Id(id) => image.topic_by_id(*id).ok_or(TopicError::UnknownTopicId)?,
@@ -140,7 +137,7 @@ pub fn plan_delete_topic(
     if topic.is_protected() {
         return Err(TopicError::Protected(topic.name.to_string()));
     }
-    Ok((vec![RemoveTopicRecord { id: topic.id }.into()], topic.clone()))
+    Ok(Arc::clone(topic))
 }
 
 /// Rejects more partitions than a request, a topic or the cluster may have.
@@ -189,6 +186,14 @@ pub(super) fn check_assignment(
         Some(expected) => Err(TopicError::AssignmentUneven { found, expected }),
         None => Ok(brokers.iter().copied().map(BrokerId).collect()),
     }
+}
+
+/// Checks a name for a topic that clients have created.
+pub(crate) fn check_new_name(image: &MetadataImage, name: &str) -> Result<(), TopicError> {
+    if is_internal_topic(name) {
+        return Err(TopicError::Prohibited(name.to_owned()));
+    }
+    check_name(image, name)
 }
 
 fn check_name(image: &MetadataImage, name: &str) -> Result<(), TopicError> {

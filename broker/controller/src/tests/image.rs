@@ -9,7 +9,7 @@ use varve_protocol::vocabulary::{BrokerId, TopicId};
 
 use super::{apply, image_with, registration};
 use crate::plan::{
-    PlanSettings, plan_config_change, plan_create_partitions, plan_create_topic, plan_delete_topic,
+    PlanSettings, deletable_topic, plan_config_change, plan_create_partitions, plan_create_topic,
     plan_producer_ids, plan_register_broker,
 };
 use crate::{ConfigChange, ConfigEdits, ConfigResource, NewPartitions, NewTopic, TopicSelector};
@@ -67,8 +67,8 @@ fn plan(image: &MetadataImage, operation: &Operation, id: u128) -> Vec<MetadataR
                 .map(|planned| planned.records)
                 .unwrap_or_default()
         }
-        Operation::Delete(topic) => plan_delete_topic(image, &TopicSelector::Name(name(topic)))
-            .map(|(records, _)| records)
+        Operation::Delete(topic) => deletable_topic(image, &TopicSelector::Name(name(topic)))
+            .map(|topic| vec![varve_metadata::record::RemoveTopicRecord { id: topic.id }.into()])
             .unwrap_or_default(),
         Operation::Extend(topic, count) => {
             let operation =

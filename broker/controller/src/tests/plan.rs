@@ -9,7 +9,7 @@ use varve_protocol::vocabulary::{BrokerId, PartitionIndex, ProducerId, TopicId};
 
 use super::{apply, image_with, registration};
 use crate::plan::{
-    PlanSettings, plan_config_change, plan_create_partitions, plan_create_topic, plan_delete_topic,
+    PlanSettings, deletable_topic, plan_config_change, plan_create_partitions, plan_create_topic,
     plan_producer_ids, plan_register_broker,
 };
 use crate::{
@@ -307,7 +307,7 @@ fn partitions_are_added_behind_the_existing_ones() {
 #[test]
 fn topics_are_deleted_by_name_or_id() {
     let image = image_with(1, &[("a", 1), ("b", 1)]);
-    let delete = |selector| plan_delete_topic(&image, &selector).map(|(_, topic)| topic.id);
+    let delete = |selector| deletable_topic(&image, &selector).map(|topic| topic.id);
     assert_eq!(delete(TopicSelector::Name("a".to_owned())), Ok(TopicId(1)));
     assert_eq!(delete(TopicSelector::Id(TopicId(2))), Ok(TopicId(2)));
     let unknown = delete(TopicSelector::Name("c".to_owned()));
@@ -463,7 +463,8 @@ fn the_size_of_all_settings_is_limited() {
     assert_eq!(add(&image), Err(ErrorCode::PolicyViolation));
     let mut shortened = image.clone();
     apply(&mut shortened, &set(&image, topic.clone(), KEY, "0:1").unwrap());
-    let (deletion, _) = plan_delete_topic(&image, &TopicSelector::Name("t1".into())).unwrap();
+    let deletion =
+        [varve_metadata::record::RemoveTopicRecord { id: image.topic_id("t1").unwrap() }.into()];
     apply(&mut image, &deletion);
     assert!(add(&shortened).is_ok());
     assert!(add(&image).is_ok());

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
+use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
 
 /// A transactional ID, as the client sent it.
 pub type TransactionalId = Arc<str>;
@@ -35,4 +35,6 @@ pub struct MarkerWork {
     /// Names the transaction, if the epoch does not.
     pub number: Option<NonZeroU64>,
     pub partitions: Vec<(String, i32)>,
+    /// When the transaction has begun, if that is known.
+    pub started_at: Option<TimestampMs>,
 }

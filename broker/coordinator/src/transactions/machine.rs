@@ -319,6 +319,7 @@ impl TransactionMachine {
                 transaction_version: next.transaction_version,
                 number: next.marker_number(),
                 partitions: next.partition_names(),
+                started_at: next.started_at,
             };
             self.effects.push_back(Effect::Event(TransactionEvent::WriteMarkers(work)));
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use varve_protocol::codec::{NEVER, message};
+use varve_protocol::history::Actor;
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, TimestampMs};
 
@@ -100,17 +101,18 @@ impl RecordKind for ProducerIdBlockRecord {
 }
 
 message! {
-    /// When and why the controller planned the other records of an entry. It changes nothing.
+    /// When, why and for whom the controller planned the other records of an entry. It changes nothing.
     #[derive(Eq)]
-    pub struct CauseRecord, versions 0..=0, flexible NEVER {
+    pub struct CauseRecord, versions 0..=1, flexible NEVER {
         time: TimestampMs = TimestampMs(0), 0..;
         reason: String = String::new(), 0..;
+        actor: Actor = Actor::default(), 1..;
     }
 }
 
 impl RecordKind for CauseRecord {
     const KIND: i16 = 14;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST, ClusterVersion::UNDO];
 
     fn apply(&self, _: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         Ok(())

@@ -7,6 +7,7 @@
 mod brokers;
 mod cluster;
 mod configs;
+mod history;
 mod kind;
 mod partitions;
 mod security;
@@ -22,6 +23,10 @@ pub use cluster::{
     LostDirectoriesRecord, ProducerIdBlockRecord, SessionTimeoutRecord,
 };
 pub use configs::{ConfigRecord, ConfigTarget, GroupConfigRecord};
+pub use history::{
+    FormerRetentionRecord, HideTopicRecord, HistoryRecord, ReleaseRecord, RestoreTopicRecord,
+    TrimRecord,
+};
 pub use partitions::{PartitionChangeRecord, PartitionRecord};
 pub use security::{AclRecord, QuotaRecord, RoleMemberRecord, SecretRecord};
 pub use tiering::RemoteLogRecord;
@@ -31,6 +36,7 @@ pub use topics::{RemoveTopicRecord, TopicRecord, TopicsCreatedRecord};
 
 use bytes::Bytes;
 use varve_protocol::codec::{DecodeError, EncodeError, Message, NEVER, Reader, Writer, message};
+use varve_protocol::history::AdminOperation;
 use varve_protocol::release::ClusterVersion;
 
 use self::kind::RecordKind;
@@ -126,7 +132,7 @@ records! {
         Partition(PartitionRecord),
         /// An existing partition has changed.
         PartitionChange(PartitionChangeRecord),
-        /// A topic was deleted, with its partitions and its configuration.
+        /// A topic is gone for good, with its partitions and its configuration.
         RemoveTopic(RemoveTopicRecord),
         /// One configuration value, or its removal.
         Config(ConfigRecord),
@@ -146,6 +152,13 @@ records! {
         RemoteLog(RemoteLogRecord),
         Bucket(BucketRecord),
         SessionTimeout(SessionTimeoutRecord),
+        Operation(AdminOperation),
+        HideTopic(HideTopicRecord),
+        RestoreTopic(RestoreTopicRecord),
+        Trim(TrimRecord),
+        FormerRetention(FormerRetentionRecord),
+        Release(ReleaseRecord),
+        History(HistoryRecord),
     }
 }
 

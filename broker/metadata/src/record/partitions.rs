@@ -69,6 +69,7 @@ impl RecordKind for PartitionRecord {
             chosen_replicas: self.chosen_replicas.clone(),
             is_handover_due: self.is_handover_due,
             remote: Default::default(),
+            trims: Vec::new(),
         });
         image.partition_count += 1;
         delta.partitions_created.insert(name);
@@ -149,9 +150,7 @@ impl RecordKind for PartitionChangeRecord {
         partition.is_pinned = self.is_pinned.unwrap_or(partition.is_pinned);
         partition.is_handover_due = self.is_handover_due.unwrap_or(partition.is_handover_due);
         partition.partition_epoch = partition.partition_epoch.saturating_add(1);
-        if !delta.partitions_created.contains(&name) {
-            delta.partitions_changed.insert(name);
-        }
+        delta.on_partition_changed(name);
         Ok(())
     }
 }

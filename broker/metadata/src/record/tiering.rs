@@ -30,9 +30,7 @@ impl RecordKind for RemoteLogRecord {
         let index = usize::try_from(self.partition.0).ok();
         let partition = index.and_then(|index| topic.partitions.get_mut(index));
         partition.ok_or(ApplyError::UnknownPartition(name))?.remote = self.log;
-        if !delta.partitions_created.contains(&name) {
-            delta.partitions_changed.insert(name);
-        }
+        delta.on_partition_changed(name);
         Ok(())
     }
 }

@@ -1,5 +1,7 @@
 //! Records about topics.
 
+use std::sync::Arc;
+
 use varve_protocol::codec::{NEVER, message};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::TopicId;
@@ -34,7 +36,7 @@ impl RecordKind for TopicRecord {
 }
 
 message! {
-    /// A topic was deleted, with its partitions and its configuration.
+    /// A topic is gone for good, with its partitions and its configuration.
     #[derive(Copy, Eq)]
     pub struct RemoveTopicRecord, versions 0..=0, flexible NEVER {
         id: TopicId = TopicId::ZERO, 0..;
@@ -54,9 +56,10 @@ impl RecordKind for RemoveTopicRecord {
             delta.partitions_changed.remove(&partition);
         }
         delta.topic_configs_changed.remove(&topic_id);
-        if !delta.topics_created.remove(&topic_id) {
-            delta.topics_removed.push(topic);
+        if topic.deleted_by.is_none() {
+            delta.on_topic_removed(Arc::clone(&topic));
         }
+        delta.topics_dropped.push(topic);
         Ok(())
     }
 }

@@ -168,7 +168,7 @@ fn the_bytes_of_each_record_stay_what_they_are() {
         "000d 0000 00000001 0000000000000002 01 03",
     );
     check(
-        CauseRecord { time: TimestampMs(9), reason: "r".to_owned() },
+        CauseRecord { actor: Default::default(), time: TimestampMs(9), reason: "r".to_owned() },
         "000e 0000 0000000000000009 0001 72",
     );
     check(ClusterVersionRecord { version: ClusterVersion(5) }, "000f 0000 0005");

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use varve_protocol::history::RetentionLimits;
 use varve_protocol::records::Compression;
 use varve_protocol::vocabulary::Tiering;
 use varve_storage::{CleanupPolicy, LogConfig, TimestampType};
@@ -104,6 +105,13 @@ impl ConfigLayers<'_> {
 }
 
 impl TopicValues<'_> {
+    /// What retention keeps of each partition, in both tiers together.
+    #[must_use]
+    pub fn retention_limits(&self) -> RetentionLimits {
+        let limit = |name| if self.has_policy("delete") { self.integer(name).max(-1) } else { -1 };
+        RetentionLimits { ms: limit("retention.ms"), bytes: limit("retention.bytes") }
+    }
+
     /// How the partitions of the topic use the bucket.
     #[must_use]
     pub fn tiering(&self) -> Tiering {

@@ -49,7 +49,7 @@ pub use offset_reset::OffsetReset;
 pub use static_config::StaticConfig;
 pub use topic::{
     DELETION_PROTECTION, INTERNAL_SEGMENT_BYTES, READ_ONLY, REMOTE_COPY_DISABLE, REMOTE_ENABLE,
-    REMOTE_SKIP_DAMAGED, TOPIC_CONFIGS, topic_config,
+    REMOTE_SKIP_DAMAGED, TOPIC_CONFIGS, UNDO_RETENTION, topic_config,
 };
 pub use topic_values::TopicValues;
 pub use value::{ConfigValue, InvalidValue, is_bucket_url};

@@ -27,6 +27,8 @@ pub const REMOTE_ENABLE: &str = "remote.storage.enable";
 pub const REMOTE_COPY_DISABLE: &str = "remote.log.copy.disable";
 /// Whether uploads and loads give up corrupt or missing data.
 pub const REMOTE_SKIP_DAMAGED: &str = "remote.skip.damaged.enable";
+/// How long an operation can be undone.
+pub const UNDO_RETENTION: &str = "undo.retention.ms";
 
 const ALWAYS_SYNCED: Support =
     Support::Ignored("every group commit is synced unless write.caching is set");
@@ -475,6 +477,14 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         "Allows a replica outside the ISR to become the leader when no in-sync replica is \
          available. The partition is available again at once, but records that this replica does \
          not have are lost.",
+    ),
+    long(
+        UNDO_RETENTION,
+        "86400000",
+        0,
+        Some(UNDO_RETENTION),
+        "Only in varve: how long a deletion, a trim or a change of settings can be undone, in \
+         milliseconds. Until then, the disks keep the removed records if they have room. 0 keeps nothing.",
     ),
     boolean(
         "write.caching",

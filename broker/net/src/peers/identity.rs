@@ -73,7 +73,7 @@ impl Lane {
     #[must_use]
     pub fn of(api: ApiKey) -> Lane {
         match api {
-            ApiKey::Forward | ApiKey::CommitRemoteLogs => Lane::Forward,
+            ApiKey::Forward | ApiKey::CommitRemoteLogs | ApiKey::AlterHistory => Lane::Forward,
             ApiKey::AddPartitionsToTxn => Lane::Transactions,
             ApiKey::WriteTxnMarkers => Lane::Markers,
             ApiKey::Ping => Lane::Pings,

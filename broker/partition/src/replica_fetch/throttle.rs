@@ -183,7 +183,7 @@ impl FetchLimits {
     }
 
     fn rates(&self, tp: &TopicIdPartition) -> Rates {
-        let topic = self.image.topic_by_id(tp.topic_id);
+        let topic = self.image.stored_topic(tp.topic_id);
         let partition = topic.and_then(|topic| topic.partition(tp.partition));
         let behind = partition.filter(|partition| !partition.isr.contains(&self.follower));
         let Some((topic, partition)) = topic.zip(behind) else { return Rates::default() };

@@ -82,6 +82,8 @@ pub enum Command<A> {
     Copies { partition: TopicIdPartition, request: CopyRequest, copies: Option<Copies> },
     /// Returns the state of a log's idempotent producers.
     DescribeProducers { partition: TopicIdPartition, response: A },
+    /// Returns the first offset that the log cannot read.
+    FindUnreadable { partition: TopicIdPartition, response: A },
     /// Applies the roles that the metadata assigns to partitions. A role that is older than the
     /// current one changes nothing.
     SetRoles { roles: Vec<PartitionRole>, response: A },
@@ -126,6 +128,7 @@ pub enum Outcome {
     RecordsDeleted(Result<Offset, DeleteRecordsError>),
     /// `None` if the log does not exist.
     Producers(Option<Vec<ProducerSummary>>),
+    Unreadable(Option<Offset>),
     /// Every follower of every partition that this broker leads.
     Followers(Vec<FollowerLag>),
     /// Where to fetch next, for each append, in the order of the appends.
@@ -138,6 +141,7 @@ typed_responses!(Outcome {
     LogsChanged => Vec<Result<(), LogSetError>>,
     RecordsDeleted => Result<Offset, DeleteRecordsError>,
     Producers => Option<Vec<ProducerSummary>>,
+    Unreadable => Option<Offset>,
     Followers => Vec<FollowerLag>,
     ReplicaAppended => Vec<Result<FollowerPosition, ReplicateError>>,
     BucketResponseApplied => Result<(), ReplicateError>,

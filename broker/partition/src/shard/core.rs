@@ -213,6 +213,11 @@ impl<D: Disk, A> ShardCore<D, A> {
                 let producers = self.logs.log(&partition).map(varve_storage::Log::producers);
                 self.respond(response, Outcome::Producers(producers));
             }
+            Command::FindUnreadable { partition, response } => {
+                let log = self.logs.log(&partition);
+                let first = log.and_then(|log| log.first_unreadable(log.log_start()));
+                self.respond(response, Outcome::Unreadable(first));
+            }
             Command::SetRoles { roles, response } => {
                 let results = roles.into_iter().map(|role| self.set_role(role)).collect();
                 self.respond(response, Outcome::LogsChanged(results));

@@ -186,14 +186,22 @@ impl PartitionHandle {
     #[must_use]
     pub fn last_stable_offset(&self) -> Offset {
         // Retention also deletes records of open transactions.
-        Offset(self.shared.last_stable.load(Ordering::SeqCst)).max(self.log_start())
+        let stable = Offset(self.shared.last_stable.load(Ordering::SeqCst)).max(self.log_start());
+        stable.max(self.hidden_end().min(self.high_watermark()))
     }
 
     /// The first offset that can be read, from any tier.
     #[must_use]
     pub fn first_offset(&self) -> Offset {
         let local_start = self.log_start();
-        self.shared.role.load().pointer.served().first_offset(local_start)
+        let role = self.shared.role.load();
+        role.pointer.served().first_offset(local_start).max(role.hidden_end)
+    }
+
+    /// Clients cannot read below this offset, although a tier may keep those records for an undo.
+    #[must_use]
+    pub fn hidden_end(&self) -> Offset {
+        self.shared.role.load().hidden_end
     }
 
     /// The part of the partition that is read from the bucket.
@@ -306,6 +314,14 @@ impl PartitionHandle {
             return Some(known);
         }
         Some(self.metrics(metrics, &topic()?))
+    }
+
+    /// The first offset that the log is known to be unable to read.
+    pub async fn first_unreadable(&self) -> Option<Offset> {
+        let (response, responded) = PendingResponse::channel();
+        let command = Command::FindUnreadable { partition: self.shared.partition, response };
+        self.shared.queue.send(Message::Command(command)).await.ok()?;
+        responded.receive().await.flatten()
     }
 
     /// Returns the state of the log's idempotent producers. `None` if the log was deleted, or if

@@ -89,6 +89,17 @@ impl TopicRegistry {
         self.topics.write().remove(name);
     }
 
+    /// The series of a topic, if it has any.
+    #[must_use]
+    pub fn find(&self, name: &str) -> Option<Arc<TopicMetrics>> {
+        self.topics.read().get(name).cloned()
+    }
+
+    /// Exports the series of a deleted topic again. Its partitions still count in them.
+    pub fn restore(&self, name: &str, series: Arc<TopicMetrics>) {
+        self.topics.write().insert(name.to_owned(), series);
+    }
+
     /// Removes the metrics of all topics for which `exists` returns false.
     pub fn retain(&self, exists: impl Fn(&str) -> bool) {
         self.topics.write().retain(|name, _| exists(name));

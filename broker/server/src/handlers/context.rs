@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use varve_coordinator::groups::ConnectionId;
 use varve_coordinator::transactions::ConnectionOrder;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::history::Actor;
 use varve_protocol::quota::QuotaKey;
 use varve_runtime::clock;
 use varve_runtime::memory::{Memory, RequestCharge, ResponseReservation, Share};
@@ -16,10 +17,13 @@ use varve_runtime::memory::{Memory, RequestCharge, ResponseReservation, Share};
 use super::quota_wait::QUOTA_CREDIT;
 use crate::broker::Broker;
 use crate::connections::ClientConnection;
+use crate::metadata_log::MetadataHandle;
 use crate::security::{CONSOLE_LISTENER, Denial, Gate, SHORT_THROTTLE_MAX};
 
 /// How often a long poll that holds memory checks whether other requests need it.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The history has only this much of a longer name.
+const PRINCIPAL_BYTES_MAX: usize = 256;
 
 /// The client and the version of a request, and its measurements.
 #[derive(Debug)]
@@ -82,6 +86,21 @@ impl RequestContext {
 
     pub(crate) fn connection_order(&self) -> Option<ConnectionOrder> {
         self.connection.as_deref().map(ClientConnection::order)
+    }
+
+    /// The client, as the history names it.
+    pub(crate) fn actor(&self) -> Actor {
+        let caller = &self.gate.caller;
+        let principal = caller.principal.as_str();
+        Actor {
+            principal: principal[..principal.floor_char_boundary(PRINCIPAL_BYTES_MAX)].to_owned(),
+            address: caller.host.to_string(),
+        }
+    }
+
+    /// The metadata, for changes that this client requests.
+    pub(crate) fn metadata(&self, broker: &Broker) -> MetadataHandle {
+        broker.metadata.acting_for(self.actor())
     }
 
     /// The client's address, in Kafka's spelling.

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use varve_budget::Owner;
 use varve_config::KafkaListenerConfig;
-use varve_controller::check_security_version;
 use varve_net::listener::{
     FrameStart, Handled, Peer, PeerCertificate, Response, ResponseFuture, Service, SessionEnd,
 };
@@ -273,8 +272,8 @@ impl Dispatcher {
         match route.handled_by {
             HandledBy::AnyBroker => false,
             HandledBy::Controller => !metadata.is_controller(),
-            HandledBy::ControllerWithSecurity => {
-                !metadata.is_controller() && check_security_version(&metadata.load()).is_ok()
+            HandledBy::ControllerFrom(version) => {
+                !metadata.is_controller() && metadata.load().cluster_version() >= version
             }
             HandledBy::ControllerIfKnown => {
                 !metadata.is_controller() && metadata.controller().is_some()

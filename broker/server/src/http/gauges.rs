@@ -155,7 +155,7 @@ pub fn write_cluster(overview: &ClusterOverview, out: &mut Exposition) {
 }
 
 /// Writes the size and the free space of the data directory's file system, as last measured.
-pub fn write_disk(data_dir: &Path, disk: DiskState, out: &mut Exposition) {
+pub fn write_disk(data_dir: &Path, disk: DiskState, kept_bytes: u64, out: &mut Exposition) {
     let dir = data_dir.display().to_string();
     let labels = [("dir", dir.as_str())];
     let alert = "0 if there is enough space, 1 if it is low, 2 while the broker rejects records.";
@@ -174,6 +174,11 @@ pub fn write_disk(data_dir: &Path, disk: DiskState, out: &mut Exposition) {
             "varve_disk_total_bytes",
             "Size of the file system with the data directory.",
             disk.total_bytes,
+        ),
+        (
+            "varve_disk_kept_bytes",
+            "Records that are kept only for an undo. They go before the space is low.",
+            kept_bytes,
         ),
         ("varve_disk_space_alert", alert, level),
         (

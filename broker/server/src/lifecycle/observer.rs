@@ -178,7 +178,8 @@ impl MonitoredBroker for BrokerMonitor {
             if let Some(overview) = self.overview() {
                 http::write_cluster(&overview, out);
             }
-            http::write_disk(&broker.config.data_dir, self.vitals.disk(), out);
+            let kept = crate::undo::kept_bytes(&broker.metadata.image(), &broker.partitions);
+            http::write_disk(&broker.config.data_dir, self.vitals.disk(), kept.values().sum(), out);
         }
     }
 }

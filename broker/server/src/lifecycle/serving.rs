@@ -62,6 +62,7 @@ impl Serving {
         let watched = monitor_disk_space(Arc::clone(&self.broker), disk, stopped.clone());
         self.tasks.spawn_critical("space watch", watched);
         self.tasks.spawn("scrubber", scrub(Arc::clone(&self.broker), stopped.clone()));
+        self.tasks.spawn_critical("undo", crate::undo::run(Arc::clone(&self.broker)));
         self.tasks.spawn_critical("tiering", crate::tiering::run(Arc::clone(&self.broker)));
         self.tasks.spawn("labels", keep_labels(Arc::clone(&self.broker)));
         self.tasks.spawn("activity", record_activity(Arc::clone(&self.broker)));

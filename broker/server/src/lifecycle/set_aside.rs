@@ -91,7 +91,7 @@ impl SetAsideMonitor {
 
 /// Whether the item may be the last copy of tiered records. Only local retention removes such an item.
 fn waits_for_bucket(item: &SetAsideItem, image: &MetadataImage) -> bool {
-    let topic = item.partition().and_then(|partition| image.topic_by_id(partition.topic_id));
+    let topic = item.partition().and_then(|partition| image.stored_topic(partition.topic_id));
     item.reason == SetAsideReason::Uploaded && topic.is_some_and(|topic| topic.is_tiered())
 }
 

@@ -85,9 +85,12 @@ pub(super) async fn monitor_disk_space(
 }
 
 /// Space is low while less than 5 % of the disk, or less than twice the minimum, is free.
+pub(crate) fn low_space_bytes(space: DiskSpace, free_bytes_min: u64) -> u64 {
+    (space.total_bytes / 20).max(free_bytes_min.saturating_mul(2))
+}
+
 fn space_level(space: DiskSpace, free_bytes_min: u64, rejects: bool) -> SpaceLevel {
-    let DiskSpace { free_bytes, total_bytes } = space;
-    let is_low = free_bytes < (total_bytes / 20).max(free_bytes_min.saturating_mul(2));
+    let is_low = space.free_bytes < low_space_bytes(space, free_bytes_min);
     match (rejects, is_low) {
         (true, _) => SpaceLevel::Full,
         (false, true) => SpaceLevel::Low,

@@ -33,8 +33,8 @@ use varve_protocol::messages::{
     QuorumMessagesRequest, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaProgressRequest,
 };
 use varve_protocol::messages::{
-    CommitRemoteLogsRequest, FetchCopiesRequest, FetchCopiesResponse, ReportLogsRequest,
-    StepDownRequest, StepDownResponse,
+    AlterHistoryRequest, CommitRemoteLogsRequest, FetchCopiesRequest, FetchCopiesResponse,
+    ReportLogsRequest, StepDownRequest, StepDownResponse,
 };
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition,
@@ -203,6 +203,7 @@ impl InternalService {
             ApiKey::BrokerRegistration => self.on_registration(peer, incoming),
             ApiKey::BrokerHeartbeat => self.on_heartbeat(peer, incoming),
             ApiKey::AlterPartition => self.on_alter_partition(peer, incoming),
+            ApiKey::AlterHistory => self.on_alter_history(peer, incoming),
             ApiKey::CommitRemoteLogs => self.on_commit_remote_logs(peer, incoming),
             ApiKey::AddPartitionsToTxn
             | ApiKey::WriteTxnMarkers
@@ -569,6 +570,20 @@ impl InternalService {
         Ok(later(async move {
             let response = crate::tiering::decide_commits(&metadata, peer.broker, request).await;
             respond::<CommitRemoteLogsRequest>(header, &response)
+        }))
+    }
+
+    fn on_alter_history(
+        &self,
+        peer: PeerIdentity,
+        incoming: IncomingRequest,
+    ) -> Result<Handled, String> {
+        let header = incoming.header;
+        let request: AlterHistoryRequest = incoming.decode()?;
+        let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
+        Ok(later(async move {
+            let response = crate::undo::decide_edit(&metadata, peer.broker, request.edit).await;
+            respond::<AlterHistoryRequest>(header, &response)
         }))
     }
 

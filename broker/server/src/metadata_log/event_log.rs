@@ -2,20 +2,36 @@
 //! from the entries after the last snapshot.
 
 use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use varve_metadata::events::Event;
 
+use crate::security::Audit;
+
 /// Older events are only in the log of the broker that was the controller then.
 const EVENTS_MAX: usize = 10_000;
 
-/// The lock guards the list; it is held while events are added or copied.
 #[derive(Debug, Default)]
-pub(crate) struct EventLog(Mutex<VecDeque<Event>>);
+pub(crate) struct EventLog {
+    /// Held while events are added or copied.
+    events: Mutex<VecDeque<Event>>,
+    audit: OnceLock<Arc<Audit>>,
+}
 
 impl EventLog {
+    /// From now on, the audit log gets the changes that this broker makes for clients.
+    pub(crate) fn attach(&self, audit: &Arc<Audit>) {
+        self.audit.get_or_init(|| Arc::clone(audit));
+    }
+
+    /// On the controller: an event is committed.
+    pub(super) fn audit(&self, event: &Event) {
+        self.audit.get().inspect(|audit| audit.on_committed(event));
+    }
+
     pub(super) fn push(&self, event: Event) {
-        let mut events = self.0.lock();
+        let mut events = self.events.lock();
         if events.len() == EVENTS_MAX {
             events.pop_front();
         }
@@ -23,7 +39,7 @@ impl EventLog {
     }
 
     pub(super) fn clear(&self) {
-        self.0.lock().clear();
+        self.events.lock().clear();
     }
 
     /// The latest events that are wanted, oldest first.
@@ -32,7 +48,7 @@ impl EventLog {
         count_max: usize,
         is_wanted: impl Fn(&Event) -> bool,
     ) -> Vec<Event> {
-        let events = self.0.lock();
+        let events = self.events.lock();
         let mut latest: Vec<_> =
             events.iter().rev().filter(|event| is_wanted(event)).take(count_max).cloned().collect();
         latest.reverse();

@@ -23,6 +23,7 @@ use varve_net::peers::LogExtent;
 use varve_partition::cluster_clock::ClusterClock;
 use varve_partition::metadata_lease::MetadataLease;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::history::Actor;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs, Now};
 use varve_replication::quorum::QuorumStatus;
 use varve_runtime::clock;
@@ -42,6 +43,8 @@ pub(super) const CHANGES_MAX: usize = 1_024;
 pub struct MetadataHandle {
     pub(super) shared: Arc<MetadataState>,
     pub(super) commands: mpsc::Sender<Command>,
+    /// The client for whom this handle submits changes.
+    actor: Option<Arc<Actor>>,
 }
 
 /// What the handle, the writer and the publisher share.
@@ -218,7 +221,12 @@ impl MetadataHandle {
             lease: Arc::default(),
         };
         let shared = Arc::new(shared);
-        (Self { shared: shared.clone(), commands }, receiver, shared)
+        (Self { shared: shared.clone(), commands, actor: None }, receiver, shared)
+    }
+
+    /// A handle whose changes are listed in the history as those of this client.
+    pub(crate) fn acting_for(&self, actor: Actor) -> Self {
+        Self { actor: Some(Arc::new(actor)), ..self.clone() }
     }
 
     /// Triggers another attempt to create missing logs and delete removed ones, without waiting for it.
@@ -319,7 +327,8 @@ impl MetadataHandle {
     /// [`ChangeError`] when the whole request failed; what is wrong with its items is in the
     /// outcome. After [`ChangeError::StoreFailed`] it may show up after a restart.
     pub async fn submit<C: Change>(&self, change: C) -> Result<C::Outcome, ChangeError> {
-        let (change, responded) = queued(change);
+        let (change, responded) =
+            queued(change, self.actor.as_deref().cloned().unwrap_or_default(), self.now().wall);
         let sent = self.commands.send(Command::Change(change)).await;
         sent.map_err(|_| ChangeError::ShuttingDown)?;
         responded.await.map_err(|_| ChangeError::ShuttingDown)?

@@ -19,7 +19,7 @@ pub(super) fn hosted_logs(
     let mut configs: BTreeMap<TopicId, PartitionConfig> = BTreeMap::new();
     let mut logs = Vec::new();
     for name in partitions {
-        let topic = image.topic_by_id(name.topic_id);
+        let topic = image.stored_topic(name.topic_id);
         let Some((topic, partition)) =
             topic.and_then(|topic| Some((topic, topic.partition(name.partition)?)))
         else {
@@ -27,7 +27,7 @@ pub(super) fn hosted_logs(
         };
         if partition.replicas.contains(&broker) {
             let config = configs.entry(topic.id);
-            let config = config.or_insert_with(|| layers.partition_config(&topic.configs)).clone();
+            let config = config.or_insert_with(|| topic.partition_config(&layers)).clone();
             logs.push(HostedLog { partition: *name, config });
         }
     }
@@ -41,7 +41,7 @@ pub(super) fn missing_logs(
     broker: BrokerId,
 ) -> BTreeSet<TopicIdPartition> {
     let found: BTreeSet<_> = host.list().into_iter().collect();
-    let wanted = image.topics().flat_map(|topic| hosted_partitions(topic, broker));
+    let wanted = image.stored_topics().flat_map(|topic| hosted_partitions(topic, broker));
     wanted.map(|(name, _)| name).filter(|name| !found.contains(name)).collect()
 }
 

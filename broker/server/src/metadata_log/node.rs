@@ -396,7 +396,7 @@ impl Node {
         let records = records.unwrap_or_else(|error| {
             panic!("entry {index} of the metadata log cannot be read here: {error}")
         });
-        let mut events = EntryEvents::default();
+        let mut events = EntryEvents::new(&records);
         for record in &records {
             events.on_record(record, image);
             if let Err(error) = image.apply(record, delta) {
@@ -409,6 +409,7 @@ impl Node {
                 let Event { kind, subject, reason, .. } = &event;
                 let change = event.change.to_string();
                 tracing::info!(kind = kind.name(), %subject, change, %reason, "cluster changed");
+                self.events.audit(&event);
             }
             self.events.push(event);
         }

@@ -7,8 +7,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use varve_controller::plan::PlanSettings;
 use varve_controller::{ChangeError, IdSource, LogReports, Planning};
+use varve_metadata::events::CLIENT_REASON;
 use varve_metadata::record::{CauseRecord, MetadataRecord};
 use varve_metadata::{MetadataImage, encode_batch};
+use varve_protocol::history::Actor;
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_replication::quorum::{LogEntry, MembershipChange, Proposed, Quorum};
@@ -150,7 +152,9 @@ impl Planner {
             let mut planning = Planning {
                 image: &mut image,
                 records: Vec::new(),
-                reason: "requested by a client".to_owned(),
+                reason: CLIENT_REASON.to_owned(),
+                actor: Actor::default(),
+                now: clock::wall(),
                 membership: None,
                 settings: &self.settings,
                 quorum,
@@ -161,9 +165,13 @@ impl Planner {
                 restarted: &mut self.restarted,
             };
             let Some(change) = change.plan(&mut planning) else { continue };
-            let Planning { mut records, reason, membership, .. } = planning;
+            planning.limit_history();
+            let Planning { mut records, reason, mut actor, now, membership, .. } = planning;
+            if image.cluster_version() < ClusterVersion::UNDO {
+                actor = Actor::default();
+            }
             if !records.is_empty() {
-                records.insert(0, CauseRecord { time: clock::wall(), reason }.into());
+                records.insert(0, CauseRecord { time: now, reason, actor }.into());
             }
             match propose(&records, image.cluster_version(), membership, quorum, log) {
                 Ok(proposed) => {

@@ -258,7 +258,7 @@ fn removed_logs(
     delta: &Delta,
     broker: BrokerId,
 ) -> Vec<TopicIdPartition> {
-    let deleted = delta.topics_removed.iter().flat_map(|topic| topic.topic_id_partitions());
+    let deleted = delta.topics_dropped.iter().flat_map(|topic| topic.topic_id_partitions());
     deleted
         .chain(delta.partitions_changed.iter().copied())
         .filter(|name| is_hosted(previous, name, broker) && !is_hosted(image, name, broker))
@@ -323,17 +323,17 @@ fn changed_configs(
     shared: &MetadataState,
 ) -> Vec<(TopicIdPartition, PartitionConfig)> {
     let topics: Vec<_> = if delta.broker_configs_changed {
-        image.topics().collect()
+        image.stored_topics().collect()
     } else {
-        delta.topic_configs_changed.iter().filter_map(|id| image.topic_by_id(*id)).collect()
+        delta.topic_configs_changed.iter().filter_map(|id| image.stored_topic(*id)).collect()
     };
     let before = previous.config_layers(Some(shared.broker_id), &shared.fixed);
     let after = image.config_layers(Some(shared.broker_id), &shared.fixed);
     let mut changed = Vec::new();
     for topic in topics {
-        let Some(old) = previous.topic_by_id(topic.id) else { continue };
-        let config = after.partition_config(&topic.configs);
-        if config != before.partition_config(&old.configs) {
+        let Some(old) = previous.stored_topic(topic.id) else { continue };
+        let config = topic.partition_config(&after);
+        if config != old.partition_config(&before) {
             let here = hosted_partitions(topic, shared.broker_id);
             changed.extend(here.map(|(name, _)| (name, config.clone())));
         }

@@ -5,6 +5,9 @@ use std::fmt::Debug;
 
 use tokio::sync::oneshot;
 use varve_controller::{Change, ChangeError, FailedLogs, Planning};
+use varve_protocol::history::Actor;
+use varve_protocol::vocabulary::TimestampMs;
+use varve_runtime::clock;
 
 /// A change that waits until the controller plans it.
 pub(crate) trait QueuedChange: Debug + Send {
@@ -28,19 +31,25 @@ type OutcomeSender<C> = oneshot::Sender<Result<<C as Change>::Outcome, ChangeErr
 type OutcomeReceiver<C> = oneshot::Receiver<Result<<C as Change>::Outcome, ChangeError>>;
 
 /// A change for the queue, and the receiver of its result.
-pub(crate) fn queued<C: Change>(change: C) -> (Box<dyn QueuedChange>, OutcomeReceiver<C>) {
+pub(crate) fn queued<C: Change>(
+    change: C,
+    actor: Actor,
+    now: TimestampMs,
+) -> (Box<dyn QueuedChange>, OutcomeReceiver<C>) {
     let (response, responded) = oneshot::channel();
-    (Box::new(Queued { change, response }), responded)
+    (Box::new(Queued { change, actor, now, response }), responded)
 }
 
 /// A change that the controller makes by itself. Nobody receives the result.
 pub(crate) fn queued_by_controller(change: impl Change) -> Box<dyn QueuedChange> {
-    queued(change).0
+    queued(change, Actor::default(), clock::wall()).0
 }
 
 #[derive(Debug)]
 struct Queued<C: Change> {
     change: C,
+    actor: Actor,
+    now: TimestampMs,
     response: OutcomeSender<C>,
 }
 
@@ -54,7 +63,9 @@ struct Planned<C: Change> {
 
 impl<C: Change> QueuedChange for Queued<C> {
     fn plan(self: Box<Self>, planning: &mut Planning<'_>) -> Option<Box<dyn PlannedChange>> {
-        let Self { change, response } = *self;
+        let Self { change, actor, now, response } = *self;
+        planning.actor = actor;
+        planning.now = now;
         match change.plan(planning) {
             Ok(outcome) => Some(Box::new(Planned::<C> { outcome, response })),
             Err(error) => {

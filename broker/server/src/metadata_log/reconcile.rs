@@ -55,7 +55,7 @@ pub async fn reconcile(
     let image = handle.image();
     let broker = handle.broker_id();
     let wanted: BTreeSet<_> = image
-        .topics()
+        .stored_topics()
         .flat_map(|topic| hosted_partitions(topic, broker).map(|(name, _)| name))
         .collect();
     let found: BTreeSet<_> = host.list().into_iter().collect();
@@ -85,8 +85,8 @@ pub async fn reconcile(
     // retention nor accept records.
     let layers = image.config_layers(Some(broker), handle.fixed());
     let mut configs = Vec::new();
-    for topic in image.topics() {
-        let config = layers.partition_config(&topic.configs);
+    for topic in image.stored_topics() {
+        let config = topic.partition_config(&layers);
         let here = hosted_partitions(topic, broker).map(|(name, _)| name);
         let existing = here.filter(|name| found.contains(name));
         configs.extend(existing.map(|name| (name, config.clone())));

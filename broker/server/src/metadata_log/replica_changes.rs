@@ -1,13 +1,14 @@
 //! What a batch of metadata did to replicas, as the metrics count it: elections, and in-sync sets
 //! that grew or shrank; and topics whose series go with them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use varve_metadata::{Delta, MetadataImage};
-use varve_protocol::vocabulary::BrokerId;
-use varve_runtime::metrics::{Metrics, ReplicaMetrics};
+use varve_protocol::vocabulary::{BrokerId, TopicId};
+use varve_runtime::metrics::{Metrics, ReplicaMetrics, TopicMetrics};
 
-use super::handle::MetadataHandle;
+use super::handle::{MetadataHandle, MetadataUpdate};
 
 /// Counts what changes until the metadata ends. In-sync sets are counted by the partition's leader,
 /// elections by the controller, so that a sum over all brokers is right.
@@ -15,13 +16,11 @@ pub(crate) async fn count_replica_changes(metadata: MetadataHandle, metrics: Arc
     use tokio::sync::broadcast::error::RecvError;
     let mut updates = metadata.subscribe();
     let mut known = metadata.image();
+    let mut kept = BTreeMap::new();
     loop {
         match updates.recv().await {
             Ok(update) => {
-                let gone = update.delta.topics_removed.iter().map(|topic| &topic.name);
-                for name in gone.filter(|name| update.image.topic(name).is_none()) {
-                    metrics.topics.remove(name);
-                }
+                follow_topics(&update, &metrics, &mut kept);
                 let is_controller = metadata.is_controller();
                 let own = metadata.broker_id();
                 count(&known, &update.image, &update.delta, own, is_controller, &metrics.replicas);
@@ -34,6 +33,28 @@ pub(crate) async fn count_replica_changes(metadata: MetadataHandle, metrics: Arc
             }
             Err(RecvError::Closed) => return,
         }
+    }
+}
+
+/// Removes the series of deleted topics. `kept` has them while the topics can return.
+fn follow_topics(
+    MetadataUpdate { image, delta }: &MetadataUpdate,
+    metrics: &Metrics,
+    kept: &mut BTreeMap<TopicId, Arc<TopicMetrics>>,
+) {
+    for topic in &delta.topics_removed {
+        kept.extend(metrics.topics.find(&topic.name).map(|series| (topic.id, series)));
+        if image.topic(&topic.name).is_none() {
+            metrics.topics.remove(&topic.name);
+        }
+    }
+    for topic in delta.topics_created.iter().filter_map(|id| image.topic_by_id(*id)) {
+        kept.remove(&topic.id)
+            .into_iter()
+            .for_each(|series| metrics.topics.restore(&topic.name, series));
+    }
+    if !delta.topics_dropped.is_empty() {
+        kept.retain(|id, _| image.stored_topic(*id).is_some());
     }
 }
 

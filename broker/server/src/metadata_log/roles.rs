@@ -18,7 +18,7 @@ pub(super) fn all_roles(
 ) -> Vec<PartitionRole> {
     let layers = image.config_layers(Some(broker), fixed);
     let mut roles = Vec::new();
-    for topic in image.topics() {
+    for topic in image.stored_topics() {
         let rule = layers.topic_values(&topic.configs).min_in_sync();
         let here = hosted_partitions(topic, broker);
         roles.extend(here.map(|(name, partition)| role(image, name, partition, rule)));
@@ -40,7 +40,7 @@ pub(super) fn changed_roles(
     let layers = image.config_layers(Some(broker), fixed);
     let mut names: BTreeSet<TopicIdPartition> =
         delta.partitions_created.union(&delta.partitions_changed).copied().collect();
-    for topic in delta.topic_configs_changed.iter().filter_map(|id| image.topic_by_id(*id)) {
+    for topic in delta.topic_configs_changed.iter().filter_map(|id| image.stored_topic(*id)) {
         names.extend(topic.topic_id_partitions());
     }
     if !delta.brokers_changed_for_leaders.is_empty() {
@@ -50,7 +50,7 @@ pub(super) fn changed_roles(
     // Names are ordered by topic, so that each topic's rule is looked up once.
     let mut known: Option<(&Arc<TopicImage>, MinInSync)> = None;
     for name in names {
-        let Some(topic) = image.topic_by_id(name.topic_id) else { continue };
+        let Some(topic) = image.stored_topic(name.topic_id) else { continue };
         let Some(partition) = topic.partition(name.partition) else { continue };
         if !partition.replicas.contains(&broker) {
             continue;
@@ -72,7 +72,7 @@ pub(super) fn role_of(
     broker: BrokerId,
     fixed: &StaticConfig,
 ) -> Option<PartitionRole> {
-    let topic = image.topic_by_id(name.topic_id)?;
+    let topic = image.stored_topic(name.topic_id)?;
     let rule = image.config_layers(Some(broker), fixed).topic_values(&topic.configs).min_in_sync();
     Some(role(image, name, topic.partition(name.partition)?, rule))
 }
@@ -83,7 +83,7 @@ fn held_by<'a>(
     brokers: &'a BTreeSet<BrokerId>,
 ) -> impl Iterator<Item = TopicIdPartition> + 'a {
     let partitions =
-        image.topics().flat_map(|topic| topic.topic_id_partitions().zip(&topic.partitions));
+        image.stored_topics().flat_map(|topic| topic.topic_id_partitions().zip(&topic.partitions));
     let is_held = |(_, partition): &(TopicIdPartition, &PartitionImage)| {
         partition.replicas.iter().any(|replica| brokers.contains(replica))
     };

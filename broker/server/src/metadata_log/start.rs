@@ -16,6 +16,7 @@ use varve_controller::{
     Change, ChangeError, Ejections, EnsureClusterId, FailedLogs, IdSource, Liveness, RegisterBroker,
 };
 use varve_metadata::{Endpoint, MetadataImage};
+use varve_protocol::history::Actor;
 use varve_protocol::release::Release;
 use varve_protocol::vocabulary::{BrokerId, DirectoryId, IncarnationId, MonotonicMs};
 use varve_replication::quorum::{Quorum, QuorumOptions};
@@ -296,7 +297,7 @@ fn check_cluster(
 fn change_at_start<C: Change>(node: &mut Node, change: C) -> Result<C::Outcome, ChangeError> {
     // The log's own entries come first.
     node.step(&NoTransport);
-    let (change, mut responded) = queued(change);
+    let (change, mut responded) = queued(change, Actor::default(), varve_runtime::clock::wall());
     node.on_changes(vec![change]);
     for change in node.step(&NoTransport).into_iter().flat_map(|batch| batch.complete) {
         change.complete(&FailedLogs::new());

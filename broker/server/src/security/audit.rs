@@ -130,6 +130,22 @@ impl Audit {
         state.pending[index].insert(event, Tally { number, time, count: 1 });
     }
 
+    /// Records a change of the metadata with its old and new values, if a client has requested it.
+    pub(crate) fn on_committed(&self, event: &varve_metadata::events::Event) {
+        let Ok(host) = event.actor.address.parse() else { return };
+        let operation = event.operation.map(|id| format!("operation {id}"));
+        self.record(Event {
+            outcome: Outcome::Changed,
+            principal: event.actor.principal.clone(),
+            host,
+            listener: Arc::default(),
+            api: event.kind.name(),
+            action: format!("{}: {}", event.subject, event.change),
+            denied: None,
+            reason: operation.unwrap_or_else(|| event.reason.to_string()),
+        });
+    }
+
     pub(super) fn on_dropped(&self, count: u64) {
         self.dropped.fetch_add(count, Ordering::Relaxed);
     }

@@ -94,6 +94,8 @@ impl Security {
         processors: usize,
     ) -> Self {
         let password_checks = FairSemaphore::new(processors / 2);
+        let audit = Arc::default();
+        metadata.events().attach(&audit);
         Self {
             configured_mode: match config.security.mode.as_str() {
                 "report" => Some(AclMode::Report),
@@ -103,7 +105,7 @@ impl Security {
             config,
             metadata,
             files,
-            audit: Arc::default(),
+            audit,
             quotas: Quotas::default(),
             quota_log_limit: LogRateLimit::new(3),
             incidents: Incidents::default(),

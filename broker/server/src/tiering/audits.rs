@@ -65,7 +65,7 @@ pub(super) async fn run(broker: &Broker, tier: &Tier) {
             })
         });
         let tiered = image
-            .topics()
+            .stored_topics()
             .filter(|topic| topic.is_tiered())
             .flat_map(|topic| topic.topic_id_partitions());
         let due: Vec<_> = tiered.filter(|name| !audited.contains_key(name)).collect();

@@ -104,7 +104,7 @@ pub(crate) async fn commit_start(
     let is_tiered = broker
         .metadata
         .committed()
-        .topic_by_id(at.name.topic_id)
+        .stored_topic(at.name.topic_id)
         .is_some_and(|topic| topic.is_tiered());
     if !is_tiered || before <= at.log.log_start {
         return Ok(());

@@ -139,7 +139,7 @@ pub(super) async fn load_producers(
 /// Whether to continue without a missing or corrupt object.
 async fn may_skip(broker: &Broker, tier: &Tier, at: &RemotePartition) -> bool {
     let image = broker.metadata.image();
-    let is_allowed = image.topic_by_id(at.name.topic_id).is_some_and(|topic| {
+    let is_allowed = image.stored_topic(at.name.topic_id).is_some_and(|topic| {
         broker.metadata.layers(&image).topic_values(&topic.configs).boolean(REMOTE_SKIP_DAMAGED)
     });
     // With a wrong endpoint or a missing mount, all objects are missing.

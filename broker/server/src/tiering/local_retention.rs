@@ -63,7 +63,7 @@ pub(super) async fn remove_set_aside(deleter: &Deleter<'_>) {
 fn intact_pointer(broker: &Broker, item: &SetAsideItem) -> Option<(String, RemotePartition)> {
     let name = item.partition()?;
     let image = broker.metadata.image();
-    let topic = image.topic_by_id(name.topic_id).filter(|topic| topic.is_tiered())?;
+    let topic = image.stored_topic(name.topic_id).filter(|topic| topic.is_tiered())?;
     let known =
         topic.partition(name.partition).filter(|partition| partition.remote.lost().is_empty())?;
     let at = RemotePartition { name, leader_epoch: known.leader_epoch, log: known.remote };

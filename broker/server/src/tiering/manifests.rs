@@ -38,7 +38,7 @@ async fn put_back(
     visited: &mut BTreeSet<TopicIdPartition>,
 ) -> Result<(), OwnerError> {
     let tiered = image
-        .topics()
+        .stored_topics()
         .filter(|topic| topic.is_tiered())
         .flat_map(|topic| topic.topic_id_partitions());
     let due: Vec<_> = tiered

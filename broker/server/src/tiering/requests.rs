@@ -247,7 +247,7 @@ impl Worker<'_> {
         };
         let image = self.broker.metadata.image();
         let failure = errors.iter().find_map(|(tp, error)| {
-            Some(Failure::of_partition(&image.topic_by_id(tp.topic_id)?.name, tp.partition, error))
+            Some(Failure::of_partition(&image.stored_topic(tp.topic_id)?.name, tp.partition, error))
         });
         self.broker.remote.note(activity, failure.map_or(Ok(()), Err));
     }

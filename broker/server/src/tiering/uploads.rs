@@ -213,7 +213,7 @@ impl Uploader {
         let mut before = std::mem::take(partitions);
         let mut upload_error = None;
         self.set_rates(&image);
-        for topic in image.topics().filter(|topic| topic.is_tiered()) {
+        for topic in image.stored_topics().filter(|topic| topic.is_tiered()) {
             let rules = self.rules(&image, topic, is_space_low);
             for handle in
                 topic.topic_id_partitions().filter_map(|name| broker.partitions.get(&name))
@@ -269,7 +269,8 @@ impl Uploader {
     fn rules(&self, image: &MetadataImage, topic: &TopicImage, is_space_low: bool) -> Rules {
         let layers = self.broker.metadata.layers(image);
         let now = self.broker.metadata.now();
-        let values = layers.topic_values(&topic.configs);
+        let configs = topic.log_configs(&layers);
+        let values = layers.topic_values(&configs);
         let is_copied = values.has_policy("compact");
         let limit = |name: &str| {
             u64::try_from(values.integer(name))
@@ -310,7 +311,7 @@ impl Uploader {
         }
         let image = self.broker.metadata.image();
         let rules =
-            image.topic_by_id(job.at.name.topic_id).map(|topic| self.rules(&image, topic, false));
+            image.stored_topic(job.at.name.topic_id).map(|topic| self.rules(&image, topic, false));
         let is_in_force = rules
             .is_some_and(|rules| rules.retention.is_some() && rules.limits == job.rules.limits);
         if is_in_force { Ok(plan) } else { Err(JobError::RetentionChanged) }

@@ -41,7 +41,8 @@ impl Caching {
 
     /// The newest metadata shows which topics have the setting.
     pub(super) fn on_image(&mut self, image: &MetadataImage) {
-        let has_setting = image.topics().filter(|topic| values(image, topic).boolean(SETTING));
+        let has_setting =
+            image.stored_topics().filter(|topic| values(image, topic).boolean(SETTING));
         self.topics.extend(has_setting.map(|topic| topic.id));
         // A replica that is added again starts with an empty log.
         self.replicas
@@ -61,7 +62,7 @@ impl Caching {
         coverage: &mut Coverage,
     ) -> CheckResult {
         let syncs = seen.in_effect.iter().all(|image| {
-            let setting = image.topic_by_id(tp.topic_id).and_then(|it| it.configs.get(SETTING));
+            let setting = image.stored_topic(tp.topic_id).and_then(|it| it.configs.get(SETTING));
             setting.is_some_and(|on| on == "false")
         });
         let (start, durable_end, end) = (view.log.0, view.log.1.0, view.log.2.0);

@@ -115,7 +115,7 @@ impl Compaction {
 
     /// The newest metadata shows which topics are compacted.
     pub(super) fn on_image(&mut self, image: &MetadataImage) {
-        for topic in image.topics() {
+        for topic in image.stored_topics() {
             let values = values(image, topic);
             if !values.has_policy("compact") && !self.topics.contains_key(&topic.id) {
                 continue;

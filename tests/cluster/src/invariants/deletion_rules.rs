@@ -94,7 +94,7 @@ impl DeletionRules {
 
     /// A broker has newer metadata than any other had.
     pub(super) fn on_newest(&mut self, seen: &Seen) {
-        let topics = seen.metadata.image.topics();
+        let topics = seen.metadata.image.stored_topics();
         for topic in topics.filter(|topic| !topic.name.starts_with(super::SCRATCH_PREFIX)) {
             let rule = Retention::of(&seen.metadata.image, topic);
             if let Some(old) = self.rules.insert(topic.id, rule).filter(|old| *old != rule) {
@@ -180,7 +180,7 @@ impl DeletionRules {
         last: Option<&BatchMark>,
     ) -> CheckResult {
         let is_coordinator = view.role.name == ReplicaRole::Leader
-            && seen.metadata.image.topic_by_id(tp.topic_id).is_some_and(|topic| topic.is_internal);
+            && seen.metadata.image.stored_topic(tp.topic_id).is_some_and(|topic| topic.is_internal);
         let own = last.filter(|batch| is_coordinator && batch.epoch == view.role.leader_epoch.0);
         let Some(batch) = own.filter(|_| !self.misled.contains(&(seen.id, seen.run))) else {
             return Ok(());
@@ -311,7 +311,7 @@ impl DeletionRules {
         let rules = seen
             .in_effect
             .iter()
-            .filter_map(|image| Some(Retention::of(image, image.topic_by_id(tp.topic_id)?)));
+            .filter_map(|image| Some(Retention::of(image, image.stored_topic(tp.topic_id)?)));
         // After a crash, the log may show what retention deleted much earlier.
         let is_earlier = matches!(view.role.name, ReplicaRole::Leaderless | ReplicaRole::Loading);
         let rules = rules.filter(|rule| rule.deletes);

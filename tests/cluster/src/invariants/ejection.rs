@@ -53,7 +53,7 @@ impl Ejections {
         new: &MetadataImage,
     ) -> CheckResult {
         let is_hung = new.broker(id).and_then(|it| it.ejected_for) == Some(BrokerFault::HungDisk);
-        for topic in new.topics() {
+        for topic in new.stored_topics() {
             let min = values(new, topic).min_in_sync();
             for (tp, now) in topic.topic_id_partitions().zip(&topic.partitions) {
                 let before = old.partition(&tp).expect("an ejection creates no partition");

@@ -44,8 +44,9 @@ impl Handovers {
         replicas: &Replicas,
         coverage: &mut Coverage,
     ) -> CheckResult {
-        let partitions =
-            new.topics().flat_map(|topic| topic.topic_id_partitions().zip(&topic.partitions));
+        let partitions = new
+            .stored_topics()
+            .flat_map(|topic| topic.topic_id_partitions().zip(&topic.partitions));
         for (tp, now) in partitions {
             let Some(before) = old.partition(&tp).filter(|before| before.leader != now.leader)
             else {

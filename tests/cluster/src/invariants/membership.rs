@@ -40,7 +40,7 @@ impl Newest {
     /// The `min.insync.replicas` of a partition, unless it is deleted.
     #[must_use]
     pub fn min_in_sync(&self, tp: TopicIdPartition) -> Option<usize> {
-        let topic = self.image.topic_by_id(tp.topic_id)?;
+        let topic = self.image.stored_topic(tp.topic_id)?;
         let factor = topic.partition(tp.partition)?.replication_factor();
         Some(values(&self.image, topic).min_in_sync().replicas(factor).min(factor))
     }
@@ -118,7 +118,7 @@ impl Newest {
                 _ => {}
             }
         }
-        for topic in new.topics() {
+        for topic in new.stored_topics() {
             for (tp, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
                 check(tp, old.partition(&tp), partition, coverage)?;
                 if steps == 1 {

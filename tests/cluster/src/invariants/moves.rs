@@ -18,7 +18,7 @@ pub(super) fn check_moves(
     coverage: &mut Coverage,
     move_count: &mut u64,
 ) -> CheckResult {
-    for topic in new.topics() {
+    for topic in new.stored_topics() {
         for (tp, now) in topic.topic_id_partitions().zip(&topic.partitions) {
             let Some(before) = old.partition(&tp).filter(|it| it.replicas != now.replicas) else {
                 continue;
@@ -47,7 +47,7 @@ pub(super) fn replaceable_replicas(image: &MetadataImage) -> Vec<(TopicIdPartiti
         .filter(|broker| broker.intent != BrokerIntent::Serve || (replaces && is_down(broker)));
     let mut replicas = Vec::new();
     for broker in leaving {
-        for topic in image.topics() {
+        for topic in image.stored_topics() {
             for (tp, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
                 if partition.is_pinned && partition.replicas.contains(&broker.id) {
                     replicas.push((tp, broker.id));

@@ -126,6 +126,8 @@ fn try_submit<C: crate::Change>(
         image,
         records: Vec::new(),
         reason: String::new(),
+        actor: Default::default(),
+        now: varve_protocol::vocabulary::TimestampMs(0),
         membership: None,
         settings: &Default::default(),
         quorum: &Quorum::new(&options, Default::default()),

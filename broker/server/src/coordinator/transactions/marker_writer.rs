@@ -11,12 +11,14 @@ use std::time::Duration;
 use varve_budget::Owner;
 use varve_coordinator::TransactionMarker;
 use varve_coordinator::groups::partition_of;
-use varve_metadata::{CONSUMER_OFFSETS, MetadataImage, PartitionImage, TRANSACTION_STATE};
+use varve_metadata::{
+    CONSUMER_OFFSETS, MetadataImage, PartitionImage, TRANSACTION_STATE, TopicImage,
+};
 use varve_partition::leadership::leader_partition;
 use varve_partition::shard::error_codes::produce_error;
 use varve_partition::shard::{PartitionHandle, Partitions, start_append};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{Acks, PartitionIndex, TopicIdPartition};
+use varve_protocol::vocabulary::{Acks, PartitionIndex, TopicId, TopicIdPartition};
 
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::verified_partitions::VerifiedPartitions;
@@ -26,10 +28,26 @@ use crate::metadata_log::MetadataHandle;
 /// repeats a marker that timed out, which has no further effect.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The name of a topic, and the index of a partition.
+/// The name or the [address](address_of) of a topic, and the index of a partition.
 pub(crate) type PartitionName = (String, i32);
 
 const MOVE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// No name of a topic has a colon.
+const ADDRESS_PREFIX: &str = "id:";
+
+/// Names a topic in a marker between brokers, whether it is deleted or has another name by then.
+pub(crate) fn address_of(id: TopicId) -> String {
+    format!("{ADDRESS_PREFIX}{:x}", id.0)
+}
+
+/// Finds a topic by its name or its address.
+pub(crate) fn find_topic<'a>(image: &'a MetadataImage, name: &str) -> Option<&'a Arc<TopicImage>> {
+    match name.strip_prefix(ADDRESS_PREFIX) {
+        Some(id) => image.stored_topic(TopicId(u128::from_str_radix(id, 16).ok()?)),
+        None => image.topic(name),
+    }
+}
 
 /// Groups the indexes of partitions by topic.
 pub(crate) fn group_by_topic(partitions: &[PartitionName]) -> BTreeMap<&str, Vec<i32>> {
@@ -161,7 +179,7 @@ impl MarkerWriter {
         image: &MetadataImage,
         (topic, index): &PartitionName,
     ) -> Result<PartitionHandle, ErrorCode> {
-        let topic_id = image.topic_id(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+        let topic_id = find_topic(image, topic).ok_or(ErrorCode::UnknownTopicOrPartition)?.id;
         let partition = TopicIdPartition { topic_id, partition: PartitionIndex(*index) };
         leader_partition(image, &self.partitions, &partition, -1)
     }

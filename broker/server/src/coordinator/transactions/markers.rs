@@ -6,32 +6,44 @@
 //! another broker, the task ends, and the new coordinator starts again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 use varve_coordinator::TransactionMarker;
 use varve_coordinator::transactions::MarkerWork;
-use varve_metadata::MetadataImage;
+use varve_metadata::{MetadataImage, is_internal_topic};
 use varve_net::peers::Peers;
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::history::{AdminOperation, DropReason};
 use varve_protocol::messages::WriteTxnMarkersRequest;
+use varve_protocol::messages::alter_history::HistoryEdit;
 use varve_protocol::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic};
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
+use varve_runtime::clock;
 use varve_runtime::spawn::{self, Tasks};
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::kind::Transactions;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::coordinator::transactions::marker_writer::{
-    MarkerWriter, PartitionName, group_by_topic, until_moved,
+    MarkerWriter, PartitionName, address_of, find_topic, group_by_topic, until_moved,
 };
+use crate::forward::Forwarder;
+use crate::undo::send_edit;
 
 /// How long another broker may take to write markers. It waits for the in-sync replicas.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// After this many attempts, a warning names the partitions.
 const WARNING_ATTEMPTS: u32 = 12;
+/// A deleted topic that delays a transaction this long is dropped. Kafka's producers wait as long.
+const DELETED_TOPIC_WAIT: Duration = Duration::from_secs(60);
+/// A transaction that begins this long after the deletion of a topic has no records in it. The
+/// coordinator verifies each partition, and its metadata and its clock are far more accurate.
+const DELETION_MARGIN_MS: i64 = 300_000;
 
 /// Sends markers to the leaders of partitions, which may be this broker. Clones share the same
 /// connections.
@@ -80,6 +92,21 @@ impl MarkerSender {
         let written: BTreeSet<PartitionName> = written.map(|(name, _)| name).collect();
         partitions.retain(|name| !written.contains(name));
         partitions
+    }
+
+    /// Gives up the deleted topics among these partitions. Clients expect that nothing waits for them.
+    async fn drop_deleted_topics(&self, partitions: &[PartitionName]) {
+        let metadata = &self.writer.metadata;
+        let image = metadata.image();
+        let deletions =
+            partitions.iter().filter_map(|(name, _)| find_topic(&image, name)?.deleted_by);
+        let operations = Vec::from_iter(deletions.collect::<BTreeSet<_>>());
+        if !operations.is_empty() {
+            let forwarder = self.peers.clone().map(|peers| Forwarder::new(peers, metadata.clone()));
+            let edit = HistoryEdit::Drop { operations, reason: DropReason::Unavailable };
+            // After an error, the next attempt tries again.
+            let _ = send_edit(metadata, forwarder.as_ref(), edit).await;
+        }
     }
 
     /// Returns no results if the broker does not respond.
@@ -148,12 +175,12 @@ impl Destinations {
     pub(crate) fn find(image: &MetadataImage, partitions: Vec<PartitionName>) -> Self {
         let mut found = Self::default();
         for name in partitions {
-            let topic = image.topic(&name.0);
+            let topic = find_topic(image, &name.0);
             let partition = topic.and_then(|topic| topic.partition(PartitionIndex(name.1)));
             match partition.map(|partition| partition.leader) {
                 Some(Some(leader)) => found.leaders.entry(leader).or_default().push(name),
                 Some(None) => found.leaderless.push(name),
-                // The topic was deleted, because a partition joins a transaction only if the
+                // The topic is gone for good, because a partition joins a transaction only if the
                 // coordinator's metadata has it.
                 None => {}
             }
@@ -181,7 +208,9 @@ async fn write_markers(
     sender: MarkerSender,
     work: MarkerWork,
 ) {
-    let mut partitions = work.partitions.clone();
+    let metadata = &sender.writer.metadata;
+    let mut partitions = addressed_partitions(&metadata.image(), &work);
+    let began = clock::now();
     let mut backoff = BACKOFF;
     loop {
         partitions = attempt(&sender, &work, partitions).await;
@@ -192,11 +221,16 @@ async fn write_markers(
             return;
         }
         let delay = backoff.next(Jitter::NONE);
+        if clock::since(began) >= DELETED_TOPIC_WAIT {
+            sender.drop_deleted_topics(&partitions).await;
+        }
         if backoff.failures() == WARNING_ATTEMPTS {
-            let names: Vec<_> = partitions
-                .iter()
-                .map(|(topic, partition)| format!("{topic}/{partition}"))
-                .collect();
+            let image = metadata.image();
+            let name = |(topic, partition): &PartitionName| {
+                let topic = find_topic(&image, topic).map_or(topic.as_str(), |topic| &topic.name);
+                format!("{topic}/{partition}")
+            };
+            let names: Vec<_> = partitions.iter().map(name).collect();
             tracing::warn!(
                 transactional_id = %work.id, partitions = names.join(" "),
                 "failed to write transaction markers, retrying; consumers with read_committed \
@@ -209,6 +243,31 @@ async fn write_markers(
             return;
         }
     }
+}
+
+/// The partitions that may have records of a transaction, which knows only the names of their topics.
+///
+/// A deleted topic gets its markers too. Otherwise the transaction would be open after an undo, and a
+/// later marker of its producer could commit aborted records.
+fn addressed_partitions(image: &MetadataImage, work: &MarkerWork) -> Vec<PartitionName> {
+    if image.cluster_version() < ClusterVersion::UNDO {
+        return work.partitions.clone();
+    }
+    let may_have_records = |deletion: &&Arc<AdminOperation>| {
+        let latest = deletion.time.0.saturating_add(DELETION_MARGIN_MS);
+        work.started_at.is_none_or(|started_at| started_at.0 <= latest)
+    };
+    let mut addressed = Vec::with_capacity(work.partitions.len());
+    for (name, indexes) in group_by_topic(&work.partitions) {
+        let deletions = image.history().deletions_of(name).filter(may_have_records);
+        let deleted = deletions.filter_map(|deletion| deletion.action.topic_id());
+        let ids: BTreeSet<_> = deleted.chain(image.topic_id(name)).collect();
+        for id in ids {
+            let address = if is_internal_topic(name) { name.to_owned() } else { address_of(id) };
+            addressed.extend(indexes.iter().map(|index| (address.clone(), *index)));
+        }
+    }
+    addressed
 }
 
 /// Sends markers to all leaders at the same time. Returns the partitions that need another attempt.
@@ -244,6 +303,7 @@ mod tests {
     fn one_request_has_all_partitions_of_a_leader() {
         let partitions = vec![name("b", 1), name("a", 2), name("b", 0)];
         let work = MarkerWork {
+            started_at: None,
             number: None,
             id: "id".into(),
             producer_id: ProducerId(7),

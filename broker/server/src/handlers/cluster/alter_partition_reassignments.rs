@@ -17,7 +17,7 @@ impl Handler for AlterPartitionReassignmentsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let response = context.remotely(respond(&broker.metadata, self)).await;
+        let response = context.remotely(respond(&context.metadata(broker), self)).await;
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let codes = partitions.map(|partition| partition.error_code);
         context.note_codes(std::iter::once(response.error_code).chain(codes));

@@ -41,16 +41,17 @@ impl Handler for AlterPlacementRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let response = context.remotely(respond(broker, self)).await.unwrap_or_else(|rejection| {
-            let code = match &rejection {
-                Rejection::Placement(error) => error.code(),
-                Rejection::Change(error) => error.code(),
-                Rejection::Unsupported(_) => ErrorCode::InvalidRequest,
-            };
-            let error_code = code.code();
-            let error_message = message(&rejection);
-            AlterPlacementResponse { error_code, error_message, ..Default::default() }
-        });
+        let response =
+            context.remotely(respond(broker, context, self)).await.unwrap_or_else(|rejection| {
+                let code = match &rejection {
+                    Rejection::Placement(error) => error.code(),
+                    Rejection::Change(error) => error.code(),
+                    Rejection::Unsupported(_) => ErrorCode::InvalidRequest,
+                };
+                let error_code = code.code();
+                let error_message = message(&rejection);
+                AlterPlacementResponse { error_code, error_message, ..Default::default() }
+            });
         context.note_codes([response.error_code]);
         response
     }
@@ -58,9 +59,10 @@ impl Handler for AlterPlacementRequest {
 
 async fn respond(
     broker: &Broker,
+    context: &RequestContext,
     request: AlterPlacementRequest,
 ) -> Result<AlterPlacementResponse, Rejection> {
-    let metadata = &broker.metadata;
+    let metadata = &context.metadata(broker);
     if !metadata.is_controller() {
         return Err(ChangeError::NotController.into());
     }

@@ -20,14 +20,15 @@ impl Handler for AlterStopPermitRequest {
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let id = self.broker_id;
-        let (code, error_message, reasons) = match context.remotely(decide(broker, self)).await {
-            Ok(Some(reasons)) => (ErrorCode::None, None, reasons),
-            Ok(None) => {
-                let words = format!("broker {id} is not registered");
-                (ErrorCode::BrokerIdNotRegistered, Some(words), Vec::new())
-            }
-            Err(error) => (error.code(), Some(error.to_string()), Vec::new()),
-        };
+        let (code, error_message, reasons) =
+            match context.remotely(decide(broker, context, self)).await {
+                Ok(Some(reasons)) => (ErrorCode::None, None, reasons),
+                Ok(None) => {
+                    let words = format!("broker {id} is not registered");
+                    (ErrorCode::BrokerIdNotRegistered, Some(words), Vec::new())
+                }
+                Err(error) => (error.code(), Some(error.to_string()), Vec::new()),
+            };
         context.note_error_or_none(code);
         AlterStopPermitResponse {
             error_code: code.code(),
@@ -41,9 +42,10 @@ impl Handler for AlterStopPermitRequest {
 /// Returns the reasons against the permit. `None` if the broker is not registered.
 async fn decide(
     broker: &Broker,
+    context: &RequestContext,
     request: AlterStopPermitRequest,
 ) -> Result<Option<Vec<String>>, ChangeError> {
-    let metadata = &broker.metadata;
+    let metadata = &context.metadata(broker);
     let _planning = broker.planning.lock().await;
     if !metadata.is_controller() {
         return Err(ChangeError::NotController);

@@ -1,33 +1,142 @@
 //! DescribeEvents (varve's own API): returns the latest changes of the metadata.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use varve_metadata::events::Event;
-use varve_protocol::messages::describe_events::DescribedEvent;
+use varve_metadata::MetadataImage;
+use varve_metadata::events::{Event, EventKind};
+use varve_protocol::acl::Operation::{Describe, DescribeConfigs};
+use varve_protocol::acl::Resource;
+use varve_protocol::history::{Action, AdminOperation, OperationState};
+use varve_protocol::messages::describe_events::{DescribedEvent, DescribedOperation, Subject};
 use varve_protocol::messages::{DescribeEventsRequest, DescribeEventsResponse};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::Gate;
+
+/// The events in one response.
+const EVENTS_MAX: usize = 10_000;
+/// The settings of one operation in a response. The text of its event says how many it has.
+const SETTINGS_MAX: usize = 10;
+/// Longer values are only in the text of the event, which cuts them.
+const VALUE_BYTES_MAX: usize = 100;
 
 impl Handler for DescribeEventsRequest {
     /// A broker that has just started may have received a snapshot instead of the entries.
     const HANDLED_BY: HandledBy = HandledBy::ControllerIfKnown;
 
-    async fn handle(self, broker: &Arc<Broker>, _: &RequestContext) -> Self::Response {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let image = broker.metadata.committed();
         let is_wanted = |event: &Event| {
             event.time.0 >= self.since_ms
                 && self.topic.as_ref().is_none_or(|topic| event.subject.concerns(topic))
+                && (!self.is_history || is_history(event))
+                && is_shown(&context.gate, event)
         };
-        let count_max = usize::try_from(self.count_max).unwrap_or(0);
-        let events = broker.metadata.events().latest(count_max, is_wanted).into_iter();
-        let events = events.map(|event| DescribedEvent {
-            time_ms: event.time.0,
-            kind: event.kind.name().to_owned(),
-            subject: event.subject,
-            transition: event.transition,
-            change: event.change,
-            reason: event.reason,
+        let count_max = usize::try_from(self.count_max).unwrap_or(0).min(EVENTS_MAX);
+        // The image has the operations, also those from before the last snapshot.
+        let mut events = broker.metadata.events().latest(count_max, |event| {
+            event.operation.is_none_or(|id| image.history().get(id).is_none()) && is_wanted(event)
         });
-        DescribeEventsResponse { events: events.collect(), ..DescribeEventsResponse::default() }
+        let operations = listed_operations(&image, self.is_history).map(Event::of_operation);
+        let mut operations: Vec<_> = operations.filter(is_wanted).take(count_max).collect();
+        operations.reverse();
+        events.splice(0..0, operations);
+        events.sort_by_key(|event| event.time);
+        let latest = events.split_off(events.len().saturating_sub(count_max));
+        let events = latest.into_iter().map(|event| describe(broker, &image, event)).collect();
+        DescribeEventsResponse { events, ..DescribeEventsResponse::default() }
+    }
+}
+
+/// Whether a client has requested the event, and it is not just an effect on replicas.
+fn is_history(event: &Event) -> bool {
+    event.operation.is_some() || (!event.actor.principal.is_empty() && event.kind != EventKind::Isr)
+}
+
+/// Without a right on the cluster, a user sees only what concerns its own topics and groups.
+fn is_shown(gate: &Gate, event: &Event) -> bool {
+    let resource = event.subject.resource();
+    let sees_cluster = gate.shows(DescribeConfigs, Resource::CLUSTER);
+    match event.subject {
+        Subject::Acls => sees_cluster && gate.shows(Describe, resource),
+        _ if resource == Resource::CLUSTER => sees_cluster,
+        _ => {
+            gate.shows(Describe, resource)
+                && (sees_cluster
+                    || event.kind != EventKind::Config
+                    || gate.shows(DescribeConfigs, resource))
+        }
+    }
+}
+
+/// Newest first. If `is_short`, only the last operation of each routine that is not undone.
+fn listed_operations(
+    image: &MetadataImage,
+    is_short: bool,
+) -> impl Iterator<Item = &AdminOperation> {
+    let mut routines = BTreeSet::new();
+    let all = image.history().iter().rev().map(|operation| &**operation);
+    all.filter(move |operation| {
+        !is_short
+            || !operation.is_routine
+            || (!routines.contains(&operation.routine())
+                && (operation.state == OperationState::Undone
+                    || routines.insert(operation.routine())))
+    })
+}
+
+fn describe(broker: &Broker, image: &MetadataImage, event: Event) -> DescribedEvent {
+    let operation = event.operation.and_then(|id| image.history().get(id));
+    DescribedEvent {
+        time_ms: event.time.0,
+        kind: event.kind.name().to_owned(),
+        subject: event.subject,
+        transition: event.transition,
+        change: event.change,
+        reason: event.reason,
+        actor: event.actor,
+        operation: operation.map(|operation| describe_operation(broker, image, operation)),
+    }
+}
+
+fn describe_operation(
+    broker: &Broker,
+    image: &MetadataImage,
+    operation: &AdminOperation,
+) -> DescribedOperation {
+    let metadata = &broker.metadata;
+    let layers = image.config_layers(None, metadata.fixed());
+    let age_ms = metadata.now().wall.0.saturating_sub(operation.last_time.0);
+    let is_short =
+        |value: &Option<String>| value.as_ref().is_none_or(|it| it.len() <= VALUE_BYTES_MAX);
+    let settings = match &operation.action {
+        Action::ChangeSettings { changes, .. }
+            if changes.len() <= SETTINGS_MAX
+                && changes.iter().all(|change| is_short(&change.old) && is_short(&change.new)) =>
+        {
+            changes.clone()
+        }
+        _ => Vec::new(),
+    };
+    let kept_bytes = match &operation.action {
+        _ if !operation.is_kept() => 0,
+        Action::DeleteTopic { id, .. } => {
+            image.stored_topic(*id).map_or(0, |topic| metadata.loads().lock().topic_bytes(topic))
+        }
+        _ => image.trims_of(operation).map(|(_, trim)| trim.bytes).fold(0, u64::saturating_add),
+    };
+    DescribedOperation {
+        id: operation.id,
+        state: operation.state.clone(),
+        remaining_ms: image
+            .undo_retention_ms(&operation.action, &layers)
+            .saturating_sub(age_ms)
+            .max(0),
+        is_routine: operation.is_routine,
+        keeps_records: image.keeps_records(operation),
+        kept_bytes,
+        settings,
     }
 }

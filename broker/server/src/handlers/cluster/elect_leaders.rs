@@ -24,7 +24,7 @@ impl Handler for ElectLeadersRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let response = context.remotely(respond(&broker.metadata, self)).await;
+        let response = context.remotely(respond(&context.metadata(broker), self)).await;
         let results = response.replica_election_results.iter();
         let codes = results.flat_map(|topic| &topic.partition_result).map(|one| one.error_code);
         context.note_codes(std::iter::once(response.error_code).chain(codes));

@@ -20,3 +20,4 @@ pub(crate) mod voters;
 
 #[cfg(test)]
 mod tests;
+mod undo_operation;

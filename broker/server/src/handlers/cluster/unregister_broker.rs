@@ -20,7 +20,7 @@ impl Handler for UnregisterBrokerRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let response = context.remotely(respond(&broker.metadata, &self)).await;
+        let response = context.remotely(respond(&context.metadata(broker), &self)).await;
         context.note_codes([response.error_code]);
         response
     }

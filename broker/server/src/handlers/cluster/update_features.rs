@@ -19,8 +19,9 @@ impl Handler for UpdateFeaturesRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        if let Err((code, message)) =
-            context.remotely(update(&broker.metadata, context.gate.caller.mode(), &self)).await
+        if let Err((code, message)) = context
+            .remotely(update(&context.metadata(broker), context.gate.caller.mode(), &self))
+            .await
         {
             context.note_error(code);
             return UpdateFeaturesResponse {

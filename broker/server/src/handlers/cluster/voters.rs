@@ -25,7 +25,8 @@ impl Handler for AddRaftVoterRequest {
             allow_even: self.allow_even,
             is_automatic: false,
         };
-        let changed = change(&broker.metadata, self.cluster_id, voter_change);
+        let metadata = context.metadata(broker);
+        let changed = change(&metadata, self.cluster_id, voter_change);
         let (code, error_message) = context.remotely(changed).await;
         context.note_codes(std::iter::once(code.code()));
         let error_code = code.code();
@@ -44,7 +45,8 @@ impl Handler for RemoveRaftVoterRequest {
             allow_even: self.allow_even,
             is_automatic: false,
         };
-        let changed = change(&broker.metadata, self.cluster_id, voter_change);
+        let metadata = context.metadata(broker);
+        let changed = change(&metadata, self.cluster_id, voter_change);
         let (code, error_message) = context.remotely(changed).await;
         context.note_codes(std::iter::once(code.code()));
         let error_code = code.code();

@@ -26,7 +26,7 @@ impl Handler for AlterConfigsRequest {
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let owner = context.gate.caller.owner();
         let response =
-            context.remotely(respond(&broker.metadata, Some(broker), &owner, self)).await;
+            context.remotely(respond(&context.metadata(broker), Some(broker), &owner, self)).await;
         context.note_codes(response.responses.iter().map(|resource| resource.error_code));
         response
     }
@@ -63,7 +63,7 @@ impl Handler for IncrementalAlterConfigsRequest {
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let owner = context.gate.caller.owner();
         let response = context
-            .remotely(respond_incremental(&broker.metadata, Some(broker), &owner, self))
+            .remotely(respond_incremental(&context.metadata(broker), Some(broker), &owner, self))
             .await;
         context.note_codes(response.responses.iter().map(|resource| resource.error_code));
         response

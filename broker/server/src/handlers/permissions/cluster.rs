@@ -105,19 +105,25 @@ config_requests! {
         AlterConfigs, responses: incremental_alter_configs::AlterConfigsResourceResponse, configs;
 }
 
-impl Permissions for DescribeEventsRequest {
-    const NEEDS: &'static str = "DescribeConfigs Cluster. Lists those with Describe Topic";
+impl Permissions for UndoOperationRequest {
+    const NEEDS: &'static str = "Those of the operation: Delete Topic, AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster or Alter Cluster. For another name: Read Topic on the old one, and Write Topic and Create Topic (or Create Cluster) on the new one. If users may have gained the right to read the records since: Alter Cluster";
 
+    /// The handler finds the operation, and then checks.
+    fn authorize(&mut self, _: &RequestContext) -> Verdict<Self::Response> {
+        Verdict::Allowed
+    }
+}
+
+impl Permissions for DescribeEventsRequest {
+    const NEEDS: &'static str = "DescribeConfigs Cluster. Lists those with Describe Topic or Describe Group, and ACLs with Describe Cluster. The history of topics and groups needs no right on the cluster; its settings then need DescribeConfigs Topic or DescribeConfigs Group";
+
+    /// The handler filters the events, before it counts them.
     fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
-        let verdict =
-            Verdict::of(on_cluster(context, DescribeConfigs), |error_code, error_message| {
-                DescribeEventsResponse { error_code, error_message, ..Default::default() }
-            });
-        verdict.filtered(&context.gate, |response, gate| {
-            response.events.retain(|event| {
-                let resource = event.subject.resource();
-                resource == Resource::CLUSTER || gate.shows(Describe, resource)
-            });
+        let checked = if self.is_history { Ok(()) } else { on_cluster(context, DescribeConfigs) };
+        Verdict::of(checked, |error_code, error_message| DescribeEventsResponse {
+            error_code,
+            error_message,
+            ..Default::default()
         })
     }
 }

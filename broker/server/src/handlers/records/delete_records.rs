@@ -1,52 +1,64 @@
-//! DeleteRecords (API 21): advances the log start offset of partitions on all in-sync replicas.
+//! DeleteRecords (API 21): advances the log start offset of partitions.
 //!
-//! As in Kafka, this also deletes records of open transactions.
+//! The controller hides the records, so that the request can be undone. If they cannot be kept, all
+//! in-sync replicas delete them instead. As in Kafka, this also applies to records of open transactions.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
+use varve_metadata::MetadataImage;
+use varve_metadata::topic_config::UNDO_RETENTION;
 use varve_partition::leadership::leader_partition;
 use varve_partition::shard::PartitionHandle;
 use varve_partition::shard::StartedDeletion;
 use varve_partition::shard::error_codes::delete_records_error;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::history::DropReason;
+use varve_protocol::messages::alter_history::{HistoryEdit, PartitionTrim};
 use varve_protocol::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest,
-    DeleteRecordsResponse, DeleteRecordsTopicResult,
+    DeleteRecordsResponse, DeleteRecordsTopic, DeleteRecordsTopicResult,
 };
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicIdPartition};
+use varve_runtime::vitals::SpaceLevel;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::tiering::commit_start;
+use crate::undo::{partition_trim, send_edit};
 
 /// Stands for the high watermark.
 const HIGH_WATERMARK: i64 = -1;
-/// The controller gets this long for a tiered partition, whatever the request says.
+/// The topics of one request that wait for the controller at the same time.
+const TOPICS_AT_ONCE_MAX: usize = 8;
+/// The controller gets this long, whatever the request says.
 const COMMIT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 impl Handler for DeleteRecordsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        // Start all deletions before waiting for the first one, so that the followers process them in
-        // parallel.
+        // Start all deletions before waiting for the first one, so that the controller and the followers
+        // process them together.
         let timeout = Duration::from_millis(u64::try_from(self.timeout_ms).unwrap_or(0));
-        let mut begun = Vec::with_capacity(self.topics.len());
-        for topic in self.topics {
-            let mut partitions = Vec::with_capacity(topic.partitions.len());
-            for partition in topic.partitions {
-                let started = begin(broker, &topic.name, &partition, timeout).await;
-                partitions.push((partition.partition_index, started));
-            }
-            begun.push((topic.name, partitions));
-        }
+        let topics = self.topics.into_iter().map(async |topic| {
+            let begun = begin_topic(broker, context, &topic, timeout).await;
+            let indexes = topic.partitions.iter().map(|partition| partition.partition_index);
+            let partitions: Vec<_> = indexes.zip(begun).collect();
+            (topic.name, partitions)
+        });
+        let begun: Vec<_> =
+            context.remotely(stream::iter(topics).buffered(TOPICS_AT_ONCE_MAX).collect()).await;
         let mut topics = Vec::with_capacity(begun.len());
         for (name, begun) in begun {
             let mut partitions = Vec::with_capacity(begun.len());
             for (partition_index, started) in begun {
                 let result = match started {
-                    Ok(deletion) => finish(broker, &name, deletion, timeout).await,
+                    Ok(Begun::Hidden(handle)) => Ok(handle.first_offset()),
+                    Ok(Begun::Deleting(deletion)) => finish(broker, &name, deletion, timeout).await,
                     Err(code) => Err(code),
                 };
                 if let Err(code) = result {
@@ -64,10 +76,14 @@ impl Handler for DeleteRecordsRequest {
     }
 }
 
+enum Begun {
+    Hidden(PartitionHandle),
+    Deleting(Deletion),
+}
+
 struct Deletion {
     handle: PartitionHandle,
-    /// `None` for the high watermark.
-    before: Option<Offset>,
+    before: Offset,
     started: StartedDeletion,
 }
 
@@ -85,25 +101,109 @@ async fn finish(
             .unwrap_or(Err(ErrorCode::RequestTimedOut))
     };
     // The followers of a tiered log take its start from the metadata.
-    if let Some(before) =
-        before.filter(|offset| handle.tiering().is_tiered() && *offset <= handle.high_watermark())
-    {
+    if handle.tiering().is_tiered() {
         commit(before).await?;
     }
     let local_start = started.wait().await.map_err(|error| {
         tracing::info!(topic, partition = handle.partition().partition.0, %error, "failed to delete records");
         delete_records_error(&error)
     })?;
-    commit(before.unwrap_or(local_start)).await?;
-    Ok(handle.remote().log.first_offset(local_start))
+    commit(before).await?;
+    Ok(handle.remote().log.first_offset(local_start).max(handle.hidden_end()))
 }
 
-async fn begin(
+/// Returns one result for each partition.
+async fn begin_topic(
+    broker: &Broker,
+    context: &RequestContext,
+    topic: &DeleteRecordsTopic,
+    timeout: Duration,
+) -> Vec<Result<Begun, ErrorCode>> {
+    let image = broker.metadata.image();
+    let has_history = image.cluster_version() >= ClusterVersion::UNDO;
+    let mut checked = Vec::with_capacity(topic.partitions.len());
+    // For each fate of the records, the furthest trim of each partition.
+    let mut trims: BTreeMap<_, BTreeMap<PartitionIndex, PartitionTrim>> = BTreeMap::new();
+    for wanted in &topic.partitions {
+        let found = match check(broker, &topic.name, wanted) {
+            Ok((handle, end)) => Ok((drop_reason(broker, &image, &handle, end).await, handle, end)),
+            Err(code) => Err(code),
+        };
+        if let Ok((reason, handle, end)) = &found {
+            let trim = partition_trim(handle, *end);
+            let same = trims.entry((handle.partition().topic_id, reason.clone())).or_default();
+            let known = same.entry(trim.partition).or_insert(trim);
+            *known = if trim.end > known.end { trim } else { *known };
+        }
+        checked.push(found);
+    }
+    let mut results = BTreeMap::new();
+    for ((topic_id, reason), partitions) in trims.into_iter().filter(|_| has_history) {
+        let limit =
+            if reason.is_some() { COMMIT_TIMEOUT_MIN } else { timeout.max(COMMIT_TIMEOUT_MIN) };
+        let partitions = partitions.into_values().collect();
+        let actor = context.actor();
+        let edit = HistoryEdit::Trim { actor, topic_id, partitions, drop_reason: reason.clone() };
+        let sent = send_edit(&broker.metadata, broker.forwarder.as_deref(), edit);
+        let result =
+            tokio::time::timeout(limit, sent).await.unwrap_or(Err(ErrorCode::RequestTimedOut));
+        results.insert((topic_id, reason), result);
+    }
+    let mut begun = Vec::with_capacity(checked.len());
+    for found in checked {
+        begun.push(match found {
+            // Records that are not kept go even without a controller, because that frees a full disk.
+            Ok((reason, handle, end)) => {
+                match results.get(&(handle.partition().topic_id, reason.clone())) {
+                    Some(result) if reason.is_none() => result.map(|()| Begun::Hidden(handle)),
+                    _ => begin_deletion(handle, end, timeout).await.map(Begun::Deleting),
+                }
+            }
+            Err(code) => Err(code),
+        });
+    }
+    begun
+}
+
+/// Why the records below `end` cannot be kept for an undo.
+async fn drop_reason(
+    broker: &Broker,
+    image: &MetadataImage,
+    handle: &PartitionHandle,
+    end: Offset,
+) -> Option<DropReason> {
+    let layers = broker.metadata.layers(image);
+    let topic = image.stored_topic(handle.partition().topic_id)?;
+    let lost = handle.remote().log.lost();
+    if layers.topic_values(&topic.configs).integer(UNDO_RETENTION) == 0 {
+        Some(DropReason::Expired)
+    } else if broker.vitals.disk().space == SpaceLevel::Full {
+        Some(DropReason::DiskSpace { broker: broker.metadata.broker_id() })
+    } else if (!lost.is_empty() && lost.start < end)
+        || handle.first_unreadable().await.is_some_and(|first| first < end)
+    {
+        // A trim is the remedy for damage, which would otherwise stay.
+        Some(DropReason::Damaged)
+    } else {
+        None
+    }
+}
+
+async fn begin_deletion(
+    handle: PartitionHandle,
+    before: Offset,
+    timeout: Duration,
+) -> Result<Deletion, ErrorCode> {
+    let started = handle.start_deletion(Some(before), timeout).await;
+    Ok(Deletion { handle, before, started: started.map_err(|error| delete_records_error(&error))? })
+}
+
+/// Returns the partition, and the end of the committed records to delete.
+fn check(
     broker: &Broker,
     topic: &str,
     wanted: &DeleteRecordsPartition,
-    timeout: Duration,
-) -> Result<Deletion, ErrorCode> {
+) -> Result<(PartitionHandle, Offset), ErrorCode> {
     let unknown = ErrorCode::UnknownTopicOrPartition;
     let handle = {
         let image = broker.metadata.load();
@@ -123,11 +223,10 @@ async fn begin(
         // Same as in Kafka: a topic that is only compacted deletes records by key.
         return Err(ErrorCode::PolicyViolation);
     }
-    let before = match wanted.offset {
-        HIGH_WATERMARK => handle.tiering().is_tiered().then(|| handle.high_watermark()),
-        offset if offset < 0 => return Err(ErrorCode::OffsetOutOfRange),
-        offset => Some(Offset(offset)),
-    };
-    let started = handle.start_deletion(before, timeout).await;
-    Ok(Deletion { handle, before, started: started.map_err(|error| delete_records_error(&error))? })
+    let high_watermark = handle.high_watermark();
+    match wanted.offset {
+        HIGH_WATERMARK => Ok((handle, high_watermark)),
+        offset if (0..=high_watermark.0).contains(&offset) => Ok((handle, Offset(offset))),
+        _ => Err(ErrorCode::OffsetOutOfRange),
+    }
 }

@@ -14,6 +14,7 @@ use varve_protocol::messages::delete_acls::{
 use varve_protocol::messages::describe_acls::{
     AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
 };
+use varve_protocol::release::ClusterVersion;
 
 use super::items::{finish, invalid, rejected, require_acls, submit_each};
 use crate::broker::Broker;
@@ -73,7 +74,7 @@ fn describe(acls: &[&Acl]) -> DescribeAclsResource {
 }
 
 impl Handler for CreateAclsRequest {
-    const HANDLED_BY: HandledBy = HandledBy::ControllerWithSecurity;
+    const HANDLED_BY: HandledBy = HandledBy::ControllerFrom(ClusterVersion::SECURITY);
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let parse = |wire| {
@@ -93,7 +94,7 @@ impl Handler for CreateAclsRequest {
 }
 
 impl Handler for DeleteAclsRequest {
-    const HANDLED_BY: HandledBy = HandledBy::ControllerWithSecurity;
+    const HANDLED_BY: HandledBy = HandledBy::ControllerFrom(ClusterVersion::SECURITY);
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let parse = |wire| {

@@ -45,7 +45,7 @@ pub(super) async fn submit<C: Change>(
 ) -> ItemResult<C::Outcome> {
     let outcome = async {
         check_security_version(&broker.metadata.load())?;
-        context.remotely(broker.metadata.submit(change)).await
+        context.remotely(context.metadata(broker).submit(change)).await
     };
     outcome.await.map_err(|error| Denial { code: error.code(), message: message(&error) })
 }

@@ -8,6 +8,7 @@ use varve_protocol::messages::describe_security::RoleMember;
 use varve_protocol::messages::{
     AlterRoleRequest, AlterRoleResponse, DescribeSecurityRequest, DescribeSecurityResponse,
 };
+use varve_protocol::release::ClusterVersion;
 
 use super::items::{finish, rejected, require_acls, require_other, submit};
 use crate::broker::Broker;
@@ -15,7 +16,7 @@ use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::security::AclMode;
 
 impl Handler for AlterRoleRequest {
-    const HANDLED_BY: HandledBy = HandledBy::ControllerWithSecurity;
+    const HANDLED_BY: HandledBy = HandledBy::ControllerFrom(ClusterVersion::SECURITY);
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let Self { role, added, removed } = self.clone();

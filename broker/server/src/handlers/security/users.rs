@@ -13,6 +13,7 @@ use varve_protocol::messages::describe_user_scram_credentials::{
     CredentialInfo, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
 };
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::scram::{Credential, ScramMechanism};
 
 use super::items::{ItemResult, finish, rejected, require_other, submit_each};
@@ -68,7 +69,7 @@ impl Handler for DescribeUserScramCredentialsRequest {
 }
 
 impl Handler for AlterUserScramCredentialsRequest {
-    const HANDLED_BY: HandledBy = HandledBy::ControllerWithSecurity;
+    const HANDLED_BY: HandledBy = HandledBy::ControllerFrom(ClusterVersion::SECURITY);
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let mechanism = |code| {

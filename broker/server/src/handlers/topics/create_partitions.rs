@@ -17,7 +17,7 @@ impl Handler for CreatePartitionsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let response = context.remotely(respond(&broker.metadata, self)).await;
+        let response = context.remotely(respond(&context.metadata(broker), self)).await;
         context.note_codes(response.results.iter().map(|topic| topic.error_code));
         response
     }

@@ -21,7 +21,7 @@ impl Handler for CreateTopicsRequest {
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let reserve = |bytes| context.reserve(broker, bytes).is_ok();
-        let response = context.remotely(respond(&broker.metadata, self, reserve)).await;
+        let response = context.remotely(respond(&context.metadata(broker), self, reserve)).await;
         context.note_codes(response.topics.iter().map(|topic| topic.error_code));
         response
     }

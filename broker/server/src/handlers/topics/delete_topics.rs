@@ -19,7 +19,7 @@ impl Handler for DeleteTopicsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let metadata = &broker.metadata;
+        let metadata = &context.metadata(broker);
         let is_enabled = metadata.layers(&metadata.load()).broker_boolean("delete.topic.enable");
         let response = if is_enabled {
             context.remotely(respond(metadata, self)).await

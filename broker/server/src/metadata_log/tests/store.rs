@@ -2,7 +2,7 @@
 //! corruption.
 
 use varve_controller::plan::{
-    PlanSettings, plan_config_change, plan_create_topic, plan_delete_topic, plan_producer_ids,
+    PlanSettings, deletable_topic, plan_config_change, plan_create_topic, plan_producer_ids,
     plan_register_broker,
 };
 use varve_controller::{ConfigChange, ConfigEdits, ConfigResource, NewTopic, TopicSelector};
@@ -37,7 +37,12 @@ fn step_records(image: &MetadataImage, step: u128) -> Vec<MetadataRecord> {
             vec![record]
         }
         2 if image.topic(&name).is_some() => {
-            plan_delete_topic(image, &TopicSelector::Name(name)).unwrap().0
+            vec![
+                varve_metadata::record::RemoveTopicRecord {
+                    id: deletable_topic(image, &TopicSelector::Name(name)).unwrap().id,
+                }
+                .into(),
+            ]
         }
         3 if image.topic(&name).is_some() => {
             let edit = ConfigEdit::set("retention.ms", step.to_string());

@@ -1,0 +1,305 @@
+//! Stores operations in the history, and drops them.
+//!
+//! [`Planning::drop_operation`] is the only place that destroys what an operation has removed. Brokers
+//! delete nothing before its records are committed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use varve_metadata::record::{
+    HideTopicRecord, HistoryRecord, ReleaseRecord, RemoteLogRecord, RemoveTopicRecord,
+};
+use varve_metadata::topic_config::StaticConfig;
+use varve_metadata::{MetadataImage, TopicImage, stored_size};
+use varve_protocol::history::{Action, AdminOperation, DropReason, OperationId, OperationState};
+use varve_protocol::release::ClusterVersion;
+use varve_protocol::vocabulary::{TimestampMs, TopicId};
+
+use crate::change::{Change, ChangeError};
+use crate::planning::Planning;
+
+/// The operations in the history. Every broker has them in memory, and every snapshot and backup too.
+const OPERATIONS_MAX: usize = 20_000;
+/// Their size in a snapshot.
+const HISTORY_BYTES_MAX: usize = 16 << 20;
+/// The operations that keep records of one topic, apart from those of the whole cluster.
+const TOPIC_OPERATIONS_MAX: usize = 32;
+/// How long the history lists an operation, unless it can still be undone.
+const LISTED_MS: i64 = 7 * 24 * 3_600_000;
+
+impl Planning<'_> {
+    /// Adds an operation to the history. Returns its ID if it can be undone.
+    pub(crate) fn record(&mut self, action: Action) -> Option<OperationId> {
+        let is_kept = self.undo_retention_ms(&action) > 0;
+        let dropped = OperationState::Dropped { reason: DropReason::Expired };
+        let state = if is_kept { OperationState::Kept } else { dropped };
+        self.record_as(action, state, false).filter(|_| is_kept)
+    }
+
+    /// `None` if the cluster version has no history.
+    pub(crate) fn record_as(
+        &mut self,
+        action: Action,
+        state: OperationState,
+        is_routine: bool,
+    ) -> Option<OperationId> {
+        if self.image.cluster_version() < ClusterVersion::UNDO {
+            return None;
+        }
+        let id = self.image.history().next_id();
+        let actor = self.actor.clone();
+        let time = self.now;
+        let operation =
+            AdminOperation { id, time, last_time: time, actor, action, state, is_routine };
+        self.apply(vec![operation.into()]);
+        Some(id)
+    }
+
+    pub(crate) fn undo_retention_ms(&self, action: &Action) -> i64 {
+        self.image.undo_retention_ms(action, &self.image.config_layers(None, self.fixed()))
+    }
+
+    /// Frees the name of a topic, and keeps the topic if that can be undone.
+    pub(crate) fn delete_topic(&mut self, topic: &TopicImage) {
+        let id = topic.id;
+        match self.record(Action::DeleteTopic { id, name: topic.name.to_string() }) {
+            Some(operation) => self.apply(vec![HideTopicRecord { id, operation }.into()]),
+            None => self.remove_topic(id, &DropReason::Expired),
+        }
+    }
+
+    /// Destroys what an operation keeps. Does nothing if it cannot be undone.
+    pub(crate) fn drop_operation(&mut self, id: OperationId, reason: &DropReason) {
+        let Some(operation) = self.kept_operation(id) else { return };
+        let trims: Vec<_> = self.image.trims_of(&operation).collect();
+        self.end_operation(&operation, OperationState::Dropped { reason: reason.clone() });
+        if let Action::DeleteTopic { id, .. } = operation.action {
+            return self.remove_topic(id, reason);
+        }
+        let mut covered = BTreeSet::new();
+        for (name, trim) in trims {
+            let partition = self.image.partition(&name).expect("it had the trim");
+            let below = partition.trims.iter().filter(|other| other.end <= trim.end);
+            covered.extend(below.map(|other| other.operation));
+            // Every replica follows this start, also if the topic has no bucket.
+            let log = partition.remote.starting_at(trim.end);
+            let (topic_id, partition) = (name.topic_id, name.partition);
+            self.apply(vec![RemoteLogRecord { topic_id, partition, log }.into()]);
+        }
+        self.drop_emptied_trims(covered);
+    }
+
+    /// Drops those of the operations that are trims, and whose records are all destroyed.
+    pub(crate) fn drop_emptied_trims(&mut self, candidates: BTreeSet<OperationId>) {
+        for id in candidates {
+            let Some(operation) = self.kept_operation(id) else { continue };
+            let is_emptied = self.image.trims_of(&operation).all(|(name, trim)| {
+                self.image.partition(&name).is_some_and(|known| trim.end <= known.remote.log_start)
+            });
+            if is_emptied && matches!(operation.action, Action::Trim { .. }) {
+                let state = OperationState::Dropped { reason: DropReason::Superseded };
+                self.end_operation(&operation, state);
+            }
+        }
+    }
+
+    /// Gives an operation its last state. No topic hides records for it afterwards.
+    pub(crate) fn end_operation(&mut self, operation: &AdminOperation, state: OperationState) {
+        let id = operation.id;
+        let is_trim = matches!(operation.action, Action::Trim { .. });
+        let topics = self.image.topics_of(&operation.action);
+        let keeping = topics.filter(|topic| is_trim || topic.former_retention(id).is_some());
+        let mut records = vec![AdminOperation { state, ..operation.clone() }.into()];
+        records.extend(
+            keeping.map(|topic| ReleaseRecord { topic_id: topic.id, operation: id }.into()),
+        );
+        self.apply(records);
+    }
+
+    pub(crate) fn kept_operation(&self, id: OperationId) -> Option<Arc<AdminOperation>> {
+        self.image.history().get(id).filter(|operation| operation.is_kept()).cloned()
+    }
+
+    /// Drops the oldest operations of a topic, if too many keep records of it.
+    pub(crate) fn limit_operations_of(&mut self, topic_id: TopicId) {
+        let mut own = self.operations_keeping(topic_id);
+        own.retain(|operation| operation.action.topic_id().is_some());
+        for operation in &own[..own.len().saturating_sub(TOPIC_OPERATIONS_MAX)] {
+            self.drop_operation(operation.id, &DropReason::HistoryFull);
+        }
+    }
+
+    /// The operations for which a topic has trims or a former retention, oldest first.
+    pub(crate) fn operations_keeping(&self, topic_id: TopicId) -> Vec<Arc<AdminOperation>> {
+        let ids = self.image.stored_topic(topic_id).map(|topic| operations_keeping(topic));
+        ids.into_iter().flatten().filter_map(|id| self.kept_operation(id)).collect()
+    }
+
+    /// Keeps the history and the deleted topics within their limits. Call it after each change.
+    pub fn limit_history(&mut self) {
+        let partitions_max = self.settings.limits.partitions_max;
+        if self.image.stored_partition_count() > partitions_max {
+            let deleted = self.image.stored_topics().filter_map(|topic| topic.deleted_by);
+            for id in deleted.collect::<BTreeSet<_>>() {
+                if self.image.stored_partition_count() > partitions_max {
+                    self.drop_operation(id, &DropReason::PartitionLimit);
+                }
+            }
+        }
+        self.remove_operations(choose_excess(self.image), &DropReason::HistoryFull);
+    }
+
+    fn remove_operations(&mut self, removed: Vec<OperationId>, reason: &DropReason) {
+        removed.iter().for_each(|id| self.drop_operation(*id, reason));
+        if !removed.is_empty() {
+            self.apply(vec![HistoryRecord { removed, ..HistoryRecord::default() }.into()]);
+        }
+    }
+
+    /// Removes a topic for good. Its operations go with it.
+    fn remove_topic(&mut self, id: TopicId, reason: &DropReason) {
+        for operation in self.operations_keeping(id) {
+            if operation.action.topic_id().is_some() {
+                self.end_operation(&operation, OperationState::Dropped { reason: reason.clone() });
+            }
+        }
+        self.apply(vec![RemoveTopicRecord { id }.into()]);
+    }
+}
+
+/// Drops the operations whose time has passed, and removes old ones from the history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExpireOperations;
+
+impl ExpireOperations {
+    /// Whether it would change anything.
+    #[must_use]
+    pub fn is_due(image: &MetadataImage, fixed: &StaticConfig, now: TimestampMs) -> bool {
+        expired(image, fixed, now).next().is_some()
+    }
+}
+
+impl Change for ExpireOperations {
+    type Outcome = ();
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
+        "the time for an undo has passed".clone_into(&mut planning.reason);
+        let expired = expired(planning.image, planning.fixed(), planning.now).cloned();
+        let (kept, ended): (Vec<_>, Vec<_>) = expired.partition(|operation| operation.is_kept());
+        for operation in kept {
+            planning.drop_operation(operation.id, &DropReason::Expired);
+        }
+        let ended = ended.iter().map(|operation| operation.id).collect();
+        planning.remove_operations(ended, &DropReason::Expired);
+        Ok(())
+    }
+}
+
+/// The operations that must be dropped, and the others that must leave the history.
+fn expired<'a>(
+    image: &'a MetadataImage,
+    fixed: &'a StaticConfig,
+    now: TimestampMs,
+) -> impl Iterator<Item = &'a Arc<AdminOperation>> {
+    let layers = image.config_layers(None, fixed);
+    image.history().iter().filter(move |operation| {
+        let age_ms = now.0.saturating_sub(operation.last_time.0).max(0);
+        match operation.is_kept() {
+            true => age_ms >= image.undo_retention_ms(&operation.action, &layers),
+            false => age_ms >= LISTED_MS,
+        }
+    })
+}
+
+fn operations_keeping(topic: &TopicImage) -> BTreeSet<OperationId> {
+    let trims = topic.partitions.iter().flat_map(|partition| &partition.trims);
+    let formers = topic.former_retentions.iter().map(|former| former.operation);
+    trims.map(|trim| trim.operation).chain(formers).collect()
+}
+
+/// Whether an operation is routine, and its end would destroy no records of one that is not.
+fn is_expendable(image: &MetadataImage, operation: &AdminOperation) -> bool {
+    let is_routine = |id| image.history().get(id).is_none_or(|other| other.is_routine);
+    operation.is_routine
+        && image.trims_of(operation).all(|(name, trim)| {
+            let mut others = image.partition(&name).into_iter().flat_map(|known| &known.trims);
+            others.all(|other| other.start >= trim.end || is_routine(other.operation))
+        })
+}
+
+/// The operations that leave a full history. It then has room for a tenth more.
+///
+/// Those that cannot be undone go first, then routine ones, and then those that keep no records.
+/// Within each class, the user with the most operations loses the oldest one. So a flood displaces
+/// nothing of equal value that belongs to somebody else.
+fn choose_excess(image: &MetadataImage) -> Vec<OperationId> {
+    let history = image.history();
+    if history.count() <= OPERATIONS_MAX && history.bytes() <= HISTORY_BYTES_MAX {
+        return Vec::new();
+    }
+    // An operation weighs at least its share of the limit on their number.
+    let weight = |operation| stored_size(operation).max(HISTORY_BYTES_MAX / OPERATIONS_MAX);
+    let mut newer_weights: BTreeMap<(u8, &str), usize> = BTreeMap::new();
+    let mut ranked = Vec::with_capacity(history.count());
+    for operation in history.iter().rev() {
+        let class = match operation.is_kept() {
+            false => 3,
+            true if is_expendable(image, operation) => 2,
+            true => u8::from(!image.keeps_records(operation)),
+        };
+        let newer = newer_weights.entry((class, &operation.actor.principal)).or_default();
+        *newer += weight(operation);
+        ranked.push((class, *newer, operation.id, weight(operation)));
+    }
+    ranked.sort_unstable();
+    let mut total = 0;
+    ranked.retain(|(.., weight)| {
+        total += weight;
+        total > HISTORY_BYTES_MAX / 10 * 9
+    });
+    let mut excess: Vec<_> = ranked.into_iter().map(|(_, _, id, _)| id).collect();
+    excess.sort_unstable();
+    excess
+}
+
+/// The free space of a broker, and what it must leave to producers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskRoom {
+    /// With the bytes that the broker is about to delete.
+    pub free_bytes: u64,
+    /// Below this, kept records go.
+    pub wanted_bytes: u64,
+}
+
+impl DiskRoom {
+    /// The operations to drop, so that the disk has the wanted space: routine ones first, and then the
+    /// oldest ones. `kept_bytes` is what the broker stores for each operation.
+    ///
+    /// Records that take less than a hundredth of the free space stay, because their end would not help.
+    #[must_use]
+    pub fn choose_drops(
+        self,
+        image: &MetadataImage,
+        kept_bytes: &BTreeMap<OperationId, u64>,
+    ) -> Vec<OperationId> {
+        let mut left_bytes: u64 = kept_bytes.values().sum();
+        let mut free_bytes = self.free_bytes;
+        if free_bytes >= self.wanted_bytes {
+            return Vec::new();
+        }
+        let mut order: Vec<_> = kept_bytes.iter().filter(|(_, bytes)| **bytes > 0).collect();
+        order.sort_by_cached_key(|(id, _)| {
+            !image.history().get(**id).is_some_and(|operation| is_expendable(image, operation))
+        });
+        let mut drops = Vec::new();
+        for (id, bytes) in order {
+            if free_bytes >= self.wanted_bytes || left_bytes < free_bytes / 100 {
+                break;
+            }
+            drops.push(*id);
+            free_bytes += bytes;
+            left_bytes -= bytes;
+        }
+        drops
+    }
+}

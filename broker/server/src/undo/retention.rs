@@ -1,0 +1,138 @@
+//! Applies a shortened retention to the partitions that this broker leads, while it can be undone.
+//!
+//! The logs and the bucket still follow the former retention. This task finds what the new one would
+//! remove, and the controller hides that from clients.
+
+use std::collections::BTreeMap;
+
+use tokio::time::sleep;
+use varve_metadata::{MetadataImage, TopicImage};
+use varve_partition::shard::PartitionHandle;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::history::RetentionLimits;
+use varve_protocol::messages::alter_history::{HistoryEdit, PartitionTrim};
+use varve_protocol::vocabulary::{MonotonicMs, Offset, TimestampMs, TopicId};
+use varve_runtime::clock;
+use varve_tier::{RemotePartition, Retention};
+
+use super::{TICK, send_edit};
+use crate::broker::Broker;
+
+/// The last check of a topic.
+#[derive(Clone, Copy, Debug)]
+struct Check {
+    limits: RetentionLimits,
+    at: MonotonicMs,
+}
+
+pub(super) async fn run(broker: &Broker) {
+    let mut checks: BTreeMap<TopicId, Check> = BTreeMap::new();
+    loop {
+        sleep(TICK).await;
+        let image = broker.metadata.image();
+        if image.history().count() == 0 || !broker.may_clean_up(&image) {
+            continue;
+        }
+        let layers = broker.metadata.layers(&image);
+        let interval_ms = layers.broker_integer("log.retention.check.interval.ms");
+        let before = std::mem::take(&mut checks);
+        for topic in image.stored_topics().filter(|topic| !topic.former_retentions.is_empty()) {
+            let limits = layers.topic_values(&topic.configs).retention_limits();
+            if topic.former_retentions.iter().all(|former| limits.covers(former.limits)) {
+                continue;
+            }
+            let now = clock::monotonic();
+            let is_fresh = |check: &&Check| check.limits == limits && now - check.at < interval_ms;
+            let check = match before.get(&topic.id).filter(is_fresh) {
+                Some(check) => Some(*check),
+                None => hide_expired(broker, &image, topic, limits).await.ok(),
+            };
+            checks.extend(check.map(|check| (topic.id, check)));
+        }
+    }
+}
+
+/// After an error, the next tick tries again.
+async fn hide_expired(
+    broker: &Broker,
+    image: &MetadataImage,
+    topic: &TopicImage,
+    limits: RetentionLimits,
+) -> Result<Check, ErrorCode> {
+    let metadata = &broker.metadata;
+    let at = clock::monotonic();
+    // Nothing expires by a clock that may be wrong.
+    let is_clock_trusted = metadata.allows_expiry();
+    let applied = if is_clock_trusted { limits } else { RetentionLimits { ms: -1, ..limits } };
+    let mut is_complete = is_clock_trusted;
+    let mut partitions = Vec::new();
+    for name in topic.topic_id_partitions() {
+        let is_own =
+            image.partition(&name).is_some_and(|known| known.leader == Some(metadata.broker_id()));
+        let Some(handle) = broker.partitions.get(&name).filter(|_| is_own) else { continue };
+        match expired_end(broker, &handle, applied, metadata.now().wall).await {
+            Some(end) if end > handle.first_offset() => {
+                partitions.push(partition_trim(&handle, end));
+            }
+            Some(_) => {}
+            None => is_complete = false,
+        }
+    }
+    if !partitions.is_empty() {
+        let edit = HistoryEdit::Expire { topic_id: topic.id, limits, partitions };
+        send_edit(metadata, broker.forwarder.as_deref(), edit).await?;
+    }
+    is_complete.then_some(Check { limits, at }).ok_or(ErrorCode::RequestTimedOut)
+}
+
+/// The end of the committed records that these limits remove, from both tiers. `None` if that is not
+/// known now.
+async fn expired_end(
+    broker: &Broker,
+    handle: &PartitionHandle,
+    limits: RetentionLimits,
+    now: TimestampMs,
+) -> Option<Offset> {
+    if !handle.is_leader() {
+        return None;
+    }
+    let at = handle.remote();
+    let visible = RemotePartition { log: at.log.starting_at(handle.first_offset()), ..at };
+    if visible.log.has_records() {
+        let local_bytes = handle.reader().segment_bytes_from(at.log.end);
+        let retention = Retention {
+            oldest: (limits.ms >= 0).then(|| TimestampMs(now.0.saturating_sub(limits.ms))),
+            remote_bytes_max: u64::try_from(limits.bytes)
+                .ok()
+                .map(|all| all.saturating_sub(local_bytes)),
+        };
+        let tier = broker.remote.tier()?;
+        let store = tier.store.clone();
+        let plan = tier.run(async move { store.plan_retention(&visible, retention).await }).await;
+        let log = plan.ok()?.log;
+        if log.has_records() {
+            return Some(log.log_start);
+        }
+    }
+    let local_end = handle.reader().end_beyond(limits, handle.high_watermark(), now);
+    Some(local_end.max(visible.log.end))
+}
+
+/// Describes the records below `end` that clients can still read.
+pub(crate) fn partition_trim(handle: &PartitionHandle, end: Offset) -> PartitionTrim {
+    let start = handle.first_offset().min(end);
+    let local = handle.reader();
+    let local_bytes = local.bytes_from(start).saturating_sub(local.bytes_from(end));
+    // The bucket has only one size for all its records.
+    let uploaded = handle.remote().log;
+    let count = |from: Offset, to: Offset| u128::from((to - from).max(0).unsigned_abs());
+    let remote_bytes = u128::from(uploaded.size_bytes) * count(start, end.min(handle.log_start()))
+        / count(uploaded.log_start, uploaded.end).max(1);
+    PartitionTrim {
+        partition: handle.partition().partition,
+        leader_epoch: handle.leader_epoch(),
+        start,
+        end,
+        bytes: local_bytes.saturating_add(u64::try_from(remote_bytes).unwrap_or(u64::MAX)),
+    }
+}
