@@ -2,6 +2,7 @@
 
 mod backups;
 mod brokers;
+mod bucket_repair;
 mod events;
 mod health;
 mod partitions;
@@ -41,10 +42,10 @@ pub(crate) enum ClusterCommand {
     /// Show the releases of the brokers, and finalize an upgrade
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
-    /// Write, describe and verify the backups in the bucket
+    /// Write, list, verify and repair the backups in the bucket
     #[command(subcommand)]
     Backup(backups::BackupCommand),
-    /// Give an empty cluster the topics, records, settings, users and group offsets of a backup
+    /// Give an empty cluster the topics, records, settings, users and group offsets of a backup, or a running cluster one --topic
     Restore(backups::RestoreArgs),
     /// List, get, set and reset the configuration that all brokers share
     #[command(subcommand)]

@@ -183,7 +183,9 @@ pub use varve_protocol::messages::describe_lag::{
 pub use varve_protocol::messages::describe_security::{
     AclMode, AuditOutcome, DeniedAccess, DescribedDenial, RoleMember,
 };
-pub use varve_protocol::messages::describe_tiering::DescribeTieringResponse as TieringDescription;
+pub use varve_protocol::messages::describe_tiering::{
+    DescribeTieringResponse as TieringDescription, LocalReplica,
+};
 pub use varve_protocol::messages::manage_backups as backups;
 pub use varve_protocol::records::{Attributes, Compression, Header, TimestampType};
 pub use varve_protocol::vocabulary::{Acks, TopicId};

@@ -45,6 +45,10 @@ variants! {
         18 => BudgetNearlyFull { state: StateKind, key: String, held: u64, limit: u64, owners: Vec<OwnerUsage> },
         /// The budgets together allow more than `memory.bytes_max`.
         19 => MemoryOvercommitted { budget_bytes: u64, bytes_max: u64 },
+        /// The cluster has a bucket, but uploads no records of `topic` and of `other_count` more topics.
+        30 => NotBackedUp { topic: String, other_count: u64 },
+        /// The next cut is `late_ms` overdue. It waits for this partition, and for `other_count` more.
+        31 => BackupHeldBack { topic: String, partition: PartitionIndex, other_count: u64, late_ms: i64 },
     }
 }
 
@@ -136,6 +140,8 @@ impl Condition {
         match self {
             Self::OnlyReplica { topic, .. }
             | Self::PartitionBucketFailure { topic, .. }
+            | Self::NotBackedUp { topic, .. }
+            | Self::BackupHeldBack { topic, .. }
             | Self::BucketDamage { topic, .. } => Resource::topic(topic),
             Self::DiskFault { .. }
             | Self::SetAside { .. }
@@ -185,6 +191,10 @@ impl Condition {
                 Some(Self::BucketFailure { activity, error })
             }
             Self::BucketDamage { .. } => Some(Self::HiddenBucketDamage),
+            Self::BackupHeldBack { .. } => {
+                let error = Text::new("it waits for a topic that you may not describe");
+                Some(Self::BucketFailure { activity: BucketActivity::Backup, error })
+            }
             _ => None,
         }
     }
@@ -248,8 +258,23 @@ impl fmt::Display for Condition {
                 f,
                 "has found that the bucket lacks offsets between {start} and {last} of \
                  {topic}/{partition} (damaged partitions: {damaged_count}); check the endpoint or \
-                 the mount, and then see \"Repair a damaged bucket\" in docs/tiering.md"
+                 the mount, and then run `varve cluster backup repair`"
             ),
+            Self::NotBackedUp { topic, other_count } => {
+                write!(f, "does not back up the records of topic {topic}")?;
+                if *other_count > 0 {
+                    write!(f, " and {other_count} more")?;
+                }
+                f.write_str("; `varve cluster backup describe` shows why")
+            }
+            Self::BackupHeldBack { topic, partition, other_count, late_ms } => {
+                write!(f, "has backups that are {} min too old, ", late_ms / 60_000)?;
+                write!(f, "because it waits for the upload of {topic}/{partition}")?;
+                if *other_count > 0 {
+                    write!(f, " and {other_count} more")?;
+                }
+                write!(f, "; see `varve why partition {topic}/{partition}`")
+            }
             Self::HiddenBucketDamage => f.write_str(
                 "has found that the bucket lacks offsets of a topic that you may not describe",
             ),

@@ -18,7 +18,8 @@
 //!
 //! | term | meaning |
 //! |---|---|
-//! | `remote.served()` | The pointer, but empty for the copy of a compacted log. Only a load reads a copy. |
+//! | `remote.served()` | The pointer, but empty for a copy. Only a load reads a copy. |
+//! | `remote.required()` | The pointer, but empty for a backup. No leader loads a backup. |
 //! | confirmed follower | The current leader has found its log to be a prefix of its own. |
 //! | confirmed epoch | The last leader epoch whose start the log has reached. It ranks the log in elections. |
 //! | doubt | The disk may have lost records. It ends when the replica is in sync. |
@@ -207,12 +208,12 @@ impl Replica {
         let may_delete = self.leader().is_some() || sabotage::is_on(Sabotage::RetainOnFollowers);
         // Retention waits for the repair of a missing segment only if another copy can exist.
         let is_beyond_repair =
-            facts.has_unreadable_range && self.is_only_copy() && !remote.has_records();
+            facts.has_unreadable_range && self.is_only_copy() && !remote.required().has_records();
         let delete =
             if is_beyond_repair { Retention::DeleteWithMissing } else { Retention::Delete };
         let (limit, retention) = match self.settings.tiering {
             Tiering::Tiered => (deletable_end, Retention::Report),
-            Tiering::ReadOnly if remote.has_records() => {
+            Tiering::ReadOnly if remote.served().has_records() => {
                 (deletable_end, Retention::DeleteWithMissing)
             }
             Tiering::Off | Tiering::Copied | Tiering::ReadOnly => {
@@ -224,7 +225,7 @@ impl Replica {
         // Tombstones stay until every replica has applied them, and the copy in the bucket has them.
         let Some(leader) = self.leader() else { return };
         let mut cleaned_end = leader.compacted_end_of_all(self.compacted_end(cx.log));
-        if self.settings.tiering == Tiering::Copied
+        if (self.settings.tiering == Tiering::Copied || remote.is_backup)
             && !sabotage::is_on(Sabotage::CopyWithoutTombstones)
         {
             cleaned_end = cleaned_end.min(remote.end);
@@ -973,7 +974,7 @@ impl Replica {
         let Role::Loading { positions, uploaded_end } = &mut self.role else {
             panic!("the replica is not loading")
         };
-        let remote = self.assignment.remote;
+        let remote = self.assignment.remote.required();
         let is_behind = lacks_uploaded(cx.log, &remote);
         if is_behind {
             *uploaded_end = remote.end.max(*uploaded_end);
@@ -1369,6 +1370,7 @@ fn may_lack_tombstones(
 
 /// Whether a log does not reach the last uploaded record, or the markers of its transactions.
 fn lacks_uploaded(log: &dyn ReplicaLog, remote: &RemoteLog) -> bool {
+    let remote = remote.required();
     let facts = log.facts();
     if facts.start > remote.end || sabotage::is_on(Sabotage::IgnoreRemoteEnd) {
         return false;
@@ -1389,6 +1391,7 @@ fn lacks_uploaded(log: &dyn ReplicaLog, remote: &RemoteLog) -> bool {
 
 /// Whether a log that continues the uploaded records needs more than their end.
 fn needs_download(remote: &RemoteLog) -> bool {
+    let remote = remote.required();
     remote.first_loaded() < remote.committed_end()
         && (remote.is_copy || !sabotage::is_on(Sabotage::LeadWithoutMarkers))
 }

@@ -38,7 +38,7 @@ pub(crate) async fn test_bucket(admin: &Admin, facts: &Facts) -> Option<Finding>
     Some(finding.next(ADVICE, "varve cluster config get remote.storage.url"))
 }
 
-/// What keeps the records of a tiered partition out of the bucket, or makes them unreadable there.
+/// What keeps the records of a partition out of the bucket, or makes them unreadable there.
 pub(crate) async fn bucket_causes(
     admin: &Admin,
     facts: &Facts,
@@ -70,8 +70,8 @@ pub(crate) async fn bucket_causes(
             lost.end.0 - 1
         );
         Finding::new("damaged-bucket", cause).next(
-            "see \"Repair a damaged bucket\" in docs/tiering.md",
-            "varve cluster backup verify",
+            "this shows the remedies, and what they lose",
+            "varve cluster backup repair --dry-run",
         )
     });
     // With a wrong endpoint or a missing mount, all objects seem to be missing.

@@ -1,11 +1,15 @@
 //! The state of the cluster's bucket. The image and the record have the same fields.
 
-use varve_protocol::codec::{NEVER, message};
+use varve_protocol::codec::message;
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
+use varve_protocol::vocabulary::TimestampMs;
+
+use crate::{CONSUMER_OFFSETS, TopicImage};
 
 message! {
     /// Whether the cluster may write to its bucket.
     #[derive(Eq)]
-    pub struct BucketRecord, versions 0..=0, flexible NEVER {
+    pub struct BucketRecord, versions 0..=1, flexible 1 {
         /// Rises for each backup. A backup with a higher sequence is ahead of this metadata.
         sequence: u64 = 0, 0..;
         /// The bucket that this cluster has last written a backup to; empty if there is none.
@@ -18,6 +22,20 @@ message! {
         restored_from: u64 = 0, 0..;
         /// The highest number of a backup that this cluster has written to `owned_url`; 0 if there is none.
         newest_backup: u64 = 0, 0..;
+        /// The number of the last cut that has begun. Each time that it rises, leaders upload the offsets of groups.
+        begun_cut: u64 = 0, 1..;
+        /// The last complete cut.
+        cut: Cut = Cut::default(), 1..;
+    }
+
+    /// Offsets of groups that a backup can have: the bucket has every record that was acknowledged before them.
+    #[derive(Eq)]
+    pub struct Cut, versions 1..=1, flexible 1 {
+        number: u64 = 0, 1..;
+        /// It has all offsets and records that were acknowledged before this time.
+        began_at: TimestampMs = TimestampMs(0), 1..;
+        /// The pointer of each partition of the offsets topic.
+        offsets: Vec<RemoteLog> = Vec::new(), 1..;
     }
 }
 
@@ -29,6 +47,12 @@ impl BucketRecord {
     #[must_use]
     pub fn usable_url(&self) -> Option<&str> {
         Some(self.owned_url.as_str()).filter(|url| !url.is_empty() && self.problem.is_empty())
+    }
+
+    /// The number of the last request to upload a topic. It only rises.
+    #[must_use]
+    pub fn upload_request(&self, topic: &TopicImage) -> u64 {
+        self.upload_requests + if &*topic.name == CONSUMER_OFFSETS { self.begun_cut } else { 0 }
     }
 
     /// How many restores of the bucket precede a sequence.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use varve_protocol::history::OperationId;
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, TopicId, TopicIdPartition};
 use varve_replication::{AckRule, Assignment};
@@ -24,7 +25,8 @@ use crate::history::History;
 use crate::security_image::SecurityImage;
 use crate::shared_list::SharedList;
 use crate::topic_config::{
-    AlterError, ConfigLayers, ConfigMap, GroupValues, MinInSync, SETTING_BYTES_MAX, StaticConfig,
+    AlterError, BACKUP_ENABLE, ConfigLayers, ConfigMap, GroupValues, MinInSync,
+    REMOTE_COPY_DISABLE, REMOTE_URL, SETTING_BYTES_MAX, StaticConfig,
 };
 
 /// The size of a setting's record without its strings, rounded up.
@@ -152,6 +154,32 @@ impl MetadataImage {
         self.stored_topics()
             .flat_map(|topic| &topic.partitions)
             .any(|partition| partition.remote.served().has_records())
+    }
+
+    /// What the bucket has of each partition of the offsets topic.
+    #[must_use]
+    pub fn offset_pointers(&self) -> Vec<RemoteLog> {
+        let topic = self.topic(crate::CONSUMER_OFFSETS).into_iter();
+        topic.flat_map(|topic| &topic.partitions).map(|partition| partition.remote).collect()
+    }
+
+    /// Whether the bucket gets a copy of a topic that is not tiered.
+    #[must_use]
+    pub fn is_backed_up(&self, topic: &TopicImage, fixed: &StaticConfig) -> bool {
+        let layers = self.config_layers(None, fixed);
+        self.cluster_version() >= ClusterVersion::UNDO
+            && !topic.is_internal
+            && !topic.is_tiered()
+            && layers.broker_value(REMOTE_URL).is_some()
+            && layers.topic_values(&topic.configs).boolean(BACKUP_ENABLE)
+    }
+
+    /// Whether the bucket gets the new records of a topic.
+    #[must_use]
+    pub fn is_uploaded(&self, topic: &TopicImage, fixed: &StaticConfig) -> bool {
+        let values = self.config_layers(None, fixed).topic_values(&topic.configs);
+        (topic.is_tiered() && !values.boolean(REMOTE_COPY_DISABLE))
+            || self.is_backed_up(topic, fixed)
     }
 
     /// A topic by name. Does not allocate.

@@ -117,6 +117,12 @@ impl PartitionImage {
         self.trims.iter().map(|trim| trim.end).max().unwrap_or_default()
     }
 
+    /// What a restore gets from the bucket. It has no history, so hidden records are gone there.
+    #[must_use]
+    pub fn restorable(&self) -> RemoteLog {
+        self.remote.starting_at(self.hidden_end())
+    }
+
     /// What it hides for an operation.
     #[must_use]
     pub fn trim(&self, operation: OperationId) -> Option<Trim> {

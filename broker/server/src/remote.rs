@@ -22,6 +22,7 @@ use varve_runtime::{ThreadKind, clock, with_environment};
 use varve_tier::{Bucket, RemoteReader, Store, TierLimits, TierMetrics, open_bucket};
 
 use crate::metadata_log::MetadataHandle;
+use crate::tiering::{Cuts, TopicRestores};
 
 /// How long the failure to open a bucket is remembered.
 const REOPEN_BACKOFF_MS: i64 = 5_000;
@@ -32,7 +33,7 @@ const WARNING_DELAY_MS: i64 = 10_000;
 /// The damaged partitions that get their own warning.
 const NAMED_LOSSES_MAX: usize = 10;
 
-type Restoring = Shared<BoxFuture<'static, Result<(), (ErrorCode, String)>>>;
+pub(crate) type Restoring = Shared<BoxFuture<'static, Result<(), (ErrorCode, String)>>>;
 
 #[derive(Debug)]
 pub(crate) struct RemoteStorage {
@@ -63,6 +64,8 @@ pub(crate) struct RemoteStorage {
     pub(crate) has_failed_probe: AtomicBool,
     /// The restore that runs, or whose result no request has taken. Held for a copy.
     pub(crate) restoring: Mutex<Option<Restoring>>,
+    pub(crate) topic_restores: TopicRestores,
+    pub(crate) cuts: Cuts,
     /// Held for a copy, or while a bucket is opened, which sends no request.
     state: Mutex<State>,
 }
@@ -155,6 +158,8 @@ impl RemoteStorage {
             wanted_sequence,
             written_sequence,
             restoring,
+            topic_restores: TopicRestores::default(),
+            cuts: Cuts::default(),
             wants_audit,
             is_audited,
             has_failed_probe,
@@ -295,6 +300,7 @@ impl RemoteStorage {
                 conditions.push(failure.clone());
             }
         }
+        conditions.extend(self.cuts.conditions(&self.metadata));
         let losses = self.losses();
         let damaged_count = losses.len() as u64;
         for (topic, partition, lost) in losses.into_iter().take(NAMED_LOSSES_MAX) {
@@ -312,8 +318,7 @@ impl RemoteStorage {
     /// The offsets that the bucket lacks, by topic and partition. Only the controller reports them.
     fn losses(&self) -> Vec<(String, PartitionIndex, Range<Offset>)> {
         let image = self.metadata.committed();
-        let topics =
-            image.topics().filter(|topic| self.metadata.is_controller() && topic.is_tiered());
+        let topics = image.topics().filter(|_| self.metadata.is_controller());
         let partitions =
             topics.flat_map(|topic| (0..).zip(&topic.partitions).map(move |entry| (topic, entry)));
         let damaged = partitions.filter(|(_, (_, partition))| !partition.remote.lost().is_empty());

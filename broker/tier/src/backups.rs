@@ -18,7 +18,7 @@ use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::bucket::{BucketError, PutMode};
 use crate::format::{
-    BACKUPS, Backup, Extent, MANIFEST, PAGE, PARTITIONS, SEGMENT, Sealed, backup_path,
+    BACKUPS, Backup, Extent, MANIFEST, PAGE, PARTITIONS, RETIRED, SEGMENT, Sealed, backup_path,
     directory_of, from_offset, object_path, parse_directory, parse_object,
 };
 use crate::store::{RemoteError, RemotePartition, Store, download_verified, retry};
@@ -36,19 +36,19 @@ pub enum OwnerError {
     Remote(#[from] RemoteError),
     #[error(
         "the bucket belongs to cluster {0}; give each cluster its own prefix in remote.storage.url. If this cluster has used \
-         the bucket before, a restore would lose its newer records: read \"Recover or restore\" and \"Repair a damaged bucket\" \
-         in docs/tiering.md. Otherwise a new cluster can take the bucket over with varve cluster restore"
+         the bucket before, a restore would lose its newer records: stop the other cluster, and run varve cluster \
+         backup repair. Otherwise a new cluster can take the bucket over with varve cluster restore"
     )]
     OtherCluster(String),
     #[error(
         "the bucket has a backup that is newer than the metadata of this cluster, which is new, an old copy, or \
          was replaced by a restore; nothing is uploaded or deleted, so that varve cluster restore can use the backup. To keep \
-         the records of this cluster instead, see \"Repair a damaged bucket\" in docs/tiering.md"
+         the records of this cluster instead, run varve cluster backup repair"
     )]
     Ahead,
     #[error(
         "the bucket has no backup of this cluster; check that all brokers reach the same bucket or directory, \
-         and that no lifecycle rule deletes its objects; if they are permanently lost, run varve cluster backup now --accept-empty-bucket"
+         and that no lifecycle rule deletes its objects; if they are permanently lost, run varve cluster backup repair --accept-empty-bucket"
     )]
     Empty,
     #[error(
@@ -198,6 +198,23 @@ impl Store {
         let snapshot = image.to_snapshot();
         self.create(&Backup { number, cluster_id, sequence, written_at: now, snapshot, copy_of: 0 })
             .await
+    }
+
+    /// Moves a backup out of `backup/`, also a corrupt one.
+    ///
+    /// # Errors
+    /// If a request fails several times. The call can be repeated.
+    pub async fn retire_backup(&self, number: u64) -> Result<(), RemoteError> {
+        let path = backup_path(number);
+        match retry(|| self.get(&path, None)).await {
+            Err(error) if error.is_damage() => {}
+            bytes => {
+                let parts = vec![bytes?];
+                let retired = format!("{RETIRED}/{number:020}-{:016x}", random::number());
+                retry(|| self.put(&retired, parts.clone(), PutMode::Overwrite)).await?;
+            }
+        }
+        retry(|| self.delete(&path)).await
     }
 
     /// Whether the store reports that it has no backup with this number.

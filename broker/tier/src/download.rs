@@ -11,7 +11,10 @@ use varve_protocol::records::{
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerId, TimestampMs};
 use varve_storage::{ProducerHistory, ProducerSummary};
 
-use crate::format::{MANIFEST, Manifest, OpenTransaction, PAGE, SEGMENT, from_offset, object_path};
+use crate::bucket::PutMode;
+use crate::format::{
+    MANIFEST, Manifest, OpenTransaction, PAGE, SEGMENT, Sealed, from_offset, object_path,
+};
 use crate::store::{RemoteError, RemotePartition, Store, retry};
 
 /// The blocks that one download requests in parallel.
@@ -41,11 +44,13 @@ impl Continuation {
 /// The result of checking one segment.
 #[derive(Debug)]
 pub struct Verified {
-    /// The offsets of the segment. Those of the log if the list of segments is damaged.
+    /// The offsets of the segment. Those of a damaged page, or of the log if the manifest is damaged.
     pub start: Offset,
     pub end: Offset,
     pub size_bytes: u64,
     pub damage: Option<RemoteError>,
+    /// The records from here to `end` are readable despite the damage.
+    pub damage_end: Offset,
 }
 
 impl Store {
@@ -209,6 +214,11 @@ impl Store {
         let mut end = at.log.end;
         let mut size_bytes = 0;
         let checking = async {
+            let manifest = retry(|| self.manifest(at)).await?;
+            if let Some(page) = from_offset(&manifest.pages, from).first() {
+                start = page.start.max(at.log.log_start);
+                end = page.end;
+            }
             let segment = retry(|| self.segments_from(at, from)).await?[0];
             start = segment.start.max(at.log.log_start);
             end = segment.end;
@@ -222,7 +232,76 @@ impl Store {
         };
         match checking.await.err() {
             Some(error) if !error.is_damage() => Err(error),
-            damage => Ok(Verified { start, end, size_bytes, damage }),
+            None => Ok(Verified { start, end, size_bytes, damage: None, damage_end: start }),
+            damage => {
+                let damage_end = match self.end_of_corrupt_blocks(at, start).await {
+                    Err(error) if error.is_damage() => end,
+                    found => found?.unwrap_or(end),
+                };
+                Ok(Verified { start, end, size_bytes, damage, damage_end })
+            }
+        }
+    }
+
+    /// The end of the last corrupt block in the segment with the offset `from`.
+    async fn end_of_corrupt_blocks(
+        &self,
+        at: &RemotePartition,
+        from: Offset,
+    ) -> Result<Option<Offset>, RemoteError> {
+        let segment = retry(|| self.segments_from(at, from)).await?[0];
+        let index = retry(|| self.index(&at.name, &segment)).await?;
+        for block in index.blocks_from(from).chunks(1).rev() {
+            match retry(|| self.blocks(&at.name, segment.id, block)).await {
+                Err(error) if error.is_damage() => return Ok(Some(block[0].end)),
+                result => drop(result?),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Replaces the damaged objects that the first offset of a pointer needs by the intact ones in `copy`. Returns the
+    /// offset at which to continue. An object that `copy` lacks too stays as it is.
+    ///
+    /// # Errors
+    /// If a request fails several times.
+    pub async fn put_back_from(
+        &self,
+        copy: &Self,
+        at: &RemotePartition,
+    ) -> Result<Offset, RemoteError> {
+        let from = at.log.log_start;
+        let mut end = at.log.end;
+        let put_list = async |id, kind| {
+            let path = object_path(&at.name, id, kind);
+            match retry(|| copy.look_up::<Manifest>(&path, None)).await {
+                Ok(list) if list.id == id => self.put_back(&path, &list).await.map(drop),
+                Err(error) if !error.is_damage() => Err(error),
+                _ => Ok(()),
+            }
+        };
+        let putting = async {
+            put_list(at.log.manifest, MANIFEST).await?;
+            let manifest = retry(|| self.manifest(at)).await?;
+            if let Some(page) = from_offset(&manifest.pages, from).first() {
+                end = page.end;
+                put_list(page.id, PAGE).await?;
+            }
+            let segment = retry(|| self.segments_from(at, from)).await?[0];
+            end = segment.end;
+            if self.verify_segment(at, from).await?.damage.is_none() {
+                return Ok(());
+            }
+            // The copy may be older than the manifest, so only this object is read from it.
+            let index = retry(|| copy.download_index(&at.name, &segment)).await?;
+            let batches = retry(|| copy.blocks(&at.name, segment.id, &index.blocks)).await?;
+            let path = object_path(&at.name, segment.id, SEGMENT);
+            let parts = vec![batches, index.seal()];
+            retry(|| self.put(&path, parts.clone(), PutMode::Overwrite)).await
+        };
+        match putting.await {
+            Err(error) if !error.is_damage() => Err(error),
+            _ => Ok(end),
         }
     }
 }

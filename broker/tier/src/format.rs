@@ -11,6 +11,8 @@ use varve_storage::{open_envelope, seal_envelope};
 
 pub(crate) const PARTITIONS: &str = "p";
 pub(crate) const BACKUPS: &str = "backup";
+/// Backups that an operator has given up. Nothing reads or deletes them.
+pub(crate) const RETIRED: &str = "retired";
 pub(crate) const SEGMENT: &str = "segment";
 pub(crate) const PAGE: &str = "page";
 pub(crate) const MANIFEST: &str = "manifest";

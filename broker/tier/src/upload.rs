@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::try_join_all;
 use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
-use varve_protocol::records::{BatchError, Batches};
+use varve_protocol::records::{BatchError, BatchHeader, Batches, patch_producer};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerId, TimestampMs, TopicIdPartition};
 use varve_runtime::random;
 use varve_storage::{AbortedTransaction, Disk, LogReader, ProducerHistory, ReadError};
@@ -24,6 +24,8 @@ use crate::store::{RemoteError, RemotePartition, Store, TierLimits, retry};
 
 /// The corrupt offsets that one segment stands for.
 const SKIPPED_MAX: usize = 100_000;
+/// Marks the producer IDs in a restored topic. No producer has such an ID.
+const RESTORED_PRODUCER: i64 = 1 << 62;
 
 /// A segment in memory, before its upload.
 #[derive(Debug)]
@@ -339,6 +341,86 @@ impl Store {
         next.epochs.retain(|epoch| epoch.start < upload.log.end);
         Ok(Upload { next, producers, ..upload })
     }
+}
+
+impl Store {
+    /// Copies the records of `at` in `source` to the new partition `name`, and returns its pointer. The batches get other
+    /// producer IDs: their producers may still run, and the new log would take their first batches for duplicates.
+    ///
+    /// # Errors
+    /// If an object is missing or corrupt, or a request fails, several times.
+    pub async fn copy_log(
+        &self,
+        source: &Self,
+        at: &RemotePartition,
+        name: TopicIdPartition,
+        now: TimestampMs,
+    ) -> Result<RemoteLog, OwnerError> {
+        let empty = RemoteLog::default().starting_at(at.log.log_start);
+        if !at.log.has_records() {
+            return Ok(empty);
+        }
+        let manifest = retry(|| source.manifest(at)).await?;
+        let mut upload = self.replace_log(&RemotePartition { name, log: empty, ..*at }, now);
+        if at.log.is_copy {
+            upload.mark_as_copy(manifest.cleaned_end);
+        }
+        while upload.end() < at.log.end {
+            let segment = source.read_for_copy(at, upload.end(), now).await?;
+            upload.add(vec![segment]).await?;
+            upload.producers = ProducerHistory::default();
+        }
+        let renamed = |open: &OpenTransaction| OpenTransaction {
+            producer_id: restored_producer(open.producer_id),
+            ..*open
+        };
+        upload.next.open = manifest.open.iter().map(renamed).collect();
+        upload.finish(at.log.committed_end()).await
+    }
+
+    /// The segment with the offset `start`, from there on, with the producer IDs of a restored topic.
+    async fn read_for_copy(
+        &self,
+        at: &RemotePartition,
+        start: Offset,
+        now: TimestampMs,
+    ) -> Result<NewSegment, RemoteError> {
+        let extent = retry(|| self.segments_from(at, start)).await?[0];
+        let index = retry(|| self.index(&at.name, &extent)).await?;
+        let mut batches = Vec::new();
+        let mut from = start;
+        while from < extent.end {
+            let (part, next) = self.download(at, from).await?;
+            batches.extend_from_slice(&part);
+            from = next;
+        }
+        let mut position = 0;
+        while let Ok(header) = BatchHeader::parse(&batches[position..]) {
+            let batch = &mut batches[position..position + header.size()];
+            if header.producer_id.0 >= 0 {
+                let id = restored_producer(header.producer_id);
+                patch_producer(batch, id, header.producer_epoch, header.base_sequence)
+                    .expect("it has a header");
+            }
+            position += header.size();
+        }
+        let renamed = |entry: &AbortedEntry| AbortedEntry {
+            producer_id: restored_producer(entry.producer_id),
+            ..*entry
+        };
+        let built = NewSegment::build(batches.into(), start, &[], self.limits.block_bytes_max, now);
+        let path = || object_path(&at.name, extent.id, SEGMENT);
+        let mut segment =
+            built.map_err(|error| RemoteError::corrupt(&path(), error.to_string()))?.ok_or_else(
+                || RemoteError::corrupt(&path(), format!("it has no batch for offset {start}")),
+            )?;
+        segment.index.aborted = index.aborted.iter().map(renamed).collect();
+        Ok(segment)
+    }
+}
+
+fn restored_producer(id: ProducerId) -> ProducerId {
+    ProducerId(id.0 | RESTORED_PRODUCER)
 }
 
 /// The next version of a remote log. Its objects are garbage unless its pointer is committed.

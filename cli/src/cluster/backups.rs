@@ -12,6 +12,7 @@ use varve_inspect::timestamp::readable;
 use varve_inspect::units::{plural, size, span};
 use varve_metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 
+use super::bucket_repair;
 use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
@@ -31,7 +32,7 @@ const FAILURES_MAX: u32 = 3;
 /// The topics that a warning names.
 const NAMED_MAX: usize = 5;
 /// The exit code for a damaged backup, as for an unhealthy cluster.
-const DAMAGED: u8 = 10;
+pub(super) const DAMAGED: u8 = 10;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
@@ -40,9 +41,14 @@ pub(crate) enum BackupCommand {
         /// How long to wait for the uploads, in seconds; an open transaction can delay them until its timeout
         #[arg(long, value_name = "SECONDS", default_value_t = 1_000)]
         wait: u32,
-        /// Confirm that the bucket has lost all its objects, and upload again what the brokers still have
-        #[arg(long)]
-        accept_empty_bucket: bool,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// List the backups that can be restored
+    List {
+        /// Bucket, if it is not remote.storage.url of the cluster; the brokers need its credentials
+        #[arg(long, value_name = "URL")]
+        url: Option<String>,
         #[command(flatten)]
         output: OutputArgs,
     },
@@ -60,6 +66,8 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         output: OutputArgs,
     },
+    /// Repair a damaged bucket; shows its plan and what is lost, and asks first
+    Repair(bucket_repair::RepairArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -76,6 +84,12 @@ pub(crate) struct SourceArgs {
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     source: SourceArgs,
+    /// Restore only this topic, into a running cluster
+    #[arg(long, value_name = "TOPIC", conflicts_with = "ignore_damaged_offsets")]
+    topic: Option<String>,
+    /// Name of the restored topic [default: its name in the backup]
+    #[arg(long = "as", value_name = "NAME", requires = "topic")]
+    new_name: Option<String>,
     /// Only print what would be restored
     #[arg(long)]
     dry_run: bool,
@@ -99,10 +113,11 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     let admin = connection.admin().await?;
     let (backup, output) = match command {
-        BackupCommand::Now { wait, accept_empty_bucket, output } => {
-            if *accept_empty_bucket {
-                admin.accept_empty_bucket().await?;
-            }
+        BackupCommand::List { url, output } => return list(&admin, url.as_deref(), output).await,
+        BackupCommand::Repair(arguments) => {
+            return bucket_repair::run(connection, &admin, arguments).await;
+        }
+        BackupCommand::Now { wait, output } => {
             (back_up(&admin, Duration::from_secs((*wait).into())).await?, output)
         }
         BackupCommand::Describe { source, output } => {
@@ -118,22 +133,66 @@ pub(super) async fn run(
         print_text(&describe(&backup, None))?;
     }
     left_out(&backup).iter().for_each(|warning| print_note(&format!("warning: {warning}")));
+    if let Some(pending) = pending_partitions(&backup) {
+        print_note(&format!("the next offsets of groups wait for {pending}"));
+    }
     match matches!(command, BackupCommand::Now { .. }) && backup.topics.iter().any(is_damaged) {
         true => Err(CliError::reported(DAMAGED)),
         false => Ok(()),
     }
 }
 
+async fn list(admin: &Admin, url: Option<&str>, output: &OutputArgs) -> Result<(), CliError> {
+    let mut table =
+        Table::new(["BACKUP", "WRITTEN", "COMPLETE-UNTIL", "TOPICS", "BYTES", "CLUSTER"]);
+    let time = |time_ms| if time_ms > 0 { readable(time_ms) } else { "-".to_owned() };
+    for backup in admin.list_backups(url).await?.into_iter().filter(|backup| backup.is_kept) {
+        if backup.is_corrupt {
+            print_note(&format!("warning: backup {} is corrupt", backup.number));
+            continue;
+        }
+        table.row([
+            backup.number.cast_signed().into(),
+            time(backup.written_at_ms).into(),
+            time(backup.cut_at_ms).into(),
+            backup.topic_count.into(),
+            backup.size_bytes.cast_signed().into(),
+            backup.cluster_id.into(),
+        ]);
+    }
+    match output.is_json() {
+        true => print_json(&table.json()),
+        false => print_text(&table.text(Style::of_stdout())),
+    }
+}
+
+/// The partitions that hold the running cut back.
+fn pending_partitions(backup: &BackupDescription) -> Option<String> {
+    let named = backup.cut.pending.iter().take(NAMED_MAX);
+    let names: Vec<_> = named.map(|at| format!("{}/{}", at.topic, at.partition)).collect();
+    let more =
+        match usize::try_from(backup.cut.pending_count).unwrap_or(0).saturating_sub(names.len()) {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+    (!names.is_empty()).then(|| format!("the upload of {}{more}", names.join(", ")))
+}
+
 fn is_damaged(topic: &BackupTopic) -> bool {
     topic.partitions.iter().any(|partition| !partition.lost().is_empty())
 }
 
-async fn back_up(admin: &Admin, timeout: Duration) -> Result<BackupDescription, CliError> {
+pub(super) async fn back_up(
+    admin: &Admin,
+    timeout: Duration,
+) -> Result<BackupDescription, CliError> {
     let mut writing = std::pin::pin!(admin.back_up(timeout));
     let written = match tokio::time::timeout(NOTICE_DELAY, &mut writing).await {
         Ok(written) => written,
         Err(_) => {
-            let cause = first_failure(admin).await;
+            let pending = admin.preview_backup().await.ok().as_ref().and_then(pending_partitions);
+            let pending = pending.map(|pending| format!("for {pending}"));
+            let cause = first_failure(admin).await.or(pending);
             print_note(&format!(
                 "still waiting: {}",
                 cause
@@ -159,7 +218,7 @@ async fn back_up(admin: &Admin, timeout: Duration) -> Result<BackupDescription, 
 }
 
 /// What some broker fails to do with the bucket.
-async fn first_failure(admin: &Admin) -> Option<String> {
+pub(super) async fn first_failure(admin: &Admin) -> Option<String> {
     let brokers: Vec<_> =
         admin.describe_cluster().await.ok()?.brokers.iter().map(|broker| broker.id).collect();
     let described = ask_each(&brokers, |id| admin.describe_tiering(Some(id), None, false)).await;
@@ -169,7 +228,7 @@ async fn first_failure(admin: &Admin) -> Option<String> {
 }
 
 fn topics(backup: &BackupDescription, broker_count: Option<i32>) -> Table {
-    let mut table = Table::new(["TOPIC", "PARTITIONS", "REPLICAS", "TIERED", "OFFSETS", "BYTES"]);
+    let mut table = Table::new(["TOPIC", "PARTITIONS", "REPLICAS", "RECORDS", "OFFSETS", "BYTES"]);
     for topic in backup.topics.iter().filter(|topic| topic.name != TRANSACTION_STATE) {
         let replicas = i32::from(topic.replication_factor).min(broker_count.unwrap_or(i32::MAX));
         let offsets: i64 =
@@ -178,7 +237,12 @@ fn topics(backup: &BackupDescription, broker_count: Option<i32>) -> Table {
             topic.name.clone().into(),
             topic.partitions.len().into(),
             replicas.into(),
-            if topic.is_tiered { "yes" } else { "no" }.into(),
+            match (topic.is_tiered, topic.is_backed_up) {
+                (true, _) => "tiered",
+                (false, true) => "copied",
+                (false, false) => "excluded",
+            }
+            .into(),
             offsets.into(),
             size_of(topic).cast_signed().into(),
         ]);
@@ -198,6 +262,7 @@ fn to_json(backup: &BackupDescription) -> Value {
         "url": backup.url,
         "cluster_id": backup.cluster_id,
         "written_at_ms": backup.written_at_ms,
+        "complete_until_ms": backup.cut.began_at_ms,
         "users": backup.user_count,
         "acls": backup.acl_count,
         "topics": topics(backup, None).json(),
@@ -220,9 +285,13 @@ fn describe(backup: &BackupDescription, broker_count: Option<i32>) -> String {
     } else {
         String::new()
     };
+    let complete = match backup.cut.began_at_ms {
+        0 => "not yet".to_owned(),
+        time_ms => format!("until {}", readable(time_ms)),
+    };
     format!(
         "BACKUP   {number}{origin} (kept: {oldest_number} to {newest_number})\nBUCKET   {url}\nCLUSTER  {cluster_id}\n\
-         WRITTEN  {}, {} ago\nUSERS    {user_count}\nACLS     {acl_count}\n\n{}",
+         WRITTEN  {}, {} ago\nCOMPLETE {complete}\nUSERS    {user_count}\nACLS     {acl_count}\n\n{}",
         readable(backup.written_at_ms),
         span(backup.age_ms.max(0)),
         topics(backup, broker_count).text(Style::of_stdout()),
@@ -246,9 +315,14 @@ fn left_out(backup: &BackupDescription) -> Vec<String> {
         (!names.is_empty())
             .then(|| format!("{text}: {}{more}", names[..names.len().min(NAMED_MAX)].join(", ")))
     };
+    let excluded = match backup.cut.begun {
+        0 => "before cluster version 8, a backup has no records of topics that are not tiered",
+        _ => "the backup has no records of topics with backup.enable=false",
+    };
     let warnings = [
-        about("the backup has no records of topics without remote.storage.enable=true", |topic| {
-            !topic.is_tiered && !topic.is_internal
+        about(excluded, |topic| !topic.is_tiered && !topic.is_backed_up && !topic.is_internal),
+        (backup.cut.begun > 0 && backup.cut.began_at_ms == 0).then(|| {
+            "the backup precedes the first complete upload, so it can lack any records and offsets".to_owned()
         }),
         about(
             "the backup has no offsets of groups, because this topic lacks remote.storage.enable=true",
@@ -300,7 +374,7 @@ async fn verify(admin: &Admin, source: &BackupSource, output: &OutputArgs) -> Re
                 })
             })
         };
-        for BackupDamage { start, end, reason } in result?.into_iter().filter(is_kept) {
+        for BackupDamage { start, end, reason, .. } in result?.into_iter().filter(is_kept) {
             table.row([
                 topic.name.clone().into(),
                 index.into(),
@@ -323,7 +397,7 @@ async fn verify(admin: &Admin, source: &BackupSource, output: &OutputArgs) -> Re
     } else {
         print_text(&table.text(Style::of_stdout()))?;
         print_note(&format!(
-            "backup {} has {}; if a new backup has that too, the chapter Tiered storage lists the remedies",
+            "backup {} has {}; if a new backup has that too, run varve cluster backup repair",
             backup.number,
             plural(count, "damaged range")
         ));
@@ -336,6 +410,9 @@ pub(super) async fn restore(
     arguments: &RestoreArgs,
 ) -> Result<(), CliError> {
     let admin = connection.admin().await?;
+    if let Some(topic) = &arguments.topic {
+        return restore_topic(connection, &admin, topic, arguments).await;
+    }
     let backup = admin.plan_restore(&arguments.source.parse()).await?;
     let notes: String =
         consequences(&backup).iter().map(|consequence| format!("\n- {consequence}")).collect();
@@ -368,20 +445,76 @@ pub(super) async fn restore(
     print_note(
         "the metadata is restored; waiting for the partitions, which continue to load if you interrupt this",
     );
-    wait_for_leaders(&admin, &backup).await?;
+    wait_for_leaders(&admin, &backup.topics).await?;
     if let Some(note) = fewer_replicas(&backup) {
         print_note(&note);
     }
     print_text(&format!("restored backup {}; all partitions are available", backup.number))
 }
 
+async fn restore_topic(
+    connection: &ConnectionArgs,
+    admin: &Admin,
+    name: &str,
+    arguments: &RestoreArgs,
+) -> Result<(), CliError> {
+    let new_name = arguments.new_name.as_deref().unwrap_or(name);
+    let planned = admin.plan_topic_restore(&arguments.source.parse(), name, new_name).await;
+    let mut backup = planned.map_err(|error| match error.code() {
+        Some(ErrorCode::TopicAlreadyExists) => {
+            CliError::from(error).help("choose another name with --as")
+        }
+        _ => error.into(),
+    })?;
+    backup.topics.retain(|topic| topic.name == name);
+    let notes = [
+        "Records keep their offsets. No offsets of groups are restored.".to_owned(),
+        "The topic gets its settings from the backup, so retention deletes the records that have become too old.".to_owned(),
+    ];
+    let notes = notes
+        .into_iter()
+        .chain(left_out(&backup).iter().map(|warning| sentence(warning)).collect::<Vec<_>>());
+    let notes: String = notes.map(|note| format!("\n- {note}")).collect();
+    print_text(&format!(
+        "{}\n\nBefore you restore:{notes}",
+        describe(&backup, Some(backup.broker_count))
+    ))?;
+    let question = format!("Create the topic {new_name} from backup {}?", backup.number);
+    let confirm = ConfirmArgs { yes: arguments.yes, dry_run: arguments.dry_run };
+    Confirmation::new(question, Risk::Named).ask(connection, admin, confirm).await?;
+    // The controller copies all records, which has no time limit.
+    while let Err(error) = admin.restore_topic(&backup, name, new_name).await {
+        if error.code() != Some(ErrorCode::RequestTimedOut) {
+            return Err(CliError::from(error).help(
+                "check with varve topic list whether the topic exists; if not, repeat the command",
+            ));
+        }
+        print_note(
+            "still waiting: the controller copies the records, and continues if you interrupt this",
+        );
+    }
+    backup.topics.iter_mut().for_each(|topic| new_name.clone_into(&mut topic.name));
+    wait_for_leaders(admin, &backup.topics).await?;
+    print_text(&format!("restored topic {new_name} from backup {}", backup.number))
+}
+
+fn sentence(warning: &str) -> String {
+    format!("{}{}.", warning[..1].to_uppercase(), &warning[1..])
+}
+
 fn consequences(backup: &BackupDescription) -> Vec<String> {
     let mut notes = vec![
-        format!(
-            "Everything after the backup is lost. Unless a successful varve cluster backup now has written it, so are up to {} of \
-             records and group offsets before it, and more if uploads were behind or a transaction was open.",
-            span(backup.upload_interval_ms)
-        ),
+        match backup.cut.began_at_ms {
+            0 => format!(
+                "Everything after the backup is lost. Unless a successful varve cluster backup now has written it, so are up to {} of \
+                 records and group offsets before it, and more if uploads were behind or a transaction was open.",
+                span(backup.upload_interval_ms)
+            ),
+            time_ms => format!(
+                "Records and group offsets after {} can be lost. Groups may process some input again, but skip none.",
+                readable(time_ms)
+            ),
+        },
         "Transactions are not atomic across a restore: it can have only some records of a committed one.".to_owned(),
         "Clients must start again. Groups resume at their offsets in the backup, at most at the restored ends.".to_owned(),
         "Retention applies at once, and deletes records that have become too old. Set log.cleanup.paused=true first to keep them.".to_owned(),
@@ -400,11 +533,7 @@ fn consequences(backup: &BackupDescription) -> Vec<String> {
         ));
     }
     notes.extend(fewer_replicas(backup));
-    notes.extend(
-        left_out(backup)
-            .iter()
-            .map(|warning| format!("{}{}.", warning[..1].to_uppercase(), &warning[1..])),
-    );
+    notes.extend(left_out(backup).iter().map(|warning| sentence(warning)));
     notes
 }
 
@@ -418,8 +547,8 @@ fn fewer_replicas(backup: &BackupDescription) -> Option<String> {
 }
 
 /// Fails if a broker keeps failing to load a partition.
-async fn wait_for_leaders(admin: &Admin, backup: &BackupDescription) -> Result<(), CliError> {
-    let topics = backup.topics.iter().filter(|topic| topic.name != TRANSACTION_STATE);
+async fn wait_for_leaders(admin: &Admin, topics: &[BackupTopic]) -> Result<(), CliError> {
+    let topics = topics.iter().filter(|topic| topic.name != TRANSACTION_STATE);
     let partitions = topics.flat_map(|topic| {
         (0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(&topic.name, index))
     });

@@ -6,7 +6,7 @@ use std::time::Duration;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::messages::manage_backups::{
-    BackupDamage, BackupDescription, BackupTopic, action,
+    BackupDamage, BackupDescription, BackupTopic, ListedBackup, action,
 };
 use varve_protocol::messages::{
     DescribeTieringRequest, DescribeTieringResponse, ManageBackupsRequest, ManageBackupsResponse,
@@ -54,15 +54,16 @@ impl Admin {
         Ok(self.manage("describing the backup", source.request(action::DESCRIBE)).await?.backup)
     }
 
-    /// Waits until the bucket has all records of tiered topics and all group offsets that were acknowledged before
-    /// this call. Then writes a backup, and describes it. Topics with `remote.log.copy.disable` do not count.
+    /// Waits until the bucket has all records and all group offsets that were acknowledged before
+    /// this call. Then writes a backup, and describes it. Topics with `backup.enable=false` or
+    /// `remote.log.copy.disable` do not count.
     /// The controller first looks for missing objects, so check [`RemoteLog::lost`] of each partition in the result.
     /// It needs `AlterConfigs` on the cluster, and `Describe` on all topics.
     ///
     /// # Errors
     /// - `REQUEST_TIMED_OUT`, with a partition that is not uploaded within `timeout`. The backup is then written
     ///   without its newer records.
-    /// - The cluster has no bucket, a partition has no leader, or a request fails. No backup is written.
+    /// - The cluster has no bucket, or a request fails. No backup is written.
     pub async fn back_up(&self, timeout: Duration) -> Result<BackupDescription, AdminError> {
         let mut behind = None;
         let uploaded = tokio::time::timeout(timeout, self.wait_for_uploads(&mut behind)).await;
@@ -95,14 +96,137 @@ impl Admin {
         self.manage(BACK_UP, BackupSource::default().request(action::ACCEPT_EMPTY)).await.map(drop)
     }
 
+    /// Makes all leaders upload their records, and the controller look for missing objects. Returns what the bucket
+    /// has after that search: see [`RemoteLog::lost`].
+    ///
+    /// # Errors
+    /// The cluster has no usable bucket, or a failed request.
+    pub async fn audit_bucket(&self) -> Result<BackupDescription, AdminError> {
+        let ask = |action| self.manage(BACK_UP, BackupSource::default().request(action));
+        let mut present = ask(action::UPLOAD).await?;
+        while !present.is_audited {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            present = ask(action::PREVIEW).await?;
+        }
+        Ok(present.backup)
+    }
+
+    /// Describes what the bucket has now, and which partitions the next backup waits for.
+    ///
+    /// # Errors
+    /// The cluster has no usable bucket, or a failed request.
+    pub async fn preview_backup(&self) -> Result<BackupDescription, AdminError> {
+        let request = BackupSource::default().request(action::PREVIEW);
+        Ok(self.manage("describing the next backup", request).await?.backup)
+    }
+
+    /// Lists the backups in the bucket `url`, or in that of the cluster, oldest first.
+    ///
+    /// # Errors
+    /// The bucket cannot be read, or a failed request.
+    pub async fn list_backups(&self, url: Option<&str>) -> Result<Vec<ListedBackup>, AdminError> {
+        let source = BackupSource { url: url.map(str::to_owned), number: None };
+        Ok(self.manage("listing the backups", source.request(action::LIST)).await?.listed)
+    }
+
+    /// Moves the backups with [`ListedBackup::is_blocking`] to `retired/`, so that this cluster can use its bucket again.
+    ///
+    /// # Errors
+    /// The bucket has a newer backup than `newest`, this cluster has never used it, or a failed request.
+    pub async fn reclaim_bucket(&self, newest: u64) -> Result<(), AdminError> {
+        let source = BackupSource { url: None, number: Some(newest) };
+        self.manage("reclaiming the bucket", source.request(action::RECLAIM)).await.map(drop)
+    }
+
+    /// Replaces the objects for [`RemoteLog::lost`] of a partition by those in a copy of the bucket, as far as it has them.
+    ///
+    /// # Errors
+    /// A bucket cannot be used, or a failed request.
+    pub async fn put_back_objects(
+        &self,
+        copy_url: &str,
+        topic: &BackupTopic,
+        partition: i32,
+    ) -> Result<(), AdminError> {
+        let known = usize::try_from(partition).ok().and_then(|index| topic.partitions.get(index));
+        let log = known.copied().unwrap_or_default();
+        let mut lost = log.lost();
+        while !lost.is_empty() {
+            let request = ManageBackupsRequest {
+                action: action::PUT_BACK,
+                url: Some(copy_url.to_owned()),
+                topic_id: topic.topic_id,
+                partition,
+                log: RemoteLog { log_start: lost.start, ..log },
+                ..Default::default()
+            };
+            lost.start = self.manage("putting objects back", request).await?.next_offset;
+        }
+        Ok(())
+    }
+
+    /// Describes the backup from which [`Self::restore_topic`] would restore `topic` as `new_name`. Changes nothing.
+    ///
+    /// # Errors
+    /// As for [`Self::describe_backup`], or why this cluster cannot create that topic.
+    pub async fn plan_topic_restore(
+        &self,
+        source: &BackupSource,
+        topic: &str,
+        new_name: &str,
+    ) -> Result<BackupDescription, AdminError> {
+        let request = ManageBackupsRequest {
+            topic: topic.to_owned(),
+            new_name: new_name.to_owned(),
+            ..source.request(action::CHECK_TOPIC)
+        };
+        Ok(self.manage("planning the restore", request).await?.backup)
+    }
+
+    /// Creates the topic `new_name` with the settings of `topic` in a backup, and with its records at their offsets.
+    /// The topic appears as a whole, or not at all. A partition serves once its leader has loaded what it needs.
+    /// It needs `Alter` on the cluster.
+    ///
+    /// # Errors
+    /// As for [`Self::plan_topic_restore`], or an object is damaged. The call can be repeated. After `REQUEST_TIMED_OUT`,
+    /// the restore continues.
+    pub async fn restore_topic(
+        &self,
+        backup: &BackupDescription,
+        topic: &str,
+        new_name: &str,
+    ) -> Result<(), AdminError> {
+        let source = BackupSource { url: Some(backup.url.clone()), number: Some(backup.number) };
+        let request = ManageBackupsRequest {
+            topic: topic.to_owned(),
+            new_name: new_name.to_owned(),
+            ..source.request(action::RESTORE_TOPIC)
+        };
+        self.manage("restoring the topic", request).await.map(drop)
+    }
+
     /// `behind` is the partition that it waits for.
     async fn wait_for_uploads(
         &self,
         behind: &mut Option<TopicPartition>,
     ) -> Result<(), AdminError> {
         let ask = |action| self.manage(BACK_UP, BackupSource::default().request(action));
-        // The first request tiers the offsets of groups. The second one follows the listing, so it covers all ends.
-        let ends = self.uploaded_ends(&ask(action::UPLOAD).await?.backup).await?;
+        // The cut must follow the audit, so that it has no object that the audit finds missing.
+        let audited = self.audit_bucket().await?;
+        if audited.cut.begun > 0 {
+            let cut = BackupSource { url: None, number: Some(audited.cut.begun + 1) };
+            loop {
+                let status = self.manage(BACK_UP, cut.request(action::CUT)).await?.backup.cut;
+                if status.completed > audited.cut.begun {
+                    return Ok(());
+                }
+                let first = status.pending.first();
+                *behind = first.map(|first| TopicPartition::new(&first.topic, first.partition));
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+        // This cluster version has no cuts. The second request follows the listing, so it covers all ends.
+        let ends = self.uploaded_ends(&audited).await?;
         let mut present = ask(action::UPLOAD).await?;
         loop {
             *behind = first_behind(&present.backup, &ends);

@@ -1,5 +1,5 @@
-//! CommitRemoteLogs (API key 30010, varve's own). The leader of tiered partitions asks the controller to
-//! move their pointers into the bucket.
+//! CommitRemoteLogs (API key 30010, varve's own). The leader of partitions asks the controller to
+//! move their pointers into the bucket, and reports the upload requests that it has completed.
 
 use std::ops::Range;
 
@@ -11,6 +11,17 @@ message! {
     pub struct CommitRemoteLogsRequest, versions 0..=0, flexible 0 {
         broker_epoch: Option<BrokerEpoch> = None, 0..;
         commits: Vec<RemoteCommit> = Vec::new(), 0..;
+    } tagged {
+        0 => completed: Vec<CompletedUpload> = Vec::<CompletedUpload>::new(), 0..;
+    }
+
+    /// The committed pointer of a partition has every record that was acknowledged before an upload request.
+    #[derive(Copy, Eq)]
+    pub struct CompletedUpload, versions 0..=0, flexible 0 {
+        topic_id: TopicId = TopicId::ZERO, 0..;
+        partition: PartitionIndex = PartitionIndex(0), 0..;
+        /// The number of that request in the metadata.
+        request: u64 = 0, 0..;
     }
 
     /// Part of [`CommitRemoteLogsRequest`].
@@ -39,10 +50,15 @@ message! {
         lost_end: Offset = Offset(0), 0..;
         /// The number of transactions that are open at `end`. Their markers are committed.
         marker_count: i32 = 0, 0..;
-        /// Whether the replicas keep all records, because the topic is compacted. Only a restore reads a copy.
+        /// Whether the replicas keep all records, because the topic is compacted or not tiered. Only a load reads a copy.
         is_copy: bool = false, 0..;
         /// When an upload has last replaced all segments; 0 if none has. It rises with each such upload.
         replaced_at: TimestampMs = TimestampMs(0), 0..;
+    } tagged {
+        // Whether it is a copy that no leader has to load. If the leader's log differs, it replaces the copy.
+        0 => is_backup: bool = false, 0..;
+        // Whether all versions were copies, so that no replica has left records to the bucket. Only the controller sets it.
+        1 => has_only_copies: bool = false, 0..;
     }
 
     /// Names an object of a partition. The default names none.
@@ -87,13 +103,19 @@ impl RemoteLog {
         if self.is_copy { Self::default().starting_at(self.log_start) } else { self }
     }
 
+    /// The part that the log of a leader must continue. A backup has none, so it delays no election.
+    #[must_use]
+    pub fn required(self) -> Self {
+        if self.is_backup { self.served() } else { self }
+    }
+
     /// Whether this is a copy that the logs need not match, because a leader has skipped a part of it.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.is_copy && self.end_epoch.0 < 0
     }
 
-    /// The start of a log that is loaded from the bucket. A compacted log needs all its records.
+    /// The start of a log that is loaded from the bucket. A copy is loaded as a whole.
     #[must_use]
     pub fn first_loaded(&self) -> Offset {
         if self.is_copy { self.log_start } else { self.end }
@@ -136,9 +158,15 @@ impl RemoteLog {
         match log_start.cmp(&self.end) {
             std::cmp::Ordering::Less => Self { log_start, ..self },
             std::cmp::Ordering::Equal => Self { log_start, size_bytes: 0, marker_count: 0, ..self },
-            std::cmp::Ordering::Greater => {
-                Self { manifest: self.manifest, log_start, end: log_start, ..Self::default() }
-            }
+            std::cmp::Ordering::Greater => Self {
+                manifest: self.manifest,
+                log_start,
+                end: log_start,
+                is_copy: self.is_backup,
+                is_backup: self.is_backup,
+                has_only_copies: self.has_only_copies,
+                ..Self::default()
+            },
         }
     }
 }

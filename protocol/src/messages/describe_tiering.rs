@@ -3,6 +3,7 @@
 use super::commit_remote_logs::RemoteLog;
 use crate::codec::message;
 use crate::condition::Condition;
+use crate::vocabulary::Offset;
 
 message! {
     /// The broker that receives it responds.
@@ -24,7 +25,20 @@ message! {
         test_failure: Option<String> = None, 0..;
         /// What this broker fails to do with the bucket, and why.
         failures: Vec<Condition> = Vec::new(), 0..;
-        /// One for each partition of the topic. Empty unless it is tiered.
+        /// One for each partition of the topic. Empty unless it is tiered or backed up.
         partitions: Vec<RemoteLog> = Vec::new(), 0..;
+    } tagged {
+        // The replicas of the topic on this broker.
+        0 => replicas: Vec<LocalReplica> = Vec::<LocalReplica>::new(), 0..;
+    }
+
+    /// Part of [`DescribeTieringResponse`].
+    #[derive(Copy, Eq)]
+    pub struct LocalReplica, versions 0..=0, flexible 0 {
+        partition: i32 = 0, 0..;
+        /// The first offset on its disk.
+        local_start: Offset = Offset(0), 0..;
+        /// Whether it waits for records or producers from the bucket.
+        is_loading: bool = false, 0..;
     }
 }

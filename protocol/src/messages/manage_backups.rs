@@ -1,4 +1,4 @@
-//! ManageBackups (API key 31007, varve's own). Describes, writes, verifies and restores the backups in a bucket.
+//! ManageBackups (API key 31007, varve's own). Lists, writes, verifies, repairs and restores the backups in a bucket.
 
 use super::commit_remote_logs::RemoteLog;
 use crate::codec::message;
@@ -22,6 +22,18 @@ pub mod action {
     pub const RESTORE: i8 = 6;
     /// Like [`PREVIEW`], after it has written a first backup into a bucket that has lost all its objects.
     pub const ACCEPT_EMPTY: i8 = 7;
+    /// Like [`PREVIEW`], and makes the controller take cuts until it has completed the one with `number`.
+    pub const CUT: i8 = 8;
+    /// Lists the backups.
+    pub const LIST: i8 = 9;
+    /// Moves the backups that block this cluster out of `backup/`, if the newest one has `number`.
+    pub const RECLAIM: i8 = 10;
+    /// Like [`VERIFY`] for one segment, but first replaces its damaged objects by those in the bucket `url`.
+    pub const PUT_BACK: i8 = 11;
+    /// Like [`DESCRIBE`], but fails unless this cluster can restore `topic` as `new_name`.
+    pub const CHECK_TOPIC: i8 = 12;
+    /// Creates the topic `new_name` from `topic` in a backup. It continues after REQUEST_TIMED_OUT, like [`RESTORE`].
+    pub const RESTORE_TOPIC: i8 = 13;
 }
 
 message! {
@@ -39,6 +51,10 @@ message! {
         topic_id: TopicId = TopicId::ZERO, 0..;
         partition: i32 = 0, 0..;
         log: RemoteLog = RemoteLog::default(), 0..;
+    } tagged {
+        // For the restore of one topic: its name in the backup, and that in the cluster.
+        0 => topic: String = String::new(), 0..;
+        1 => new_name: String = String::new(), 0..;
     }
 
     /// The response to [`ManageBackupsRequest`].
@@ -53,6 +69,44 @@ message! {
         damage: Vec<BackupDamage> = Vec::new(), 0..;
         /// Whether the controller has listed the objects of all partitions since the last [`action::UPLOAD`].
         is_audited: bool = false, 0..;
+    } tagged {
+        // The result of `LIST`, oldest first.
+        0 => listed: Vec<ListedBackup> = Vec::<ListedBackup>::new(), 0..;
+    }
+
+    /// Part of [`ManageBackupsResponse`]. A corrupt backup has only its number and its flags.
+    pub struct ListedBackup, versions 0..=0, flexible 0 {
+        number: u64 = 0, 0..;
+        cluster_id: String = String::new(), 0..;
+        written_at_ms: i64 = 0, 0..;
+        /// See [`CutStatus::began_at_ms`].
+        cut_at_ms: i64 = 0, 0..;
+        topic_count: i32 = 0, 0..;
+        size_bytes: u64 = 0, 0..;
+        /// Whether its objects are still protected from deletion.
+        is_kept: bool = false, 0..;
+        is_corrupt: bool = false, 0..;
+        /// Whether the responding cluster cannot continue it or any newer backup.
+        is_blocking: bool = false, 0..;
+    }
+
+    /// A cut has the offsets of groups, and every record that was acknowledged before they were read.
+    pub struct CutStatus, versions 0..=0, flexible 0 {
+        /// The number of the last cut that has begun. 0 if the cluster version has no cuts.
+        begun: u64 = 0, 0..;
+        /// The number of the last complete cut.
+        completed: u64 = 0, 0..;
+        /// When that has begun, in milliseconds since 1970; 0 if there is none.
+        began_at_ms: i64 = 0, 0..;
+        /// The partitions that the running cut of the responding cluster waits for, and the first of them.
+        pending_count: i32 = 0, 0..;
+        pending: Vec<PendingPartition> = Vec::new(), 0..;
+    }
+
+    /// Part of [`CutStatus`].
+    pub struct PendingPartition, versions 0..=0, flexible 0 {
+        topic: String = String::new(), 0..;
+        partition: i32 = 0, 0..;
     }
 
     /// The metadata of a cluster at one moment.
@@ -82,6 +136,8 @@ message! {
         broker_count: i32 = 0, 0..;
         /// Sorted by name.
         topics: Vec<BackupTopic> = Vec::new(), 0..;
+    } tagged {
+        0 => cut: CutStatus = CutStatus::default(), 0..;
     }
 
     /// Part of [`BackupDescription`].
@@ -89,13 +145,15 @@ message! {
         name: String = String::new(), 0..;
         topic_id: TopicId = TopicId::ZERO, 0..;
         is_internal: bool = false, 0..;
-        /// The bucket has records only of tiered topics.
         is_tiered: bool = false, 0..;
         /// `remote.log.copy.disable`
         is_upload_disabled: bool = false, 0..;
         replication_factor: i16 = 0, 0..;
         /// What the bucket has of each partition.
         partitions: Vec<RemoteLog> = Vec::new(), 0..;
+    } tagged {
+        // Whether the bucket gets its records although it is not tiered.
+        0 => is_backed_up: bool = false, 0..;
     }
 
     /// Offsets whose object is missing or corrupt.
@@ -104,5 +162,8 @@ message! {
         end: Offset = Offset(0), 0..;
         /// Names the object.
         reason: String = String::new(), 0..;
+    } tagged {
+        // How many offsets before `end` are readable, because they come after the last corrupt block.
+        0 => intact_count: i64 = 0, 0..;
     }
 }

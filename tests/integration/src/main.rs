@@ -4,6 +4,7 @@
 
 mod addresses;
 mod bench;
+mod bucket_repair;
 mod cluster;
 mod command_line;
 mod console;

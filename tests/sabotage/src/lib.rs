@@ -142,6 +142,8 @@ pub enum Sabotage {
     LeadWithoutMarkers,
     /// A restore keeps group offsets beyond the ends of their partitions.
     RestoreLaterOffsets,
+    /// A backup has the newest uploaded offsets of groups, although earlier records are not uploaded.
+    BackUpOffsetsBeforeRecords,
     /// A restored cluster collects garbage by the backups of the former cluster.
     CollectByFormerCluster,
     /// A new replica of a tiered partition gets no state of the producers.

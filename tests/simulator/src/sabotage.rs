@@ -188,6 +188,11 @@ impl Bug {
             200,
         ),
         in_tiering("restore offsets beyond the end", Sabotage::RestoreLaterOffsets, 50),
+        in_tiering(
+            "back up offsets before their results",
+            Sabotage::BackUpOffsetsBeforeRecords,
+            200,
+        ),
         in_tiering("collect garbage by the former cluster", Sabotage::CollectByFormerCluster, 200),
         in_tiering("start replicas without producers", Sabotage::StartWithoutProducers, 100),
         in_tiering("upload no producers", Sabotage::UploadWithoutProducers, 100),

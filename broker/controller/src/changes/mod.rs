@@ -21,11 +21,14 @@ pub use configs::AlterConfigs;
 pub use history::AlterHistory;
 pub use partitions::{AlterPartitions, ElectLeaders, HandOver, Reassign, ReportLogs, Withdraw};
 pub use placement::{ReleasePartitions, SetStopPermit, StartMoves};
-pub use restore::{Restore, RestoreError, check_restore};
+pub use restore::{Restore, RestoreError, RestoreTopic, check_restore};
 pub use security::{
     AlterCredentials, AlterQuotas, AlterRole, CreateAcls, CredentialChange, DeleteAcls,
     NAME_BYTES_MAX, QuotaChanges, SecurityError, check_security_version, is_user_name,
 };
-pub use tiering::{BeginBackup, CommitRemoteLogs, RequestUploads, SetBucketOwner, SetLostOffsets};
+pub use tiering::{
+    BeginBackup, BeginCut, CommitRemoteLogs, CompleteCut, RequestUploads, SetBucketOwner,
+    SetLostOffsets,
+};
 pub use topics::{CreatePartitions, CreateTopics, CreatedTopic, DeleteTopics};
 pub use undo::{UndoError, UndoOperation};

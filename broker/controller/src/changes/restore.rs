@@ -1,20 +1,20 @@
-//! Gives a new cluster the metadata of a backup, in one entry.
+//! Gives a new cluster the metadata of a backup, or a running cluster one of its topics, in one entry.
 
 use varve_metadata::record::{
-    BucketRecord, ConfigRecord, ConfigTarget, MetadataRecord, PartitionRecord,
+    BucketRecord, ConfigRecord, ConfigTarget, Cut, MetadataRecord, PartitionRecord,
     ProducerIdBlockRecord, RemoteLogRecord, RemoveTopicRecord, TopicRecord,
 };
 use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_URL};
 use varve_metadata::{CONSUMER_OFFSETS, MetadataImage, TRANSACTION_STATE, TopicImage};
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::release::ClusterVersion;
-use varve_protocol::vocabulary::LeaderEpoch;
+use varve_protocol::vocabulary::{LeaderEpoch, TopicId};
 use varve_replication::choose_replicas;
 
 use super::tiering::require_version;
 use crate::change::{Change, ChangeError};
 use crate::placement::candidates;
-use crate::plan::partition_record;
+use crate::plan::{NewTopic, TopicError, partition_record, plan_create_topic};
 use crate::planning::Planning;
 
 /// Clients remember leader epochs and producer IDs from after the backup. Each restore skips this many.
@@ -57,6 +57,14 @@ pub enum RestoreError {
     NeedsVersion(ClusterVersion),
     #[error("no broker is available for new replicas; recommission a drained broker")]
     NoBrokers,
+    #[error(transparent)]
+    Topic(#[from] TopicError),
+    #[error(
+        "{reader} may read {target}, but not {topic}; choose another name, or change the ACLs first"
+    )]
+    NewReader { reader: String, target: String, topic: String },
+    #[error("internal topics are restored only with the whole cluster")]
+    Internal,
 }
 
 /// Returns the number of brokers that can get replicas.
@@ -106,7 +114,13 @@ impl Change for Restore {
         let skipped = SKIPPED_PRODUCER_IDS.saturating_mul(self.restore_count().into());
         let next = self.source.next_producer_id().saturating_add(skipped);
         let block = ProducerIdBlockRecord { broker: planning.broker, broker_epoch: None, next };
-        planning.apply(vec![block.into(), self.bucket.into()]);
+        let mut bucket = self.bucket;
+        if planning.image.cluster_version() >= ClusterVersion::UNDO {
+            let began_at = self.source.bucket().cut.began_at;
+            bucket.begun_cut = 1;
+            bucket.cut = Cut { number: 1, began_at, offsets: self.offsets };
+        }
+        planning.apply(vec![block.into(), bucket.into()]);
         Ok(Ok(()))
     }
 }
@@ -172,8 +186,9 @@ impl Restore {
                 .offsets
                 .get(index)
                 .filter(|_| &*topic.name == CONSUMER_OFFSETS)
-                .unwrap_or(&old.remote);
-            let pointer = RemoteLogRecord { topic_id: id, partition: new.partition, log: *log };
+                .map_or_else(|| old.restorable(), |log| *log);
+            let pointer =
+                RemoteLogRecord { topic_id: id, partition: new.partition, log: to_load(log) };
             records.extend([new.into(), pointer.into()]);
         }
         records.extend(topic.configs.iter().map(|(name, value)| {
@@ -185,5 +200,76 @@ impl Restore {
             .into()
         }));
         records
+    }
+}
+
+/// A leader must load a restored backup. It marks it as a backup again when the in-sync replicas have its records.
+fn to_load(log: RemoteLog) -> RemoteLog {
+    RemoteLog { is_backup: log.is_backup && !log.has_records(), ..log }
+}
+
+/// Creates a topic with the settings of one in a backup. Its objects must be in the bucket, under the new ID.
+#[derive(Debug, Clone)]
+pub struct RestoreTopic {
+    /// The topic in the backup.
+    pub source: TopicImage,
+    pub name: String,
+    pub id: TopicId,
+    /// The pointer of each partition. `None` only checks the request.
+    pub logs: Option<Vec<RemoteLog>>,
+}
+
+impl Change for RestoreTopic {
+    type Outcome = Result<(), RestoreError>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        if planning.image.cluster_version() < ClusterVersion::UNDO {
+            return Err(ChangeError::NeedsVersion(ClusterVersion::UNDO));
+        }
+        let mut records = match self.plan_creation(planning) {
+            Ok(records) => records,
+            Err(error) => return Ok(Err(error)),
+        };
+        let Some(logs) = &self.logs else { return Ok(Ok(())) };
+        assert_eq!(logs.len(), self.source.partitions.len(), "each partition has a pointer");
+        let mut pointers = Vec::new();
+        let partitions = records.iter_mut().filter_map(|record| match record {
+            MetadataRecord::Partition(partition) => Some(partition),
+            _ => None,
+        });
+        for ((new, old), log) in partitions.zip(&self.source.partitions).zip(logs) {
+            // The batches keep their epochs.
+            new.leader_epoch = LeaderEpoch(old.leader_epoch.0.saturating_add(1));
+            let log = RemoteLog { has_only_copies: log.is_copy, ..*log };
+            pointers.push(RemoteLogRecord { topic_id: self.id, partition: new.partition, log });
+        }
+        records.extend(pointers.into_iter().map(MetadataRecord::from));
+        planning.reason = format!("topic {} is restored from a backup", self.name);
+        planning.apply(records);
+        Ok(Ok(()))
+    }
+}
+
+impl RestoreTopic {
+    fn plan_creation(&self, planning: &Planning<'_>) -> Result<Vec<MetadataRecord>, RestoreError> {
+        let image = &*planning.image;
+        let Self { source, name, .. } = self;
+        if source.is_internal || varve_metadata::is_internal_topic(name) {
+            return Err(RestoreError::Internal);
+        }
+        if let Some(reader) = image.security().unauthorized_reader(name, &source.name) {
+            let topic = source.name.to_string();
+            return Err(RestoreError::NewReader { reader, target: name.clone(), topic });
+        }
+        let wanted = source.replication_factor().max(1);
+        let replicas = wanted.min(candidates(image, wanted).len()).max(1);
+        let setting = |(name, value): (&String, &String)| (name.clone(), Some(value.clone()));
+        let request = NewTopic {
+            partition_count: Some(source.partition_count()),
+            replication_factor: i16::try_from(replicas).ok(),
+            configs: source.configs.iter().map(setting).collect(),
+            ..NewTopic::named(name)
+        };
+        Ok(plan_create_topic(image, planning.settings, &request, self.id)?.records)
     }
 }

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use varve_metadata::record::{
-    BucketRecord, ConfigRecord, ConfigTarget, MetadataRecord, RemoteLogRecord,
+    BucketRecord, ConfigRecord, ConfigTarget, Cut, MetadataRecord, RemoteLogRecord,
 };
 use varve_metadata::topic_config::{REMOTE_ENABLE, REMOTE_URL, StaticConfig};
 use varve_metadata::{CONSUMER_OFFSETS, MetadataImage};
@@ -15,6 +15,7 @@ use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, Offset, TimestampMs, Top
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::change::{Change, ChangeError};
+use crate::plan::plan_backup_pointers;
 use crate::planning::Planning;
 
 /// A leader has uploaded records, or deletes some.
@@ -66,32 +67,49 @@ impl CommitRemoteLogs {
         if partition.leader != Some(self.leader) || partition.leader_epoch != commit.leader_epoch {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        if !topic.is_tiered() {
+        let is_backup = !topic.is_tiered();
+        if is_backup && !old.is_copy && !image.is_backed_up(topic, fixed) {
             return Err(ErrorCode::InvalidRequest);
         }
+        let values = image.config_layers(None, fixed).topic_values(&topic.configs);
+        let is_replaced = new.replaced_at != old.replaced_at;
         let next = if !is_upload {
             old
         } else if new.manifest == old.manifest {
             let end_epoch = if new.is_abandoned() { new.end_epoch } else { old.end_epoch };
-            RemoteLog { size_bytes: new.size_bytes, end_epoch, ..old }
+            // The replicas have loaded a restored copy.
+            let is_backup = old.is_backup || (is_backup && old.is_copy && new.is_backup);
+            RemoteLog { size_bytes: new.size_bytes, end_epoch, is_backup, ..old }
         } else if new.manifest.version == old.manifest.version + 1
             && image.bucket().usable_url().is_some()
-            && new.is_copy
-                == image
-                    .config_layers(None, fixed)
-                    .topic_values(&topic.configs)
-                    .has_policy("compact")
+            && new.is_backup == is_backup
+            && new.is_copy == (is_backup || values.has_policy("compact"))
+            // A copy lacks the producers, and may differ from the logs.
+            && (new.is_copy || !old.is_copy || is_replaced)
         {
             // A replacement repairs only the damage that its leader knew.
-            let is_repaired = new.replaced_at != old.replaced_at
-                && (new.lost_start, new.lost_end) == (old.lost_start, old.lost_end);
+            let is_repaired =
+                is_replaced && (new.lost_start, new.lost_end) == (old.lost_start, old.lost_end);
             let audited = if is_repaired { RemoteLog::default() } else { old };
-            RemoteLog { lost_start: audited.lost_start, lost_end: audited.lost_end, ..new }
+            let has_only_copies =
+                new.is_copy && (old.has_only_copies || (is_backup && old.manifest.version == 0));
+            RemoteLog {
+                lost_start: audited.lost_start,
+                lost_end: audited.lost_end,
+                has_only_copies,
+                ..new
+            }
         } else {
             return Err(ErrorCode::InvalidUpdateVersion);
         };
         let next = next.starting_at(old.log_start.max(new.log_start));
-        if next.end < old.end { Err(ErrorCode::InvalidRequest) } else { Ok((old, next)) }
+        // A backup follows a log that has lost records.
+        let may_shrink = old.is_backup && is_replaced;
+        if next.end < old.end && !may_shrink {
+            Err(ErrorCode::InvalidRequest)
+        } else {
+            Ok((old, next))
+        }
     }
 }
 
@@ -149,13 +167,91 @@ impl Change for BeginBackup {
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         require_bucket(planning, &self.url)?;
-        let bucket = planning.image.bucket().clone();
+        let bucket = bucket_with_cut(planning.image);
         if bucket.sequence < self.newest_sequence {
             return Ok(None);
         }
         planning.reason = "a backup is due".to_owned();
         planning.apply(vec![BucketRecord { sequence: bucket.sequence + 1, ..bucket }.into()]);
-        Ok(Some(planning.image.clone()))
+        planning.apply(plan_backup_pointers(planning.image, planning.fixed()));
+        Ok(Some(with_offsets_of_cut(planning.image)))
+    }
+}
+
+/// The image for a backup. Garbage is defined by the pointers in backups, so the objects of the cut stay.
+fn with_offsets_of_cut(image: &MetadataImage) -> MetadataImage {
+    let mut stored = image.clone();
+    let has_cuts = image.bucket().begun_cut > 0;
+    let Some(topic) = image.topic(CONSUMER_OFFSETS).filter(|_| has_cuts) else { return stored };
+    if sabotage::is_on(Sabotage::BackUpOffsetsBeforeRecords) {
+        return stored;
+    }
+    let mut cut = image.bucket().cut.offsets.iter().copied();
+    let mut records = Vec::<MetadataRecord>::new();
+    for (name, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
+        let log = cut.next().unwrap_or_default();
+        // With the same objects, the present pointer also has the result of the last audit.
+        if log.manifest != partition.remote.manifest {
+            records.push(
+                RemoteLogRecord { topic_id: topic.id, partition: name.partition, log }.into(),
+            );
+        }
+    }
+    stored.apply_all(&records).expect("the partitions exist");
+    stored
+}
+
+/// The state of the bucket. A cluster that has just been upgraded keeps its uploaded offsets until its first cut is complete.
+fn bucket_with_cut(image: &MetadataImage) -> BucketRecord {
+    let bucket = image.bucket().clone();
+    if bucket.begun_cut > 0 || image.cluster_version() < ClusterVersion::UNDO {
+        return bucket;
+    }
+    BucketRecord {
+        begun_cut: 1,
+        cut: Cut { offsets: image.offset_pointers(), ..Cut::default() },
+        ..bucket
+    }
+}
+
+/// Makes the leaders of the offsets topic upload their records. Its outcome is the resulting image.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BeginCut {
+    /// Of the bucket that gets the records.
+    pub url: String,
+}
+
+impl Change for BeginCut {
+    type Outcome = MetadataImage;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<MetadataImage, ChangeError> {
+        require_bucket(planning, &self.url)?;
+        if planning.image.cluster_version() < ClusterVersion::UNDO {
+            return Err(ChangeError::NeedsVersion(ClusterVersion::UNDO));
+        }
+        let bucket = bucket_with_cut(planning.image);
+        planning.reason = "a cut is due".to_owned();
+        planning.apply(vec![BucketRecord { begun_cut: bucket.begun_cut + 1, ..bucket }.into()]);
+        planning.apply(plan_copy_of_offsets(planning.image));
+        Ok(planning.image.clone())
+    }
+}
+
+/// The bucket has all records of a cut, so backups get its offsets from now on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CompleteCut(pub Cut);
+
+impl Change for CompleteCut {
+    type Outcome = ();
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
+        let bucket = planning.image.bucket().clone();
+        if self.0.number != bucket.begun_cut {
+            return Err(ChangeError::Outdated);
+        }
+        planning.reason = "a cut is complete".to_owned();
+        planning.apply(vec![BucketRecord { cut: self.0, ..bucket }.into()]);
+        Ok(())
     }
 }
 

@@ -1,25 +1,25 @@
 //! Changing configuration values of topics, groups and brokers.
 
 use varve_metadata::record::{
-    BucketRecord, ClusterSettingsRecord, ConfigRecord, ConfigTarget, GroupConfigRecord,
-    MetadataRecord, RemoteLogRecord,
+    BucketRecord, ClusterSettingsRecord, ConfigRecord, ConfigTarget, Cut, GroupConfigRecord,
+    MetadataRecord,
 };
 use varve_metadata::topic_config::{
-    AlterError, ConfigEdit, ConfigLayers, ConfigMap, ConfigScope, MAINTENANCE, MIN_INSYNC_REPLICAS,
-    REMOTE_ENABLE, REMOTE_URL, StaticConfig, UNDO_RETENTION, alter_broker_configs,
-    alter_group_configs, alter_topic_configs, broker_config,
+    AlterError, BACKUP_DEFAULT, BACKUP_ENABLE, ConfigEdit, ConfigLayers, ConfigMap, ConfigScope,
+    MAINTENANCE, MIN_INSYNC_REPLICAS, REMOTE_ENABLE, REMOTE_URL, StaticConfig, UNDO_RETENTION,
+    alter_broker_configs, alter_group_configs, alter_topic_configs, broker_config,
 };
 use varve_metadata::{
-    CONSUMER_OFFSETS, InvalidTopicName, MetadataImage, TRANSACTION_STATE, TopicImage,
-    check_topic_name,
+    CONSUMER_OFFSETS, InvalidTopicName, MetadataImage, PartitionImage, TRANSACTION_STATE,
+    TopicImage, check_topic_name,
 };
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::BrokerId;
 
 use super::broker_state::plan_maintenance;
 use super::partition_changes::apply_topic_rules;
+use super::pointers::{plan_backup_pointers, plan_empty_pointers, plan_end_of_tiering};
 use super::protection::{check_enforceable, check_protection};
 use super::topics::{CLEANUP_POLICY, COMPACT};
 
@@ -103,7 +103,7 @@ pub enum ConfigError {
     #[error("A group with settings needs a name of 1 to {GROUP_NAME_BYTES_MAX} bytes.")]
     InvalidGroupName,
     #[error(
-        "{REMOTE_URL} cannot change while topic {0} is tiered. Keep the bucket at its former place, or turn tiering off for \
+        "{REMOTE_URL} cannot change while topic {0} is tiered or being restored. Keep the bucket at its former place, or turn tiering off for \
          all topics that are not internal, which deletes uploaded records. If the topic is deleted, run varve purge --topic {0}."
     )]
     BucketInUse(String),
@@ -186,7 +186,7 @@ pub fn plan_config_change(
             check_policy(topic, &changes, &layers)?;
             let is_switched = changes.iter().any(|(name, _)| name == REMOTE_ENABLE);
             if is_switched && topic.is_tiered() {
-                effects.extend(plan_end_of_tiering(topic));
+                effects.extend(plan_end_of_tiering(image, topic));
             } else if is_switched
                 && topic.configs.contains_key(DELETE_ON_DISABLE)
                 && edits.iter().all(|edit| edit.name != DELETE_ON_DISABLE)
@@ -254,7 +254,7 @@ fn plan_group_change(
 }
 
 /// What follows from configuration values that were applied: maintenance begins or ends,
-/// eligibility ends where fewer replicas commit, and unclean elections take place.
+/// eligibility ends where fewer replicas commit, unclean elections take place, and excluded topics leave the bucket.
 #[must_use]
 pub fn plan_config_effects(
     image: &MetadataImage,
@@ -267,12 +267,17 @@ pub fn plan_config_effects(
     });
     let mut records = Vec::new();
     let mut changes_rules = false;
+    let mut changes_backups = false;
     for config in configs {
+        changes_backups |= [BACKUP_ENABLE, BACKUP_DEFAULT, REMOTE_ENABLE].contains(&&*config.name);
         changes_rules |= config.name == MIN_INSYNC_REPLICAS;
         if let (MAINTENANCE, ConfigTarget::Broker(id)) = (config.name.as_str(), config.target) {
             let in_maintenance = config.value.as_deref() == Some("true");
             records.extend(plan_maintenance(image, fixed, id, in_maintenance));
         }
+    }
+    if changes_backups {
+        records.extend(plan_backup_pointers(image, fixed));
     }
     if changes_rules {
         records.extend(apply_topic_rules(image, fixed));
@@ -297,7 +302,7 @@ fn is_same_on_all_brokers(name: &str) -> bool {
         || broker_config(name).is_some_and(|definition| definition.scope == ConfigScope::Cluster)
 }
 
-/// Pointers name objects in the present bucket. The copy of the offsets starts again in the next one.
+/// Pointers name objects in the present bucket. Backups and the copy of the offsets start again in the next one.
 fn plan_other_bucket(
     image: &MetadataImage,
     changes: &[(String, Option<String>)],
@@ -308,34 +313,46 @@ fn plan_other_bucket(
     if image.cluster_version() < ClusterVersion::TIERING {
         return Err(ConfigError::NeedsVersion(ClusterVersion::TIERING));
     }
+    let old = image.bucket();
     let mut records = vec![
         BucketRecord {
             owned_url: String::new(),
             problem: String::new(),
             newest_backup: 0,
-            ..*image.bucket()
+            // The next number rejects a running cut.
+            begun_cut: old.begun_cut + u64::from(old.begun_cut > 0),
+            cut: Cut::default(),
+            ..*old
         }
         .into(),
     ];
-    for topic in image.stored_topics().filter(|topic| topic.is_tiered()) {
-        if !topic.is_internal {
+    for topic in image.stored_topics() {
+        let is_required = |partition: &PartitionImage| partition.remote.required().has_records();
+        if !topic.is_internal && (topic.is_tiered() || topic.partitions.iter().any(is_required)) {
             return Err(ConfigError::BucketInUse(topic.name.to_string()));
         }
-        let target = ConfigTarget::Topic(topic.id);
-        let name = REMOTE_ENABLE.to_owned();
-        records.extend(
-            plan_end_of_tiering(topic).chain([ConfigRecord { target, name, value: None }.into()]),
-        );
+        if topic.is_tiered() {
+            let target = ConfigTarget::Topic(topic.id);
+            records
+                .push(ConfigRecord { target, name: REMOTE_ENABLE.to_owned(), value: None }.into());
+        }
+        let may_be_uploaded =
+            !old.owned_url.is_empty() && image.cluster_version() >= ClusterVersion::UNDO;
+        if topic.is_tiered() || may_be_uploaded {
+            records.extend(plan_empty_pointers(image, topic));
+        }
     }
     Ok(records)
 }
 
 /// Whether some replicas may lack records that others have, because those were uploaded. That lasts after tiering.
 fn may_have_partial_replicas(topic: &TopicImage) -> bool {
-    // Turning tiering off also increments the manifest version.
-    let without_uploads = u64::from(!topic.is_tiered());
     topic.partitions.iter().any(|partition| {
-        partition.replicas.len() > 1 && partition.remote.manifest.version > without_uploads
+        // Turning tiering off also increments the manifest version, unless the records become a backup.
+        let without_uploads = u64::from(!topic.is_tiered() && !partition.remote.is_backup);
+        partition.replicas.len() > 1
+            && !partition.remote.has_only_copies
+            && partition.remote.manifest.version > without_uploads
     })
 }
 
@@ -369,16 +386,6 @@ fn check_default_policy(
             && !topic.configs.contains_key(CLEANUP_POLICY)
     });
     topic.map_or(Ok(()), |topic| Err(ConfigError::PolicyInUse(topic.name.to_string())))
-}
-
-/// Empties the pointers of a topic that is no longer tiered (KIP-950). The next version rejects running uploads.
-fn plan_end_of_tiering(topic: &TopicImage) -> impl Iterator<Item = MetadataRecord> + '_ {
-    topic.topic_id_partitions().zip(&topic.partitions).map(|(name, partition)| {
-        let manifest = ObjectId { version: partition.remote.manifest.version + 1, nonce: 0 };
-        let log =
-            RemoteLog { manifest, ..RemoteLog::default() }.starting_at(partition.remote.log_start);
-        RemoteLogRecord { topic_id: name.topic_id, partition: name.partition, log }.into()
-    })
 }
 
 fn check_partition_counts(

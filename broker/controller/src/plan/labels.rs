@@ -100,17 +100,20 @@ fn holders_of(survivors: &[Survivor]) -> Holders {
     holders
 }
 
-/// A topic that is still tiered keeps its pointers. Without them, its objects would become garbage.
+/// A topic keeps its backups, and its other pointers if it is still tiered. Without them, its objects would become garbage.
 fn plan_pointers(image: &MetadataImage, label: &Label) -> Vec<MetadataRecord> {
     let is_tiered = label.configs.get(REMOTE_ENABLE).is_some_and(|value| value == "true");
-    let topic = image.stored_topic(label.topic_id).filter(|_| is_tiered);
+    let topic = image.stored_topic(label.topic_id);
     let partitions =
         topic.into_iter().flat_map(|topic| (0..label.partition_count).zip(&topic.partitions));
     let record = |(index, partition): (i32, &PartitionImage)| {
         RemoteLogRecord {
             topic_id: label.topic_id,
             partition: PartitionIndex(index),
-            log: partition.remote,
+            log: match is_tiered || partition.remote.is_backup {
+                true => partition.remote,
+                false => super::pointers::emptied(image, partition.remote),
+            },
         }
         .into()
     };

@@ -48,8 +48,9 @@ pub use min_in_sync::{MIN_INSYNC_REPLICAS, MinInSync};
 pub use offset_reset::OffsetReset;
 pub use static_config::StaticConfig;
 pub use topic::{
-    DELETION_PROTECTION, INTERNAL_SEGMENT_BYTES, READ_ONLY, REMOTE_COPY_DISABLE, REMOTE_ENABLE,
-    REMOTE_SKIP_DAMAGED, TOPIC_CONFIGS, UNDO_RETENTION, topic_config,
+    BACKUP_DEFAULT, BACKUP_ENABLE, DELETION_PROTECTION, INTERNAL_SEGMENT_BYTES, READ_ONLY,
+    REMOTE_COPY_DISABLE, REMOTE_ENABLE, REMOTE_SKIP_DAMAGED, TOPIC_CONFIGS, UNDO_RETENTION,
+    topic_config,
 };
 pub use topic_values::TopicValues;
 pub use value::{ConfigValue, InvalidValue, is_bucket_url};

@@ -23,6 +23,10 @@ pub const DELETION_PROTECTION: &str = "deletion.protection";
 pub const READ_ONLY: &str = "read.only";
 /// Whether a topic is tiered.
 pub const REMOTE_ENABLE: &str = "remote.storage.enable";
+/// Whether the bucket gets a copy of a topic that is not tiered.
+pub const BACKUP_ENABLE: &str = "backup.enable";
+/// The default of [`BACKUP_ENABLE`] in the cluster.
+pub const BACKUP_DEFAULT: &str = "log.backup.enable";
 /// Whether a tiered topic has stopped its uploads.
 pub const REMOTE_COPY_DISABLE: &str = "remote.log.copy.disable";
 /// Whether uploads and loads give up corrupt or missing data.
@@ -101,6 +105,13 @@ const INTERNAL_SEGMENT: ConfigDefinition = int(
 
 /// All topic configurations except the hidden one, sorted by name.
 pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
+    boolean(
+        BACKUP_ENABLE,
+        "true",
+        Some(BACKUP_DEFAULT),
+        "Only in varve: copies the records to the bucket in remote.storage.url, if the cluster has one. \
+         A tiered topic is always in the backups.",
+    ),
     ConfigDefinition {
         kind: ConfigKind::List,
         validator: Validator::EachOf(&["compact", "delete"]),
@@ -410,7 +421,7 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         REMOTE_SKIP_DAMAGED,
         "false",
         None,
-        "Gives up damaged records of a tiered topic: uploads skip corrupt batches of a single replica, and a leader that loads from the bucket skips corrupt or missing objects. Set it only during a repair.",
+        "Gives up damaged records: uploads skip corrupt batches of a single replica, and a leader that loads from the bucket skips corrupt or missing objects. Set it only during a repair.",
     ),
     boolean(
         "remote.storage.enable",

@@ -567,6 +567,9 @@ impl InternalService {
         let header = incoming.header;
         let request: CommitRemoteLogsRequest = incoming.decode()?;
         let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
+        if let Some(broker) = &*self.parts.broker.borrow() {
+            broker.remote.cuts.on_completed(&request.completed);
+        }
         Ok(later(async move {
             let response = crate::tiering::decide_commits(&metadata, peer.broker, request).await;
             respond::<CommitRemoteLogsRequest>(header, &response)

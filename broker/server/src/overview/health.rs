@@ -65,6 +65,8 @@ impl Problem {
             | Condition::FailedCompactions { .. }
             | Condition::RiskySetup { .. }
             | Condition::OnlyReplica { .. }
+            | Condition::NotBackedUp { .. }
+            | Condition::BackupHeldBack { .. }
             | Condition::CertificateExpired { .. }
             | Condition::CertificateExpires { .. }
             | Condition::CertificateUnreadable { .. }

@@ -64,11 +64,14 @@ pub(super) async fn run(broker: &Broker, tier: &Tier) {
                 log.lost().is_empty() && (!lists_changed || log.manifest == *manifest)
             })
         });
-        let tiered = image
+        let due: Vec<_> = image
             .stored_topics()
-            .filter(|topic| topic.is_tiered())
-            .flat_map(|topic| topic.topic_id_partitions());
-        let due: Vec<_> = tiered.filter(|name| !audited.contains_key(name)).collect();
+            .flat_map(|topic| topic.topic_id_partitions().zip(&topic.partitions))
+            .filter(|(name, partition)| {
+                partition.remote.has_records() && !audited.contains_key(name)
+            })
+            .map(|(name, _)| name)
+            .collect();
         let audits =
             stream::iter(due).map(|name| async move { (name, audit(broker, tier, name).await) });
         let mut audits = audits.buffer_unordered(LISTINGS_MAX);
@@ -180,6 +183,7 @@ pub(crate) async fn verify(
             start,
             end: verified.end,
             reason: damage.to_string(),
+            intact_count: verified.end.0 - verified.damage_end.0,
         }));
     }
     let is_own = broker.metadata.committed().bucket().usable_url() == Some(&tier.url);

@@ -12,11 +12,12 @@ use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::REMOTE_BACKUP_INTERVAL;
 use varve_protocol::ErrorCode;
 use varve_protocol::condition::BucketActivity;
+use varve_protocol::messages::manage_backups::ListedBackup;
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
-use varve_tier::backups::{Collection, OwnerError};
+use varve_tier::backups::{ChoiceError, Collection, OwnerError};
 
-use super::audits;
 use super::error::BackupError;
+use super::{audits, cuts};
 use crate::broker::Broker;
 use crate::remote::{Failure, Tier};
 
@@ -115,6 +116,76 @@ pub(crate) async fn accept_empty_bucket(broker: &Arc<Broker>) -> Result<(), Back
     writing.await
 }
 
+/// All backups in a bucket, oldest first.
+pub(crate) async fn list_backups(
+    broker: &Broker,
+    tier: &Tier,
+) -> Result<Vec<ListedBackup>, BackupError> {
+    let kept = match tier.store.kept_backups().await {
+        Err(ChoiceError::NoBackup) => return Ok(Vec::new()),
+        kept => kept?,
+    };
+    let mut is_blocking = broker.remote.url().is_some_and(|url| url == tier.url);
+    let mut listed = Vec::new();
+    for number in tier.store.backup_numbers().await?.into_iter().rev() {
+        let entry = ListedBackup { number, is_kept: number >= *kept.start(), ..Default::default() };
+        let backup = match tier.store.backup(number).await {
+            Err(error) if error.is_damage() => {
+                listed.push(ListedBackup { is_corrupt: true, is_blocking, ..entry });
+                continue;
+            }
+            backup => backup?,
+        };
+        let own = broker.metadata.committed();
+        is_blocking &=
+            backup.cluster_id != own.cluster_id() || backup.sequence > own.bucket().sequence;
+        let image = backup.image()?;
+        let partitions = image.topics().flat_map(|topic| &topic.partitions);
+        let topic_count = image.topics().filter(|topic| !topic.is_internal).count();
+        listed.push(ListedBackup {
+            cluster_id: backup.cluster_id,
+            written_at_ms: backup.written_at.0,
+            cut_at_ms: image.bucket().cut.began_at.0,
+            topic_count: i32::try_from(topic_count).unwrap_or(i32::MAX),
+            size_bytes: partitions.map(|partition| partition.remote.size_bytes).sum(),
+            is_blocking,
+            ..entry
+        });
+    }
+    listed.reverse();
+    Ok(listed)
+}
+
+/// Retires the backups that this cluster cannot continue, if the operator has seen the `newest` one.
+pub(crate) async fn reclaim_bucket(broker: &Arc<Broker>, newest: u64) -> Result<(), BackupError> {
+    let tier = broker.remote.tier().ok_or(BackupError::NoBucket)?;
+    if !has_used(&broker.metadata.committed(), &tier) {
+        return Err(BackupError::Refused(
+            "this cluster has never used the bucket, so its backups belong to another one; give this cluster an empty \
+             prefix in remote.storage.url"
+                .to_owned(),
+        ));
+    }
+    let own = Arc::clone(broker);
+    let retiring = Arc::clone(&tier).run(async move {
+        let listed = list_backups(&own, &tier).await?;
+        let blocking: Vec<_> = listed.iter().filter(|backup| backup.is_blocking).collect();
+        if blocking.last().is_some_and(|backup| backup.number != newest) {
+            return Err(BackupError::Refused(
+                "the bucket has got a new backup since the plan was made; stop the cluster that writes it, and try again"
+                    .to_owned(),
+            ));
+        }
+        // The newest one goes last, so that this cluster uses the bucket only when all are gone.
+        for backup in &blocking {
+            tier.store.retire_backup(backup.number).await?;
+            tracing::warn!(backup = backup.number, "moved a backup that blocked this cluster to retired/");
+        }
+        Ok(!blocking.is_empty())
+    });
+    if retiring.await? { accept_empty_bucket(broker).await } else { Ok(()) }
+}
+
 /// Whether the bucket must have a backup of this cluster.
 fn has_used(image: &MetadataImage, tier: &Tier) -> bool {
     image.bucket().owned_url == tier.url || image.has_remote_records()
@@ -127,6 +198,7 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
         biased;
         () = write_backups(&broker, &tier, rounds) => {}
         () = watch_bucket(&broker, &tier) => {}
+        () = cuts::run(&broker, &tier) => {}
         () = audits::run(&broker, &tier) => {}
         () = collect_garbage(&broker, &tier, due) => {}
     }
@@ -192,7 +264,7 @@ async fn write_backups(broker: &Broker, tier: &Tier, rounds: watch::Sender<Optio
         }
         let explain = |error: &BackupError| match error.code() {
             ErrorCode::CorruptMessage => {
-                format!("{error}; see \"Repair a damaged bucket\" in docs/tiering.md")
+                format!("{error}; run varve cluster backup repair")
             }
             _ => error.to_string(),
         };
@@ -244,6 +316,9 @@ async fn write_backup(
     let collects = store.collects_after(number);
     let listed =
         if collects { Some(store.partitions(known.partition_count()).await) } else { None };
+    // After the listing: the objects of a topic that is being restored look like those of a deleted one. A restore
+    // that has ended by now has its entry before that of this backup.
+    let listed = listed.filter(|_| !broker.remote.topic_restores.is_running());
     let now = write_next(broker, tier, number, newest_sequence).await?;
     match listed {
         Some(Ok(listed)) => drop(rounds.send_replace(Some((number, listed)))),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use varve_controller::CommitRemoteLogs;
 use varve_partition::shard::PartitionHandle;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::messages::commit_remote_logs::{RemoteCommit, RemoteLog};
+use varve_protocol::messages::commit_remote_logs::{CompletedUpload, RemoteCommit, RemoteLog};
 use varve_protocol::messages::{CommitRemoteLogsRequest, CommitRemoteLogsResponse};
 use varve_protocol::vocabulary::{BrokerId, Offset};
 use varve_tier::RemotePartition;
@@ -23,6 +23,9 @@ pub(crate) async fn decide_commits(
     leader: BrokerId,
     request: CommitRemoteLogsRequest,
 ) -> CommitRemoteLogsResponse {
+    if request.commits.is_empty() && metadata.is_controller() {
+        return CommitRemoteLogsResponse::default();
+    }
     let change = CommitRemoteLogs { leader, epoch: request.broker_epoch, commits: request.commits };
     let results = match metadata.is_controller() {
         true => metadata.submit(change).await.map_err(|error| error.code()),
@@ -64,8 +67,11 @@ pub(super) async fn commit(
         Some(forwarder) => forwarder.peers().epoch(),
         None => metadata.load().broker(own).map(|broker| broker.epoch),
     };
-    let request =
-        CommitRemoteLogsRequest { broker_epoch, commits: pointers.iter().map(commit).collect() };
+    let request = CommitRemoteLogsRequest {
+        broker_epoch,
+        commits: pointers.iter().map(commit).collect(),
+        ..Default::default()
+    };
     let response = match broker.forwarder.as_ref().filter(|_| !metadata.is_controller()) {
         Some(forwarder) => forwarder
             .send_until_done(&request, |response| {
@@ -90,6 +96,26 @@ pub(super) async fn commit(
         .into_iter()
         .map(|code| if code == 0 { Ok(()) } else { Err(ErrorCode::from_code(code)) })
         .collect()
+}
+
+/// Returns the uploads that the controller has received.
+pub(super) async fn report_uploads(
+    broker: &Broker,
+    completed: Vec<CompletedUpload>,
+) -> Vec<CompletedUpload> {
+    let Some(forwarder) = broker.forwarder.as_ref().filter(|_| !broker.metadata.is_controller())
+    else {
+        broker.remote.cuts.on_completed(&completed);
+        return completed;
+    };
+    let request = CommitRemoteLogsRequest { completed, ..Default::default() };
+    let is_done = |response: &CommitRemoteLogsResponse| {
+        response.error_code != ErrorCode::NotController.code()
+    };
+    match forwarder.send_until_done(&request, is_done).await {
+        Ok(response) if response.error_code == 0 => request.completed,
+        _ => Vec::new(),
+    }
 }
 
 /// Deletes the records below an offset from the bucket, if the topic is tiered. That needs only the controller.

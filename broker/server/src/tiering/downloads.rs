@@ -25,11 +25,11 @@ pub(super) enum LoadError {
     #[error(transparent)]
     Remote(#[from] RemoteError),
     #[error(
-        "{0}; check the endpoint or the mount of the bucket first; if another replica has the records, stop this broker so that the other one leads; otherwise put the object back, or restore an older backup into a new cluster, or set remote.skip.damaged.enable=true for this topic to continue without its records"
+        "{0}; check the endpoint or the mount of the bucket first; if another replica has the records, stop this broker so that the other one leads; otherwise restore an older backup, or run varve cluster backup repair"
     )]
     Damaged(RemoteError),
     #[error(
-        "{0}; check the endpoint or the mount of the bucket first; then put the object back, or set remote.skip.damaged.enable=true for this topic to continue and risk duplicates"
+        "{0}; check the endpoint or the mount of the bucket first; then run varve cluster backup repair"
     )]
     DamagedProducers(RemoteError),
     #[error("the controller has not confirmed that damaged objects are skipped: {}", .0.message())]

@@ -49,6 +49,7 @@ impl BackupError {
         match self {
             Self::Change(error) => error.code(),
             Self::Failed(code, _) => *code,
+            Self::Restore(RestoreError::Topic(error)) => error.code(),
             Self::TimedOut | Self::NotWritten(_) => ErrorCode::RequestTimedOut,
             Self::DamagedOffsets(_) | Self::Choice(ChoiceError::Damaged { .. }) => {
                 ErrorCode::CorruptMessage

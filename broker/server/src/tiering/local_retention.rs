@@ -127,7 +127,7 @@ impl<'a> Deleter<'a> {
 pub(super) fn explain(error: &OwnerError) -> String {
     let advice = match error {
         OwnerError::Remote(error) if error.is_damage() => {
-            "; check the endpoint or the mount, and then run varve cluster backup now and varve cluster backup verify"
+            "; check the endpoint or the mount, and then run varve cluster backup verify and varve cluster backup repair"
         }
         _ => "",
     };

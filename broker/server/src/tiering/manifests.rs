@@ -37,12 +37,10 @@ async fn put_back(
     image: &MetadataImage,
     visited: &mut BTreeSet<TopicIdPartition>,
 ) -> Result<(), OwnerError> {
-    let tiered = image
-        .stored_topics()
-        .filter(|topic| topic.is_tiered())
-        .flat_map(|topic| topic.topic_id_partitions());
-    let due: Vec<_> = tiered
-        .filter_map(|name| Some((name, image.partition(&name)?.remote)))
+    let partitions =
+        image.stored_topics().flat_map(|topic| topic.topic_id_partitions().zip(&topic.partitions));
+    let due: Vec<_> = partitions
+        .map(|(name, partition)| (name, partition.remote))
         .filter(|(name, log)| !log.lost().is_empty() && !visited.contains(name))
         .map(|(name, log)| (name, tier.store.cached_manifests(&name, &log)))
         .filter(|(_, manifests)| !manifests.is_empty())

@@ -4,21 +4,25 @@
 //! - `commits`: a leader asks the controller to move pointers.
 //! - `local_retention`: each replica deletes the records that it finds in the bucket.
 //! - `backups`: the controller writes its metadata, and deletes garbage.
+//! - `cuts`: the controller chooses the offsets of groups that backups may have.
 //! - `audits`: the controller looks for missing and corrupt objects.
 //! - `manifests`: each broker puts back the lost manifests that it has cached.
 //! - `downloads`: a replica loads its log or its producers from the bucket.
 //! - `requests`: runs downloads and checks when a replica requests them.
 //! - `restore`: the controller of a new cluster takes over a bucket.
+//! - `topic_restore`: the controller creates one topic from a backup.
 
 mod audits;
 mod backups;
 mod commits;
+mod cuts;
 mod downloads;
 mod error;
 mod local_retention;
 mod manifests;
 mod requests;
 mod restore;
+mod topic_restore;
 mod uploads;
 
 use std::sync::Arc;
@@ -29,10 +33,14 @@ use tokio::sync::Semaphore;
 use varve_protocol::condition::BucketActivity;
 
 pub(crate) use self::audits::verify;
-pub(crate) use self::backups::{accept_empty_bucket, back_up_now, check_bucket, check_usable};
+pub(crate) use self::backups::{
+    accept_empty_bucket, back_up_now, check_bucket, check_usable, list_backups, reclaim_bucket,
+};
 pub(crate) use self::commits::{commit_start, decide_commits};
+pub(crate) use self::cuts::Cuts;
 pub(crate) use self::error::BackupError;
 pub(crate) use self::restore::{RestoreOptions, restore};
+pub(crate) use self::topic_restore::{TopicOrder, TopicRestores, check_topic, restore_topic};
 use crate::broker::Broker;
 
 /// How often the URL of the bucket is compared.

@@ -11,21 +11,20 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, select_all};
+use futures_util::future::{BoxFuture, OptionFuture, select_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::MissedTickBehavior;
 use varve_metadata::topic_config::{
-    REMOTE_COPY_DISABLE, REMOTE_DOWNLOAD_RATE, REMOTE_SKIP_DAMAGED, REMOTE_UPLOAD_INTERVAL,
-    REMOTE_UPLOAD_RATE,
+    REMOTE_DOWNLOAD_RATE, REMOTE_SKIP_DAMAGED, REMOTE_UPLOAD_INTERVAL, REMOTE_UPLOAD_RATE,
 };
-use varve_metadata::{MetadataImage, TopicImage};
+use varve_metadata::{MetadataImage, PartitionImage, TopicImage};
 use varve_partition::shard::PartitionHandle;
 use varve_protocol::ErrorCode;
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::condition::BucketActivity;
-use varve_protocol::messages::commit_remote_logs::RemoteLog;
-use varve_protocol::vocabulary::{MonotonicMs, Offset, TimestampMs, TopicIdPartition};
+use varve_protocol::messages::commit_remote_logs::{CompletedUpload, RemoteLog};
+use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs, TopicIdPartition};
 use varve_runtime::{clock, spawn};
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::ReadError;
@@ -33,12 +32,16 @@ use varve_tier::backups::OwnerError;
 use varve_tier::{NewSegment, RemoteError, RemotePartition, Retention, RetentionPlan, Upload};
 
 use super::backups::check_newest_backup;
-use super::commits::commit;
+use super::commits::{commit, report_uploads};
 use crate::broker::Broker;
 use crate::remote::{Failure, Tier};
 
 const TICK: Duration = Duration::from_millis(250);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(8));
+/// A broker with many replicas visits them less often than each tick.
+const VISITS_PER_MS_MAX: usize = 20;
+/// The completed uploads in one request to the controller.
+const REPORTED_MAX: usize = 10_000;
 const JOBS_MAX: usize = 32;
 /// The segments that one job writes in parallel.
 const SEGMENTS_MAX: usize = 4;
@@ -59,10 +62,36 @@ struct Rules {
     retention: Option<Retention>,
     /// `retention.ms` and `retention.bytes`.
     limits: [Option<u64>; 2],
-    /// Whether the topic is compacted. Its replicas then apply retention, and the copy follows their start.
-    is_copied: bool,
+    purpose: Purpose,
+    is_compacted: bool,
     /// Whether the topic itself has that setting, and not just by a default.
     may_skip_corrupt: bool,
+}
+
+/// Why a topic is uploaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// The bucket serves the older records, and retention applies to it.
+    Tier,
+    /// The topic is tiered and compacted. Its replicas apply retention, and the copy follows their start.
+    Copy,
+    /// Like a copy, for a topic that is not tiered. It also follows a leader that has lost records.
+    Backup,
+}
+
+impl Rules {
+    fn is_copied(&self) -> bool {
+        self.purpose != Purpose::Tier
+    }
+}
+
+/// The last request for uploads that this broker has seen as the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Request {
+    number: u64,
+    epoch: LeaderEpoch,
+    /// The log end at that time. All records that were acknowledged before the request are below it.
+    end: Offset,
 }
 
 /// What one job does.
@@ -73,7 +102,7 @@ struct Job {
     uploads: bool,
 }
 
-/// What this broker knows about one of its tiered replicas.
+/// What this broker knows about one of its replicas.
 #[derive(Debug, Default)]
 struct Progress {
     /// Since when records have waited, if the remote log still ends at this offset. Followers know it
@@ -82,8 +111,9 @@ struct Progress {
     due_since: Option<MonotonicMs>,
     /// Since when the records after this end of the remote log have been unreadable.
     unreadable_since: Option<(Offset, MonotonicMs)>,
-    /// The last request for uploads that this broker has seen as the leader, and the log end at that time.
-    requested: (u64, Offset),
+    requested: Option<Request>,
+    /// The last request whose completion a controller has received.
+    reported: u64,
     /// The result of the last job. It stays valid until the pointer moves.
     planned: Option<RetentionPlan>,
     is_busy: bool,
@@ -114,6 +144,8 @@ enum JobError {
     NotOwned(String),
     #[error("{0} was compacted during its upload")]
     Overtaken(TopicIdPartition),
+    #[error("the readable records of {0} end before its backup does, so the backup stays as it is")]
+    Shorter(TopicIdPartition),
 }
 
 /// The pointer that a job has started from, and the next one.
@@ -145,17 +177,35 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>, memory: Arc<Semaph
     let mut commits = Vec::<RemotePartition>::new();
     let mut running = FuturesUnordered::<BoxFuture<'_, JobResult>>::new();
     let mut committing = Vec::new();
+    let mut reporting = None::<BoxFuture<'_, Vec<CompletedUpload>>>;
+    let mut next_visit = clock::monotonic();
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let ended = tokio::select! {
             biased;
             _ = ticks.tick() => {
-                running.extend(uploader.start_jobs(&mut partitions));
+                if next_visit <= clock::monotonic() {
+                    let mut completed = Vec::new();
+                    running.extend(uploader.start_jobs(&mut partitions, &mut completed));
+                    completed.truncate(REPORTED_MAX);
+                    if reporting.is_none() && !completed.is_empty() {
+                        reporting = Some(Box::pin(report_uploads(&uploader.broker, completed)));
+                    }
+                    next_visit = clock::monotonic().after((partitions.len() / VISITS_PER_MS_MAX) as i64);
+                }
                 committing.extend((!commits.is_empty()).then(|| uploader.commit(std::mem::take(&mut commits))));
                 continue;
             }
             results = take_first_ready(&mut committing), if !committing.is_empty() => results,
+            Some(received) = OptionFuture::from(reporting.as_mut()) => {
+                reporting = None;
+                for CompletedUpload { topic_id, partition, request } in received {
+                    let name = TopicIdPartition { topic_id, partition };
+                    partitions.entry(name).and_modify(|state| state.reported = request);
+                }
+                continue;
+            }
             Some(event) = running.next() => match event {
                 (at, Err(error)) => {
                     let since = &mut partitions.entry(at.name).or_default().unreadable_since;
@@ -199,10 +249,12 @@ async fn take_first_ready<T>(futures: &mut Vec<BoxFuture<'_, T>>) -> T {
 }
 
 impl Uploader {
-    /// Visits all tiered replicas, and returns the jobs that are due.
+    /// Visits all replicas that use the bucket, and returns the jobs that are due. Adds the requests that are
+    /// complete but not reported to `completed`.
     fn start_jobs(
         &self,
         partitions: &mut BTreeMap<TopicIdPartition, Progress>,
+        completed: &mut Vec<CompletedUpload>,
     ) -> Vec<BoxFuture<'_, JobResult>> {
         let broker = &self.broker;
         let image = self.broker.metadata.image();
@@ -213,11 +265,11 @@ impl Uploader {
         let mut before = std::mem::take(partitions);
         let mut upload_error = None;
         self.set_rates(&image);
-        for topic in image.stored_topics().filter(|topic| topic.is_tiered()) {
+        for topic in image.stored_topics().filter(|topic| self.uses_bucket(&image, topic)) {
             let rules = self.rules(&image, topic, is_space_low);
-            for handle in
-                topic.topic_id_partitions().filter_map(|name| broker.partitions.get(&name))
-            {
+            let request = image.bucket().upload_request(topic);
+            for (name, known) in topic.topic_id_partitions().zip(&topic.partitions) {
+                let Some(handle) = broker.partitions.get(&name) else { continue };
                 let at = handle.pointer();
                 let state = partitions
                     .entry(at.name)
@@ -230,8 +282,9 @@ impl Uploader {
                     state.error = None;
                     continue;
                 }
-                if state.requested.0 != image.bucket().upload_requests {
-                    state.requested = (image.bucket().upload_requests, handle.log_end());
+                // The log of an earlier leader can lack records that were acknowledged before the request.
+                if at.leader_epoch >= known.leader_epoch {
+                    completed.extend(state.on_request(request, &handle, &at, rules));
                 }
                 lag_bytes += rules.wait_ms_max.map_or(0, |_| waiting_bytes as u64);
                 let is_full = waiting_bytes >= broker.remote.limits.segment_bytes_max;
@@ -239,7 +292,8 @@ impl Uploader {
                     state.error = None;
                     continue;
                 };
-                upload_error = upload_error.or_else(|| state.error.as_ref().map(named));
+                let error = state.error.as_ref().filter(|_| topic.deleted_by.is_none());
+                upload_error = upload_error.or_else(|| error.map(named));
                 if may_start {
                     state.is_busy = true;
                     jobs.push(Box::pin(async move { (at, self.run_job(&handle, job).await) }));
@@ -259,6 +313,13 @@ impl Uploader {
         jobs
     }
 
+    /// A restored topic has copies, even if it is excluded from backups.
+    fn uses_bucket(&self, image: &MetadataImage, topic: &TopicImage) -> bool {
+        topic.is_tiered()
+            || image.is_backed_up(topic, self.broker.metadata.fixed())
+            || topic.partitions.iter().any(|partition: &PartitionImage| partition.remote.is_copy)
+    }
+
     fn set_rates(&self, image: &MetadataImage) {
         let layers = self.broker.metadata.layers(image);
         let store = &self.tier.store;
@@ -271,7 +332,13 @@ impl Uploader {
         let now = self.broker.metadata.now();
         let configs = topic.log_configs(&layers);
         let values = layers.topic_values(&configs);
-        let is_copied = values.has_policy("compact");
+        let is_compacted = values.has_policy("compact");
+        let purpose = match (topic.is_tiered(), is_compacted) {
+            (true, false) => Purpose::Tier,
+            (true, true) => Purpose::Copy,
+            (false, _) => Purpose::Backup,
+        };
+        let is_copied = purpose != Purpose::Tier;
         let limit = |name: &str| {
             u64::try_from(values.integer(name))
                 .ok()
@@ -290,9 +357,11 @@ impl Uploader {
         };
         Rules {
             now: now.wall,
-            is_copied,
+            purpose,
+            is_compacted,
             may_skip_corrupt: values.boolean(REMOTE_SKIP_DAMAGED),
-            wait_ms_max: (!values.boolean(REMOTE_COPY_DISABLE))
+            wait_ms_max: image
+                .is_uploaded(topic, self.broker.metadata.fixed())
                 .then(|| layers.broker_integer(REMOTE_UPLOAD_INTERVAL).min(local_ms)),
             retention: self.broker.may_clean_up(image).then_some(retention),
             limits: ["retention.ms", "retention.bytes"].map(limit),
@@ -301,8 +370,11 @@ impl Uploader {
 
     /// A job can wait and upload for minutes. It deletes records only if the settings are the same after that.
     async fn run_job(&self, handle: &PartitionHandle, job: Job) -> Result<RetentionPlan, JobError> {
-        let plan = self.retain_and_upload(handle, job).await?;
+        let mut plan = self.retain_and_upload(handle, job).await?;
         job.check_result(&plan.log);
+        if plan.log.manifest != job.at.log.manifest || is_loaded(handle, &job.at.log, job.rules) {
+            plan.log.is_backup = job.rules.purpose == Purpose::Backup;
+        }
         if job.rules.retention.is_none()
             || job.rules.limits == [None; 2]
             || plan.log.log_start <= job.at.log.log_start
@@ -337,32 +409,22 @@ impl Uploader {
                 at.name
             )));
         }
-        if local_start > at.log.end || rules.is_copied {
+        if local_start > at.log.end || rules.is_copied() || at.log.is_copy {
             at.log = at.log.starting_at(local_start);
         }
         let store = &self.tier.store;
-        if uploads && must_replace(handle, &at.log, rules) {
-            let upload = match handle.log_start() <= at.log.log_start || rules.is_copied {
-                true => store.replace_log(&at, rules.now),
-                false => store.replace_lost(&at, rules.now).await?,
-            };
-            let intact_end = handle.reader().compacted_end();
-            let log = match self
-                .upload_all(handle, upload, rules.is_copied.then_some(intact_end))
-                .await
-            {
-                // If the corrupt records are already uploaded, the newer ones can still be appended.
-                Err(error @ JobError::UnreadableCompacted(_))
-                    if can_continue_copy(handle, &at.log) =>
-                {
-                    let upload = store.continue_log(&at).await?;
-                    Some(self.upload_all(handle, upload, Some(at.log.end)).await?.ok_or(error)?)
-                }
-                log => log?,
-            };
+        // Any prefix of such records is a correct copy.
+        let is_plain = !rules.is_copied()
+            || (!rules.is_compacted && handle.reader().compacted_end() <= at.log.end);
+        if uploads && must_replace(handle, &at.log, rules) && (at.log.has_records() || !is_plain) {
+            let log = self.replace(handle, &at, rules).await?;
             return Ok(RetentionPlan { log: log.unwrap_or(at.log), first: None });
         }
-        let plan = store.plan_retention(&at, rules.retention.unwrap_or_default()).await?;
+        // A backup only follows the start of the log, which needs no manifest.
+        let plan = match at.log.is_backup {
+            true => RetentionPlan { log: at.log, first: None },
+            false => store.plan_retention(&at, rules.retention.unwrap_or_default()).await?,
+        };
         if rules.retention.is_none() {
             assert_eq!(plan.log.log_start, at.log.log_start, "paused cleanup deletes nothing");
         }
@@ -370,29 +432,88 @@ impl Uploader {
         if !uploads {
             return Ok(plan);
         }
-        let mut upload = store.continue_log(&at).await?;
-        let log = if rules.is_copied {
-            self.upload_all(handle, upload, Some(at.log.end)).await?
-        } else {
-            let offsets = at.log.end..stable_end(handle);
-            let (segments, _memory) = match self.read_segments(handle, offsets.clone()).await {
-                Err(error @ ReadError::Corrupt(_)) => {
-                    // Without its marker, a transaction would get the outcome of its producer's next one.
-                    let skipped = match upload.has_open_transactions() {
-                        true => None,
-                        false => self.skip_corrupt(handle, offsets, rules).await,
-                    };
-                    (vec![skipped.ok_or(JobError::Unreadable(error))?], Vec::new())
-                }
-                read => read?,
-            };
-            if segments.is_empty() || handle.leader_epoch() != at.leader_epoch {
-                return Ok(plan);
+        let upload = match must_replace(handle, &at.log, rules) && !at.log.has_records() {
+            true => store.replace_log(&at, rules.now),
+            false if at.log.is_backup => {
+                let exact = store.plan_retention(&at, Retention::default()).await?.log;
+                store.continue_log(&RemotePartition { log: exact, ..at }).await?
             }
-            upload.add(segments).await?;
-            Some(self.finish(handle, upload).await?)
+            false => store.continue_log(&at).await?,
+        };
+        let log = match is_plain {
+            true => self.upload_some(handle, upload, &at, rules).await?,
+            false => self.upload_all(handle, upload, Some(at.log.end)).await?,
         };
         Ok(RetentionPlan { log: log.unwrap_or(plan.log), ..plan })
+    }
+
+    /// Uploads the records of a pointer again. `None` if the log has no records.
+    async fn replace(
+        &self,
+        handle: &PartitionHandle,
+        at: &RemotePartition,
+        rules: Rules,
+    ) -> Result<Option<RemoteLog>, JobError> {
+        let store = &self.tier.store;
+        let upload =
+            match handle.log_start() <= at.log.log_start || at.log.is_copy || rules.is_copied() {
+                true => store.replace_log(at, rules.now),
+                false => store.replace_lost(at, rules.now).await?,
+            };
+        let intact_end = rules.is_copied().then(|| handle.reader().compacted_end());
+        let log = match self.upload_all(handle, upload, intact_end).await {
+            // If the corrupt records are already uploaded, the newer ones can still be appended.
+            Err(error @ JobError::UnreadableCompacted(_)) if can_continue_copy(handle, &at.log) => {
+                let upload = store.continue_log(at).await?;
+                Some(self.upload_all(handle, upload, Some(at.log.end)).await?.ok_or(error)?)
+            }
+            log => log?,
+        };
+        if let Some(log) = log.filter(|_| at.log.is_backup) {
+            if has_diverged(handle, &at.log) {
+                tracing::warn!(
+                    partition = %at.name, old_end = %at.log.end, end = %log.end,
+                    "replacing a backup whose last records the log has lost, older backups still have them"
+                );
+            } else if log.end < at.log.end {
+                return Err(JobError::Shorter(at.name));
+            }
+        }
+        Ok(log)
+    }
+
+    /// Uploads the next few segments. `None` if there is nothing to upload.
+    async fn upload_some(
+        &self,
+        handle: &PartitionHandle,
+        mut upload: Upload<'_>,
+        at: &RemotePartition,
+        rules: Rules,
+    ) -> Result<Option<RemoteLog>, JobError> {
+        let offsets = at.log.end..stable_end(handle);
+        let (segments, _memory) = match self.read_segments(handle, offsets.clone()).await {
+            Err(error @ ReadError::Corrupt(_)) => {
+                // Without its marker, a transaction would get the outcome of its producer's next one.
+                let skipped = match upload.has_open_transactions() {
+                    true => None,
+                    false => self.skip_corrupt(handle, offsets, rules).await,
+                };
+                (vec![skipped.ok_or(JobError::Unreadable(error))?], Vec::new())
+            }
+            read => read?,
+        };
+        if segments.is_empty() || handle.leader_epoch() != at.leader_epoch {
+            return Ok(None);
+        }
+        if rules.is_copied() {
+            // Compaction may have been turned on during the read.
+            if handle.reader().compacted_end() > at.log.end {
+                return Err(JobError::Overtaken(at.name));
+            }
+            upload.mark_as_copy(handle.reader().cleaned_end());
+        }
+        upload.add(segments).await?;
+        Ok(Some(self.finish(handle, upload).await?))
     }
 
     /// Gives up the corrupt records at the start of a range, if the operator allows it and no other replica can have them.
@@ -608,6 +729,37 @@ impl Progress {
         if handle.is_leader() { bytes_between(handle, from, end) } else { 0 }
     }
 
+    /// Notes the newest request, as the leader. Returns it if it is complete but not reported.
+    fn on_request(
+        &mut self,
+        number: u64,
+        handle: &PartitionHandle,
+        at: &RemotePartition,
+        rules: Rules,
+    ) -> Option<CompletedUpload> {
+        let known = self.requested.filter(|known| known.number == number);
+        // A later epoch needs no further upload for a request that is complete.
+        let known = known.filter(|known| known.epoch == at.leader_epoch || self.reported == number);
+        let request = known.unwrap_or_else(|| Request {
+            number,
+            epoch: at.leader_epoch,
+            end: handle.log_end(),
+        });
+        self.requested = Some(request).filter(|_| number > 0);
+        let log = &at.log;
+        let is_outdated = || {
+            has_diverged(handle, log)
+                || (!log.lost().is_empty() && must_replace(handle, log, rules))
+        };
+        let is_complete =
+            || handle.log_start() >= request.end || (log.end >= request.end && !is_outdated());
+        (self.reported < number && is_complete()).then_some(CompletedUpload {
+            topic_id: at.name.topic_id,
+            partition: at.name.partition,
+            request: number,
+        })
+    }
+
     /// The job that a leader needs now. `is_full` says whether a full segment is waiting.
     fn choose_job(
         &mut self,
@@ -620,7 +772,9 @@ impl Progress {
         let log = &at.log;
         let is_due = |wait_ms| {
             self.waiting_since.is_some_and(|(_, since)| is_full || now - since >= wait_ms)
-                || log.end < self.requested.1.min(stable_end(handle))
+                || self
+                    .requested
+                    .is_some_and(|request| log.end < request.end.min(stable_end(handle)))
                 || (log.has_records() && must_replace(handle, log, rules))
         };
         // Before that, the last stable offset can be below the uploaded or the compacted records.
@@ -632,11 +786,17 @@ impl Progress {
             .filter(|_| uploads);
         // An estimate could be too high, and would then delete too much.
         let local_bytes = handle.reader().segment_bytes_from(log.end);
-        let retention = rules.retention.map(|retention| Retention {
-            remote_bytes_max: retention.remote_bytes_max.map(|all| all.saturating_sub(local_bytes)),
-            ..retention
+        let retention = rules.retention.map(|retention| match log.is_copy {
+            // Tiering has just been turned on. The copy may have other records than the log.
+            true => Retention::default(),
+            false => Retention {
+                remote_bytes_max: retention
+                    .remote_bytes_max
+                    .map(|all| all.saturating_sub(local_bytes)),
+                ..retention
+            },
         });
-        let moves_start = match rules.is_copied {
+        let moves_start = match rules.is_copied() || log.is_copy {
             true => log.has_records() && retention.is_some() && handle.log_start() > log.log_start,
             false => self.needs_retention(log, retention, handle.log_start()),
         };
@@ -644,7 +804,11 @@ impl Progress {
         let may_skip_corrupt =
             rules.may_skip_corrupt && self.unreadable_since.is_some_and(is_lasting);
         let rules = Rules { retention, may_skip_corrupt, ..rules };
-        (uploads || moves_start).then_some(Job { at, rules, uploads })
+        (uploads || moves_start || is_loaded(handle, log, rules)).then_some(Job {
+            at,
+            rules,
+            uploads,
+        })
     }
 
     /// Whether retention may move the start. Only a job can tell, unless the last one has seen this pointer.
@@ -665,20 +829,43 @@ impl Progress {
 
 /// Whether the next upload replaces lost objects, or an outdated copy.
 fn must_replace(handle: &PartitionHandle, log: &RemoteLog, rules: Rules) -> bool {
-    if !rules.is_copied {
-        return !log.lost().is_empty() && handle.log_start() <= log.lost().start;
+    if !rules.is_copied() {
+        return log.is_copy || (!log.lost().is_empty() && handle.log_start() <= log.lost().start);
     }
     let is_old = || rules.now.0.saturating_sub(log.replaced_at.0) >= COPY_AGE_MS_MAX;
-    let local_bytes = handle.reader().size_bytes();
+    let has_removed_records = || {
+        let local_bytes = handle.reader().size_bytes();
+        log.size_bytes > local_bytes && (log.size_bytes / 2 > local_bytes || is_old())
+    };
     !can_continue_copy(handle, log)
-        || (log.size_bytes > local_bytes && (log.size_bytes / 2 > local_bytes || is_old()))
+        // Its epochs and open transactions may be those of another log.
+        || (log.is_backup && !log.has_records())
+        || (rules.is_compacted && has_removed_records())
 }
 
-/// Whether the copy of a compacted log stays correct if the later records are added to it.
+/// Whether the log lacks the last record of its backup, or has another one there.
+fn has_diverged(handle: &PartitionHandle, log: &RemoteLog) -> bool {
+    log.is_backup
+        && log.has_records()
+        && handle.log_start() < log.end
+        && (handle.log_end() < log.end
+            || handle.reader().epoch_at(Offset(log.end.0 - 1)) != Some(log.end_epoch))
+}
+
+/// Whether the in-sync replicas have the records of a restored backup, so that no later leader has to load it.
+fn is_loaded(handle: &PartitionHandle, log: &RemoteLog, rules: Rules) -> bool {
+    rules.purpose == Purpose::Backup
+        && log.is_copy
+        && !log.is_backup
+        && handle.high_watermark() >= log.committed_end()
+}
+
+/// Whether a copy stays correct if the later records are added to it.
 fn can_continue_copy(handle: &PartitionHandle, log: &RemoteLog) -> bool {
     log.lost().is_empty()
         && log.is_copy
         && !log.is_abandoned()
+        && !has_diverged(handle, log)
         && (handle.reader().cleaned_end() <= log.end
             || sabotage::is_on(Sabotage::CopyWithoutTombstones))
 }

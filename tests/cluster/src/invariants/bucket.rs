@@ -21,7 +21,7 @@ use crate::coverage::{Branch, Coverage};
 const NAME: &str = "the bucket has the committed records";
 
 pub(super) fn check_leader(SeenReplica { seen, tp, view }: SeenReplica<'_>) -> CheckResult {
-    if view.role.name == ReplicaRole::Leader && view.log.2 < view.role.pointer.end {
+    if view.role.name == ReplicaRole::Leader && view.log.2 < view.role.pointer.required().end {
         let what = format!("{tp} on {}: {:?}, {:?}", seen.id, view.log, view.role.pointer);
         return violated("a leader continues after the uploaded records", what);
     }

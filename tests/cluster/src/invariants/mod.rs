@@ -359,7 +359,8 @@ impl Invariants {
                 {
                     self.unclean.insert(tp);
                 }
-                if before.remote == now.remote || !topic.is_tiered() || !self.has_history(tp) {
+                let is_uploaded = topic.is_tiered() || now.remote.is_backup;
+                if before.remote == now.remote || !is_uploaded || !self.has_history(tp) {
                     continue;
                 }
                 if settings::values(&new, topic).boolean(REMOTE_SKIP_DAMAGED) {
@@ -376,6 +377,10 @@ impl Invariants {
                         bucket,
                         coverage,
                     )?;
+                    if now.remote.is_backup {
+                        // It follows the start of a log, which has its own check.
+                        return Ok(());
+                    }
                     this.deletion_rules.check_remote_start(
                         tp,
                         &now.remote,

@@ -1,6 +1,7 @@
 //! Tiered topics (KIP-405). The comments name the public bugs that each test rules out: K is Apache Kafka, R is
 //! Redpanda, and A is Aiven's plugin. The simulator covers their combinations with faults.
 
+mod backups;
 mod jobs;
 mod local_copies;
 mod objects;
@@ -719,7 +720,10 @@ fn tiering_ends_only_with_a_confirmation() {
         sleep(20 * SECOND).await;
         // Otherwise the reader can fail at its committed offset, before it seeks.
         it.admin.delete_group("readers").await.unwrap();
-        assert_eq!((it.read().await, it.objects(".segment")), (numbers(10..20), Vec::new()));
+        assert_eq!((it.read().await, it.objects(".segment").len()), (numbers(10..20), 1));
+        it.set_topic(&[("backup.enable", "false")]).await.unwrap();
+        sleep(20 * SECOND).await;
+        assert_eq!(it.objects(".segment"), [""; 0]);
         it.set_topic(&[("remote.storage.enable", "true")]).await.unwrap();
         assert!(it.set_topic(&[("remote.storage.enable", "false")]).await.is_err());
     });

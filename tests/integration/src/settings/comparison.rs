@@ -59,7 +59,8 @@ pub(super) fn check_seen(
 }
 
 /// The settings that the broker reads through a constant.
-const CONSTANTS: [(&str, &str); 3] = [
+const CONSTANTS: [(&str, &str); 4] = [
+    ("backup.enable", "BACKUP_ENABLE"),
     ("remote.log.copy.disable", "REMOTE_COPY_DISABLE"),
     ("remote.skip.damaged.enable", "REMOTE_SKIP_DAMAGED"),
     ("remote.storage.enable", "REMOTE_ENABLE"),

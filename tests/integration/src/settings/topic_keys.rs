@@ -115,6 +115,7 @@ static UNSEEN: &[(&str, &str, &str)] = &[
         "it slows a replica that returns; a cluster's tests move replicas with throttles",
         "broker/partition/src/replica_fetch/throttle.rs",
     ),
+    ("backup.enable", NEEDS_BUCKET, "broker/metadata/src/image.rs"),
     ("local.retention.bytes", NEEDS_BUCKET, "broker/metadata/src/topic_config/log_config.rs"),
     ("local.retention.ms", NEEDS_BUCKET, "broker/metadata/src/topic_config/log_config.rs"),
     ("remote.log.copy.disable", NEEDS_BUCKET, "broker/metadata/src/topic_config/log_config.rs"),

@@ -1,7 +1,8 @@
-//! Tiered topics, while brokers and the bucket fail, replicas move, and operators delete
+//! Tiered and backed-up topics, while brokers and the bucket fail, replicas move, and operators delete
 //! records and topics. Segments, blocks and pages are tiny. A third of the runs end with a restore.
 
 mod bucket;
+mod pipeline;
 mod records;
 mod restore;
 mod table;
@@ -13,15 +14,16 @@ use varve_test::invariants::{CheckResult, violated};
 use varve_test::simulation::Random;
 
 use self::bucket::Inspector;
+use self::pipeline::Pipeline;
 use self::records::{Ledger, give_up_corrupt_records};
 use self::restore::{Commits, History};
 use self::table::Table;
-use self::topics::{BOUNDED, GONE, RETENTION_BYTES, SINGLE, TABLE, UNCLEAN};
+use self::topics::{BOUNDED, GONE, RESULTS, RETENTION_BYTES, SINGLE, TABLE, UNCLEAN};
 pub(super) use self::topics::{HEALTHY, KEPT, configure};
 use super::link::{Link, Run, SECOND};
 
 /// The topics that survive a damaged disk, and those that need not.
-pub(super) const TOPICS: [&str; 3] = [KEPT, BOUNDED, TABLE];
+pub(super) const TOPICS: [&str; 4] = [KEPT, BOUNDED, TABLE, RESULTS];
 pub(super) const FRAGILE_TOPICS: [&str; 3] = [SINGLE, UNCLEAN, GONE];
 /// After this time without faults, the run removes what no broker can repair.
 const SETTLING_S: u64 = 20;
@@ -41,6 +43,7 @@ pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
     run.spawn(operate(Link::new(&run, random), ledger.clone()));
     let table = Table::start(&run, random);
     let commits = Commits::start(Link::new(&run, random), ledger.clone());
+    let pipeline = Pipeline::start(&run, random);
     for tick in 1.. {
         if !run.has_faults() {
             break;
@@ -53,7 +56,7 @@ pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
     // An arbitrary request may have reset them.
     run.configure(ConfigResource::Cluster, &intervals).await;
     if random.one_in(3) {
-        let history = History { ledger, table, commits };
+        let history = History { ledger, table, commits, pipeline };
         return restore::run(&run, &history, random.one_in(2), random).await;
     }
     run.heal_clients();
@@ -71,7 +74,9 @@ pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
             run.configure(bounded, &[("remote.log.copy.disable", "false")]).await;
         }
         why_not_converged = match ledger.why_not_converged(&run, &admin).await {
-            None if table.has_writers() => Some("the writers have not ended".to_owned()),
+            None if table.has_writers() || pipeline.is_running() => {
+                Some("the writers have not ended".to_owned())
+            }
             None => inspector.why_not_clean(&run).await,
             reason => reason,
         };
@@ -79,6 +84,7 @@ pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
         if why_not_converged.is_none() {
             inspector.check(&run).await;
             table.check_copies(&run);
+            pipeline.check_restored_topic(&run, random).await?;
             ledger.check_outcomes(link).await;
             return run.result();
         }
@@ -114,6 +120,8 @@ async fn create_topics(run: &Run, admin: &Admin) {
     ]) {
         run.create_topic(admin, name, topic).await;
     }
+    let results = NewTopic::new(RESULTS).partitions(1).replication_factor(3);
+    run.create_topic(admin, RESULTS, results.config("backup.enable", "true")).await;
 }
 
 /// Any of its requests may fail.

@@ -15,6 +15,8 @@ pub(super) fn pointer() -> RemoteLog {
         marker_count: 2,
         is_copy: false,
         replaced_at: TimestampMs(5),
+        is_backup: false,
+        has_only_copies: false,
     }
 }
 
@@ -51,6 +53,8 @@ fn only_a_restore_reads_a_copy() {
     let log = pointer();
     let copy = RemoteLog { is_copy: true, ..log };
     assert_eq!(log.served(), log);
+    assert_eq!(copy.required(), copy);
+    assert_eq!(RemoteLog { is_backup: true, ..copy }.required(), copy.served());
     assert_eq!(copy.served().log_start..copy.served().end, Offset(10)..Offset(10));
     assert_eq!([log.first_loaded(), copy.first_loaded()], [Offset(100), Offset(10)]);
     assert!(!RemoteLog { end_epoch: LeaderEpoch(-1), ..log }.is_abandoned());

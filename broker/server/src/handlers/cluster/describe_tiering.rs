@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use varve_protocol::acl::{Operation, Resource};
+use varve_protocol::messages::describe_tiering::LocalReplica;
 use varve_protocol::messages::{DescribeTieringRequest, DescribeTieringResponse};
+use varve_protocol::vocabulary::TopicIdPartition;
+use varve_replication::BucketRequest;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
@@ -23,13 +26,36 @@ impl Handler for DescribeTieringRequest {
         let name = self
             .topic
             .filter(|name| context.gate.shows(Operation::Describe, Resource::topic(name)));
-        let topic = name.and_then(|name| image.topic(&name)).filter(|topic| topic.is_tiered());
+        let topic = name.and_then(|name| image.topic(&name)).filter(|topic| {
+            topic.is_tiered()
+                || image.is_backed_up(topic, broker.metadata.fixed())
+                || topic.partitions.iter().any(|partition| partition.remote.has_records())
+        });
+        let replica = |name: TopicIdPartition| {
+            let requests = broker.partitions.bucket_requests().of(&name);
+            let is_load =
+                |request: &_| matches!(request, BucketRequest::Load(_) | BucketRequest::Producers);
+            Some(LocalReplica {
+                partition: name.partition.0,
+                local_start: broker.partitions.get(&name)?.log_start(),
+                is_loading: requests.iter().any(is_load),
+            })
+        };
+        let names = topic.into_iter().flat_map(|topic| topic.topic_id_partitions());
+        let replicas = names.filter_map(replica).collect();
         let partitions = topic
             .into_iter()
             .flat_map(|topic| &topic.partitions)
             .map(|partition| partition.remote)
             .collect();
         let failures = context.gate.visible(broker.remote.failures());
-        DescribeTieringResponse { url, test_failure, failures, partitions, ..Default::default() }
+        DescribeTieringResponse {
+            url,
+            test_failure,
+            failures,
+            partitions,
+            replicas,
+            ..Default::default()
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! ManageBackups (varve's own API): describes, writes, verifies and restores backups.
+//! ManageBackups (varve's own API): lists, writes, verifies, repairs and restores backups.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,9 @@ use varve_metadata::topic_config::{
 };
 use varve_metadata::{BrokerIntent, MetadataImage, TopicImage};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::messages::manage_backups::{BackupDescription, BackupTopic, action};
+use varve_protocol::messages::manage_backups::{
+    BackupDescription, BackupTopic, CutStatus, PendingPartition, action,
+};
 use varve_protocol::messages::{ManageBackupsRequest, ManageBackupsResponse};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{LeaderEpoch, PartitionIndex, TopicIdPartition};
@@ -22,11 +24,14 @@ use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::remote::Tier;
 use crate::security::Caller;
 use crate::tiering::{
-    BackupError, RestoreOptions, accept_empty_bucket, back_up_now, check_usable, restore, verify,
+    BackupError, RestoreOptions, TopicOrder, accept_empty_bucket, back_up_now, check_topic,
+    check_usable, list_backups, reclaim_bucket, restore, restore_topic, verify,
 };
 
 /// Below the timeouts of clients, and of forwarded requests.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The partitions that a response names as the cause of a late cut.
+const PENDING_MAX: usize = 20;
 
 impl Handler for ManageBackupsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
@@ -56,9 +61,11 @@ async fn perform(
     if broker.metadata.committed().cluster_version() < ClusterVersion::TIERING {
         return Err(ChangeError::NeedsVersion(ClusterVersion::TIERING).into());
     }
-    let writes = [action::PREVIEW, action::UPLOAD, action::WRITE].contains(&request.action);
+    let writes =
+        [action::PREVIEW, action::UPLOAD, action::CUT, action::WRITE].contains(&request.action);
     let url = request
         .url
+        .clone()
         .filter(|_| !writes)
         .or_else(|| broker.remote.url())
         .ok_or(BackupError::NoBucket)?;
@@ -76,7 +83,31 @@ async fn perform(
             .open_again(&url)
             .map_err(|error| BackupError::Refused(format!("cannot use the URL: {error}")))
     };
+    let order = || TopicOrder {
+        url: url.clone(),
+        number: request.number,
+        topic: request.topic.clone(),
+        new_name: request.new_name.clone(),
+    };
     let backup = match request.action {
+        action::CUT => {
+            broker.remote.cuts.want(request.number.min(image.bucket().begun_cut.max(1) + 1));
+            describe_image(broker, &image)
+        }
+        action::RECLAIM => {
+            reclaim_bucket(broker, request.number).await?;
+            describe_image(broker, &image)
+        }
+        action::CHECK_TOPIC => {
+            let (backup, source) = describe(broker, caller, &*open()?, request.number).await?;
+            check_topic(&broker.metadata, &source, &order()).await?;
+            backup
+        }
+        action::RESTORE_TOPIC if request.number > 0 => {
+            check_usable(broker).await?;
+            restore_topic(broker, open()?, order()).await?;
+            describe_image(broker, &broker.metadata.committed())
+        }
         action::PREVIEW => describe_image(broker, &image),
         action::UPLOAD => {
             if image.bucket().owned_url != url {
@@ -108,16 +139,11 @@ async fn perform(
             restore(broker, open()?, order).await?;
             describe_image(broker, &broker.metadata.committed())
         }
-        action::VERIFY => {
-            let name = TopicIdPartition {
-                topic_id: request.topic_id,
-                partition: PartitionIndex(request.partition),
-            };
-            let at = RemotePartition { name, leader_epoch: LeaderEpoch(-1), log: request.log };
+        action::LIST | action::VERIFY | action::PUT_BACK => {
             let _turn = broker.remote.inspections.acquire(&caller.owner()).await;
-            let broker = Arc::clone(broker);
             let tier = open()?;
-            return Arc::clone(&tier).run(async move { verify(&broker, &tier, at).await }).await;
+            let inspecting = inspect(Arc::clone(broker), Arc::clone(&tier), request.clone());
+            return tier.run(inspecting).await;
         }
         other => {
             return Err(BackupError::Refused(format!(
@@ -132,6 +158,35 @@ async fn perform(
         is_audited,
         ..Default::default()
     })
+}
+
+/// The actions that read many objects of the bucket `tier`.
+async fn inspect(
+    broker: Arc<Broker>,
+    tier: Arc<Tier>,
+    request: ManageBackupsRequest,
+) -> Result<ManageBackupsResponse, BackupError> {
+    let name = TopicIdPartition {
+        topic_id: request.topic_id,
+        partition: PartitionIndex(request.partition),
+    };
+    let at = RemotePartition { name, leader_epoch: LeaderEpoch(-1), log: request.log };
+    match request.action {
+        action::VERIFY => verify(&broker, &tier, at).await,
+        action::PUT_BACK => {
+            let own = broker.remote.url().ok_or(BackupError::NoBucket)?;
+            let own = broker.remote.open_again(&own).map_err(BackupError::Refused)?;
+            let next_offset = own.store.put_back_from(&tier.store, &at).await?;
+            Ok(ManageBackupsResponse { next_offset, ..Default::default() })
+        }
+        _ => {
+            let listed = list_backups(&broker, &tier).await?;
+            let cluster_id = broker.metadata.committed().cluster_id().to_owned();
+            let backup =
+                BackupDescription { url: tier.url.clone(), cluster_id, ..Default::default() };
+            Ok(ManageBackupsResponse { backup, listed, ..Default::default() })
+        }
+    }
 }
 
 async fn describe(
@@ -173,12 +228,27 @@ fn describe_image(broker: &Broker, image: &MetadataImage) -> BackupDescription {
         topic_id: topic.id,
         is_internal: topic.is_internal,
         is_tiered: topic.is_tiered(),
+        is_backed_up: image.is_backed_up(topic, broker.metadata.fixed()),
         is_upload_disabled: layers.topic_values(&topic.configs).boolean(REMOTE_COPY_DISABLE),
         replication_factor: i16::try_from(topic.replication_factor()).unwrap_or(i16::MAX),
         partitions: topic.partitions.iter().map(|partition| partition.remote).collect(),
     };
     let count = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
+    let pending = broker.remote.cuts.pending();
+    let named = |name: &TopicIdPartition| {
+        let topic = own.topic_by_id(name.topic_id)?.name.to_string();
+        Some(PendingPartition { topic, partition: name.partition.0 })
+    };
+    let has_cuts = image.cluster_version() >= ClusterVersion::UNDO;
+    let cut = CutStatus {
+        begun: image.bucket().begun_cut.max(has_cuts.into()),
+        completed: image.bucket().cut.number,
+        began_at_ms: image.bucket().cut.began_at.0,
+        pending_count: count(pending.len()),
+        pending: pending.iter().filter_map(named).take(PENDING_MAX).collect(),
+    };
     BackupDescription {
+        cut,
         cluster_id: image.cluster_id().to_owned(),
         upload_interval_ms: layers.broker_integer(REMOTE_UPLOAD_INTERVAL),
         backup_interval_ms: layers.broker_integer(REMOTE_BACKUP_INTERVAL),

@@ -197,10 +197,10 @@ impl Permissions for DeleteUnusedRequest {
 /// Alter on the cluster can create administrators, so a job that makes backups must not need it.
 /// AlterConfigs already decides where backups go, and how often.
 impl Permissions for ManageBackupsRequest {
-    const NEEDS: &'static str = "AlterConfigs Cluster and Describe Topic for all topics, or Alter Cluster. To restore, to accept an empty bucket, or for another bucket: Alter Cluster";
+    const NEEDS: &'static str = "AlterConfigs Cluster and Describe Topic for all topics, or Alter Cluster. To restore, to repair, or for another bucket: Alter Cluster";
 
     fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
-        use manage_backups::action::{DESCRIBE, PREVIEW, UPLOAD, VERIFY, WRITE};
+        use manage_backups::action::{CUT, DESCRIBE, LIST, PREVIEW, UPLOAD, VERIFY, WRITE};
         let deny = |error_code, error_message| ManageBackupsResponse {
             error_code,
             error_message,
@@ -213,7 +213,8 @@ impl Permissions for ManageBackupsRequest {
             let layers = metadata.layers(&image);
             layers.broker_value(REMOTE_URL).is_some_and(|(own, _)| own.trim() == url.trim())
         });
-        let is_routine = [DESCRIBE, PREVIEW, UPLOAD, WRITE, VERIFY].contains(&self.action);
+        let is_routine =
+            [DESCRIBE, PREVIEW, UPLOAD, CUT, WRITE, LIST, VERIFY].contains(&self.action);
         if !is_routine || !is_own_bucket || gate.would_allow(Alter, Resource::CLUSTER) {
             return Verdict::of(on_cluster(context, Alter), deny);
         }
@@ -221,9 +222,11 @@ impl Permissions for ManageBackupsRequest {
         Verdict::of(on_cluster(context, AlterConfigs), deny).filtered(
             gate,
             move |response: &mut Self::Response, gate| {
-                let mut topics = response.backup.topics.iter();
-                let denial = topics
-                    .find_map(|topic| gate.check(Describe, Resource::topic(&topic.name)).err());
+                let pending = response.backup.cut.pending.iter().map(|partition| &partition.topic);
+                let mut names =
+                    response.backup.topics.iter().map(|topic| &topic.name).chain(pending);
+                let denial =
+                    names.find_map(|name| gate.check(Describe, Resource::topic(name)).err());
                 if let Some(denial) = denial {
                     let message = "A backup names all topics, so it needs Describe on all of them.";
                     *response = deny(denial.code.code(), Some(message.to_owned()));

@@ -191,10 +191,7 @@ fn a_leader_without_snapshots_and_manifest_continues_only_if_the_topic_allows_it
         sleep(15 * SECOND).await;
         assert_eq!(it.send_as(20, 0).await.0, ErrorCode::KafkaStorageError.code());
         let failures = it.admin.describe_tiering(Some(4), None, false).await.unwrap().failures;
-        assert!(
-            failures.iter().any(|it| it.to_string().contains("risk duplicates")),
-            "{failures:?}"
-        );
+        assert!(failures.iter().any(|it| it.to_string().contains("backup repair")), "{failures:?}");
         it.set_topic(&[("remote.skip.damaged.enable", "true")]).await.unwrap();
         sleep(6 * SECOND).await;
         assert_eq!(it.send_as(20, 0).await, (0, 20));

@@ -9,11 +9,15 @@ const GROUP: &str = "billing";
 
 impl Scene {
     /// A new cluster with the present objects of this one's bucket, and without its URL.
-    async fn successor(&self, brokers: i32) -> Self {
+    pub(super) async fn successor(&self, brokers: i32) -> Self {
         Self::start(builder().brokers(brokers).seed(2).bucket(self.cluster.bucket().copy())).await
     }
 
-    async fn restore(&self, number: Option<u64>, ignores_damage: bool) -> Result<(), String> {
+    pub(super) async fn restore(
+        &self,
+        number: Option<u64>,
+        ignores_damage: bool,
+    ) -> Result<(), String> {
         let plan =
             self.admin.plan_restore(&BackupSource { url: Some(URL.to_owned()), number }).await;
         self.admin
@@ -22,7 +26,7 @@ impl Scene {
             .map_err(|it| it.to_string())
     }
 
-    async fn commit(&self, at: TopicPartition, offset: i64) {
+    pub(super) async fn commit(&self, at: TopicPartition, offset: i64) {
         self.admin
             .alter_group_offsets(GROUP, &[(at, CommittedOffset::new(offset))])
             .await
@@ -32,7 +36,7 @@ impl Scene {
             .unwrap();
     }
 
-    async fn committed(&self, at: TopicPartition) -> Option<i64> {
+    pub(super) async fn committed(&self, at: TopicPartition) -> Option<i64> {
         self.admin
             .list_group_offsets(GROUP, Some(&[at]))
             .await
@@ -44,13 +48,13 @@ impl Scene {
     }
 
     /// Only requested uploads and backups take place afterwards.
-    async fn slow_down(&self) {
+    pub(super) async fn slow_down(&self) {
         let intervals =
             [("remote.upload.interval.ms", "3600000"), ("remote.backup.interval.ms", "3600000")];
         self.set(ConfigResource::Cluster, &intervals).await.unwrap();
     }
 
-    async fn back_up(&self) -> u64 {
+    pub(super) async fn back_up(&self) -> u64 {
         self.admin.back_up(60 * SECOND).await.unwrap().number
     }
 
@@ -370,7 +374,8 @@ fn a_lost_manifest_is_reported_and_then_put_back_from_a_cache() {
             it.slow_down().await;
             it.back_up().await;
             it.objects(kind).iter().for_each(|path| it.cluster.bucket().tamper(path, rest.clone()));
-            assert_eq!(it.damaged_offsets().await, [(0, 60)], "{kind}");
+            let end = if kind == ".page" { 45 } else { 60 };
+            assert_eq!(it.damaged_offsets().await, [(0, end)], "{kind}");
             sleep(5 * SECOND).await;
             it.back_up().await;
             let described = it.admin.describe_tiering(None, Some(TOPIC), false).await.unwrap();
@@ -506,7 +511,7 @@ fn uploads_resume_when_the_operator_accepts_an_empty_bucket() {
     });
 }
 
-/// The remedy of "Trim a damaged partition" in docs/tiering.md.
+/// The trim that `varve cluster backup repair` chooses.
 #[test]
 fn a_trim_at_the_local_start_keeps_the_local_part_of_lost_objects() {
     check(&[], async |it| {
@@ -671,10 +676,7 @@ fn a_compacted_partition_with_a_damaged_copy_continues_at_its_end() {
             sleep(3 * SECOND).await;
             let described =
                 new.admin.describe_tiering(Some(new.leader().0), None, false).await.unwrap();
-            assert!(
-                described.failures[0].to_string().contains("remote.skip.damaged.enable"),
-                "{described:?}"
-            );
+            assert!(described.failures[0].to_string().contains("backup repair"), "{described:?}");
             new.set_topic(remedy).await.unwrap();
             new.send_keyed(6..7).await;
             assert_eq!(

@@ -2,7 +2,8 @@
 //!
 //! - Every object that a current pointer or a kept backup leads to exists.
 //! - Remote segments have no gap and no overlap.
-//! - The start, the end and the version of a pointer never decrease, also across unclean elections.
+//! - The start, the end and the version of a pointer never decrease, also across unclean elections. Only the
+//!   backup of a log that has lost records gets a lower end.
 //! - In the end, no garbage remains.
 
 use std::collections::BTreeMap;
@@ -73,7 +74,9 @@ impl Inspector {
             let may_be_turned_off = image.topic_id(UNCLEAN) == Some(name.topic_id);
             let is_ordered = new.manifest.version >= old.manifest.version
                 && new.log_start >= old.log_start
-                && (new.end >= old.end || may_be_turned_off);
+                && (new.end >= old.end
+                    || may_be_turned_off
+                    || (old.is_backup && new.replaced_at != old.replaced_at));
             run.check(is_ordered, "pointers never move back", || {
                 format!("{name}: {old:?}, then {new:?}")
             });

@@ -357,6 +357,15 @@ async fn fetch(
     response.responses.into_iter().next()?.partitions.pop()
 }
 
+/// The offsets of the next committed records in the first partition of [`KEPT`], and the offset after them.
+pub(super) async fn read_input(link: &mut Link, from: i64) -> (Vec<i64>, i64) {
+    link.open = None;
+    let data = fetch(link, (KEPT, 0), from, FetchMode::Committed).await.unwrap_or_default();
+    let seen = decode(&link.run, &data, from);
+    let end = seen.last().map_or(from, |record| record.offset + 1);
+    (seen.iter().filter(|record| record.value.is_some()).map(|record| record.offset).collect(), end)
+}
+
 /// Hides aborted records as a client does, and checks that the offsets continue at `from`.
 fn decode(run: &Run, data: &PartitionData, from: i64) -> Vec<Seen> {
     let mut waiting = data.aborted_transactions.clone().unwrap_or_default();

@@ -21,6 +21,7 @@ use varve_test::invariants::{CheckResult, Violation};
 use varve_test::simulation::Random;
 
 use super::bucket::Inspector;
+use super::pipeline::Pipeline;
 use super::records::{Ledger, give_up_corrupt_records};
 use super::table::{Rows, Table};
 use super::topics::{BOUNDED, KEPT, TABLE};
@@ -45,7 +46,11 @@ impl Commits {
                 link.pause(400).await;
                 let offset = ledger.end(0);
                 known.0.lock().entry(offset).or_default();
-                let commit = [(TopicPartition::new(KEPT, 0), CommittedOffset::new(offset))];
+                // A backup has the records below an honest offset, but a client can commit any.
+                let commit = [
+                    (TopicPartition::new(KEPT, 0), CommittedOffset::new(offset)),
+                    (TopicPartition::new(KEPT, 1), CommittedOffset::new(i64::from(i32::MAX))),
+                ];
                 if admin.alter_group_offsets(GROUP, &commit).await.is_ok_and(|it| it[0].1.is_ok()) {
                     known.0.lock().insert(offset, true);
                 }
@@ -64,6 +69,7 @@ pub(super) struct History {
     pub(super) ledger: Ledger,
     pub(super) table: Table,
     pub(super) commits: Commits,
+    pub(super) pipeline: Pipeline,
 }
 
 /// The clients of `old` are still running, and so is that cluster unless it `is_destroyed` after a backup.
@@ -104,7 +110,10 @@ pub(super) async fn run(
     let client = new.client().await;
     old.heal_clients();
     within("the clients end", async {
-        while history.ledger.has_clients() || history.table.has_writers() {
+        while history.ledger.has_clients()
+            || history.table.has_writers()
+            || history.pipeline.is_running()
+        {
             sleep(SECOND).await
         }
     })
@@ -137,9 +146,16 @@ pub(super) async fn run(
             TABLE => history.table.compare(old, log.end.0, &rows),
             _ => history.ledger.compare(old, partition, log.log_start.0..log.end.0, &rows),
         }
+        if (topic, partition) == (KEPT, 1) {
+            let found =
+                within("a restored group is loaded", resumed_offset(&client.admin(), GROUP, 1))
+                    .await?;
+            old.check(found <= Some(log.end.0), PROMISE, || format!("{name}: group at {found:?}"));
+        }
         if (topic, partition) == (KEPT, 0) {
             let found =
-                within("a restored group is loaded", resumed_offset(&client.admin())).await?;
+                within("a restored group is loaded", resumed_offset(&client.admin(), GROUP, 0))
+                    .await?;
             let is_known = found.is_none_or(|it| {
                 it == log.end.0 || (it < log.end.0 && history.commits.0.lock().contains_key(&it))
             });
@@ -149,6 +165,7 @@ pub(super) async fn run(
         }
     }
     history.table.check_copies(old);
+    history.pipeline.check_restored_cluster(old, &client, &backup).await?;
     new.configure(ConfigResource::Cluster, &[("remote.backup.interval.ms", "500")]).await;
     let mut inspector = Inspector::default();
     for _ in 0..6 {
@@ -159,7 +176,10 @@ pub(super) async fn run(
     old.result().and(new.result())
 }
 
-async fn within<T>(invariant: &'static str, task: impl Future<Output = T>) -> Result<T, Violation> {
+pub(super) async fn within<T>(
+    invariant: &'static str,
+    task: impl Future<Output = T>,
+) -> Result<T, Violation> {
     timeout(PATIENCE, task)
         .await
         .map_err(|_| Violation { invariant, what: format!("not within {PATIENCE:?}") })
@@ -204,7 +224,11 @@ async fn append(client: &Client, topic: &'static str, partition: i32) -> i64 {
 }
 
 /// Writes a record, and reads the committed records up to it. An open transaction would block that.
-async fn read_to_new_record(client: &Client, topic: &'static str, partition: i32) -> Rows {
+pub(super) async fn read_to_new_record(
+    client: &Client,
+    topic: &'static str,
+    partition: i32,
+) -> Rows {
     let (last, mut rows) = (append(client, topic, partition).await, Rows::new());
     let consumer = client
         .consumer("audit")
@@ -221,10 +245,10 @@ async fn read_to_new_record(client: &Client, topic: &'static str, partition: i32
     rows
 }
 
-async fn resumed_offset(admin: &Admin) -> Option<i64> {
+pub(super) async fn resumed_offset(admin: &Admin, group: &str, partition: i32) -> Option<i64> {
     loop {
         match admin
-            .list_group_offsets(GROUP, Some(&[TopicPartition::new(KEPT, 0)]))
+            .list_group_offsets(group, Some(&[TopicPartition::new(KEPT, partition)]))
             .await
             .and_then(|mut it| it.remove(0).1)
         {

@@ -21,6 +21,8 @@ pub(super) const UNCLEAN: &str = "unclean";
 pub(super) const GONE: &str = "gone";
 /// Is compacted, so the bucket has only a copy.
 pub(super) const TABLE: &str = "table";
+/// Is not tiered, so the bucket has only a backup. An application writes its results to it.
+pub(super) const RESULTS: &str = "results";
 pub(super) const LIMITS: TierLimits = TierLimits {
     segment_bytes_max: 2_048,
     block_bytes_max: 512,

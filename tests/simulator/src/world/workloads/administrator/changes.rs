@@ -19,6 +19,7 @@ const COMPACTED: &[(&str, &str)] = &[
     ("delete.retention.ms", "2000"),
 ];
 const TIERED: &[(&str, &str)] = &[("remote.storage.enable", "true"), ("local.retention.ms", "0")];
+const NOT_BACKED_UP: &[(&str, &str)] = &[("backup.enable", "false")];
 /// Nothing is moved or deleted before this time, so that the first records are written.
 const QUIET_US: u64 = 2_000_000;
 
@@ -78,7 +79,14 @@ impl World {
 
     /// Returns the next topic to create, if one is missing.
     fn missing_topic(&self) -> Option<CreatableTopic> {
-        let tiered = if self.profile.tiers_all { TIERED } else { &[] };
+        let tiered = match self.profile.tiers_all {
+            true => TIERED,
+            // Uploads of tiny segments could not keep up with large records.
+            false if self.profile.has_tiering && self.profile.value_bytes_max > 200 => {
+                NOT_BACKED_UP
+            }
+            false => &[],
+        };
         let internal =
             if self.profile.compacts || self.profile.has_groups || self.profile.has_tiering {
                 COMPACTED
