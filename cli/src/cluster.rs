@@ -9,6 +9,7 @@ mod partitions;
 mod upgrade;
 mod voters;
 
+pub(crate) use self::events::EventFilter;
 use clap::Subcommand;
 use serde_json::json;
 

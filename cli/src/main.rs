@@ -20,6 +20,7 @@ mod files;
 mod format;
 mod generate;
 mod group;
+mod history;
 mod lag_time;
 mod log_output;
 mod moves;
@@ -105,6 +106,10 @@ enum Command {
     /// Show and manage the cluster
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// List who has deleted or changed what, and how long that can be undone
+    History(history::HistoryArgs),
+    /// Take back a deletion, a trim, or a change of offsets, settings, ACLs or quotas
+    Undo(history::UndoArgs),
     /// Find the cause of a problem; exit with 10 if there is one
     #[command(subcommand)]
     Why(why::WhyCommand),
@@ -164,6 +169,8 @@ fn main() -> ExitCode {
         Command::Config(command) => config::run(&command),
         Command::Storage(command) => storage::run(&command),
         Command::Recover(command) => recover::run(&command),
+        Command::History(arguments) => block_on(history::list(&cli.connection, &arguments)),
+        Command::Undo(arguments) => block_on(history::undo(&cli.connection, &arguments)),
         Command::Why(command) => block_on(why::run(&cli.connection, &command)),
         Command::Doctor(output) => block_on(why::doctor(&cli.connection, &output)),
         Command::Bench(command) => block_on(bench::run(&cli.connection, &command)),

@@ -11,6 +11,7 @@ use varve_inspect::units::{plural, setting_value};
 use super::confirmation::{ConfirmArgs, Confirmation, Risk, preview};
 use super::connection::ConnectionArgs;
 use super::exit::CliError;
+use super::history::print_hint;
 use super::moves::{MoveOptions, follow};
 use super::name_filter::{NameFilter, matching};
 use super::offsets::Position;
@@ -372,7 +373,9 @@ async fn delete(connection: &ConnectionArgs, arguments: &DeleteArgs) -> Result<(
             Err(error) => statuses.failed(name, &error),
         }
     }
-    statuses.print(&arguments.output)
+    statuses.print(&arguments.output)?;
+    print_hint(&admin, &names).await;
+    Ok(())
 }
 
 async fn trim_prefix(
@@ -427,7 +430,11 @@ async fn trim_prefix(
         table.drop_last_column();
     }
     table.print(&arguments.output)?;
-    if has_failed { Err(CliError::reported(super::exit::EXIT_FAILED)) } else { Ok(()) }
+    if has_failed {
+        return Err(CliError::reported(super::exit::EXIT_FAILED));
+    }
+    print_hint(&admin, &[&arguments.topic]).await;
+    Ok(())
 }
 
 /// DeleteRecords has no message for an error.

@@ -148,8 +148,8 @@ pub use admin::{
     LogDirDescription, LogDirPartition, MemberDescription, NewPartitions, NewTopic, OffsetSpec,
     PartitionDescription, PerSubject, PlacementChange, PlacementPlan, PlannedMove,
     ProducerDescription, QuorumDescription, QuorumMember, Quota, Reassignment, SecurityDescription,
-    ShareOffset, TopicDescription, TopicListing, TransactionDescription, TransactionListing,
-    UnusedFilter, UnusedKind, UnusedListing, UserDescription,
+    ShareOffset, TopicDescription, TopicListing, TransactionDescription, TransactionListing, Undo,
+    UndoOutcome, UnusedFilter, UnusedKind, UnusedListing, UserDescription,
 };
 pub use client::{Client, ClientBuilder};
 pub use config::{
@@ -176,7 +176,7 @@ pub use varve_protocol::codec::{Secret, Text};
 pub use varve_protocol::messages::commit_remote_logs::RemoteLog;
 pub use varve_protocol::messages::count_unread::Unread;
 pub use varve_protocol::messages::describe_activity as activity;
-pub use varve_protocol::messages::describe_events::{Subject, Transition};
+pub use varve_protocol::messages::describe_events::{DescribedOperation, Subject, Transition};
 pub use varve_protocol::messages::describe_lag::{
     GroupLag, LagSample, PartitionLag, RebalanceCause, RebalanceCount, TopicLag,
 };
@@ -189,4 +189,4 @@ pub use varve_protocol::messages::describe_tiering::{
 pub use varve_protocol::messages::manage_backups as backups;
 pub use varve_protocol::records::{Attributes, Compression, Header, TimestampType};
 pub use varve_protocol::vocabulary::{Acks, TopicId};
-pub use varve_protocol::{ErrorCode, acl, condition, quota};
+pub use varve_protocol::{ErrorCode, acl, condition, history, quota};

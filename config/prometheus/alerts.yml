@@ -131,7 +131,10 @@ groups:
           runbook_url: file:///usr/share/doc/varve/monitoring.md#varvediskfull
 
       - alert: VarveDiskSpaceLow
-        expr: varve_disk_space_alert == 1 or predict_linear(varve_disk_free_bytes[1h], 1800) < 2^30
+        expr: >-
+          varve_disk_space_alert == 1
+          or predict_linear(varve_disk_free_bytes[1h], 1800)
+          + (predict_linear(varve_disk_kept_bytes[1h], 1800) or 0 * varve_disk_free_bytes) < 2^30
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -166,6 +166,8 @@ tests:
     input_series:
       - {series: 'varve_disk_free_bytes{cluster="c", instance="a"}', values: 30000000000-1000000000x20}
       - {series: 'varve_disk_free_bytes{cluster="c", instance="b"}', values: 30000000000-1000000x20}
+      - {series: 'varve_disk_free_bytes{cluster="c", instance="trims"}', values: 30000000000-1000000000x20}
+      - {series: 'varve_disk_kept_bytes{cluster="c", instance="trims"}', values: 0+1000000000x20}
       - {series: 'varve_disk_space_alert{cluster="c", instance="small"}', values: 1x20}
     alert_rule_test: [{alertname: VarveDiskSpaceLow, eval_time: 4m, exp_alerts: []}]
     promql_expr_test:

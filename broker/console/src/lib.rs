@@ -15,6 +15,7 @@
 mod chart;
 mod content;
 mod groups;
+mod history;
 mod impact;
 mod login;
 mod overview;

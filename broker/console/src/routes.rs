@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 
 use crate::page::Page;
-use crate::{groups, impact, overview, records, reset, security, topic, topics};
+use crate::{groups, history, impact, overview, records, reset, security, topic, topics};
 
 /// The same as the default limit of axum's extractors.
 pub(crate) const FORM_BYTES_MAX: usize = 2 << 20;
@@ -31,6 +31,7 @@ pub(crate) fn router() -> Router {
         .route("/ui/group", get(groups::show))
         .route("/ui/group/why", get(groups::why))
         .route("/ui/group/reset", get(reset::preview).post(reset::apply))
+        .route("/ui/history", get(history::show).post(history::undo))
         .route("/ui/security", get(security::show))
         .route("/ui/security/user", post(security::change_user))
         .route("/ui/security/role", post(security::change_role))

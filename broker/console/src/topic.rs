@@ -144,7 +144,7 @@ pub(crate) async fn settings(
     let content = html! {
         @if may(Operation::Delete) && !topic.is_internal {
             section.card { header {
-                span.muted { "Deleted records cannot be restored." }
+                span.muted { "Both can be undone in the " a href="/ui/history" { "history" } ", for undo.retention.ms and while the disks have room." }
                 div.actions {
                     (destructive("Empty topic", "Delete all records", "empty", "The records were deleted.", "The topic, its settings and its offsets stay."))
                     (destructive("Delete topic", "Delete the topic", "delete", "The topic was deleted.", "This also deletes its records, and the offsets that groups have committed."))

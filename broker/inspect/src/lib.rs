@@ -14,6 +14,7 @@ mod facts;
 mod finding;
 pub mod gather;
 mod group;
+pub mod history;
 mod hot_key;
 pub mod impact;
 mod partition;

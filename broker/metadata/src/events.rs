@@ -52,7 +52,11 @@ impl Event {
             time: operation.time,
             kind,
             subject,
-            transition: Transition::Other,
+            transition: match operation.action {
+                Action::DeleteTopic { .. } => Transition::TopicDeleted,
+                Action::Trim { .. } => Transition::Trimmed,
+                _ => Transition::Other,
+            },
             change: Text::new(change),
             reason: Text::new(CLIENT_REASON),
             actor: operation.actor.clone(),

@@ -2,7 +2,7 @@
 
 use varve_protocol::codec::Text;
 use varve_protocol::messages::DescribeEventsRequest;
-use varve_protocol::messages::describe_events::{Subject, Transition};
+use varve_protocol::messages::describe_events::{DescribedOperation, Subject, Transition};
 
 use super::Admin;
 use super::call::{ResponseOutcome, check};
@@ -25,6 +25,12 @@ pub struct ClusterEvent {
     pub change: Text,
     /// Why it has changed, such as `broker 1: process exited`.
     pub reason: Text,
+    /// The user who has requested the change, such as `User:deploy`. Empty if a broker has made it.
+    pub principal: String,
+    /// The IP address of that user.
+    pub address: String,
+    /// Present for the kinds of changes that can be [undone](Admin::undo).
+    pub operation: Option<DescribedOperation>,
 }
 
 impl Admin {
@@ -39,13 +45,37 @@ impl Admin {
         since_ms: i64,
         count_max: u32,
     ) -> Result<Vec<ClusterEvent>, AdminError> {
+        self.events(topic, since_ms, count_max, false).await
+    }
+
+    /// Like [`Self::describe_events`], but only what clients have requested. It needs no right on the
+    /// cluster: a user then sees the changes of the topics and groups that it may describe.
+    ///
+    /// # Errors
+    /// The broker's rejection, or a failed request. Apache Kafka does not have this request.
+    pub async fn history(
+        &self,
+        topic: Option<&str>,
+        since_ms: i64,
+        count_max: u32,
+    ) -> Result<Vec<ClusterEvent>, AdminError> {
+        self.events(topic, since_ms, count_max, true).await
+    }
+
+    async fn events(
+        &self,
+        topic: Option<&str>,
+        since_ms: i64,
+        count_max: u32,
+        is_history: bool,
+    ) -> Result<Vec<ClusterEvent>, AdminError> {
         const WHAT: &str = "describing the events of the cluster";
         let count_max = i32::try_from(count_max).unwrap_or(i32::MAX);
         let request = |_version| DescribeEventsRequest {
             topic: topic.map(str::to_owned),
             since_ms,
             count_max,
-            is_history: false,
+            is_history,
         };
         self.call(WHAT, Target::Any, request, |response, _| {
             check(
@@ -61,6 +91,9 @@ impl Admin {
                 transition: event.transition,
                 change: event.change,
                 reason: event.reason,
+                principal: event.actor.principal,
+                address: event.actor.address,
+                operation: event.operation,
             });
             Ok(ResponseOutcome::Done(events.collect()))
         })

@@ -27,6 +27,7 @@ mod share_offsets;
 mod topic_description;
 mod topics;
 mod transactions;
+mod undo;
 mod unused;
 mod users;
 mod voters;
@@ -50,6 +51,7 @@ pub use share_offsets::ShareOffset;
 pub use topic_description::{PartitionDescription, TopicDescription};
 pub use topics::TopicListing;
 pub use transactions::{ProducerDescription, TransactionDescription, TransactionListing};
+pub use undo::{Undo, UndoOutcome};
 pub use unused::{UnusedFilter, UnusedKind, UnusedListing};
 pub use users::{SecurityDescription, UserDescription};
 

@@ -27,6 +27,8 @@ variants! {
         3 => Ejected,
         /// A partition has another leader, other replicas, or other in-sync replicas.
         4 => Replicas { begins_move: bool },
+        5 => TopicDeleted,
+        6 => Trimmed,
     }
 }
 

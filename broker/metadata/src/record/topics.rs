@@ -51,15 +51,16 @@ impl RecordKind for RemoveTopicRecord {
         let Self { id: topic_id } = *self;
         let topic = image.remove_topic(topic_id);
         let topic = topic.ok_or(ApplyError::UnknownTopic { record: "remove topic", topic_id })?;
+        let mut is_new = true;
         for partition in topic.topic_id_partitions() {
-            delta.partitions_created.remove(&partition);
+            is_new &= delta.partitions_created.remove(&partition);
             delta.partitions_changed.remove(&partition);
         }
         delta.topic_configs_changed.remove(&topic_id);
         if topic.deleted_by.is_none() {
             delta.on_topic_removed(Arc::clone(&topic));
         }
-        delta.topics_dropped.push(topic);
+        delta.topics_dropped.extend((!is_new).then_some(topic));
         Ok(())
     }
 }

@@ -17,6 +17,7 @@ mod placement;
 mod procedures;
 mod replication;
 mod returning;
+mod undo;
 
 use std::ops::Range;
 use std::path::PathBuf;

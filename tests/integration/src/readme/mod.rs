@@ -106,6 +106,11 @@ fn the_chapter_on_groups_runs() {
 }
 
 #[test]
+fn the_page_on_mistakes_runs() {
+    Reader::run(include_str!("../../../../docs/mistakes.md"), 1);
+}
+
+#[test]
 fn the_chapter_on_tiering_runs() {
     Reader::run(include_str!("../../../../docs/tiering.md"), 1);
 }

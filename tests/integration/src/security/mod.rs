@@ -11,4 +11,5 @@ mod quotas;
 mod tenant;
 mod tokens;
 mod topic_ids;
+mod undo;
 mod unused;

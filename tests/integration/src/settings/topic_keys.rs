@@ -9,7 +9,9 @@ use varve_harness::connection::Connection;
 use varve_harness::process::BrokerProcess;
 use varve_metadata::topic_config::{Support, TOPIC_CONFIGS};
 use varve_protocol::messages::incremental_alter_configs::{AlterConfigsResource, AlterableConfig};
-use varve_protocol::messages::{DeleteTopicsRequest, IncrementalAlterConfigsRequest};
+use varve_protocol::messages::{
+    DeleteTopicsRequest, DescribeEventsRequest, IncrementalAlterConfigsRequest,
+};
 use varve_protocol::records::{BatchHeader, Batches, DecompressLimits};
 
 use super::comparison::{both, check_all, check_seen, check_used};
@@ -87,6 +89,7 @@ static EFFECTS: &[TopicEffect] = &[
         ("one", "several"),
     ),
     effect(&[], ("segment.ms", "100"), aged_segments, ("one", "several")),
+    effect(&[], ("undo.retention.ms", "0"), undoable, ("true", "false")),
     effect(&[], ("write.caching", "true"), journalled, ("true", "false")),
 ];
 
@@ -302,4 +305,20 @@ fn tombstone(trial: &Trial<'_>) -> String {
         varve_harness::clock::sleep(Duration::from_millis(500));
         count(&mut connection, trial, "a", false) == 0
     })
+}
+
+/// Whether the deletion of the topic can be undone.
+fn undoable(trial: &Trial<'_>) -> String {
+    let mut connection = topic(trial);
+    let topic_names = vec![trial.name.clone()];
+    let deletion = DeleteTopicsRequest { topic_names, timeout_ms: 30_000, ..Default::default() };
+    connection.call(4, &deletion).unwrap();
+    let topic = Some(trial.name.clone());
+    let request = DescribeEventsRequest { topic, count_max: 100, ..Default::default() };
+    let events = connection.call(0, &request).unwrap().events;
+    events
+        .into_iter()
+        .filter_map(|event| event.operation)
+        .any(|found| found.keeps_records)
+        .to_string()
 }

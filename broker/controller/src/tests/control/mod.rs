@@ -5,6 +5,7 @@ mod backups;
 mod ejections;
 mod elections;
 mod fencing;
+mod history;
 mod in_sync;
 mod liveness;
 mod reassignment;
@@ -113,6 +114,14 @@ fn try_submit<C: crate::Change>(
     image: &mut MetadataImage,
     change: C,
 ) -> Result<C::Outcome, crate::ChangeError> {
+    plan_at(image, change, 0)
+}
+
+fn plan_at<C: crate::Change>(
+    image: &mut MetadataImage,
+    change: C,
+    now_ms: i64,
+) -> Result<C::Outcome, crate::ChangeError> {
     let broker = BrokerId(1);
     let options = QuorumOptions {
         id: broker,
@@ -127,7 +136,7 @@ fn try_submit<C: crate::Change>(
         records: Vec::new(),
         reason: String::new(),
         actor: Default::default(),
-        now: varve_protocol::vocabulary::TimestampMs(0),
+        now: varve_protocol::vocabulary::TimestampMs(now_ms),
         membership: None,
         settings: &Default::default(),
         quorum: &Quorum::new(&options, Default::default()),
@@ -137,7 +146,9 @@ fn try_submit<C: crate::Change>(
         reports: &mut Default::default(),
         restarted: &mut Default::default(),
     };
-    change.plan(&mut planning)
+    let outcome = change.plan(&mut planning);
+    planning.limit_history();
+    outcome
 }
 
 /// Fences a broker. Returns the number of records.

@@ -56,7 +56,7 @@ fn is_history(event: &Event) -> bool {
 }
 
 /// Without a right on the cluster, a user sees only what concerns its own topics and groups.
-fn is_shown(gate: &Gate, event: &Event) -> bool {
+pub(super) fn is_shown(gate: &Gate, event: &Event) -> bool {
     let resource = event.subject.resource();
     let sees_cluster = gate.shows(DescribeConfigs, Resource::CLUSTER);
     match event.subject {

@@ -4,14 +4,18 @@ use std::sync::Arc;
 
 use varve_controller::{UndoError, UndoOperation};
 use varve_metadata::MetadataImage;
-use varve_protocol::acl::Operation::{Alter, AlterConfigs, Create, Delete, Read, Write};
+use varve_metadata::events::Event;
+use varve_protocol::acl::Operation::{
+    Alter, AlterConfigs, Create, Delete, DescribeConfigs, Read, Write,
+};
 use varve_protocol::acl::Resource;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::history::{Action, AdminOperation, SettingsTarget};
+use varve_protocol::history::{Action, AdminOperation, OperationId, SettingsTarget};
 use varve_protocol::messages::{UndoOperationRequest, UndoOperationResponse};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::TopicId;
 
+use super::describe_events::is_shown;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::security::{Denial, Gate};
@@ -42,12 +46,35 @@ async fn undo(
     let rejected =
         |error: UndoError| Denial { code: error.code(), message: Some(error.to_string()) };
     let image = broker.metadata.committed();
-    let operation = image.history().get(request.id).ok_or_else(|| rejected(UndoError::Unknown))?;
+    let operation = find_operation(&context.gate, &image, request.id)?;
     check_rights(&context.gate, &image, operation, &request)?;
     let UndoOperationRequest { id, topic_name, replaces_topic, validate_only } = request;
     let change = UndoOperation { id, topic_name, replaces_topic, validate_only };
     let undone = context.metadata(broker).submit(change).await;
     undone.map_err(UndoError::Change).flatten().map_err(rejected)
+}
+
+/// A user learns nothing about an operation that its history does not list.
+pub(crate) fn find_operation<'a>(
+    gate: &Gate,
+    image: &'a MetadataImage,
+    id: OperationId,
+) -> Result<&'a AdminOperation, Denial> {
+    let is_listed = |operation: &&Arc<AdminOperation>| {
+        is_shown(gate, &Event::of_operation(operation))
+            || gate.would_allow(Alter, Resource::CLUSTER)
+    };
+    if let Some(operation) = image.history().get(id).filter(is_listed) {
+        return Ok(operation);
+    }
+    let unknown = UndoError::Unknown;
+    Err(match gate.shows(DescribeConfigs, Resource::CLUSTER) {
+        true => Denial { code: unknown.code(), message: Some(unknown.to_string()) },
+        false => Denial {
+            code: ErrorCode::ClusterAuthorizationFailed,
+            message: Some("the history has no such operation that this user may see".to_owned()),
+        },
+    })
 }
 
 /// Checks the rights that an operation needs, on what it concerns now.

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use varve_controller::{
-    AlterConfigs, ChangeError, ConfigChange, ConfigEdits, ConfigResource, CreatePartitions,
-    DeleteTopics, NewPartitions, NewTopic, TopicError, TopicSelector,
+    AlterConfigs, AlterHistory, ChangeError, ConfigChange, ConfigEdits, ConfigResource,
+    CreatePartitions, DeleteTopics, NewPartitions, NewTopic, TopicError, TopicSelector,
 };
 use varve_metadata::topic_config::ConfigEdit;
 use varve_partition::shard::PartitionHost;
+use varve_protocol::history::DropReason;
+use varve_protocol::messages::alter_history::HistoryEdit;
 use varve_protocol::vocabulary::IncarnationId;
 
 use super::registration;
@@ -23,6 +25,12 @@ fn with_new_metadata(script: impl AsyncFnOnce(MetadataHandle, &MemoryLog, &Memor
     let log = MemoryLog::default();
     let host = Arc::new(MemoryHost::default());
     with_metadata(&log, &host, |handle| script(handle, &log, &host));
+}
+
+async fn drop_operations(handle: &MetadataHandle) {
+    let operations = handle.image().history().kept().map(|operation| operation.id).collect();
+    let edit = HistoryEdit::Drop { operations, reason: DropReason::Expired };
+    handle.submit(AlterHistory { broker: handle.broker_id(), edit }).await.unwrap().unwrap();
 }
 
 #[test]
@@ -60,6 +68,7 @@ fn many_logs_are_created_and_deleted_in_portions() {
         assert_eq!(host.list().len(), 1_000);
         let names = vec![TopicSelector::Name("a".to_owned())];
         handle.submit(DeleteTopics(names)).await.unwrap().remove(0).unwrap();
+        drop_operations(&handle).await;
         assert_eq!(host.list().len(), 0);
         assert!((1..=500).contains(&*host.at_once_max.lock()));
     });
@@ -84,6 +93,8 @@ fn deleting_a_topic_deletes_its_logs() {
         let results = handle.submit(DeleteTopics(vec![gone.clone(), gone])).await.unwrap();
         assert!(results[0].is_ok());
         assert_eq!(results[1], Err(TopicError::UnknownTopic));
+        assert_eq!(host.list().len(), 3, "they stay for an undo");
+        drop_operations(&handle).await;
         assert_eq!(host.list().len(), 1);
         let update = updates.recv().await.unwrap();
         assert_eq!(&*update.delta.topics_removed[0].name, "a");
@@ -100,17 +111,17 @@ fn configs_reach_the_logs() {
             let results = handle.submit(AlterConfigs { changes, validate_only: false }).await;
             results.unwrap().remove(0).unwrap();
         };
-        set(ConfigResource::Topic("a".to_owned()), "retention.ms", "5000").await;
+        set(ConfigResource::Topic("a".to_owned()), "retention.ms", "5000000000").await;
         let retention = || -> Vec<_> {
             let image = handle.image();
             let of = |name| image.topic(name).unwrap().topic_id_partitions().next().unwrap();
             let logs = host.logs.lock();
             ["a", "b"].map(|name| logs[&of(name)].retention_ms).to_vec()
         };
-        assert_eq!(retention(), [5_000, 604_800_000]);
+        assert_eq!(retention(), [5_000_000_000, 604_800_000]);
         // The cluster's default applies to topics that do not override it.
-        set(ConfigResource::Cluster, "log.retention.ms", "7000").await;
-        assert_eq!(retention(), [5_000, 7_000]);
+        set(ConfigResource::Cluster, "log.retention.ms", "7000000000").await;
+        assert_eq!(retention(), [5_000_000_000, 7_000_000_000]);
         let least = || {
             let image = handle.image();
             let overrides = &image.topic("a").unwrap().configs;
@@ -128,7 +139,7 @@ fn configs_reach_the_logs() {
             .remove(0)
             .unwrap();
         let logs = host.logs.lock();
-        assert_eq!(logs.values().filter(|config| config.retention_ms == 5_000).count(), 2);
+        assert_eq!(logs.values().filter(|config| config.retention_ms == 5_000_000_000).count(), 2);
     });
 }
 
@@ -313,6 +324,7 @@ fn a_log_that_cannot_be_deleted_is_deleted_once_there_is_space() {
         handle.create_topics(vec![topic("a", 2), topic("b", 1)], false).await.unwrap();
         *host.rejects.lock() = true;
         handle.submit(DeleteTopics(vec![TopicSelector::Name("a".to_owned())])).await.unwrap();
+        drop_operations(&handle).await;
         for (rejects, count) in [(true, 3), (false, 1)] {
             *host.rejects.lock() = rejects;
             handle.retry_logs();
@@ -340,6 +352,7 @@ fn a_start_deletes_only_logs_whose_removal_it_has_seen() {
     let leftover = host.logs.lock().clone();
     with_metadata(&log, &host, async |handle| {
         handle.submit(DeleteTopics(vec![TopicSelector::Name("a".to_owned())])).await.unwrap();
+        drop_operations(&handle).await;
     });
     *host.logs.lock() = leftover;
     with_metadata(&log, &host, async |handle| {

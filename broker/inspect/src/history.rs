@@ -1,0 +1,64 @@
+//! The history of a cluster in words, for the command line and the console.
+
+use varve_client::history::{OperationState, SettingChange};
+use varve_client::{ClusterEvent, DescribedOperation, Subject, Transition};
+
+use crate::units::{setting, size, span};
+
+/// What a client has done, such as `deleted topic orders (41 GiB)`.
+#[must_use]
+pub fn describe(event: &ClusterEvent) -> String {
+    let subject = &event.subject;
+    let operation = event.operation.as_ref();
+    let settings = operation.map_or(&[][..], |operation| &operation.settings);
+    let mut text = match &event.transition {
+        Transition::TopicDeleted => format!("deleted topic {subject}"),
+        Transition::Trimmed => format!("trimmed topic {subject}"),
+        _ if !settings.is_empty() => {
+            let changes: Vec<_> =
+                settings.iter().map(|change| describe_setting(subject, change)).collect();
+            changes.join("; ")
+        }
+        _ if *subject == Subject::Acls => event.change.to_string(),
+        _ => format!("{subject}: {}", event.change),
+    };
+    if operation.is_some_and(|operation| operation.is_routine) {
+        text.push_str(", routinely");
+    }
+    if let Some(bytes) = operation.map(|operation| operation.kept_bytes).filter(|bytes| *bytes > 0)
+    {
+        text = format!("{text} ({})", size(bytes));
+    }
+    text
+}
+
+fn describe_setting(subject: &Subject, SettingChange { name, old, new }: &SettingChange) -> String {
+    let value = |value: &Option<String>| match value {
+        Some(value) => setting(name, value).unwrap_or_else(|| value.escape_debug().to_string()),
+        None => "default".to_owned(),
+    };
+    format!("{} of {subject}: {} → {}", name.escape_debug(), value(old), value(new))
+}
+
+/// Whether an operation can be undone, such as `for 23h59m`.
+#[must_use]
+pub fn undo_state(operation: &DescribedOperation) -> String {
+    match &operation.state {
+        OperationState::Kept => format!("for {}", span(operation.remaining_ms / 1_000 * 1_000)),
+        OperationState::Undone => "done".to_owned(),
+        OperationState::Dropped { reason } => format!("no: {reason}"),
+        OperationState::Other => "no".to_owned(),
+    }
+}
+
+/// The last operation that has removed records of a topic, and can be undone. Routine trims count
+/// only if there is no other one.
+#[must_use]
+pub fn last_removal<'a>(events: &'a [ClusterEvent], topic: &str) -> Option<&'a ClusterEvent> {
+    let rank = |event: &'a ClusterEvent| {
+        let operation = event.operation.as_ref().filter(|operation| operation.keeps_records)?;
+        let is_own = matches!(&event.subject, Subject::Topic { name } if name == topic);
+        is_own.then_some(((!operation.is_routine, operation.id), event))
+    };
+    events.iter().filter_map(rank).max_by_key(|(rank, _)| *rank).map(|(_, event)| event)
+}

@@ -1,0 +1,76 @@
+//! An undo needs the rights of its operation, and gives nobody records that they could not read.
+
+use varve_client::history::OperationId;
+use varve_harness::clock::wait_for;
+use varve_harness::cluster::PATIENCE;
+use varve_protocol::ErrorCode;
+use varve_protocol::acl::{Acl, AclFilter, Operation, Resource};
+use varve_protocol::messages::{DescribeEventsRequest, UndoOperationRequest};
+
+use super::tenant::Tenant;
+
+fn last_operation(tenant: &Tenant) -> OperationId {
+    let events = tenant.administer(async |admin| admin.history(None, 0, 1).await).unwrap();
+    events[0].operation.as_ref().unwrap().id
+}
+
+fn delete(tenant: &mut Tenant, topic: &str) -> OperationId {
+    tenant.administer(async |admin| admin.delete_topic(topic).await).unwrap();
+    last_operation(tenant)
+}
+
+/// Returns the error code and its message.
+fn undo(tenant: &Tenant, id: OperationId, name: Option<&str>) -> (ErrorCode, String) {
+    let topic_name = name.map(str::to_owned);
+    let request = UndoOperationRequest { id, topic_name, ..Default::default() };
+    let response = tenant.ann().call(0, &request).unwrap();
+    (ErrorCode::from_code(response.error_code), response.error_message.unwrap_or_default())
+}
+
+#[test]
+fn an_undo_needs_the_rights_of_its_operation() {
+    let mut tenant = Tenant::start(&[]);
+    for topic in ["payroll", "shared"] {
+        tenant.admin.create_topic(topic, 1, &[]).unwrap();
+    }
+    tenant.allow(Operation::Delete, Resource::topic("shared"));
+    tenant.allow(Operation::All, Resource::topic("loot"));
+    let payroll = delete(&mut tenant, "payroll");
+    let shared = delete(&mut tenant, "shared");
+
+    assert_eq!(undo(&tenant, payroll, None), undo(&tenant, OperationId(1_000), None));
+    let request = DescribeEventsRequest { count_max: 100, is_history: true, ..Default::default() };
+    let listed = format!("{:?}", tenant.ann().call(0, &request).unwrap());
+    assert!(listed.contains("shared") && !listed.contains("payroll"), "{listed}");
+    assert_eq!(undo(&tenant, shared, Some("loot")).0, ErrorCode::TopicAuthorizationFailed);
+    assert_eq!(undo(&tenant, shared, None).0, ErrorCode::None);
+
+    // The name belongs to somebody else now.
+    tenant.allow(Operation::All, Resource::topic("payroll"));
+    let (code, message) = undo(&tenant, payroll, None);
+    assert!(
+        code == ErrorCode::ClusterAuthorizationFailed && message.contains("gained"),
+        "{message}"
+    );
+    wait_for("the audit log", PATIENCE, || {
+        tenant.read("data/audit/changes.log").contains("payroll: deleted").then_some(())
+    });
+}
+
+#[test]
+fn deleted_acls_return() {
+    let mut tenant = Tenant::start(&[]);
+    let acl = Acl::allow("User:ann", Operation::Read, Resource::topic("orders"));
+    tenant.allow(Operation::Read, Resource::topic("orders"));
+    let filter = AclFilter::from(acl.clone());
+    tenant
+        .administer(async |admin| admin.delete_acls(std::slice::from_ref(&filter)).await)
+        .unwrap();
+    let id = last_operation(&tenant);
+    assert_eq!(undo(&tenant, id, None).0, ErrorCode::ClusterAuthorizationFailed);
+    let listed = tenant.administer(async |admin| {
+        admin.undo(&varve_client::Undo::of(id)).await?;
+        admin.describe_acls(&filter).await
+    });
+    assert_eq!(listed.unwrap(), [acl]);
+}
