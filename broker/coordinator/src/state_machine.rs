@@ -53,7 +53,7 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     /// This broker leads the partition. The runtime reads its log next.
     fn on_elected(&mut self);
 
-    /// The log has been read. `is_live` returns whether a topic still exists under this ID.
+    /// The log has been read. `is_live` returns whether the topic with this ID exists or can return.
     fn on_loaded(
         &mut self,
         now: Now,
@@ -79,7 +79,7 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     /// The newest committed metadata. Called before the log is loaded, and when it may have changed.
     fn on_metadata(&mut self, _image: &Arc<MetadataImage>) {}
 
-    /// These topics were deleted.
+    /// These topics were deleted, or can no longer return. Also called when a deleted topic has returned.
     fn on_topics_deleted(&mut self, _now: Now, _topics: &[(String, TopicId)]) {}
 
     /// Called at least every ten minutes, to remove what has expired.

@@ -33,6 +33,7 @@ mod modern;
 mod positions;
 mod removal;
 mod size;
+mod topic_keys;
 mod transactions;
 
 /// The groups of one partition.
@@ -335,6 +336,9 @@ impl StateMachine for Coordinator {
                 }
                 self.recount(&group);
             }
+            Pending::MoveOffsets { group, topic_id, from, offsets } => {
+                self.on_moved(&group, topic_id, &from, result.map(|()| offsets));
+            }
         }
     }
 
@@ -366,12 +370,18 @@ impl StateMachine for Coordinator {
     }
 
     fn on_topics_deleted(&mut self, now: Now, topics: &[(String, TopicId)]) {
-        let mut deleted: HashSet<(&str, TopicId)> = HashSet::with_capacity(2 * topics.len());
-        for (name, id) in topics {
-            // An old commit has no topic ID.
-            deleted.extend([(name.as_str(), *id), (name.as_str(), TopicId::ZERO)]);
-        }
-        self.forget_deleted_topics(now, |name, id| !deleted.contains(&(name, id)));
+        let image = &self.context.image;
+        let is_dropped = |id: &TopicId| image.stored_topic(*id).is_none();
+        let dropped: HashSet<_> = topics.iter().map(|(_, id)| *id).filter(is_dropped).collect();
+        // An old commit has no topic ID. It must not pass to a new topic with the same name.
+        let names: HashSet<&str> = topics
+            .iter()
+            .filter(|(name, id)| image.topic_id(name).map_or(is_dropped(id), |live| live != *id))
+            .map(|(name, _)| name.as_str())
+            .collect();
+        self.forget_deleted_topics(now, |name, id| {
+            if id == TopicId::ZERO { !names.contains(name) } else { !dropped.contains(&id) }
+        });
     }
 
     fn on_expiry_check(&mut self, now: Now, is_live: impl Fn(&str, TopicId) -> bool) {

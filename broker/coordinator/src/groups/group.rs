@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use varve_budget::{Charge, Owner};
+use varve_metadata::MetadataImage;
 use varve_protocol::consumer_protocol::PROTOCOL_TYPE;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{MonotonicMs, Now, TimestampMs};
+use varve_protocol::vocabulary::{MonotonicMs, Now, TimestampMs, TopicId};
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::classic::group::ClassicGroup;
@@ -31,6 +32,8 @@ pub struct Group {
     pub(super) kind: GroupKind,
     pub(super) offsets: Offsets,
     pub(super) pending_offsets: PendingOffsets,
+    /// The topics whose offsets are being written under another key.
+    pub(super) moving_topics: BTreeSet<TopicId>,
     /// Its removal is being written to the log. Invariant: it has no members then.
     pub(super) is_dead: bool,
     /// Whether this coordinator has converted it to a classic group.
@@ -60,6 +63,7 @@ impl Group {
             kind,
             offsets: Offsets::default(),
             pending_offsets: PendingOffsets::default(),
+            moving_topics: BTreeSet::new(),
             is_dead: false,
             was_modern: false,
             counted_bytes: 0,
@@ -279,8 +283,13 @@ impl Group {
     /// In a group without members, the retention time starts when the last member leaves. In a
     /// stable group of consumers, it starts at the commit, and applies only to topics without a
     /// subscriber. In a group that only stores offsets, it starts at the commit. An expiry time in
-    /// the request overrides all of these.
-    pub(super) fn expired_offsets(&self, now: Now, retention_ms: i64) -> (Positions, bool) {
+    /// the request overrides all of these. The offsets of a deleted topic stay while it can return.
+    pub(super) fn expired_offsets(
+        &self,
+        now: Now,
+        retention_ms: i64,
+        image: &MetadataImage,
+    ) -> (Positions, bool) {
         let knows_topics = self.classic().is_none_or(|group| group.subscribed.is_some());
         let since_empty = match (self.protocol_type(), self.state()) {
             (Some(_), StateName::Empty) => self.state_since(),
@@ -295,10 +304,15 @@ impl Group {
                 now.wall.0.saturating_sub(since.0) >= retention_ms
             }
         };
+        let is_needed = |key: &str, committed: &Committed| match committed.stored_topic(key, image)
+        {
+            Some(topic) => topic.deleted_by.is_some() || self.is_subscribed(&topic.name),
+            None => self.is_subscribed(key),
+        };
         let expired: Positions = self
             .offsets
             .iter()
-            .filter(|(topic, _, committed)| is_expired(committed) && !self.is_subscribed(topic))
+            .filter(|(topic, _, committed)| is_expired(committed) && !is_needed(topic, committed))
             // A tombstone would delete the pending offset too.
             .filter(|(topic, partition, _)| !self.pending_offsets.contains(topic, *partition))
             .map(|(topic, partition, _)| (topic.to_owned(), partition))

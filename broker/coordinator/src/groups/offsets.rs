@@ -6,6 +6,7 @@
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
+use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::vocabulary::{Offset, TimestampMs, TopicId};
 
 /// Topics and partitions, without what was committed for them.
@@ -28,7 +29,35 @@ pub struct Committed {
     pub topic_id: TopicId,
 }
 
+impl Committed {
+    /// Its topic, also if that is deleted and can return. `key` is the topic in the key of its record.
+    #[must_use]
+    pub fn stored_topic<'a>(&self, key: &str, image: &'a MetadataImage) -> Option<&'a TopicImage> {
+        find_stored_topic(image, key, self.topic_id)
+    }
+
+    /// Its topic, unless that is deleted.
+    #[must_use]
+    pub fn live_topic<'a>(&self, key: &str, image: &'a MetadataImage) -> Option<&'a TopicImage> {
+        self.stored_topic(key, image).filter(|topic| topic.deleted_by.is_none())
+    }
+}
+
+/// The topic of an offset. An offset without a topic ID belongs to the last topic with its name.
+#[must_use]
+pub fn find_stored_topic<'a>(
+    image: &'a MetadataImage,
+    key: &str,
+    id: TopicId,
+) -> Option<&'a TopicImage> {
+    let deleted = || image.history().deletions_of(key).last()?.action.topic_id();
+    let id = if id == TopicId::ZERO { image.topic_id(key).or_else(deleted)? } else { id };
+    image.stored_topic(id).map(|topic| &**topic)
+}
+
 /// A value for each partition, by topic. By default, the value is the committed offset.
+///
+/// The topic is the one in the key of the record. That is not always the name which the topic has now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offsets<T = Committed> {
     topics: BTreeMap<String, BTreeMap<i32, T>>,
@@ -81,7 +110,63 @@ impl<T> Offsets<T> {
     }
 }
 
+impl Offsets {
+    /// The offsets of the topics that are not deleted, with the names that those have now.
+    pub fn live<'a>(
+        &'a self,
+        image: &'a MetadataImage,
+    ) -> impl Iterator<Item = (&'a str, i32, &'a Committed)> {
+        self.iter().filter_map(move |(key, partition, committed)| {
+            Some((&*committed.live_topic(key, image)?.name, partition, committed))
+        })
+    }
+
+    /// Returns a function that finds the offset of a partition of this topic.
+    pub fn of_topic<'a>(&'a self, topic: &TopicImage) -> impl Fn(i32) -> Option<&'a Committed> {
+        let id = topic.id;
+        let key = self.key_of(topic);
+        let partitions = self.topics.get(key.unwrap_or(&topic.name));
+        move |partition| {
+            let committed = partitions?.get(&partition)?;
+            [id, TopicId::ZERO].contains(&committed.topic_id).then_some(committed)
+        }
+    }
+
+    /// Whether an undo can bring back a topic of these offsets.
+    #[must_use]
+    pub fn has_deleted_topic(&self, image: &MetadataImage) -> bool {
+        let mut topics = self.topics().filter_map(|(key, first)| first.stored_topic(key, image));
+        image.stored_partition_count() > image.partition_count()
+            && topics.any(|topic| topic.deleted_by.is_some())
+    }
+}
+
 impl<T: Borrow<Committed>> Offsets<T> {
+    /// Each key, with its first offset.
+    pub(super) fn topics(&self) -> impl Iterator<Item = (&str, &Committed)> {
+        self.topics.iter().filter_map(|(key, partitions)| {
+            Some((key.as_str(), partitions.first_key_value()?.1.borrow()))
+        })
+    }
+
+    /// The ID of the topic that uses a key.
+    pub(super) fn id_at(&self, key: &str) -> Option<TopicId> {
+        self.at(key).next().map(|(_, committed)| committed.topic_id)
+    }
+
+    pub(super) fn at(&self, key: &str) -> impl Iterator<Item = (i32, &Committed)> {
+        let partitions = self.topics.get(key).into_iter().flatten();
+        partitions.map(|(partition, value)| (*partition, value.borrow()))
+    }
+
+    /// The key of a topic's offsets, unless it is the name.
+    pub(super) fn key_of(&self, topic: &TopicImage) -> Option<&str> {
+        if self.id_at(&topic.name) == Some(topic.id) {
+            return None;
+        }
+        self.topics().find(|(_, first)| first.topic_id == topic.id).map(|(key, _)| key)
+    }
+
     pub(super) fn insert(&mut self, topic: &str, partition: i32, value: T) {
         self.count += 1;
         self.text_bytes += text_bytes(topic, value.borrow());

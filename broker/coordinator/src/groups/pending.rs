@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use varve_budget::Charge;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::ProducerId;
+use varve_protocol::vocabulary::{ProducerId, TopicId};
 
 use super::classic::member::Member;
 use super::ids::{GroupId, MemberId};
@@ -44,6 +44,13 @@ pub(crate) enum Pending {
     DeleteGroup { group: GroupId, token: Option<Token> },
     /// These offsets are removed.
     RemoveOffsets { group: GroupId, offsets: Positions, token: Option<Token> },
+    /// These offsets replace those with the key `from`.
+    MoveOffsets {
+        group: GroupId,
+        topic_id: TopicId,
+        from: String,
+        offsets: Vec<(String, i32, Committed)>,
+    },
 }
 
 impl Pending {
@@ -57,6 +64,7 @@ impl Pending {
             | Self::Changes { group }
             | Self::Conversion { group, .. }
             | Self::DeleteGroup { group, .. }
+            | Self::MoveOffsets { group, .. }
             | Self::RemoveOffsets { group, .. } => Some(group),
             Self::Replacement(replacement) => Some(&replacement.group),
             Self::Marker { .. } => None,

@@ -5,9 +5,10 @@
 //! their transactions end. Compaction decides in the same way.
 
 use std::borrow::Borrow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use varve_protocol::vocabulary::ProducerId;
+use varve_metadata::TopicImage;
+use varve_protocol::vocabulary::{ProducerId, TopicId};
 
 use super::offsets::{Committed, Offsets};
 
@@ -42,6 +43,16 @@ impl PendingOffsets {
         self.of_partition(topic, partition).next().is_some()
     }
 
+    /// The partitions of a topic whose committed offsets an open transaction may still change.
+    #[must_use]
+    pub fn partitions_of(&self, topic: &TopicImage) -> BTreeSet<i32> {
+        let all = self.producers.values();
+        all.flat_map(|own| own.at(own.key_of(topic).unwrap_or(&topic.name)))
+            .filter(|(_, committed)| [topic.id, TopicId::ZERO].contains(&committed.topic_id))
+            .map(|(partition, _)| partition)
+            .collect()
+    }
+
     /// Whether there is none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -57,6 +68,11 @@ impl PendingOffsets {
     pub fn iter(&self) -> impl Iterator<Item = (&str, i32, &Committed)> {
         let entries = self.producers.values().flat_map(Offsets::iter);
         entries.map(|(topic, partition, entry)| (topic, partition, &entry.committed))
+    }
+
+    /// Each key of each producer, with its first offset.
+    pub(super) fn topics(&self) -> impl Iterator<Item = (&str, &Committed)> {
+        self.producers.values().flat_map(Offsets::topics)
     }
 
     pub(super) fn offset_count(&self) -> usize {

@@ -120,6 +120,9 @@ impl Replay {
         let mut records = Vec::new();
         for (group, known) in self.groups {
             for (topic, partition, old) in known.offsets.iter() {
+                let Some(topic) = old.live_topic(topic, image).map(|topic| &*topic.name) else {
+                    continue;
+                };
                 let Some(end) = end_of(image.topic(topic), PartitionIndex(partition)) else {
                     continue;
                 };

@@ -25,5 +25,3 @@ pub(crate) use load::LoadedLog;
 #[cfg(test)]
 pub(crate) use load::load;
 pub use varve_coordinator::{AppendId, Phase, StateMachine, TransactionMarker};
-
-pub(crate) use shard::is_live;

@@ -88,13 +88,15 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
         if update.delta.broker_configs_changed {
             self.follow_settings();
         }
-        let gone: Vec<(String, TopicId)> = update
-            .delta
-            .topics_removed
-            .iter()
-            .map(|topic| (topic.name.to_string(), topic.id))
-            .collect();
-        if !gone.is_empty() {
+        let delta = &update.delta;
+        let gone = delta.topics_removed.iter().chain(&delta.topics_dropped);
+        let gone: Vec<_> = gone.map(|topic| (topic.name.to_string(), topic.id)).collect();
+        // A topic that has returned has no new partitions.
+        let has_returned = delta.topics_created.iter().any(|id| {
+            let first = TopicIdPartition { topic_id: *id, partition: PartitionIndex(0) };
+            !delta.partitions_created.contains(&first)
+        });
+        if has_returned || !gone.is_empty() {
             for coordinator in self.coordinators() {
                 coordinator.step(|machine, now| machine.on_topics_deleted(now, &gone));
             }

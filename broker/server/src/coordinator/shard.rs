@@ -512,7 +512,7 @@ async fn sleep_until(deadline: MonotonicMs) {
     tokio::time::sleep(Duration::from_millis(u64::try_from(ms).unwrap_or(0))).await;
 }
 
-/// Whether a topic still exists under the same ID. Records without an ID have the ID zero.
-pub(crate) fn is_live(image: &MetadataImage, name: &str, id: TopicId) -> bool {
-    image.topic_id(name).is_some_and(|present| id == TopicId::ZERO || id == present)
+/// Whether a topic exists or can return. Records without an ID have the ID zero.
+fn is_live(image: &MetadataImage, name: &str, id: TopicId) -> bool {
+    varve_coordinator::groups::find_stored_topic(image, name, id).is_some()
 }

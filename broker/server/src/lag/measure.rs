@@ -285,23 +285,19 @@ fn choose_shares(demands: BTreeMap<Owner, usize>, total: usize) -> BTreeMap<Owne
 /// At least as many partitions as [`list`] finds.
 fn partition_count(group: &Group, image: &MetadataImage) -> usize {
     let mut names = whole_topics(group, image);
-    names.extend(group.modern().into_iter().flat_map(|modern| modern.read_topics()));
+    let shared = group.modern().into_iter().flat_map(|modern| modern.live_topics(image));
+    names.extend(shared.map(|(_, topic)| &*topic.name));
     let topics = names.iter().filter_map(|name| image.topic(name));
     let whole: usize = topics.map(|topic| topic.partition_count().unsigned_abs() as usize).sum();
     whole + group.offsets().iter().filter(|(topic, ..)| !names.contains(topic)).count()
 }
 
 /// The topics in which a group must also read the partitions without a committed offset.
-fn whole_topics<'a>(group: &'a Group, image: &MetadataImage) -> BTreeSet<&'a str> {
+fn whole_topics<'a>(group: &'a Group, image: &'a MetadataImage) -> BTreeSet<&'a str> {
     // Members that have left had whole topics. Consumers that were never members choose their partitions.
     match group.member_count() {
         0 if group.protocol_type().is_none_or(str::is_empty) => BTreeSet::new(),
-        0 => group
-            .offsets()
-            .iter()
-            .filter(|(topic, _, offset)| crate::coordinator::is_live(image, topic, offset.topic_id))
-            .map(|(topic, ..)| topic)
-            .collect(),
+        0 => group.offsets().live(image).map(|(topic, ..)| topic).collect(),
         _ => group.subscribed_topics(),
     }
 }
@@ -321,11 +317,7 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
         lag.partitions.push(partition);
         true
     };
-    let live = group
-        .offsets()
-        .iter()
-        .filter(|(topic, _, offset)| crate::coordinator::is_live(image, topic, offset.topic_id));
-    for (topic, partition, committed) in live {
+    for (topic, partition, committed) in group.offsets().live(image) {
         add(
             topic,
             PartitionLag { partition, committed: committed.offset.0, ..PartitionLag::default() },
@@ -333,10 +325,10 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
     }
     let windows: BTreeMap<_, _> =
         group.modern().into_iter().flat_map(|modern| modern.windows()).collect();
-    let shared = group.modern().into_iter().flat_map(|modern| modern.read_topics());
+    let shared = group.modern().into_iter().flat_map(|modern| modern.live_topics(image));
     // Partitions that were added later start at their first record.
     let added = StoredWindow { end_offset: 0, unfinished: Vec::new() };
-    for topic in shared.filter_map(|name| image.topic(name)) {
+    for (_, topic) in shared {
         topic.topic_id_partitions().all(|at| {
             add(&topic.name, of_window(at.partition.0, windows.get(&at).unwrap_or(&&added)))
         });
@@ -348,10 +340,10 @@ fn list(group: &Group, image: &MetadataImage, room: &mut usize) -> GroupLag {
             continue;
         };
         let numbers = 0..topic.partition_count();
+        let offset_of = group.offsets().of_topic(topic);
         // In a share group, they all have windows.
         let lacks_offset = |partition: &i32| {
-            group.group_type() != GroupType::Share
-                && group.offsets().get(name, *partition).is_none()
+            group.group_type() != GroupType::Share && offset_of(*partition).is_none()
         };
         numbers
             .filter(lacks_offset)

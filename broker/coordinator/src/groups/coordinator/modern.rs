@@ -272,7 +272,7 @@ impl Coordinator {
         let shared = self.groups.values().filter(|group| group.group_type() == GroupType::Share);
         for id in shared.map(|group| group.id.clone()).collect::<Vec<_>>() {
             self.with_modern(now, &id, |group, step| {
-                group.remove_windows(|topic| step.context.image.topic_by_id(topic).is_none());
+                group.remove_windows(|topic| step.context.image.stored_topic(topic).is_none());
             });
         }
     }

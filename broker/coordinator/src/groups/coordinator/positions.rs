@@ -25,7 +25,8 @@ impl Coordinator {
     pub fn on_commit(&mut self, now: Now, mut commit: Commit, token: Token) {
         assert!(!commit.offsets.is_empty(), "a commit has positions");
         self.drop_deleted(&mut commit);
-        let accepted = self.accept_commit(now, &commit);
+        let accepted =
+            self.accept_commit(now, &commit).and_then(|()| self.choose_keys(&mut commit));
         match accepted.and_then(|()| self.reserve_for_commit(&commit, false)) {
             Ok(reserved) if !commit.offsets.is_empty() => {
                 let (pending, records) = commit_append(commit, None, reserved, now, token);
@@ -91,9 +92,18 @@ impl Coordinator {
         &mut self,
         now: Now,
         group_id: &str,
-        offsets: Positions,
+        mut offsets: Positions,
         token: Token,
     ) {
+        for of_topic in offsets.chunk_by_mut(|(left, _), (right, _)| left == right) {
+            let name = &of_topic[0].0;
+            let Some(id) = self.context.image.topic_id(name) else { continue };
+            match self.topic_key(group_id, name, id) {
+                Ok(None) => {}
+                Ok(Some(key)) => of_topic.iter_mut().for_each(|(name, _)| name.clone_from(&key)),
+                Err(error) => return self.out.respond(token, Response::Delete(error)),
+            }
+        }
         self.forget_offsets(now, &group_id.into(), offsets, Some(token));
     }
 
@@ -120,6 +130,7 @@ impl Coordinator {
         self.groups.get(group_id).is_some_and(|group| group.is_subscribed(topic))
     }
 
+    /// Removes the offsets of topics that cannot return.
     pub(super) fn forget_deleted_topics(
         &mut self,
         now: Now,
@@ -154,6 +165,7 @@ impl Coordinator {
             offsets.retain(|(topic, partition)| !replaced.contains(&(topic.as_str(), *partition)));
             self.forget_offsets(now, &group, offsets, None);
         }
+        self.move_offsets(now);
     }
 
     /// Deletes committed and pending offsets.
@@ -189,7 +201,8 @@ impl Coordinator {
             .groups
             .values()
             .filter_map(|group| {
-                let (offsets, is_all) = group.expired_offsets(now, retention_ms);
+                let (offsets, is_all) =
+                    group.expired_offsets(now, retention_ms, &self.context.image);
                 let is_over = is_all && group.is_abandoned(now);
                 (is_over || !offsets.is_empty()).then(|| (group.id.clone(), offsets, is_over))
             })
@@ -212,11 +225,33 @@ impl Coordinator {
     }
 
     /// The offsets of a group in appends that have not completed.
-    fn offsets_under_way(&self, id: &GroupId) -> impl Iterator<Item = &(String, i32, Committed)> {
+    pub(super) fn offsets_under_way(
+        &self,
+        id: &str,
+    ) -> impl Iterator<Item = &(String, i32, Committed)> {
         self.out.appends.values().flat_map(move |pending| match pending {
-            Pending::Commit { group, offsets, .. } if group == id => offsets.as_slice(),
+            Pending::Commit { group, offsets, .. }
+            | Pending::MoveOffsets { group, offsets, .. }
+                if **group == *id =>
+            {
+                offsets.as_slice()
+            }
             _ => &[],
         })
+    }
+}
+
+pub(super) fn commit_record(
+    group: &str,
+    topic: &str,
+    partition: i32,
+    committed: &Committed,
+) -> CoordinatorRecord {
+    CoordinatorRecord::OffsetCommit {
+        group: group.to_owned(),
+        topic: topic.to_owned(),
+        partition,
+        value: Some(committed.clone()),
     }
 }
 
@@ -236,13 +271,9 @@ pub(super) fn commit_append(
             (entry.topic, entry.partition, committed)
         })
         .collect();
-    let records =
-        offsets.iter().map(|(topic, partition, committed)| CoordinatorRecord::OffsetCommit {
-            group: group_id.clone(),
-            topic: topic.clone(),
-            partition: *partition,
-            value: Some(committed.clone()),
-        });
+    let records = offsets.iter().map(|(topic, partition, committed)| {
+        commit_record(&group_id, topic, *partition, committed)
+    });
     let records = records.collect();
     (Pending::Commit { group: group_id.into(), producer_id, offsets, token, reserved }, records)
 }

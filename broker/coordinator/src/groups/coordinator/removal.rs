@@ -90,7 +90,12 @@ impl Coordinator {
         let stored = group.offsets.iter().map(|(topic, partition, _)| (topic, partition));
         // Commits under way come before the tombstones in the log.
         let under_way = self.out.appends.values().filter_map(|pending| match pending {
-            Pending::Commit { group, offsets, .. } if group == id => Some(offsets),
+            Pending::Commit { group, offsets, .. }
+            | Pending::MoveOffsets { group, offsets, .. }
+                if group == id =>
+            {
+                Some(offsets)
+            }
             _ => None,
         });
         let under_way =

@@ -40,6 +40,7 @@ impl Coordinator {
         let TransactionalCommit { mut commit, producer_id, producer_epoch, .. } = request;
         self.drop_deleted(&mut commit);
         let accepted = self.accept_transactional_commit(&commit, producer_id).and(noted);
+        let accepted = accepted.and_then(|()| self.choose_keys(&mut commit));
         let accepted = accepted.and_then(|()| self.reserve_for_commit(&commit, true));
         let mut step = step(&self.context, &mut self.out, now);
         let reserved = match accepted {

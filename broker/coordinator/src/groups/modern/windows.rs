@@ -3,6 +3,8 @@
 //! A leader opens a window before it delivers records. That ends the writes of all earlier leaders,
 //! and so does a reset.
 
+use std::collections::BTreeMap;
+
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::store_windows::{StoredWindow, WindowUpdate, WindowVersion};
@@ -24,6 +26,15 @@ impl ModernGroup {
     /// The topics that the group has read. Their partitions without a window start at the first record.
     pub fn read_topics(&self) -> impl Iterator<Item = &str> {
         self.read_topics.keys().map(String::as_str)
+    }
+
+    /// The topics that the group has read, also under another name, unless they are deleted.
+    #[must_use]
+    pub fn live_topics<'a>(&self, image: &'a MetadataImage) -> BTreeMap<TopicId, &'a TopicImage> {
+        let named = self.read_topics().filter_map(|name| image.topic(name));
+        let firsts = self.windows.keys().filter(|at| at.partition == PartitionIndex(0));
+        let with_windows = firsts.filter_map(|at| image.topic_by_id(at.topic_id));
+        named.chain(with_windows).map(|topic| (topic.id, &**topic)).collect()
     }
 
     pub(crate) fn awaited_topics(&self) -> impl Iterator<Item = &str> {

@@ -22,7 +22,6 @@ use super::kind::ConsumerGroups;
 use crate::budgets::StateBudgets;
 use crate::coordinator::limit_warning::LimitWarning;
 use crate::coordinator::runtime::CoordinatorRuntime;
-use crate::coordinator::shard::is_live;
 use crate::metadata_log::MetadataHandle;
 
 /// The groups of this broker. Clones share the same state.
@@ -392,11 +391,6 @@ impl GroupCoordinator {
     /// Calls `read` for every coordinator that is ready, with its partition and leader epoch.
     pub fn each_active(&self, read: impl FnMut(TopicIdPartition, LeaderEpoch, &Coordinator)) {
         self.runtime.each_active(read);
-    }
-
-    /// Whether a committed offset still belongs to the topic with this name.
-    pub(crate) fn is_live(&self, topic: &str, id: TopicId) -> bool {
-        is_live(&self.runtime.metadata().committed(), topic, id)
     }
 
     /// Stops all coordinators. Pending requests receive NOT_COORDINATOR; running commits may or may

@@ -3,10 +3,12 @@
 //! With `require_stable`, a partition whose offset an open transaction may still change gets an error
 //! instead (KIP-447).
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use varve_coordinator::groups::{Committed, Offsets, PendingOffsets};
+use tokio::time::timeout;
+use varve_coordinator::groups::{Committed, Group, Offsets, PendingOffsets};
 use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::offset_fetch::{
@@ -14,6 +16,7 @@ use varve_protocol::messages::offset_fetch::{
     OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 };
+use varve_protocol::release::ClusterVersion;
 
 use crate::broker::Broker;
 use crate::handlers::repeats::retain_first;
@@ -23,6 +26,8 @@ use crate::handlers::{HandledBy, Handler, RequestContext, response_size};
 const BATCH_VERSION_MIN: i16 = 8;
 /// The first version with an error code for the whole group.
 const GROUP_ERROR_VERSION_MIN: i16 = 2;
+/// How long a request waits for the newest metadata, if a topic of its group is deleted.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The requested topics and partitions. `None` requests all.
 type RequestedPartitions = Option<Vec<(String, Vec<i32>)>>;
@@ -98,10 +103,10 @@ async fn respond(
     let mut groups = Vec::with_capacity(request.groups.len());
     for group in request.groups {
         let ids: Vec<_> = group.topics.iter().flatten().map(|topic| topic.topic_id).collect();
-        let wanted: RequestedPartitions = group.topics.map(|topics| {
-            let image = broker.metadata.committed();
-            topics.into_iter().map(|topic| by_name(&image, topic)).collect()
-        });
+        let wanted = |image: &MetadataImage| {
+            let topics = group.topics.as_ref()?;
+            Some(topics.iter().map(|topic| by_name(image, topic.clone())).collect())
+        };
         let member_id = group.member_id.as_deref().unwrap_or_default();
         let fetched = match check_member(broker, &group.group_id, member_id, group.member_epoch)
             .await
@@ -175,7 +180,7 @@ async fn handle_single(
         topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
     });
     let fetched =
-        fetch(broker, context, &request.group_id, wanted.clone(), request.require_stable).await;
+        fetch(broker, context, &request.group_id, |_| wanted.clone(), request.require_stable).await;
     let (found, error) = match fetched {
         Ok(found) => (found, ErrorCode::None),
         Err(error) if version >= GROUP_ERROR_VERSION_MIN => (Vec::new(), error),
@@ -205,25 +210,56 @@ async fn handle_single(
     OffsetFetchResponse { topics, error_code: error.code(), ..Default::default() }
 }
 
+/// Whether this broker can be sure that no undo has brought back a topic of the group. A consumer may
+/// have learned of the undo from another broker, and would reset its position without an offset.
+async fn knows_topics(
+    broker: &Broker,
+    group_id: &str,
+    wanted: impl Fn(&MetadataImage) -> RequestedPartitions,
+) -> bool {
+    let image = broker.metadata.committed();
+    let Some(forwarder) = &broker.forwarder else { return true };
+    if image.cluster_version() < ClusterVersion::UNDO || broker.metadata.is_controller() {
+        return true;
+    }
+    // This broker may also have missed the deletion of a topic that has returned under another name.
+    let is_unknown = wanted(&image).iter().flatten().any(|(name, _)| image.topic(name).is_none());
+    let is_in_doubt = broker.groups.step(group_id, |core, _| {
+        let offsets = core.group(group_id)?.map(Group::offsets).filter(|all| !all.is_empty());
+        Ok(offsets.is_some_and(|offsets| is_unknown || offsets.has_deleted_topic(&image)))
+    });
+    match is_in_doubt.await.flatten() {
+        Ok(false) => true,
+        Ok(true) => timeout(CATCH_UP_TIMEOUT, forwarder.catch_up()).await.unwrap_or(false),
+        Err(_) => false,
+    }
+}
+
+/// `wanted` returns the requested partitions, with the names that their topics have in an image.
 async fn fetch(
     broker: &Arc<Broker>,
     context: &RequestContext,
     group_id: &str,
-    wanted: RequestedPartitions,
+    wanted: impl Fn(&MetadataImage) -> RequestedPartitions,
     require_stable: bool,
 ) -> Result<Found, ErrorCode> {
-    let is_live =
-        |topic: &str, committed: &Committed| broker.groups.is_live(topic, committed.topic_id);
+    let knows_topics = context.remotely(knows_topics(broker, group_id, &wanted)).await;
+    let none = |image: &MetadataImage| {
+        pick(&Offsets::default(), &wanted(image).unwrap_or_default(), image)
+    };
     let step = broker.groups.step(group_id, |core, _| {
-        let Some(group) = core.group(group_id)? else {
-            return Ok(pick(&Offsets::default(), wanted.as_deref().unwrap_or_default(), is_live));
+        let image = broker.metadata.committed();
+        let Some(group) = core.group(group_id)? else { return Ok(none(&image)) };
+        let mut found = match wanted(&image) {
+            Some(wanted) => pick(group.offsets(), &wanted, &image),
+            None => all(group.offsets(), &image),
         };
-        let mut found = match &wanted {
-            Some(wanted) => pick(group.offsets(), wanted, is_live),
-            None => all(group.offsets(), is_live),
-        };
+        let mut positions = found.iter().flat_map(|(_, partitions)| partitions);
+        if !knows_topics && positions.any(|(_, position)| position.offset < 0) {
+            return Err(ErrorCode::CoordinatorLoadInProgress);
+        }
         if require_stable {
-            reject_unstable(&mut found, group.pending_offsets());
+            reject_unstable(&mut found, group.pending_offsets(), &image);
         }
         let bytes = response_size::of_list(&found, |(topic, partitions)| {
             let of_position =
@@ -235,22 +271,19 @@ async fn fetch(
     match step.await {
         Ok(found) => found,
         Err(error) if super::no_group_exists(broker, error) => {
-            Ok(pick(&Offsets::default(), &wanted.unwrap_or_default(), is_live))
+            Ok(none(&broker.metadata.committed()))
         }
         Err(error) => Err(error),
     }
 }
 
-fn pick(
-    offsets: &Offsets,
-    wanted: &[(String, Vec<i32>)],
-    is_live: impl Fn(&str, &Committed) -> bool,
-) -> Found {
+fn pick(offsets: &Offsets, wanted: &[(String, Vec<i32>)], image: &MetadataImage) -> Found {
     // A stored offset can have kilobytes of metadata, so it is returned once.
     let mut seen = HashSet::new();
     let topics = wanted.iter().map(|(topic, partitions)| {
+        let offset_of = image.topic(topic).map(|topic| offsets.of_topic(topic));
         let partitions = partitions.iter().filter_map(|index| {
-            match offsets.get(topic, *index).filter(|offset| is_live(topic, offset)) {
+            match offset_of.as_ref().and_then(|offset_of| offset_of(*index)) {
                 Some(committed) => {
                     seen.insert((topic, *index)).then(|| (*index, Position::of(committed)))
                 }
@@ -263,27 +296,22 @@ fn pick(
 }
 
 /// Replaces the offsets that open transactions may still change.
-fn reject_unstable(found: &mut Found, pending: &PendingOffsets) {
+fn reject_unstable(found: &mut Found, pending: &PendingOffsets, image: &MetadataImage) {
+    let mut unstable = BTreeMap::new();
     for (topic, partitions) in found {
+        let Some(topic) = image.topic(topic) else { continue };
+        let unstable = unstable.entry(topic.id).or_insert_with(|| pending.partitions_of(topic));
         for (partition, position) in partitions {
-            if pending.contains(topic, *partition) {
+            if unstable.contains(partition) {
                 *position = Position::unstable();
             }
         }
     }
 }
 
-fn all(offsets: &Offsets, is_live: impl Fn(&str, &Committed) -> bool) -> Found {
-    let mut found: Found = Vec::new();
-    for (topic, partition, committed) in offsets.iter() {
-        if !is_live(topic, committed) {
-            continue;
-        }
-        let position = (partition, Position::of(committed));
-        match found.last_mut().filter(|(last, _)| last == topic) {
-            Some((_, partitions)) => partitions.push(position),
-            None => found.push((topic.to_owned(), vec![position])),
-        }
-    }
-    found
+fn all(offsets: &Offsets, image: &MetadataImage) -> Found {
+    let positions = offsets.live(image);
+    let positions =
+        positions.map(|(topic, index, committed)| (topic, (index, Position::of(committed))));
+    super::grouped(positions).map(|(topic, partitions)| (topic.to_owned(), partitions)).collect()
 }
