@@ -196,7 +196,7 @@ fn segments(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
         for entry in std::fs::read_dir(folder)? {
             let path = entry?.path();
             if path.is_dir() {
-                folders.push(path);
+                folders.extend((!path.ends_with("audit")).then_some(path));
             } else if path.extension().is_some_and(|extension| extension == "log") {
                 found.push(path);
             }

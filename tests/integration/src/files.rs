@@ -13,7 +13,9 @@ pub(crate) fn files_below(folder: &Path) -> Vec<PathBuf> {
 
 /// The segment files below `folder`.
 pub(crate) fn segments(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    files_below(folder).into_iter().filter(|path| path.extension().is_some_and(|it| it == "log"))
+    let is_audit = |path: &Path| path.parent().is_some_and(|parent| parent.ends_with("audit"));
+    let is_log = |path: &Path| path.extension().is_some_and(|extension| extension == "log");
+    files_below(folder).into_iter().filter(move |path| is_log(path) && !is_audit(path))
 }
 
 /// The segment below `folder` that contains `text`, and the position of the text.

@@ -121,18 +121,33 @@ async fn expired_end(
 /// Describes the records below `end` that clients can still read.
 pub(crate) fn partition_trim(handle: &PartitionHandle, end: Offset) -> PartitionTrim {
     let start = handle.first_offset().min(end);
+    let count = |from: Offset, to: Offset| u128::from((to - from).max(0).unsigned_abs());
+    let share = |bytes: u64, part: u128, all: u128| {
+        u64::try_from(u128::from(bytes) * part / all.max(1)).unwrap_or(u64::MAX)
+    };
     let local = handle.reader();
-    let local_bytes = local.bytes_from(start).saturating_sub(local.bytes_from(end));
+    let local_start = handle.log_start();
+    let local_bytes = match local.bytes_from(start).saturating_sub(local.bytes_from(end)) {
+        // No entry of the index is between the two offsets.
+        0 => share(
+            local.bytes_from(start),
+            count(start.max(local_start), end),
+            count(start.max(local_start), handle.log_end()),
+        ),
+        bytes => bytes,
+    };
     // The bucket has only one size for all its records.
     let uploaded = handle.remote().log;
-    let count = |from: Offset, to: Offset| u128::from((to - from).max(0).unsigned_abs());
-    let remote_bytes = u128::from(uploaded.size_bytes) * count(start, end.min(handle.log_start()))
-        / count(uploaded.log_start, uploaded.end).max(1);
+    let remote_bytes = share(
+        uploaded.size_bytes,
+        count(start, end.min(local_start)),
+        count(uploaded.log_start, uploaded.end),
+    );
     PartitionTrim {
         partition: handle.partition().partition,
         leader_epoch: handle.leader_epoch(),
         start,
         end,
-        bytes: local_bytes.saturating_add(u64::try_from(remote_bytes).unwrap_or(u64::MAX)),
+        bytes: local_bytes.saturating_add(remote_bytes),
     }
 }

@@ -19,6 +19,7 @@ const SECTIONS: [(&str, &str); 22] = [
     ("Protect a topic", "integration/src/protection.rs"),
     ("Give a broker memory", "suites/tenants"),
     ("Monitor a cluster", "integration/src/metrics.rs"),
+    ("Undo an operation", "integration/src/cluster/undo.rs"),
     ("Find out what happened", "integration/src/cluster/procedures.rs"),
     ("Sick brokers", "cluster/tests/cluster/sick_brokers.rs"),
     ("Restart a broker", "integration/src/cluster/placement.rs"),

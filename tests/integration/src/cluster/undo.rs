@@ -43,7 +43,7 @@ fn trimmed_and_expired_records_return_after_a_failover() {
     cluster.restart_all();
     cluster.wait_for_isr(TOPIC, 0, 3);
     let history = order(&cluster, &["history"]);
-    assert!(history.contains("retention.ms of orders: default → 1ms ("), "{history}");
+    assert!(history.contains("retention.ms of orders: default → 1 ("), "{history}");
     assert!(history.contains("User:ANONYMOUS  127.0.0.1  trimmed topic orders ("), "{history}");
     order(&cluster, &["undo", "--topic", TOPIC]);
     wait_for("the first undo", PATIENCE, || (offset_at(&cluster, EARLIEST) == 15).then_some(()));
@@ -82,20 +82,21 @@ impl Drop for Running {
 
 #[test]
 fn real_consumers_continue_after_the_undo_of_a_deletion() {
-    let Some(tools) = peers::kafka_tools("undo") else { return };
+    let Some(kafka) = peers::kafka_tools("undo") else { return };
     let Some(kcat) = peers::find("undo", "kcat") else { return };
     let mut cluster = start(TOPIC, 3, &[]);
     produce_all(&cluster, TOPIC, None, 0..20);
-    let tool = |name: &str, cluster: &Cluster| {
-        let mut command = Command::new(tools.join(name));
+    let tool = |class: &str, cluster: &Cluster| {
+        let mut command = Command::new(&kafka);
+        command.arg("tool").arg(format!("org.apache.kafka.tools.{class}"));
         command.args(["--bootstrap-server", &cluster.bootstrap(), "--topic", TOPIC]);
         command
     };
     let consumers = |cluster: &Cluster| {
-        let mut java = tool("kafka-console-consumer.sh", cluster);
+        let mut java = tool("consumer.ConsoleConsumer", cluster);
         java.args(["--group", "java", "--from-beginning"]);
-        java.args(["--consumer-property", "auto.commit.interval.ms=100"]);
-        java.args(["--consumer-property", "allow.auto.create.topics=false"]);
+        java.args(["--command-property", "auto.commit.interval.ms=100"]);
+        java.args(["--command-property", "allow.auto.create.topics=false"]);
         let mut librdkafka = Command::new(&kcat);
         librdkafka.args([
             "-b",
@@ -124,7 +125,7 @@ fn real_consumers_continue_after_the_undo_of_a_deletion() {
     }
 
     let victim = cluster.leader(TOPIC, 0);
-    peers::run_ok(tool("kafka-topics.sh", &cluster).arg("--delete"), b"", 2 * PATIENCE);
+    peers::run_ok(tool("TopicCommand", &cluster).arg("--delete"), b"", 2 * PATIENCE);
     cluster.broker(victim).kill();
     drop(running);
     let began = now();
@@ -133,7 +134,7 @@ fn real_consumers_continue_after_the_undo_of_a_deletion() {
     assert!(now() - began < RETURN_LIMIT, "{:?}", now() - began);
 
     let [mut java, mut librdkafka] = consumers(&cluster);
-    java.args(["--max-messages", "1", "--property", "print.offset=true"]);
+    java.args(["--max-messages", "1", "--formatter-property", "print.offset=true"]);
     librdkafka.args(["-c", "1", "-f", "Offset:%o\t"]);
     for mut consumer in [java, librdkafka] {
         let printed = peers::run_ok(&mut consumer, b"", 2 * PATIENCE);

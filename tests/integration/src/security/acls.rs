@@ -53,7 +53,8 @@ fn a_user_without_acls_is_denied_everywhere() {
     secured::set_password(&mut tenant.admin, "nobody");
     let topic_ids = NAMES.map(|name| tenant.admin.topic_metadata(name).unwrap().topic_id);
     let events = |tenant: &Tenant| {
-        tenant.administer(async |admin| admin.describe_events(None, 0, 1_000).await).unwrap()
+        let events = tenant.administer(async |admin| admin.describe_events(None, 0, 1_000).await);
+        Vec::from_iter(events.unwrap().into_iter().map(|event| (event.time_ms, event.change)))
     };
     let (before, mut nobody, mut served) =
         (events(&tenant), secured::log_in(&tenant.broker, "nobody"), Vec::new());
