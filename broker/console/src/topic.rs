@@ -58,7 +58,7 @@ pub(crate) async fn frame(
     Ok(Page::new(name, body).section(Section::Topics))
 }
 
-/// What the bucket has of each partition. Empty unless the topic is tiered, and the user may see that.
+/// What the bucket has of each partition. Empty unless the topic is tiered or backed up, and the user may see that.
 async fn uploaded(visit: &Visit, topic: &str) -> Vec<RemoteLog> {
     // A denied request would be in the audit log.
     if !visit.may(Operation::DescribeConfigs, Resource::CLUSTER) {

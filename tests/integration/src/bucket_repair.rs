@@ -39,7 +39,8 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 fn one_command_repairs_backups_and_objects() {
     let bucket = tempfile::tempdir().unwrap();
     let url = format!("\"file://{}\"", bucket.path().display());
-    let broker = BrokerProcess::temporary(&[("remote_storage_url", &url)]);
+    let file = [("remote_storage_url", url.as_str()), ("storage.maintenance_ms", "100")];
+    let broker = BrokerProcess::temporary(&file);
     let settings = [("remote.storage.enable", "true"), ("local.retention.ms", "0")];
     broker.connect().create_topic(TOPIC, 1, &settings).unwrap();
     for value in ["first", "second", "third"] {
@@ -48,7 +49,7 @@ fn one_command_repairs_backups_and_objects() {
     }
     wait_for("local retention", PATIENCE, || {
         let (_, text) = varve(&broker, "topic describe orders -p");
-        text.trim_end().ends_with("3                   2").then_some(())
+        Vec::from_iter(text.split_whitespace()).ends_with(&["3", "2"]).then_some(())
     });
     let mut segments = files(&bucket.path().join("p"));
     segments.retain(|path| path.extension().unwrap() == "segment");

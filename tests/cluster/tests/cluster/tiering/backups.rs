@@ -97,6 +97,18 @@ fn nothing_waits_for_the_bucket_of_a_backup() {
 }
 
 #[test]
+fn a_backed_up_topic_reports_its_time_to_loss() {
+    check_plain(async |it| {
+        it.set_topic(&[("retention.ms", "600000")]).await.unwrap();
+        it.send(0..10).await;
+        it.commit(at(), 5).await;
+        it.back_up().await;
+        let lag = it.admin.describe_lag("billing").await.unwrap();
+        assert!(lag.time_to_loss_ms().is_some_and(|time_ms| time_ms > 500_000), "{lag:?}");
+    });
+}
+
+#[test]
 fn an_unclean_leader_does_not_load_a_backup_but_replaces_it() {
     check_plain(async |it| {
         it.move_to(&[1, 2]).await;
@@ -231,6 +243,7 @@ fn a_deleted_topic_is_restored_without_its_aborted_records() {
 fn a_restore_has_no_hidden_records_and_no_deleted_topics() {
     check_plain(async |it| {
         it.set_topic(&[("undo.retention.ms", "86400000")]).await.unwrap();
+        it.slow_down().await;
         it.admin
             .create_topic(NewTopic::new("gone").config("backup.enable", "false"))
             .await
