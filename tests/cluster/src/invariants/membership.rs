@@ -148,9 +148,10 @@ fn check(
         (true, false) => coverage.hit(Branch::Reassigned),
         _ => {}
     }
-    // The pointer to the bucket has its own version.
-    let has_changed =
-        before != now && *before != PartitionImage { remote: before.remote, ..now.clone() };
+    // The pointer to the bucket has its own version, and trims do not concern replication.
+    let rest =
+        || PartitionImage { remote: before.remote, trims: before.trims.clone(), ..now.clone() };
+    let has_changed = before != now && *before != rest();
     if before.leader_epoch > now.leader_epoch
         || before.partition_epoch > now.partition_epoch
         || (has_changed && before.partition_epoch == now.partition_epoch)

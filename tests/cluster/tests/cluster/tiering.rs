@@ -75,7 +75,8 @@ fn builder() -> TestClusterBuilder {
     })
 }
 
-/// `orders` has one tiered partition on the brokers 1 to 3, which keep nothing that is uploaded.
+/// `orders` has one tiered partition on the brokers 1 to 3, which keep nothing that is uploaded. Deletions take
+/// effect at once, without an undo.
 fn check(settings: &[(&str, &str)], test: impl AsyncFnOnce(&Scene)) {
     varve_test::run(async {
         let it = Scene::start(builder()).await;
@@ -84,6 +85,7 @@ fn check(settings: &[(&str, &str)], test: impl AsyncFnOnce(&Scene)) {
         it.set(ConfigResource::Cluster, &[("remote.storage.url", URL), intervals[0], intervals[1]])
             .await
             .unwrap();
+        it.set(ConfigResource::Cluster, &[("undo.retention.ms", "0")]).await.unwrap();
         it.admin.create_topic(tiered(TOPIC).partitions(1)).await.unwrap();
         it.move_to(&[1, 2, 3]).await;
         it.set_topic(settings).await.unwrap();
