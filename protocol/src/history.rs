@@ -32,6 +32,18 @@ variants! {
         2 => ChangeSettings { target: SettingsTarget, changes: Vec<SettingChange> },
         3 => ChangeAcls { acls: Vec<Acl>, are_created: bool },
         4 => ChangeQuotas { changes: Vec<QuotaChange> },
+        5 => ChangeOffsets { changes: OffsetChanges },
+    }
+
+    /// What has changed the offsets of a group.
+    OffsetsCause {
+        /// A commit of an admin client, or one without a member that replaces the commit of a member.
+        0 => Reset,
+        /// Another commit without a member. It may come from a consumer that chooses its partitions.
+        1 => Commit,
+        2 => Deletion,
+        3 => GroupDeletion,
+        4 => Undo { operation: OperationId },
     }
 
     /// What has settings.
@@ -67,6 +79,8 @@ variants! {
         7 => Damaged,
         /// Its records were destroyed with those of another operation.
         8 => Superseded,
+        /// The history has only some of the old offsets.
+        20 => TooLarge,
     }
 }
 
@@ -112,6 +126,38 @@ message! {
         new: Float64 = Float64::default(), 0..;
     }
 
+    /// The offsets of one group that a request changes.
+    #[derive(Eq, PartialOrd, Ord)]
+    pub struct OffsetChanges, versions 0..=0, flexible NEVER {
+        group: String = String::new(), 0..;
+        /// Whether they are the start offsets of a share group.
+        is_share: bool = false, 0..;
+        cause: OffsetsCause = OffsetsCause::Other, 0..;
+        /// Ordered by ID.
+        topics: Vec<TopicOffsetChanges> = Vec::new(), 0..;
+        /// The number of further partitions.
+        unlisted: u64 = 0, 0..;
+    }
+
+    /// The offsets of one topic in [`OffsetChanges`].
+    #[derive(Eq, PartialOrd, Ord)]
+    pub struct TopicOffsetChanges, versions 0..=0, flexible NEVER {
+        id: TopicId = TopicId::ZERO, 0..;
+        name: String = String::new(), 0..;
+        /// Ordered by partition.
+        partitions: Vec<OffsetChange> = Vec::new(), 0..;
+    }
+
+    /// The offsets of one partition. −1 stands for none.
+    #[derive(Eq, PartialOrd, Ord)]
+    pub struct OffsetChange, versions 0..=0, flexible NEVER {
+        partition: i32 = 0, 0..;
+        old: i64 = -1, 0..;
+        old_leader_epoch: i32 = -1, 0..;
+        old_metadata: String = String::new(), 0..;
+        new: i64 = -1, 0..;
+    }
+
     /// An operation hides the records of a partition below `end`.
     #[derive(Copy, Eq, Hash)]
     pub struct Trim, versions 0..=0, flexible NEVER {
@@ -140,8 +186,51 @@ impl AdminOperation {
 
     /// What the operations of one routine have in common.
     #[must_use]
-    pub fn routine(&self) -> (&str, &Action) {
-        (&self.actor.principal, &self.action)
+    pub fn routine(&self) -> (&str, Routine<'_>) {
+        let routine = match &self.action {
+            Action::ChangeOffsets { changes } => changes.routine(),
+            action => Routine::Same(action),
+        };
+        (&self.actor.principal, routine)
+    }
+}
+
+/// What a user does again and again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Routine<'a> {
+    Same(&'a Action),
+    /// Routine commits that move forward do not hide a reset that moves back.
+    Offsets {
+        group: &'a str,
+        cause: &'a OffsetsCause,
+        moves_back: bool,
+    },
+}
+
+impl OffsetChanges {
+    /// All listed changes, ordered by topic ID and partition.
+    pub fn partitions(&self) -> impl Iterator<Item = (&TopicOffsetChanges, &OffsetChange)> {
+        let topics = self.topics.iter();
+        topics.flat_map(|topic| topic.partitions.iter().map(move |change| (topic, change)))
+    }
+
+    #[must_use]
+    pub fn routine(&self) -> Routine<'_> {
+        let moves_back = self.partitions().any(|(_, change)| change.new < change.old);
+        Routine::Offsets { group: &self.group, cause: &self.cause, moves_back }
+    }
+
+    /// Whether both change an offset of the same group and partition.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let has = |id, partition| {
+            self.topics.binary_search_by_key(&id, |topic| topic.id).is_ok_and(|index| {
+                let partitions = &self.topics[index].partitions;
+                partitions.binary_search_by_key(&partition, |change| change.partition).is_ok()
+            })
+        };
+        self.group == other.group
+            && other.partitions().any(|(topic, change)| has(topic.id, change.partition))
     }
 }
 
@@ -187,6 +276,7 @@ impl fmt::Display for DropReason {
             Self::Unavailable => write!(f, "the topic was offline when a transaction ended"),
             Self::Damaged => write!(f, "its records were damaged"),
             Self::Superseded => write!(f, "its records were destroyed with later ones"),
+            Self::TooLarge => write!(f, "it changed more offsets than the history can store"),
             Self::Other => write!(f, "it was dropped"),
         }
     }

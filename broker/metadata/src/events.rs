@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use varve_protocol::acl::Acl;
 use varve_protocol::codec::{Float64, Text};
 use varve_protocol::history::{
-    Action, Actor, AdminOperation, OperationId, OperationState, QuotaChange, SettingChange,
-    SettingsTarget,
+    Action, Actor, AdminOperation, OffsetChanges, OffsetsCause, OperationId, OperationState,
+    QuotaChange, SettingChange, SettingsTarget,
 };
 use varve_protocol::messages::describe_events::{Subject, Transition};
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
@@ -70,6 +70,7 @@ pub enum EventKind {
     Broker,
     Config,
     Election,
+    Group,
     Isr,
     Move,
     Security,
@@ -83,6 +84,7 @@ impl EventKind {
             Self::Broker => "broker",
             Self::Config => "config",
             Self::Election => "election",
+            Self::Group => "group",
             Self::Isr => "isr",
             Self::Move => "move",
             Self::Security => "security",
@@ -333,8 +335,30 @@ fn describe_action(action: &Action) -> (EventKind, Subject, String) {
             };
             (EventKind::Security, Subject::Cluster, items(changes, describe))
         }
+        Action::ChangeOffsets { changes } => {
+            let subject = Subject::Group { name: changes.group.clone() };
+            (EventKind::Group, subject, describe_offsets(changes))
+        }
         Action::Other => (EventKind::Config, Subject::Other, String::new()),
     }
+}
+
+fn describe_offsets(changes: &OffsetChanges) -> String {
+    let what = match &changes.cause {
+        OffsetsCause::Reset | OffsetsCause::Other => "offsets reset".to_owned(),
+        OffsetsCause::Commit => "offsets committed without a member".to_owned(),
+        OffsetsCause::Deletion => "offsets deleted".to_owned(),
+        OffsetsCause::GroupDeletion => "deleted with its offsets".to_owned(),
+        OffsetsCause::Undo { operation } => format!("offsets restored from operation {operation}"),
+    };
+    let shown = |offset: i64| if offset < 0 { "none".to_owned() } else { offset.to_string() };
+    let listed = changes.partitions().take(ITEMS_MAX).map(|(topic, change)| {
+        let name = &topic.name;
+        format!("{name}/{} {} (was {})", change.partition, shown(change.new), shown(change.old))
+    });
+    let more = changes.partitions().skip(ITEMS_MAX).count() as u64 + changes.unlisted;
+    let more = (more > 0).then(|| format!("{more} more"));
+    format!("{what}: {}", listed.chain(more).collect::<Vec<_>>().join("; "))
 }
 
 fn items<T>(all: &[T], describe: impl Fn(&T) -> String) -> String {

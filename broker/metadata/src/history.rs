@@ -16,13 +16,17 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use varve_protocol::codec::{Message, Writer};
 use varve_protocol::history::{
-    Action, AdminOperation, OperationId, RetentionLimits, SettingsTarget, Trim,
+    Action, AdminOperation, OffsetChanges, OperationId, OperationState, RetentionLimits,
+    SettingsTarget, Trim,
 };
-use varve_protocol::vocabulary::TopicIdPartition;
+use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 
 use crate::image::MetadataImage;
 use crate::topic_config::{ConfigLayers, ConfigMap, PartitionConfig, UNDO_RETENTION};
 use crate::topic_image::TopicImage;
+
+/// Routine changes of offsets get one operation in this time.
+const ROUTINE_OFFSETS_MS: i64 = 3_600_000;
 
 /// The latest operations, also those that are undone or dropped.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -97,6 +101,37 @@ impl History {
         };
         let mut later = self.iter().rev().take_while(|operation| operation.id > since);
         since <= self.unlisted_grants_after || later.any(grants)
+    }
+
+    /// The recent operations in which a user has changed the offsets of a group in the same way.
+    pub fn similar_changes<'a>(
+        &'a self,
+        principal: &'a str,
+        changes: &'a OffsetChanges,
+        now: TimestampMs,
+    ) -> impl Iterator<Item = &'a Arc<AdminOperation>> {
+        let routine = (principal, changes.routine());
+        let is_of_group = |operation: &&Arc<AdminOperation>| matches!(&operation.action, Action::ChangeOffsets { changes: other } if other.group == changes.group);
+        self.iter()
+            .rev()
+            .take_while(move |operation| now.0 - operation.time.0 < 2 * ROUTINE_OFFSETS_MS)
+            .filter(is_of_group)
+            .filter(move |operation| operation.routine() == routine)
+    }
+
+    /// Whether a routine operation stands for these changes, so that they need none of their own.
+    #[must_use]
+    pub fn covers_changes(
+        &self,
+        principal: &str,
+        changes: &OffsetChanges,
+        now: TimestampMs,
+    ) -> bool {
+        self.similar_changes(principal, changes, now).next().is_some_and(|last| {
+            last.is_routine
+                && last.state != OperationState::Undone
+                && now.0 - last.time.0 < ROUTINE_OFFSETS_MS
+        })
     }
 
     pub(crate) fn insert(&mut self, operation: AdminOperation) {

@@ -15,7 +15,7 @@ use crate::net::Target;
 pub struct ClusterEvent {
     /// By the controller's clock, in milliseconds since 1970.
     pub time_ms: i64,
-    /// `broker`, `config`, `election`, `isr`, `move` or `topic`.
+    /// `broker`, `config`, `election`, `group`, `isr`, `move` or `topic`.
     pub kind: String,
     /// What has changed, such as `orders/3` or `broker 2`.
     pub subject: Subject,

@@ -8,7 +8,7 @@ use crate::record::TopicPartition;
 use std::collections::BTreeMap;
 use varve_protocol::messages::{
     OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest, OffsetFetchResponse,
-    offset_commit::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
+    offset_commit::{ADMIN_GENERATION, OffsetCommitRequestPartition, OffsetCommitRequestTopic},
     offset_delete::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic},
     offset_fetch::{OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics},
 };
@@ -92,7 +92,7 @@ impl Admin {
             Target::GroupCoordinator(group),
             |_version| OffsetCommitRequest {
                 group_id: group.to_owned(),
-                generation_id_or_member_epoch: -1,
+                generation_id_or_member_epoch: ADMIN_GENERATION,
                 topics: topics
                     .iter()
                     .map(|(name, partitions)| OffsetCommitRequestTopic {

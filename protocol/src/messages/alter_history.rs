@@ -1,8 +1,8 @@
 //! AlterHistory (API key 30020, varve's own). A broker asks the controller to store or to drop
-//! operations that concern its logs.
+//! operations that concern its logs or its groups.
 
 use crate::codec::{message, variants};
-use crate::history::{Actor, DropReason, OperationId, RetentionLimits};
+use crate::history::{Actor, DropReason, OffsetChanges, OperationId, RetentionLimits};
 use crate::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 variants! {
@@ -18,6 +18,8 @@ variants! {
         /// The records that these limits remove, and that a former retention keeps.
         1 => Expire { topic_id: TopicId, limits: RetentionLimits, partitions: Vec<PartitionTrim> },
         2 => Drop { operations: Vec<OperationId>, reason: DropReason },
+        /// A coordinator is about to change offsets.
+        3 => ChangeOffsets { actor: Actor, changes: OffsetChanges },
     }
 }
 

@@ -123,6 +123,7 @@ macro_rules! with_apis {
         ReportLogs = 30012, 0..=0, report_logs::{ReportLogsRequest, ReportLogsResponse};
         StepDown = 30013, 0..=0, step_down::{StepDownRequest, StepDownResponse};
         AlterHistory = 30020, 0..=0, alter_history::{AlterHistoryRequest, AlterHistoryResponse};
+        RestoreOffsets = 30025, 0..=0, restore_offsets::{RestoreOffsetsRequest, RestoreOffsetsResponse};
     }
     }};
 }

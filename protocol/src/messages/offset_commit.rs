@@ -3,6 +3,10 @@
 use crate::codec::message;
 use crate::vocabulary::TopicId;
 
+/// The generation with which varve's admin client commits, so that a broker can tell it from a consumer
+/// without a group. For Kafka too, every negative generation means that the sender is no member.
+pub const ADMIN_GENERATION: i32 = -2;
+
 message! {
     /// Commits the offsets of a group.
     pub struct OffsetCommitRequest, versions 2..=10, flexible 8 {

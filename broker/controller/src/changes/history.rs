@@ -7,7 +7,8 @@ use varve_metadata::TopicImage;
 use varve_metadata::record::{RemoteLogRecord, TrimRecord};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::{
-    Action, AdminOperation, DropReason, OperationId, OperationState, RetentionLimits, Trim,
+    Action, AdminOperation, DropReason, OffsetChanges, OffsetsCause, OperationId, OperationState,
+    RetentionLimits, Trim,
 };
 use varve_protocol::messages::alter_history::{HistoryEdit, PartitionTrim};
 use varve_protocol::release::ClusterVersion;
@@ -24,8 +25,12 @@ const ROUTINE_OPERATIONS: i64 = 8;
 const SAME_REQUEST_MS: i64 = 10_000;
 /// Trims that keep nothing share an operation for this long.
 const DROPPED_TRIMS_MS: i64 = 3_600_000;
+/// A user who resets a group more often than this in a short time does it routinely.
+const DISTINCT_RESETS_MAX: usize = 10;
+/// The same for other commits without a member.
+const DISTINCT_COMMITS_MAX: usize = 2;
 
-/// A broker stores or drops operations that concern its logs.
+/// A broker stores or drops operations that concern its logs or its groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterHistory {
     pub broker: BrokerId,
@@ -56,9 +61,48 @@ impl Change for AlterHistory {
                 operations.into_iter().for_each(|id| planning.drop_operation(id, &reason));
                 Ok(())
             }
+            HistoryEdit::ChangeOffsets { actor, changes } => {
+                planning.actor = actor;
+                change_offsets(planning, &changes);
+                Ok(())
+            }
             HistoryEdit::Other => Err(ErrorCode::InvalidRequest),
         })
     }
+}
+
+fn change_offsets(planning: &mut Planning<'_>, changes: &OffsetChanges) {
+    let history = planning.image.history();
+    let principal = &planning.actor.principal;
+    let action = Action::ChangeOffsets { changes: changes.clone() };
+    let last = history.iter().rfind(|operation| {
+        matches!(&operation.action, Action::ChangeOffsets { changes: other } if other.group == changes.group)
+    });
+    // A client repeats its request if the coordinator has failed after the operation was stored.
+    let is_repeated = last.is_some_and(|last| {
+        last.action == action
+            && last.actor.principal == *principal
+            && last.state != OperationState::Undone
+            && planning.now.0.saturating_sub(last.time.0) < SAME_REQUEST_MS
+    });
+    if is_repeated || history.covers_changes(principal, changes, planning.now) {
+        return;
+    }
+    let distinct_max = match changes.cause {
+        OffsetsCause::Reset => DISTINCT_RESETS_MAX,
+        OffsetsCause::Commit => DISTINCT_COMMITS_MAX,
+        _ => usize::MAX,
+    };
+    let similar: Vec<_> = history.similar_changes(principal, changes, planning.now).collect();
+    let is_routine = similar.len() >= distinct_max || similar.iter().any(|other| other.is_routine);
+    let state = if changes.unlisted > 0 {
+        OperationState::Dropped { reason: DropReason::TooLarge }
+    } else if planning.undo_retention_ms(&action) == 0 {
+        OperationState::Dropped { reason: DropReason::Expired }
+    } else {
+        OperationState::Kept
+    };
+    planning.record_as(action, state, is_routine);
 }
 
 /// Only the current leader knows which records are committed. Every later leader sees its trim.

@@ -1,18 +1,18 @@
 //! Takes back an operation in the history, with one entry of the metadata log.
 //!
 //! Old settings, ACLs and quotas return through an ordinary change. That is checked like any other,
-//! and can be undone too.
+//! and can be undone too. The old offsets of a group must have returned before this change.
 
 use std::sync::Arc;
 
 use varve_metadata::record::RestoreTopicRecord;
 use varve_metadata::topic_config::{ConfigEdit, ConfigMap};
-use varve_metadata::{MetadataImage, TopicImage};
+use varve_metadata::{History, MetadataImage, TopicImage};
 use varve_protocol::acl::Acl;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::{
-    Action, AdminOperation, DropReason, OperationId, OperationState, QuotaChange, SettingChange,
-    SettingsTarget,
+    Action, AdminOperation, DropReason, OffsetChanges, OffsetsCause, OperationId, OperationState,
+    QuotaChange, SettingChange, SettingsTarget,
 };
 use varve_protocol::vocabulary::TopicId;
 
@@ -139,6 +139,7 @@ impl UndoOperation {
             }
             Action::ChangeAcls { acls, are_created } => restore_acls(planning, acls, *are_created)?,
             Action::ChangeQuotas { changes } => restore_quotas(planning, changes)?,
+            Action::ChangeOffsets { changes } => check_offsets(planning.image, self.id, changes)?,
             Action::Other => return Err(UndoError::Unknown),
         }
         // A limit of the history may have dropped it while its old values returned.
@@ -200,6 +201,48 @@ fn check_trim(
     match covering.map(|other| other.operation).max() {
         Some(later) => Err(UndoError::Conflict(later)),
         None => Ok(()),
+    }
+}
+
+/// The commits of consumers since the operation are no conflict.
+fn check_offsets(
+    image: &MetadataImage,
+    id: OperationId,
+    changes: &OffsetChanges,
+) -> Result<(), UndoError> {
+    if changes.topics.iter().all(|topic| image.stored_topic(topic.id).is_none()) {
+        return Err(UndoError::TopicGone);
+    }
+    let history = image.history();
+    let mut later = history.kept().rev().take_while(|later| later.id > id);
+    let conflicting = later.find(|later| match &later.action {
+        Action::ChangeOffsets { changes: other } => {
+            changes.overlaps(other) && !is_harmless(history, later, id)
+        }
+        _ => false,
+    });
+    conflicting.map_or(Ok(()), |later| Err(UndoError::Conflict(later.id)))
+}
+
+/// Whether a change of offsets is an ordinary commit, or takes back the operation `since` or a later one.
+/// The undo of an undo does not: it repeats the first operation.
+fn is_harmless<'a>(
+    history: &'a History,
+    mut later: &'a AdminOperation,
+    since: OperationId,
+) -> bool {
+    let mut is_reverted = false;
+    loop {
+        let Action::ChangeOffsets { changes } = &later.action else { return false };
+        match changes.cause {
+            OffsetsCause::Commit => return true,
+            OffsetsCause::Undo { operation } if operation >= since => {
+                is_reverted = !is_reverted;
+                let Some(undone) = history.get(operation) else { return is_reverted };
+                later = undone;
+            }
+            _ => return is_reverted,
+        }
     }
 }
 

@@ -30,6 +30,7 @@ use crate::usage::Usage;
 
 mod members;
 mod modern;
+mod offset_changes;
 mod positions;
 mod removal;
 mod size;
@@ -258,13 +259,13 @@ impl StateMachine for Coordinator {
         assert_eq!(first, id, "appends complete in their order");
         let mut step = step(&self.context, &mut self.out, now);
         match pending {
-            Pending::Commit { group, producer_id, offsets, token, reserved } => {
+            Pending::Commit { group, producer_id, offsets, removed, token, reserved } => {
                 let error = result.map_or_else(commit_error, |()| ErrorCode::None);
                 step.respond(token, Response::Commit(error));
                 if result.is_err() {
                     return;
                 }
-                self.group_or_new(&group, reserved.bytes.owner(), now);
+                self.group_or_new(&group, reserved.bytes.owner(), now).remove_offsets(&removed);
                 match producer_id {
                     None => self.on_committed(&group, offsets),
                     Some(id) => self.on_committed_in_transaction(id, &group, offsets),
@@ -325,10 +326,7 @@ impl StateMachine for Coordinator {
             }
             Pending::RemoveOffsets { group, offsets, token } => {
                 if let (Some(group), Ok(())) = (self.groups.get_mut(&group), result) {
-                    for (topic, partition) in &offsets {
-                        group.offsets.remove(topic, *partition);
-                        group.pending_offsets.on_replaced(topic, *partition);
-                    }
+                    group.remove_offsets(&offsets);
                 }
                 if let Some(token) = token {
                     let error = result.map_or_else(metadata_error, |()| ErrorCode::None);

@@ -208,6 +208,14 @@ impl Group {
         &self.pending_offsets
     }
 
+    /// The tombstones of these offsets are durable.
+    pub(super) fn remove_offsets(&mut self, offsets: &[(String, i32)]) {
+        for (topic, partition) in offsets {
+            self.offsets.remove(topic, *partition);
+            self.pending_offsets.on_replaced(topic, *partition);
+        }
+    }
+
     /// Whether the group has no members, no offsets and no records in the log.
     pub(super) fn is_unused(&self) -> bool {
         let has_offsets = !self.offsets.is_empty() || !self.pending_offsets.is_empty();

@@ -23,6 +23,8 @@ pub(crate) enum Pending {
         group: GroupId,
         producer_id: Option<ProducerId>,
         offsets: Vec<(String, i32, Committed)>,
+        /// The offsets that the same append deletes.
+        removed: Positions,
         token: Token,
         reserved: Reservation,
     },

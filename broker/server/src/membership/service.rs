@@ -34,7 +34,7 @@ use varve_protocol::messages::{
 };
 use varve_protocol::messages::{
     AlterHistoryRequest, CommitRemoteLogsRequest, FetchCopiesRequest, FetchCopiesResponse,
-    ReportLogsRequest, StepDownRequest, StepDownResponse,
+    ReportLogsRequest, RestoreOffsetsRequest, StepDownRequest, StepDownResponse,
 };
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition,
@@ -210,10 +210,12 @@ impl InternalService {
             | ApiKey::StoreWindows
             | ApiKey::AppendDeadLetters
             | ApiKey::ResumeDeadLetters
+            | ApiKey::RestoreOffsets
                 if self.host.image().broker(peer.broker).is_none() =>
             {
                 Err(format!("broker {} is not registered", peer.broker))
             }
+            ApiKey::RestoreOffsets => self.on_restore_offsets(incoming),
             ApiKey::StoreWindows => {
                 super::share_requests::on_store_windows(self.parts.broker.clone(), incoming)
             }
@@ -587,6 +589,17 @@ impl InternalService {
         Ok(later(async move {
             let response = crate::undo::decide_edit(&metadata, peer.broker, request.edit).await;
             respond::<AlterHistoryRequest>(header, &response)
+        }))
+    }
+
+    fn on_restore_offsets(&self, incoming: IncomingRequest) -> Result<Handled, String> {
+        let header = incoming.header;
+        let request: RestoreOffsetsRequest = incoming.decode()?;
+        let broker = self.parts.broker.clone();
+        Ok(later(async move {
+            let broker = started(broker).await?;
+            let response = crate::undo::on_restore_offsets(&broker, request).await;
+            respond::<RestoreOffsetsRequest>(header, &response)
         }))
     }
 

@@ -1,12 +1,14 @@
 //! The work that operations in the history need while they can be undone.
 //!
 //! - `edits`: asks the controller to store or to drop operations.
+//! - `offsets`: stores the old offsets of groups, and brings them back.
 //! - `retention`: hides the records that a shortened retention removes.
 //! - `room`: gives up kept records before the disk is short of space.
 //!
 //! `varve_metadata::History` explains what is kept, and the controller decides.
 
 mod edits;
+mod offsets;
 mod retention;
 mod room;
 
@@ -17,6 +19,7 @@ use tokio::time::sleep;
 use varve_controller::ExpireOperations;
 
 pub(crate) use self::edits::{decide_edit, send_edit};
+pub(crate) use self::offsets::{on_restore_offsets, record_offsets, restore_offsets};
 pub(crate) use self::retention::partition_trim;
 pub(crate) use self::room::kept_bytes;
 use crate::broker::Broker;

@@ -9,6 +9,7 @@ mod distances;
 mod documented_limits;
 mod exactly_once;
 mod faults;
+mod group_undo;
 mod lag;
 mod late_requests;
 mod lost_rack;

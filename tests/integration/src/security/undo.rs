@@ -1,6 +1,7 @@
 //! An undo needs the rights of its operation, and gives nobody records that they could not read.
 
 use varve_client::history::OperationId;
+use varve_client::{CommittedOffset, TopicPartition};
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::PATIENCE;
 use varve_protocol::ErrorCode;
@@ -73,4 +74,25 @@ fn deleted_acls_return() {
         admin.describe_acls(&filter).await
     });
     assert_eq!(listed.unwrap(), [acl]);
+}
+
+#[test]
+fn a_reset_does_not_reveal_the_topics_of_a_group() {
+    let mut tenant = Tenant::start(&[]);
+    for offset in [7, 9] {
+        let at = |topic| (TopicPartition::new(topic, 0), CommittedOffset::new(offset));
+        let offsets = [at("open"), at("closed")];
+        tenant.administer(async |admin| admin.alter_group_offsets("open", &offsets).await).unwrap();
+    }
+    let reset = last_operation(&tenant);
+    let request = DescribeEventsRequest { count_max: 100, is_history: true, ..Default::default() };
+    let listed = format!("{:?}", tenant.ann().call(0, &request).unwrap());
+    assert!(listed.contains("open/0 9 (was 7); 1 more") && !listed.contains("closed"), "{listed}");
+    assert_eq!(undo(&tenant, reset, None), (ErrorCode::TopicAuthorizationFailed, String::new()));
+
+    tenant.allow(Operation::Read, Resource::topic("closed"));
+    assert_eq!(undo(&tenant, reset, None).0, ErrorCode::None);
+    wait_for("the audit log", PATIENCE, || {
+        tenant.read("data/audit/changes.log").contains("closed/0 9 (was 7)").then_some(())
+    });
 }

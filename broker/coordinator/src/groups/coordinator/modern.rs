@@ -263,7 +263,7 @@ impl Coordinator {
         self.recount(group_id);
     }
 
-    fn require_empty_share_group(&self, group_id: &str) -> Result<(), ErrorCode> {
+    pub(super) fn require_empty_share_group(&self, group_id: &str) -> Result<(), ErrorCode> {
         let is_empty = self.share_group(group_id)?.members().len() == 0;
         if is_empty { Ok(()) } else { Err(ErrorCode::NonEmptyGroup) }
     }

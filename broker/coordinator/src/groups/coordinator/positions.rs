@@ -169,7 +169,7 @@ impl Coordinator {
     }
 
     /// Deletes committed and pending offsets.
-    fn forget_offsets(
+    pub(super) fn forget_offsets(
         &mut self,
         now: Now,
         group: &GroupId,
@@ -275,5 +275,15 @@ pub(super) fn commit_append(
         commit_record(&group_id, topic, *partition, committed)
     });
     let records = records.collect();
-    (Pending::Commit { group: group_id.into(), producer_id, offsets, token, reserved }, records)
+    (
+        Pending::Commit {
+            group: group_id.into(),
+            producer_id,
+            offsets,
+            removed: Vec::new(),
+            token,
+            reserved,
+        },
+        records,
+    )
 }

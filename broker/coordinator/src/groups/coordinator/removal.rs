@@ -7,7 +7,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::Now;
 
 use super::super::classic::membership::LeavingMember;
-use super::super::effect::{Effect, Response};
+use super::super::effect::Response;
 use super::super::group::Group;
 use super::super::ids::GroupId;
 use super::super::modern::group::ModernGroup;
@@ -20,19 +20,17 @@ use crate::state_machine::Token;
 impl Coordinator {
     /// DeleteGroups, for one group.
     pub fn on_delete_group(&mut self, now: Now, group_id: &str, token: Token) {
-        let rejection = self.require_active().err().or_else(|| {
-            match self.groups.get(group_id).map(Group::state) {
-                None | Some(StateName::Dead) => Some(ErrorCode::GroupIdNotFound),
-                Some(StateName::Empty) => None,
-                Some(_) => Some(ErrorCode::NonEmptyGroup),
-            }
-        });
-        match rejection {
-            Some(error) => {
-                let response = Response::Delete(error);
-                self.out.effects.push_back(Effect::Response { token, response });
-            }
-            None => self.remove_group(now, &group_id.into(), Some(token)),
+        match self.validate_delete_group(group_id) {
+            Ok(()) => self.remove_group(now, &group_id.into(), Some(token)),
+            Err(error) => self.out.respond(token, Response::Delete(error)),
+        }
+    }
+
+    pub(super) fn validate_delete_group(&self, group_id: &str) -> Result<(), ErrorCode> {
+        match self.group(group_id)?.map(Group::state) {
+            None | Some(StateName::Dead) => Err(ErrorCode::GroupIdNotFound),
+            Some(StateName::Empty) => Ok(()),
+            Some(_) => Err(ErrorCode::NonEmptyGroup),
         }
     }
 
@@ -55,13 +53,13 @@ impl Coordinator {
         }
     }
 
-    fn remove_dead_members(
-        &mut self,
+    pub(super) fn idle_group(
+        &self,
         now: Now,
         group_id: &str,
         owner: &Owner,
         idle_ms: i64,
-    ) -> Result<(), ErrorCode> {
+    ) -> Result<&Group, ErrorCode> {
         let group = self.group(group_id)?.filter(|group| !group.is_dead && group.owner() == owner);
         let group = group.ok_or(ErrorCode::GroupIdNotFound)?;
         let is_committing = self.out.appends.values().any(
@@ -70,6 +68,17 @@ impl Coordinator {
         if is_committing || !group.is_idle(now, idle_ms) {
             return Err(ErrorCode::NonEmptyGroup);
         }
+        Ok(group)
+    }
+
+    fn remove_dead_members(
+        &mut self,
+        now: Now,
+        group_id: &str,
+        owner: &Owner,
+        idle_ms: i64,
+    ) -> Result<(), ErrorCode> {
+        let group = self.idle_group(now, group_id, owner, idle_ms)?;
         let members = group.silences_ms(now.monotonic).into_iter();
         let leaving: Vec<_> = members
             .map(|(member_id, _)| LeavingMember {

@@ -9,7 +9,7 @@
 //! offsets topic, the coordinator moves offsets to the name that their topic has now. Nothing else
 //! depends on these moves.
 
-use varve_metadata::MetadataImage;
+use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{Now, TopicId};
@@ -91,7 +91,13 @@ impl Coordinator {
     fn may_move(&self, Move { group, topic_id, from, to }: &Move) -> bool {
         let known = &self.groups[group];
         let is_affected = |key: &str| key == from || key == to;
-        let is_removed = |pending: &Pending| matches!(pending, Pending::RemoveOffsets { group: other, .. } if other == group);
+        let is_removed = |pending: &Pending| match pending {
+            Pending::RemoveOffsets { group: other, offsets: removed, .. }
+            | Pending::Commit { group: other, removed, .. } => {
+                other == group && removed.iter().any(|(key, _)| is_affected(key))
+            }
+            _ => false,
+        };
         !known.is_dead
             && known.offsets.id_at(to).is_none()
             && !known.pending_offsets.topics().any(|(key, _)| is_affected(key))
@@ -147,14 +153,19 @@ struct Move {
 fn misplaced_topics(group: &Group, image: &MetadataImage) -> impl Iterator<Item = Move> {
     group.offsets.topics().filter_map(move |(key, committed)| {
         let topic = committed.stored_topic(key, image)?;
-        let to = match topic.deleted_by {
-            None if *topic.name == *key => return None,
-            None => topic.name.to_string(),
-            Some(_) => unique_key(topic.id),
-        };
-        let from = key.to_owned();
-        (from != to).then(|| Move { group: group.id.clone(), topic_id: topic.id, from, to })
+        let to = own_key(topic);
+        (key != to).then(|| Move {
+            group: group.id.clone(),
+            topic_id: topic.id,
+            from: key.to_owned(),
+            to,
+        })
     })
+}
+
+/// The key that the offsets of a topic should have.
+pub(super) fn own_key(topic: &TopicImage) -> String {
+    if topic.deleted_by.is_some() { unique_key(topic.id) } else { topic.name.to_string() }
 }
 
 /// No topic can have this name.

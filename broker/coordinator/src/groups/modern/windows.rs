@@ -23,6 +23,10 @@ impl ModernGroup {
         self.windows.iter().map(|(partition, stored)| (*partition, &stored.window))
     }
 
+    pub(crate) fn start_of(&self, partition: TopicIdPartition) -> Option<i64> {
+        self.windows.get(&partition).map(|stored| stored.window.start_offset())
+    }
+
     /// The topics that the group has read. Their partitions without a window start at the first record.
     pub fn read_topics(&self) -> impl Iterator<Item = &str> {
         self.read_topics.keys().map(String::as_str)

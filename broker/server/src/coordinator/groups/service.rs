@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use varve_budget::Owner;
 use varve_config::BrokerConfig;
-use varve_coordinator::TransactionMarker;
 use varve_coordinator::groups::{
     Commit, Coordinator, Disconnect, Group, GroupSettings, HeartbeatResponse, Join, JoinResponse,
     MemberHeartbeat, Response, Sync, SyncResponse, TEXT_BYTES_MAX, TransactionalCommit,
 };
+use varve_coordinator::{StateMachine, TransactionMarker};
 use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::history::OffsetChanges;
 use varve_protocol::messages::store_windows::{StoredWindow, WindowUpdate};
 use varve_protocol::vocabulary::{
     BrokerId, LeaderEpoch, Now, PartitionIndex, TopicId, TopicIdPartition,
@@ -341,6 +342,34 @@ impl GroupCoordinator {
             core.on_delete_offsets(now, group_id, partitions, token);
         });
         into_result(error_of(asked.await?))
+    }
+
+    /// Brings back the offsets from before an operation. They are durable on return.
+    ///
+    /// # Errors
+    /// Those of [`Coordinator::plan_restore`] and of a commit.
+    pub(crate) async fn restore(
+        &self,
+        owner: &Owner,
+        changes: &OffsetChanges,
+    ) -> Result<(), ErrorCode> {
+        let asked = self.runtime.ask(&changes.group, |core, now, token| {
+            core.on_restore(now, owner, changes, token);
+        });
+        into_result(error_of(asked.await?))
+    }
+
+    /// Like [`Self::step`], for a coordinator that has the newest metadata.
+    pub(crate) async fn plan<T>(
+        &self,
+        group_id: &str,
+        plan: impl FnOnce(&Coordinator, Now) -> Result<T, ErrorCode>,
+    ) -> Result<T, ErrorCode> {
+        let planned = self.step(group_id, |core, now| {
+            core.on_metadata(&self.runtime.metadata().committed());
+            plan(core, now)
+        });
+        planned.await?
     }
 
     /// TxnOffsetCommit: stores offsets that become visible when the transaction commits. They are

@@ -13,6 +13,7 @@ use varve_protocol::messages::delete_unused::{
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::undo::record_offsets;
 
 /// Deletions that wait for their appends at the same time.
 const DELETIONS_MAX: usize = 64;
@@ -36,7 +37,7 @@ impl Handler for DeleteUnusedRequest {
             return failed(ErrorCode::InvalidRequest, Some(message));
         }
         let results = if self.deletes {
-            context.remotely(delete_all(broker, &self, &owner)).await
+            context.remotely(delete_all(broker, context, &self, &owner)).await
         } else {
             match list(broker, context, &self, &owner) {
                 Ok(results) => results,
@@ -80,13 +81,14 @@ fn list(
 
 async fn delete_all(
     broker: &Broker,
+    context: &RequestContext,
     request: &DeleteUnusedRequest,
     owner: &Owner,
 ) -> Vec<UnusedResult> {
     let mut results = Vec::with_capacity(request.names.len());
     for names in request.names.chunks(DELETIONS_MAX) {
         let deletions: Vec<_> =
-            names.iter().map(|name| delete(broker, request, owner, name)).collect();
+            names.iter().map(|name| delete(broker, context, request, owner, name)).collect();
         results.extend(join_all(deletions).await);
     }
     results
@@ -94,6 +96,7 @@ async fn delete_all(
 
 async fn delete(
     broker: &Broker,
+    context: &RequestContext,
     request: &DeleteUnusedRequest,
     owner: &Owner,
     name: &str,
@@ -101,7 +104,13 @@ async fn delete(
     let result = if request.is_transactional {
         broker.transactions.delete_idle(name, owner, request.idle_ms).await
     } else {
-        broker.groups.delete_idle(name, owner, request.idle_ms).await
+        let recorded = record_offsets(broker, context, name, |core, now| {
+            core.plan_delete_idle_group(now, name, owner, request.idle_ms)
+        });
+        match recorded.await {
+            Ok(()) => broker.groups.delete_idle(name, owner, request.idle_ms).await,
+            rejected => rejected,
+        }
     };
     let error_code = result.err().unwrap_or(ErrorCode::None).code();
     UnusedResult { name: name.to_owned(), error_code, error_message: None }

@@ -7,7 +7,7 @@ use varve_metadata::MetadataImage;
 use varve_metadata::events::{Event, EventKind};
 use varve_protocol::acl::Operation::{Describe, DescribeConfigs};
 use varve_protocol::acl::Resource;
-use varve_protocol::history::{Action, AdminOperation, OperationState};
+use varve_protocol::history::{Action, AdminOperation, OperationState, TopicOffsetChanges};
 use varve_protocol::messages::describe_events::{DescribedEvent, DescribedOperation, Subject};
 use varve_protocol::messages::{DescribeEventsRequest, DescribeEventsResponse};
 
@@ -37,9 +37,13 @@ impl Handler for DescribeEventsRequest {
         let count_max = usize::try_from(self.count_max).unwrap_or(0).min(EVENTS_MAX);
         // The image has the operations, also those from before the last snapshot.
         let mut events = broker.metadata.events().latest(count_max, |event| {
-            event.operation.is_none_or(|id| image.history().get(id).is_none()) && is_wanted(event)
+            // Without its operation, the topics in the text of this event cannot be checked.
+            let is_unlisted =
+                |id| event.kind != EventKind::Group && image.history().get(id).is_none();
+            event.operation.is_none_or(is_unlisted) && is_wanted(event)
         });
-        let operations = listed_operations(&image, self.is_history).map(Event::of_operation);
+        let operations = listed_operations(&image, self.is_history)
+            .map(|operation| shown_event(&context.gate, operation));
         let mut operations: Vec<_> = operations.filter(is_wanted).take(count_max).collect();
         operations.reverse();
         events.splice(0..0, operations);
@@ -68,6 +72,21 @@ pub(super) fn is_shown(gate: &Gate, event: &Event) -> bool {
                     || event.kind != EventKind::Config
                     || gate.shows(DescribeConfigs, resource))
         }
+    }
+}
+
+/// The event of an operation, without the offsets of topics that the user may not describe.
+fn shown_event(gate: &Gate, operation: &AdminOperation) -> Event {
+    let is_shown = |topic: &TopicOffsetChanges| gate.shows(Describe, Resource::topic(&topic.name));
+    match &operation.action {
+        Action::ChangeOffsets { changes } if !changes.topics.iter().all(is_shown) => {
+            let mut shown = changes.clone();
+            shown.topics.retain(is_shown);
+            shown.unlisted += (changes.partitions().count() - shown.partitions().count()) as u64;
+            let action = Action::ChangeOffsets { changes: shown };
+            Event::of_operation(&AdminOperation { action, ..operation.clone() })
+        }
+        _ => Event::of_operation(operation),
     }
 }
 

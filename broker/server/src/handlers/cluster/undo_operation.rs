@@ -6,11 +6,13 @@ use varve_controller::{UndoError, UndoOperation};
 use varve_metadata::MetadataImage;
 use varve_metadata::events::Event;
 use varve_protocol::acl::Operation::{
-    Alter, AlterConfigs, Create, Delete, DescribeConfigs, Read, Write,
+    Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, Read, Write,
 };
 use varve_protocol::acl::Resource;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::history::{Action, AdminOperation, OperationId, SettingsTarget};
+use varve_protocol::history::{
+    Action, AdminOperation, OffsetChanges, OffsetsCause, OperationId, SettingsTarget,
+};
 use varve_protocol::messages::{UndoOperationRequest, UndoOperationResponse};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::TopicId;
@@ -19,6 +21,7 @@ use super::describe_events::is_shown;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::security::{Denial, Gate};
+use crate::undo::restore_offsets;
 
 impl Handler for UndoOperationRequest {
     const HANDLED_BY: HandledBy = HandledBy::ControllerFrom(ClusterVersion::UNDO);
@@ -50,8 +53,17 @@ async fn undo(
     check_rights(&context.gate, &image, operation, &request)?;
     let UndoOperationRequest { id, topic_name, replaces_topic, validate_only } = request;
     let change = UndoOperation { id, topic_name, replaces_topic, validate_only };
-    let undone = context.metadata(broker).submit(change).await;
-    undone.map_err(UndoError::Change).flatten().map_err(rejected)
+    let submit = |change: UndoOperation| async move {
+        let undone = context.metadata(broker).submit(change).await;
+        undone.map_err(UndoError::Change).flatten().map_err(rejected)
+    };
+    if let Action::ChangeOffsets { changes } = &operation.action {
+        let was_undone = submit(UndoOperation { validate_only: true, ..change.clone() }).await?;
+        if !was_undone {
+            restore_offsets(broker, context, id, changes, validate_only).await?;
+        }
+    }
+    submit(change).await
 }
 
 /// A user learns nothing about an operation that its history does not list.
@@ -99,6 +111,7 @@ pub(crate) fn check_operation_rights(
         Action::ChangeSettings { .. } | Action::ChangeQuotas { .. } => {
             gate.check(AlterConfigs, Resource::CLUSTER)
         }
+        Action::ChangeOffsets { changes } => check_offset_rights(gate, image, changes),
         Action::ChangeAcls { .. } | Action::Other => {
             gate.check(Alter, Resource::CLUSTER)?;
             // Like CreateAcls, this is enforced even while denials are only reported.
@@ -106,6 +119,27 @@ pub(crate) fn check_operation_rights(
             is_allowed.then_some(()).ok_or(ErrorCode::ClusterAuthorizationFailed.into())
         }
     }
+}
+
+fn check_offset_rights(
+    gate: &Gate,
+    image: &MetadataImage,
+    changes: &OffsetChanges,
+) -> Result<(), Denial> {
+    let group = Resource::group(&changes.group);
+    match changes.cause {
+        OffsetsCause::GroupDeletion => return gate.check(Delete, group),
+        OffsetsCause::Deletion => gate.check(Delete, group)?,
+        _ => gate.check(Read, group)?,
+    }
+    for topic in changes.topics.iter().filter_map(|topic| image.stored_topic(topic.id)) {
+        let topic = Resource::topic(&topic.name);
+        // The message has the name of the topic, which the request has not.
+        gate.check(Read, topic).map_err(|denial| {
+            if gate.shows(Describe, topic) { denial } else { denial.code.into() }
+        })?;
+    }
+    Ok(())
 }
 
 /// Beyond the rights of the operation, an undo must give nobody records that they could not read.

@@ -9,6 +9,7 @@ use varve_protocol::messages::delete_groups::{
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::undo::record_offsets;
 
 impl Handler for DeleteGroupsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
@@ -16,7 +17,14 @@ impl Handler for DeleteGroupsRequest {
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let mut results = Vec::with_capacity(self.groups_names.len());
         for group_id in self.groups_names {
-            let error = match context.remotely(broker.groups.delete_group(&group_id)).await {
+            let deleting = async {
+                record_offsets(broker, context, &group_id, |core, _| {
+                    core.plan_delete_group(&group_id)
+                })
+                .await?;
+                broker.groups.delete_group(&group_id).await
+            };
+            let error = match context.remotely(deleting).await {
                 Ok(error) => error,
                 Err(error) if super::no_group_exists(broker, error) => ErrorCode::GroupIdNotFound,
                 Err(error) => error,

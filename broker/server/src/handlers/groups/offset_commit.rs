@@ -6,13 +6,14 @@ use varve_coordinator::groups::{Commit, CommitOffset};
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
+    ADMIN_GENERATION, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
 use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicId};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::undo::record_offsets;
 
 /// The first version with a separate error code for groups that do not exist.
 const NOT_FOUND_VERSION_MIN: i16 = 9;
@@ -129,5 +130,16 @@ async fn commit(
         retention_ms: (request.retention_time_ms >= 0).then_some(request.retention_time_ms),
         knows_member_epochs: context.api_version >= NOT_FOUND_VERSION_MIN,
     };
+    if commit.generation < 0 {
+        // The IDs of Java's admin clients are `adminclient-N` by default.
+        let is_admin =
+            commit.generation == ADMIN_GENERATION || context.client_id.contains("adminclient");
+        let recorded = record_offsets(broker, context, &commit.group_id, |core, _| {
+            core.plan_commit(&commit, is_admin)
+        });
+        if let Err(error) = recorded.await {
+            return error;
+        }
+    }
     broker.groups.commit(commit).await.err().unwrap_or(ErrorCode::None)
 }

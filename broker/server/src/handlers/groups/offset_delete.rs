@@ -10,12 +10,13 @@ use varve_protocol::messages::offset_delete::{
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::undo::record_offsets;
 
 impl Handler for OffsetDeleteRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let deleted = broker.with_lease(delete(broker, &self.group_id, self.topics));
+        let deleted = broker.with_lease(delete(broker, context, &self.group_id, self.topics));
         match context.remotely(deleted).await {
             Ok(topics) => OffsetDeleteResponse { topics, ..Default::default() },
             Err(error) => OffsetDeleteResponse { error_code: error.code(), ..Default::default() },
@@ -25,6 +26,7 @@ impl Handler for OffsetDeleteRequest {
 
 async fn delete(
     broker: &Arc<Broker>,
+    context: &RequestContext,
     group_id: &str,
     topics: Vec<OffsetDeleteRequestTopic>,
 ) -> Result<Vec<OffsetDeleteResponseTopic>, ErrorCode> {
@@ -65,6 +67,10 @@ async fn delete(
     // Otherwise each repetition of a partition would become a record.
     to_delete.sort_unstable();
     to_delete.dedup();
+    record_offsets(broker, context, group_id, |core, _| {
+        core.plan_delete_offsets(group_id, &to_delete)
+    })
+    .await?;
     broker.groups.delete_offsets(group_id, to_delete).await?;
     Ok(results)
 }

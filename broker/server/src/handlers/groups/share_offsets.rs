@@ -24,6 +24,7 @@ use varve_protocol::vocabulary::{PartitionIndex, TopicId, TopicIdPartition};
 use crate::broker::Broker;
 use crate::handlers::repeats::retain_first;
 use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::undo::record_offsets;
 
 impl Handler for DescribeShareGroupOffsetsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
@@ -166,6 +167,10 @@ impl Handler for AlterShareGroupOffsetsRequest {
         starts.sort_by_key(|(partition, _)| *partition);
         let resetting = async {
             broker.groups.ensure().await?;
+            record_offsets(broker, context, &self.group_id, |core, _| {
+                core.plan_reset_windows(&self.group_id, &starts)
+            })
+            .await?;
             broker.groups.reset_windows(&context.gate.caller.owner(), &self.group_id, &starts).await
         };
         match context.remotely(resetting).await {
@@ -203,7 +208,14 @@ impl Handler for DeleteShareGroupOffsetsRequest {
             .map(|response| response.topic_id)
             .collect();
         topics.sort_unstable();
-        match context.remotely(broker.groups.delete_windows(&self.group_id, &topics)).await {
+        let deleting = async {
+            record_offsets(broker, context, &self.group_id, |core, _| {
+                core.plan_delete_windows(&self.group_id, &topics)
+            })
+            .await?;
+            broker.groups.delete_windows(&self.group_id, &topics).await
+        };
+        match context.remotely(deleting).await {
             Ok(()) => DeleteShareGroupOffsetsResponse { responses, ..Default::default() },
             Err(error) => {
                 let error = super::or_not_found(broker, error);

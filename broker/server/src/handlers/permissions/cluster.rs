@@ -106,7 +106,7 @@ config_requests! {
 }
 
 impl Permissions for UndoOperationRequest {
-    const NEEDS: &'static str = "Those of the operation: Delete Topic, AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster or Alter Cluster. The history must list it: Describe Topic, Describe Group, Describe Cluster, DescribeConfigs Topic, DescribeConfigs Group or DescribeConfigs Cluster, as for DescribeEvents. For another name: Read Topic on the old one, and Write Topic and Create Topic (or Create Cluster) on the new one. If users may have gained the right to read the records since: Alter Cluster";
+    const NEEDS: &'static str = "Those of the operation: Delete Topic, AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster or Alter Cluster; for offsets, Read Group or Delete Group, and Read Topic. The history must list it: Describe Topic, Describe Group, Describe Cluster, DescribeConfigs Topic, DescribeConfigs Group or DescribeConfigs Cluster, as for DescribeEvents. For another name: Read Topic on the old one, and Write Topic and Create Topic (or Create Cluster) on the new one. If users may have gained the right to read the records since: Alter Cluster";
 
     /// The handler finds the operation, and then checks.
     fn authorize(&mut self, _: &RequestContext) -> Verdict<Self::Response> {
