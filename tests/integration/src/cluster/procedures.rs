@@ -13,7 +13,7 @@ use varve_harness::process::{BrokerProcess, binary};
 use super::{order, order_json, start, varve};
 
 /// Each section, and a file below `tests` that follows it.
-const SECTIONS: [(&str, &str); 22] = [
+const SECTIONS: [(&str, &str); 23] = [
     ("Start a cluster", "integration/src/cluster/peer_transports.rs"),
     ("Change the configuration", "integration/src/cluster/procedures.rs"),
     ("Protect a topic", "integration/src/protection.rs"),
