@@ -14,6 +14,7 @@ use varve_metadata::{MetadataImage, TopicImage, stored_size};
 use varve_protocol::history::{Action, AdminOperation, DropReason, OperationId, OperationState};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{TimestampMs, TopicId};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::change::{Change, ChangeError};
 use crate::planning::Planning;
@@ -75,6 +76,9 @@ impl Planning<'_> {
         self.end_operation(&operation, OperationState::Dropped { reason: reason.clone() });
         if let Action::DeleteTopic { id, .. } = operation.action {
             return self.remove_topic(id, reason);
+        }
+        if sabotage::is_on(Sabotage::ShowDroppedRecords) {
+            return;
         }
         let mut covered = BTreeSet::new();
         for (name, trim) in trims {
@@ -204,6 +208,8 @@ fn expired<'a>(
     let layers = image.config_layers(None, fixed);
     image.history().iter().filter(move |operation| {
         let age_ms = now.0.saturating_sub(operation.last_time.0).max(0);
+        let age_ms =
+            age_ms.saturating_mul(1 + i64::from(sabotage::is_on(Sabotage::ExpireOperationsEarly)));
         match operation.is_kept() {
             true => age_ms >= image.undo_retention_ms(&operation.action, &layers),
             false => age_ms >= LISTED_MS,
@@ -289,7 +295,11 @@ impl DiskRoom {
         }
         let mut order: Vec<_> = kept_bytes.iter().filter(|(_, bytes)| **bytes > 0).collect();
         order.sort_by_cached_key(|(id, _)| {
-            !image.history().get(**id).is_some_and(|operation| is_expendable(image, operation))
+            sabotage::is_on(Sabotage::DropOldestFirst)
+                || !image
+                    .history()
+                    .get(**id)
+                    .is_some_and(|operation| is_expendable(image, operation))
         });
         let mut drops = Vec::new();
         for (id, bytes) in order {

@@ -255,7 +255,7 @@ impl<'a> PartitionReader<'a> {
     /// To a client, hidden records look like deleted ones.
     fn check_visible(self, offset: Offset) -> Result<(), ReadFailure> {
         let log_start = self.handle.hidden_end();
-        if offset >= log_start {
+        if offset >= log_start || sabotage::is_on(Sabotage::ServeHiddenRecords) {
             return Ok(());
         }
         Err(ReadError::OutOfRange { offset, log_start, log_end: self.handle.log_end() }.into())

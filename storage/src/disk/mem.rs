@@ -86,6 +86,12 @@ impl SimDisk {
         self.state.lock().faults.capacity = bytes;
     }
 
+    /// Whether the total size of all files has a limit.
+    #[must_use]
+    pub fn has_capacity(&self) -> bool {
+        self.state.lock().faults.capacity.is_some()
+    }
+
     /// Limits the number of files that the process may have open. `None` removes the limit.
     pub fn set_open_files_max(&self, files: Option<usize>) {
         self.state.lock().faults.open_files_max = files;

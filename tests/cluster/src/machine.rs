@@ -161,6 +161,9 @@ impl Machine {
         if task == "main" {
             process.broker = simulation.broker(self.index);
         }
+        if self.disk.has_capacity() {
+            invariants.history.on_limited_disk(self.id);
+        }
         if !CHECKED_TASKS.contains(&task) || !process.has_metadata() {
             return Ok(false);
         }

@@ -318,9 +318,15 @@ impl Replica {
 }
 
 impl ReplicaView {
-    /// The first offset in any tier.
+    /// The first offset that clients can read.
     #[must_use]
     pub fn first_offset(&self) -> i64 {
+        self.first_stored().max(self.role.hidden_end.0)
+    }
+
+    /// The first offset in any tier, even if it is hidden.
+    #[must_use]
+    pub fn first_stored(&self) -> i64 {
         let remote = self.role.pointer.served();
         remote.first_offset(self.log.0).0
     }

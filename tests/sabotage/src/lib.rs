@@ -237,6 +237,32 @@ pub enum Sabotage {
     /// A repeated marker ends the producer's next transaction.
     IgnoreMarkerNumbers,
 
+    // Operations that can be undone.
+    /// A broker deletes the logs of a deleted topic before its deletion is dropped.
+    DestroyDeletedTopics,
+    /// A broker does not put a missing log in doubt if its topic is deleted.
+    TrustDeletedTopics,
+    /// A leader destroys the records of a trim that the history keeps.
+    DestroyTrimmedRecords,
+    /// Consumers can read hidden records.
+    ServeHiddenRecords,
+    /// The logs apply a shorter retention at once.
+    ForgetFormerRetention,
+    /// Operations expire after half of `undo.retention.ms`.
+    ExpireOperationsEarly,
+    /// The drop of an operation does not move the start of the logs.
+    ShowDroppedRecords,
+    /// An undo leaves the settings as they are.
+    KeepSettingsAfterUndo,
+    /// An undo that is repeated fails.
+    RejectRepeatedUndo,
+    /// Deleted topics get no transaction markers.
+    SkipMarkersOfDeletedTopics,
+    /// A broker keeps records for an undo although its disk fills up.
+    KeepUntilFull,
+    /// The oldest operation makes room, even if there are routine trims.
+    DropOldestFirst,
+
     // Budgets of owners.
     /// A dropped charge stays in its budget.
     KeepCharges,

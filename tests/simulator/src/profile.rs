@@ -7,6 +7,10 @@ use varve_test::simulation::Random;
 /// Seeds that differ by a multiple of this have the same profile, but other events.
 pub(crate) const PROFILE_PERIOD: u64 = 3_000_000_000;
 
+/// The default of `undo.retention.ms`, and a value that passes within a run.
+const UNDO_DEFAULT_MS: u64 = 86_400_000;
+const UNDO_SHORT_MS: u64 = 3_000;
+
 /// Restricts a run to one feature, so that its bugs are quick to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Scenario {
@@ -111,6 +115,10 @@ pub struct Profile {
     pub changes_addresses: bool,
     /// Whether all disks are filled at the end, and space is then freed.
     pub fills_disks: bool,
+    /// Whether records that are kept for an undo outgrow the disks at the end.
+    pub fills_disks_with_kept: bool,
+    /// The cluster's setting `undo.retention.ms`.
+    pub undo_retention_ms: u64,
     /// Whether there are transactional producers.
     pub transactions: bool,
     /// Whether the network often delays the retries of the client crate's producer.
@@ -318,6 +326,7 @@ impl Profile {
             caches: false,
             floods: false,
             fills_disks: false,
+            fills_disks_with_kept: false,
             upgrades: false,
             balances: false,
             ..self.clone()
@@ -389,6 +398,8 @@ impl Profile {
             resizes: pick(&[0, 1]) == 1,
             changes_addresses: pick(&[0, 0, 1]) == 1,
             fills_disks: pick(&[0, 0, 0, 0, 1]) == 1,
+            fills_disks_with_kept: false,
+            undo_retention_ms: UNDO_DEFAULT_MS,
             transactions: false,
             delays_retries: false,
             upgrades: false,
@@ -451,6 +462,8 @@ impl Profile {
         profile.keeps_page_cache = copy.one_in(4);
         profile.disturbs_lookups = copy.one_in(5);
         profile.changes_session_timeout = copy.one_in(10);
+        profile.undo_retention_ms = [0, UNDO_SHORT_MS, UNDO_DEFAULT_MS][copy.index(3)];
+        profile.fills_disks_with_kept = copy.one_in(12);
         profile
     }
 
@@ -459,6 +472,24 @@ impl Profile {
     #[must_use]
     pub fn loses_records(&self) -> bool {
         self.deletes || self.retains
+    }
+
+    /// Whether deletions and a shorter retention destroy records at once.
+    #[must_use]
+    pub fn keeps_nothing(&self) -> bool {
+        self.undo_retention_ms == 0
+    }
+
+    /// Whether DeleteRecords hides records, and its operations expire within the run.
+    #[must_use]
+    pub fn expires_trims(&self) -> bool {
+        self.deletes && self.undo_retention_ms == UNDO_SHORT_MS
+    }
+
+    /// The value of `undo.retention.ms` that the administrator sets, unless it is the default.
+    #[must_use]
+    pub fn undo_setting(&self) -> Option<String> {
+        (self.undo_retention_ms != UNDO_DEFAULT_MS).then(|| self.undo_retention_ms.to_string())
     }
 
     /// Whether the controller changes voters within seconds. The excuses for lost metadata count the

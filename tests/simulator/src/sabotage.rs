@@ -95,7 +95,7 @@ impl Bug {
         code("dedup window of one", Sabotage::DedupWindowOfOne, 50),
         code("no dedup", Sabotage::NoDedup, 50),
         code("confirm DeleteRecords without the followers", Sabotage::DeleteAlone, 100)
-            .only_if(|run| run.deletes),
+            .only_if(|run| run.deletes && run.keeps_nothing()),
         // A batch must expire, and a later one must arrive late on a connection that was closed.
         code("renumber batches that may be written", Sabotage::RenumberWhatMayBeWritten, 600)
             .only_if(|run| {
@@ -119,13 +119,14 @@ impl Bug {
         code("trust the write-back", Sabotage::TrustWriteBack, 100),
         code("overwrite the start of a sector", Sabotage::OverwriteSectorStart, 50),
         code("forget the log start", Sabotage::ForgetLogStart, 2_000)
-            .only_if(Profile::loses_records),
+            .only_if(|run| run.retains && run.keeps_nothing()),
         code("drop the latest record", Sabotage::DropLatestRecord, 50).only_if(|run| run.compacts),
         code("remove tombstones alone", Sabotage::RemoveTombstonesAlone, 500)
             .only_if(|run| run.compacts && has_long_faults(run)),
-        code("retention on followers", Sabotage::RetainOnFollowers, 50).only_if(|run| run.retains),
+        code("retention on followers", Sabotage::RetainOnFollowers, 50)
+            .only_if(|run| run.retains && run.keeps_nothing()),
         code("trust the own clock", Sabotage::TrustOwnClock, 1_000)
-            .only_if(|run| run.retains && run.has(Fault::ClockJump)),
+            .only_if(|run| run.retains && run.keeps_nothing() && run.has(Fault::ClockJump)),
         code("no lease", Sabotage::NoLease, 200),
         code("any first sequence", Sabotage::AnyFirstSequence, 500)
             .only_if(|run| run.in_flight_max > 1 && !run.loses_records()),
@@ -199,7 +200,7 @@ impl Bug {
         in_tiering("trust downloaded blocks", Sabotage::TrustBlocks, 50),
         in_tiering("search only the local log", Sabotage::SearchOnlyLocally, 50),
         code("clean up without a lease", Sabotage::CleanUpWithoutLease, 100)
-            .only_if(Profile::isolates_before_expiry),
+            .only_if(|run| run.isolates_before_expiry() && run.keeps_nothing()),
         code("make timestamps with a wrong clock", Sabotage::StampWithOwnClock, 200)
             .only_if(|run| run.groups > 0 && run.has(Fault::ClockJump)),
         code("hand over early", Sabotage::HandOverEarly, 1_000)
@@ -243,6 +244,18 @@ impl Bug {
             .only_if(Profile::tests_one_disk),
         code("delete instead of setting aside", Sabotage::SkipSetAside, 1_000)
             .only_if(Profile::may_outvote_last_copy),
+        code("serve hidden records", Sabotage::ServeHiddenRecords, 50)
+            .only_if(|run| run.deletes && !run.keeps_nothing()),
+        code("destroy trimmed records", Sabotage::DestroyTrimmedRecords, 50)
+            .only_if(|run| run.deletes && !run.keeps_nothing() && !run.has_damage()),
+        code("expire operations early", Sabotage::ExpireOperationsEarly, 50)
+            .only_if(Profile::expires_trims),
+        code("show dropped records", Sabotage::ShowDroppedRecords, 50)
+            .only_if(Profile::expires_trims),
+        code("keep records until the disk is full", Sabotage::KeepUntilFull, 50)
+            .only_if(|run| run.fills_disks_with_kept),
+        code("drop deleted topics for routine trims", Sabotage::DropOldestFirst, 50)
+            .only_if(|run| run.fills_disks_with_kept),
     ];
 
     const fn only_if(self, is_relevant: fn(&Profile) -> bool) -> Self {

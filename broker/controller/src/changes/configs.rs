@@ -4,6 +4,7 @@ use varve_metadata::MetadataImage;
 use varve_metadata::record::{ConfigTarget, FormerRetentionRecord, MetadataRecord};
 use varve_metadata::topic_config::UNDO_RETENTION;
 use varve_protocol::history::{Action, SettingChange, SettingsTarget};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::change::{Change, ChangeError, check_item_count};
 use crate::plan::{
@@ -55,6 +56,7 @@ fn apply_operation(
     };
     let operation = planning.record(action.clone());
     planning.apply(records.to_vec());
+    let operation = operation.filter(|_| !sabotage::is_on(Sabotage::ForgetFormerRetention));
     let Some(operation) = operation else { return };
     let broker = if let ConfigResource::Broker(id) = resource { Some(*id) } else { None };
     let old_layers = before.config_layers(broker, planning.fixed());

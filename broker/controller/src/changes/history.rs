@@ -150,7 +150,7 @@ fn trim(
     let has_trimmed = |operation: &AdminOperation, wanted: &PartitionTrim| {
         trim_of(topic, wanted, operation.id).is_some()
     };
-    let is_routine = earlier.last().is_some_and(|last| last.is_routine)
+    let is_routine = continues_routine(planning, &action, retention_ms)
         || partitions.iter().any(|wanted| {
             let trims = earlier.iter().filter(|operation| has_trimmed(operation, wanted));
             trims.count() >= DISTINCT_TRIMS_MAX
@@ -177,6 +177,16 @@ fn trim(
     hide(planning, topic, &partitions, id);
     planning.limit_operations_of(topic.id);
     Ok(())
+}
+
+/// Whether the user's last trim of this topic was routine. A drop for disk space does not end the series,
+/// or its next trims would outlast a deleted topic.
+fn continues_routine(planning: &Planning<'_>, action: &Action, retention_ms: i64) -> bool {
+    let mut all = planning.image.history().iter().rev();
+    let last = all.find(|operation| operation.routine() == (&*planning.actor.principal, action));
+    last.is_some_and(|last| {
+        last.is_routine && planning.now.0.saturating_sub(last.last_time.0) < retention_ms
+    })
 }
 
 /// Moves the start of the logs at once.

@@ -15,6 +15,7 @@ use varve_protocol::history::{
     QuotaChange, SettingChange, SettingsTarget,
 };
 use varve_protocol::vocabulary::TopicId;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::configs::AlterConfigs;
 use super::security::{AlterQuotas, CreateAcls, SecurityError, delete_acls};
@@ -69,6 +70,10 @@ pub enum UndoError {
     Conflict(OperationId),
     #[error("{0} has changed since; set it directly instead")]
     Changed(String),
+    #[error(
+        "another setting now removes the same records; give the topic its former retention first"
+    )]
+    ShorterRetention,
     #[error("its topic no longer exists")]
     TopicGone,
     #[error(transparent)]
@@ -93,6 +98,7 @@ impl UndoError {
             | Self::RestoredAs(_)
             | Self::Conflict(_)
             | Self::Changed(_)
+            | Self::ShorterRetention
             | Self::TopicGone => ErrorCode::PolicyViolation,
             Self::Topic(error) => error.code(),
             Self::Config(error) => error.code(),
@@ -126,6 +132,9 @@ impl UndoOperation {
         }
         match &operation.state {
             OperationState::Kept => {}
+            OperationState::Undone if sabotage::is_on(Sabotage::RejectRepeatedUndo) => {
+                return Err(UndoError::Unknown);
+            }
             OperationState::Undone => return self.check_repetition(planning.image, &operation),
             OperationState::Dropped { reason } => return Err(UndoError::Dropped(reason.clone())),
             OperationState::Other => return Err(UndoError::Unknown),
@@ -134,6 +143,7 @@ impl UndoOperation {
         match &operation.action {
             Action::DeleteTopic { id, name } => self.restore_topic(planning, *id, name)?,
             Action::Trim { id, .. } => check_trim(planning, &operation, *id)?,
+            Action::ChangeSettings { .. } if sabotage::is_on(Sabotage::KeepSettingsAfterUndo) => {}
             Action::ChangeSettings { target, changes } => {
                 restore_settings(planning, &operation, target, changes)?;
             }
@@ -283,15 +293,18 @@ fn restore_settings(
     let change = ConfigChange { resource, edits: ConfigEdits::Incremental(edits), owner };
     let results = AlterConfigs { changes: vec![change], validate_only: false }.plan(planning)?;
     results.into_iter().collect::<Result<(), _>>()?;
-    // Somebody has taken the mistake back by hand. That value stays if it keeps the records.
-    let Some(name) = changed_since else { return Ok(()) };
+    // A value that somebody has set since, or a new default, stays if it keeps the records.
     let broker = if let SettingsTarget::Broker { id } = target { Some(*id) } else { None };
     let layers = planning.image.config_layers(broker, planning.fixed());
     let keeps_all = shortened.iter().all(|(topic, former)| {
         let now = planning.image.stored_topic(topic.id).unwrap_or(topic);
         layers.topic_values(&now.configs).retention_limits().covers(*former)
     });
-    keeps_all.then_some(()).ok_or_else(|| conflict(&image, operation, name))
+    match changed_since {
+        _ if keeps_all => Ok(()),
+        Some(name) => Err(conflict(&image, operation, name)),
+        None => Err(UndoError::ShorterRetention),
+    }
 }
 
 /// The resource of a target, and its own values.

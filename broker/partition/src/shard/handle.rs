@@ -185,9 +185,14 @@ impl PartitionHandle {
     /// not ended below it. `read_committed` consumers can read records below this offset.
     #[must_use]
     pub fn last_stable_offset(&self) -> Offset {
+        self.stored_stable_offset().max(self.hidden_end().min(self.high_watermark()))
+    }
+
+    /// The last stable offset of the stored records. An open transaction counts even if it is hidden.
+    #[must_use]
+    pub fn stored_stable_offset(&self) -> Offset {
         // Retention also deletes records of open transactions.
-        let stable = Offset(self.shared.last_stable.load(Ordering::SeqCst)).max(self.log_start());
-        stable.max(self.hidden_end().min(self.high_watermark()))
+        Offset(self.shared.last_stable.load(Ordering::SeqCst)).max(self.log_start())
     }
 
     /// The first offset that can be read, from any tier.

@@ -15,6 +15,7 @@ use varve_metadata::{Delta, MetadataImage};
 use varve_partition::shard::PartitionHost;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 use varve_runtime::clock;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::handle::{MetadataHandle, MetadataState, MetadataUpdate};
 use super::hosted::{delete_logs, hosted_logs, hosted_partitions, is_hosted, missing_logs};
@@ -259,6 +260,10 @@ fn removed_logs(
     broker: BrokerId,
 ) -> Vec<TopicIdPartition> {
     let deleted = delta.topics_dropped.iter().flat_map(|topic| topic.topic_id_partitions());
+    if sabotage::is_on(Sabotage::DestroyDeletedTopics) {
+        let hidden = delta.topics_removed.iter().flat_map(|topic| topic.topic_id_partitions());
+        return hidden.filter(|name| is_hosted(previous, name, broker)).collect();
+    }
     deleted
         .chain(delta.partitions_changed.iter().copied())
         .filter(|name| is_hosted(previous, name, broker) && !is_hosted(image, name, broker))

@@ -880,7 +880,7 @@ fn stable_end(handle: &PartitionHandle) -> Offset {
     if sabotage::is_on(Sabotage::UploadOpenTransactions) {
         handle.log_end()
     } else {
-        handle.last_stable_offset()
+        handle.stored_stable_offset()
     }
 }
 

@@ -10,6 +10,7 @@ use varve_protocol::history::{DropReason, OperationId};
 use varve_protocol::messages::alter_history::HistoryEdit;
 use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::clock;
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::DiskSpace;
 
 use super::{TICK, send_edit};
@@ -26,33 +27,49 @@ const DELETION_MS: i64 = 3_000;
 pub(super) async fn run(broker: &Broker) {
     let metadata = &broker.metadata;
     let mut samples: VecDeque<u64> = VecDeque::new();
+    let mut total_bytes = 0;
     let mut expected: Option<(u64, MonotonicMs)> = None;
     loop {
         sleep(TICK).await;
         let disk = broker.vitals.disk();
         let space = DiskSpace { free_bytes: disk.free_bytes, total_bytes: disk.total_bytes };
-        if space.total_bytes == 0 {
+        if space.total_bytes == 0 || sabotage::is_on(Sabotage::KeepUntilFull) {
             continue;
+        }
+        // A disk that shrinks loses free space without any write.
+        if std::mem::replace(&mut total_bytes, space.total_bytes) != space.total_bytes {
+            samples.clear();
         }
         if samples.len() == SAMPLES_MAX {
             samples.pop_front();
         }
         samples.push_back(space.free_bytes);
-        let written_bytes = samples[0].saturating_sub(space.free_bytes);
         let low_bytes = low_space_bytes(space, broker.config.storage.free_bytes_min.0);
         expected = expected.filter(|(_, since)| clock::monotonic() - *since < DELETION_MS);
-        let room = DiskRoom {
-            free_bytes: space.free_bytes.max(expected.map_or(0, |(free_bytes, _)| free_bytes)),
+        let free_bytes = space.free_bytes.max(expected.map_or(0, |(free_bytes, _)| free_bytes));
+        let written_bytes = samples[0].saturating_sub(free_bytes);
+        let room_for = |growth_bytes: u64| DiskRoom {
+            free_bytes,
             wanted_bytes: (low_bytes / 2)
                 .saturating_mul(3)
-                .saturating_add(written_bytes.saturating_mul(RATE_MARGIN)),
+                .saturating_add(growth_bytes.saturating_mul(RATE_MARGIN)),
         };
+        let room = room_for(written_bytes);
         if room.free_bytes >= room.wanted_bytes {
             continue;
         }
         let image = metadata.image();
         let kept = kept_bytes(&image, &broker.partitions);
-        let operations = room.choose_drops(&image, &kept);
+        let mut operations = room.choose_drops(&image, &kept);
+        // What routine trims give back is no growth, so it must not cost other operations their place.
+        let is_routine = |id: &OperationId| {
+            image.history().get(*id).is_some_and(|operation| operation.is_routine)
+        };
+        let routine_bytes: u64 =
+            operations.iter().filter(|id| is_routine(id)).map(|id| kept[id]).sum();
+        let needed =
+            room_for(written_bytes.saturating_sub(routine_bytes)).choose_drops(&image, &kept);
+        operations.retain(|id| is_routine(id) || needed.contains(id));
         if operations.is_empty() {
             continue;
         }

@@ -4,12 +4,16 @@
 //! A rule is in effect until a second after the cluster has replaced it, whatever a broker has. Only a leader
 //! applies retention. It uses its own wall clock, if a majority agrees with it. A follower deletes
 //! what its leader has deleted. Any replica may delete what the bucket has, and the rules then apply to the bucket.
+//!
+//! While an operation can be undone, the same rules decide what is hidden. The logs and the bucket follow the
+//! retention before the operation, and ignore DeleteRecords, until its drop is committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_partition::shard::ReplicaRole;
+use varve_protocol::history::RetentionLimits;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
 
@@ -33,10 +37,14 @@ type Replica = (TopicIdPartition, BrokerId);
 /// The deletions that were allowed so far.
 #[derive(Debug, Default)]
 pub struct DeletionRules {
-    /// By topic: the rule in the newest metadata.
+    /// By topic: the rule of its logs in the newest metadata.
     rules: BTreeMap<TopicId, Retention>,
     /// The earlier rules, each with the true time of its replacement.
     replaced: Vec<(TopicId, Retention, i64)>,
+    /// By topic: each rule that its settings have had. A former retention does not count.
+    configured: BTreeMap<TopicId, Vec<Retention>>,
+    /// By partition: the highest end of hidden records.
+    hidden: BTreeMap<TopicIdPartition, i64>,
     /// By replica: the highest allowed start of its log.
     allowed: BTreeMap<Replica, i64>,
     /// By partition: the highest log start of a leader.
@@ -68,8 +76,35 @@ struct Retention {
     size_bytes: i64,
 }
 
+/// What a replica may delete beyond the rules.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Allowance {
+    /// Anything, because it is damaged and out of sync.
+    pub(super) is_excused: bool,
+    /// The records of DeleteRecords requests, because they cannot be kept for an undo.
+    pub(super) follows_requests: bool,
+}
+
+/// Why the metadata moves the start of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StartCause {
+    /// An operation hides records, or destroys them because it is not kept.
+    Operation,
+    /// The retention of the bucket, which must spare the records that an undo needs.
+    Retention,
+}
+
 impl Retention {
+    /// The rule of the logs.
     fn of(image: &MetadataImage, topic: &TopicImage) -> Self {
+        let own = Self::configured(image, topic);
+        let limits = RetentionLimits { ms: own.time_ms, bytes: own.size_bytes };
+        let formers = topic.former_retentions.iter();
+        let longest = formers.fold(limits, |longest, former| longest.union(former.limits));
+        Self { time_ms: longest.ms, size_bytes: longest.bytes, ..own }
+    }
+
+    fn configured(image: &MetadataImage, topic: &TopicImage) -> Self {
         let values = values(image, topic);
         Self {
             deletes: values.has_policy("delete"),
@@ -96,6 +131,9 @@ impl DeletionRules {
     pub(super) fn on_newest(&mut self, seen: &Seen) {
         let topics = seen.metadata.image.stored_topics();
         for topic in topics.filter(|topic| !topic.name.starts_with(super::SCRATCH_PREFIX)) {
+            let own = Retention::configured(&seen.metadata.image, topic);
+            let known = self.configured.entry(topic.id).or_default();
+            known.extend(Some(own).filter(|own| !known.contains(own)));
             let rule = Retention::of(&seen.metadata.image, topic);
             if let Some(old) = self.rules.insert(topic.id, rule).filter(|old| *old != rule) {
                 self.replaced.push((topic.id, old, self.true_ms(seen)));
@@ -108,23 +146,50 @@ impl DeletionRules {
         *end = remote.served().end.0.max(*end);
     }
 
-    /// Checks the start of a new pointer. Its commit can be late, so each rule that the topic ever had counts.
+    pub(super) fn on_hidden(&mut self, tp: TopicIdPartition, end: i64) {
+        let known = self.hidden.entry(tp).or_default();
+        *known = end.max(*known);
+    }
+
+    /// The start of a pointer is checked. Any replica may follow it.
+    pub(super) fn on_remote_start(&mut self, tp: TopicIdPartition, start: i64) {
+        let led = self.led.entry(tp).or_default();
+        *led = start.max(*led);
+    }
+
+    /// The latest time that the controller may have used.
+    pub(super) fn latest_ms(&self) -> i64 {
+        let error_ms = if self.skewed.keys().any(|skew_ms| *skew_ms != 0) {
+            CLUSTER_TIME_ERROR_MS_MAX
+        } else {
+            0
+        };
+        self.trusted_ms_max + error_ms
+    }
+
+    /// Checks a new start in the metadata. Its commit can be late, so each rule that the topic ever had counts.
     ///
     /// docs/guarantees.md: "A deletion or a part of a compaction that has begun is completed."
-    pub(super) fn check_remote_start(
-        &mut self,
+    pub(super) fn check_start(
+        &self,
         tp: TopicIdPartition,
-        remote: &RemoteLog,
+        start: i64,
+        cause: StartCause,
         committed: &Committed,
         replicas: &Replicas,
     ) -> CheckResult {
-        let start = remote.log_start.0;
-        let from = self.deleted(tp).max(self.requested(tp));
         let known = committed.of(tp);
         let gone = &known[..known.partition_point(|batch| batch.base < start)];
         let replaced = self.replaced.iter().filter(|(topic, ..)| *topic == tp.topic_id);
         let rules = replaced.map(|(_, rule, _)| rule).chain(self.rules.get(&tp.topic_id));
-        let rules: Vec<_> = rules.filter(|rule| rule.deletes).collect();
+        let (from, mut rules): (_, Vec<_>) = match cause {
+            StartCause::Operation => (
+                self.deleted(tp).max(self.requested(tp)),
+                self.configured.get(&tp.topic_id).into_iter().flatten().collect(),
+            ),
+            StartCause::Retention => (self.led.get(&tp).copied().unwrap_or(0), rules.collect()),
+        };
+        rules.retain(|rule| rule.deletes);
         // As in Kafka, the size of a log includes its uncommitted records.
         let kept = replicas.written(tp).filter(|batch| batch.base >= start);
         let mut behind_bytes: i64 = kept.map(|batch| batch.bytes as i64).sum();
@@ -137,12 +202,13 @@ impl DeletionRules {
             if !rules.iter().any(allows) {
                 return violated(
                     NAME,
-                    format!("{tp}: {remote:?} removes {batch:?}; the rules are {rules:?}"),
+                    format!(
+                        "{tp}: the start {start} of {cause:?} removes {batch:?}; the rules are {rules:?}"
+                    ),
                 );
             }
             behind_bytes += batch.bytes as i64;
         }
-        self.led.insert(tp, start.max(self.deleted(tp)));
         Ok(())
     }
 
@@ -217,10 +283,10 @@ impl DeletionRules {
         self.requested.get(&tp).copied().unwrap_or(0)
     }
 
-    /// The highest log start of any leader.
+    /// The highest start that any leader has shown to clients.
     #[must_use]
     pub fn deleted(&self, tp: TopicIdPartition) -> i64 {
-        self.led.get(&tp).copied().unwrap_or(0)
+        self.led.get(&tp).max(self.hidden.get(&tp)).copied().unwrap_or(0)
     }
 
     /// Whether retention has deleted records of a partition.
@@ -255,7 +321,7 @@ impl DeletionRules {
         replica @ SeenReplica { seen, tp, view }: SeenReplica<'_>,
         committed: &Committed,
         compaction: &Compaction,
-        is_excused: bool,
+        Allowance { is_excused, follows_requests }: Allowance,
         coverage: &mut Coverage,
     ) -> CheckResult {
         let start = view.log.0.0;
@@ -269,7 +335,8 @@ impl DeletionRules {
             if uploaded > allowed {
                 self.retained.insert(tp);
             }
-            let from = allowed.max(followed).max(self.requested(tp)).max(uploaded);
+            let requested = if follows_requests { self.requested(tp) } else { 0 };
+            let from = allowed.max(followed).max(requested).max(uploaded);
             if start > from {
                 let checked = if view.role.name == ReplicaRole::Follower && !has_role_view {
                     let what =
@@ -288,7 +355,7 @@ impl DeletionRules {
         }
         if view.role.name == ReplicaRole::Leader {
             let led = self.led.entry(tp).or_default();
-            *led = view.first_offset().max(*led);
+            *led = view.first_stored().max(*led);
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 //! new start only later. A replica that is copied again may start with the batch that contains the
 //! leader's log start. Records that DeleteRecords has deleted stay deleted under every later leader
 //! (KIP-107), unless its damaged disk has lost the log start. Other replicas cannot supply it: a
-//! wrong start from one broker would delete records everywhere.
+//! wrong start from one broker would delete records everywhere. Only an undo brings them back.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +19,8 @@ use crate::process::ReplicaView;
 pub(super) struct LogStarts {
     /// The run of the process, and the log start.
     known: BTreeMap<(TopicIdPartition, BrokerId), (u64, i64)>,
+    /// The log start, or the end of the hidden records.
+    visible: BTreeMap<(TopicIdPartition, BrokerId), i64>,
     /// The offset up to which records are deleted, and the epoch of the leader that confirmed it.
     deleted: BTreeMap<TopicIdPartition, (i64, LeaderEpoch)>,
 }
@@ -27,6 +29,7 @@ impl LogStarts {
     /// Removes the replicas of a broker, except those in `keep`.
     pub(super) fn retain(&mut self, id: BrokerId, keep: &[TopicIdPartition]) {
         self.known.retain(|(tp, owner), _| *owner != id || keep.contains(tp));
+        self.visible.retain(|(tp, owner), _| *owner != id || keep.contains(tp));
     }
 
     /// A replica with a damaged disk is in this state.
@@ -46,10 +49,17 @@ impl LogStarts {
         }
     }
 
+    /// An undo has moved the start that clients see back to this offset.
+    pub(super) fn on_undone(&mut self, tp: TopicIdPartition, start: i64) {
+        if let Some((deleted, _)) = self.deleted.get_mut(&tp) {
+            *deleted = start.min(*deleted);
+        }
+    }
+
     /// Whether a replica still has records whose deletion was confirmed.
     pub(super) fn lacks_deletion(&self, tp: TopicIdPartition, id: BrokerId) -> bool {
-        let starts = self.known.get(&(tp, id)).zip(self.deleted.get(&tp));
-        starts.is_some_and(|((_, start), (deleted, _))| start < deleted)
+        let starts = self.visible.get(&(tp, id)).zip(self.deleted.get(&tp));
+        starts.is_some_and(|(start, (deleted, _))| start < deleted)
     }
 
     pub(super) fn check(
@@ -60,6 +70,7 @@ impl LogStarts {
         coverage: &mut Coverage,
     ) -> CheckResult {
         let now = view.log.0.0;
+        self.visible.insert((tp, seen.id), view.first_offset().max(now));
         let known = self.known.insert((tp, seen.id), (seen.run, now));
         let (run, before) = known.unwrap_or((seen.run, 0));
         let is_retained = run != seen.run && rules.has_retained(tp);

@@ -18,6 +18,7 @@ mod generations;
 mod groups;
 mod handovers;
 mod high_watermark;
+mod history;
 mod last_stable;
 mod leaders;
 mod log_start;
@@ -42,7 +43,7 @@ mod violation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use varve_metadata::MetadataImage;
+use varve_metadata::PartitionImage;
 use varve_metadata::topic_config::REMOTE_SKIP_DAMAGED;
 use varve_partition::shard::ReplicaRole;
 use varve_protocol::vocabulary::{
@@ -56,14 +57,17 @@ pub use committed::Committed;
 pub use compaction::Compaction;
 pub use consumed::Consumed;
 pub use deletion_rules::DeletionRules;
+use deletion_rules::{Allowance, StartCause};
 pub use groups::{Asked, Groups};
 pub use handovers::Handovers;
+use history::{History, Transition, visible_start};
 pub use membership::Newest;
 pub use records::PRODUCER_IDS_FROM;
 use replica_log::Records;
 pub use replica_log::{BatchMark, Replicas};
 pub use seen::Seen;
 use seen::SeenReplica;
+pub use settings::undo_retention_ms;
 pub use transactions::{TransactionalRecord, Transactions};
 pub use violation::{CheckResult, Violation};
 pub use violation::{is_about_lost_records, is_about_quorum, violated};
@@ -132,6 +136,8 @@ pub struct Invariants {
     pub compaction: Compaction,
     /// The rules that allow deletions.
     pub deletion_rules: DeletionRules,
+    /// What may justify the drop of an operation.
+    pub(crate) history: History,
     /// The acknowledgements that producers received.
     pub acknowledged: Acknowledged,
     pub handovers: Handovers,
@@ -147,12 +153,13 @@ impl Invariants {
     /// The invariants of a cluster that was recovered from the loss of its quorum. Its partitions may have lost records.
     #[must_use]
     pub fn after_recovery(before: &Self) -> Self {
-        let topics = before.newest.image.topics();
+        let topics = before.newest.image.stored_topics();
         let known = topics
             .flat_map(|topic| topic.topic_id_partitions())
             .chain(before.replicated.iter().copied());
         let mut invariants = Self { without_history: known.collect(), ..Self::default() };
         invariants.acknowledged.count = before.acknowledged.count;
+        invariants.history = before.history.clone();
         invariants
     }
 
@@ -195,7 +202,8 @@ impl Invariants {
             // The rules for a replica also depend on the metadata, so all replicas are checked
             // again.
             last_seen.replicas.clear();
-            let scratch = metadata.image.topics().filter(|it| it.name.starts_with(SCRATCH_PREFIX));
+            let scratch =
+                metadata.image.stored_topics().filter(|it| it.name.starts_with(SCRATCH_PREFIX));
             self.scratch_topics.extend(scratch.map(|topic| topic.id));
         }
         let reads_shard = reads_shard && shard_version > 0;
@@ -269,6 +277,7 @@ impl Invariants {
             self.quorum.on_log(seen.id, durable_log, self.durable_logs.get(&seen.id), coverage)?;
             self.durable_logs.insert(seen.id, durable_log.clone());
         }
+        self.deletion_rules.on_time(&seen);
         let mut is_changed = false;
         if seen.is_metadata_new || seen.durable_log.is_some() {
             self.monotonic.on_status(&seen)?;
@@ -279,16 +288,18 @@ impl Invariants {
             is_changed = self.newest.on_image(&seen, coverage)?;
             if is_changed {
                 self.handovers.on_image(&old, &self.newest.image, &self.replicas, coverage)?;
-                self.check_pointers(&old, bucket, coverage);
+                let new = Arc::clone(&self.newest.image);
+                let change = Transition { old: &old, new: &new };
+                self.deletion_rules.on_newest(&seen);
+                self.history.check(change, self.deletion_rules.latest_ms(), coverage)?;
+                self.check_pointers(change, bucket, coverage);
             }
         }
         if is_changed {
             self.compaction.on_image(&self.newest.image);
             self.caching.on_image(&self.newest.image);
-            self.deletion_rules.on_newest(&seen);
         }
         self.compaction.on_time(&seen);
-        self.deletion_rules.on_time(&seen);
         // A leader may commit records right before it is deposed, when it learns that a replica
         // without them has left the ISR. A role change does not modify records, so the records from
         // before the step are still valid.
@@ -344,9 +355,14 @@ impl Invariants {
     }
 
     /// Compares the newest metadata with the previous one.
-    fn check_pointers(&mut self, old: &MetadataImage, bucket: &SimBucket, coverage: &mut Coverage) {
-        let new = Arc::clone(&self.newest.image);
-        for topic in new.topics() {
+    fn check_pointers(
+        &mut self,
+        change: Transition<'_>,
+        bucket: &SimBucket,
+        coverage: &mut Coverage,
+    ) {
+        let Transition { old, new } = change;
+        for topic in new.stored_topics().filter(|topic| !topic.name.starts_with(SCRATCH_PREFIX)) {
             for (tp, now) in topic.topic_id_partitions().zip(&topic.partitions) {
                 self.deletion_rules.on_uploaded(tp, &now.remote);
                 let Some(before) = old.partition(&tp) else {
@@ -360,35 +376,74 @@ impl Invariants {
                     self.unclean.insert(tp);
                 }
                 let is_uploaded = topic.is_tiered() || now.remote.is_backup;
-                if before.remote == now.remote || !is_uploaded || !self.has_history(tp) {
-                    continue;
-                }
-                if settings::values(&new, topic).boolean(REMOTE_SKIP_DAMAGED) {
-                    // The operator has given up records.
-                    self.end_history(tp);
-                }
-                self.check_partition(tp, |this| {
-                    bucket::check_upload(
-                        tp,
-                        &before.remote,
-                        now,
-                        this.compaction.is_compacted(tp),
-                        &this.committed,
-                        bucket,
-                        coverage,
-                    )?;
-                    if now.remote.is_backup {
-                        // It follows the start of a log, which has its own check.
-                        return Ok(());
+                if before.remote != now.remote && is_uploaded && self.has_history(tp) {
+                    if settings::values(new, topic).boolean(REMOTE_SKIP_DAMAGED) {
+                        // The operator has given up records.
+                        self.end_history(tp);
                     }
-                    this.deletion_rules.check_remote_start(
-                        tp,
-                        &now.remote,
-                        &this.committed,
-                        &this.replicas,
-                    )
-                });
+                    self.check_partition(tp, |this| {
+                        let is_compacted = this.compaction.is_compacted(tp);
+                        bucket::check_upload(
+                            tp,
+                            &before.remote,
+                            now,
+                            is_compacted,
+                            &this.committed,
+                            bucket,
+                            coverage,
+                        )
+                    });
+                }
+                // Turning tiering off deletes the uploaded records.
+                if topic.is_tiered() || !before.remote.served().has_records() {
+                    self.check_stored_start(change, tp, before, now);
+                }
+                self.check_trims(change, tp, before, now, coverage);
             }
+        }
+    }
+
+    /// The start of a pointer destroys records on all replicas.
+    fn check_stored_start(
+        &mut self,
+        change: Transition<'_>,
+        tp: TopicIdPartition,
+        before: &PartitionImage,
+        now: &PartitionImage,
+    ) {
+        let start = now.remote.log_start.0;
+        if start > before.remote.log_start.0 {
+            let is_released =
+                self.history.may_destroy_at_once(tp.topic_id) || change.has_drop(tp.topic_id);
+            let cause = if is_released { StartCause::Operation } else { StartCause::Retention };
+            self.check_start(tp, start, cause);
+            self.deletion_rules.on_remote_start(tp, start);
+        }
+    }
+
+    fn check_trims(
+        &mut self,
+        change: Transition<'_>,
+        tp: TopicIdPartition,
+        before: &PartitionImage,
+        now: &PartitionImage,
+        coverage: &mut Coverage,
+    ) {
+        if now.hidden_end() > before.hidden_end() {
+            coverage.hit(Branch::RecordsHidden);
+            self.check_start(tp, now.hidden_end().0, StartCause::Operation);
+            self.deletion_rules.on_hidden(tp, now.hidden_end().0);
+        }
+        if change.has_undo(before) {
+            self.log_starts.on_undone(tp, visible_start(now).0);
+        }
+    }
+
+    fn check_start(&mut self, tp: TopicIdPartition, start: i64, cause: StartCause) {
+        if self.has_history(tp) {
+            self.check_partition(tp, |this| {
+                this.deletion_rules.check_start(tp, start, cause, &this.committed, &this.replicas)
+            });
         }
     }
 
@@ -514,11 +569,12 @@ impl Invariants {
         }
         self.log_starts.check(replica, &self.newest, &self.deletion_rules, coverage)?;
 
+        let follows_requests = self.history.may_destroy_at_once(tp.topic_id);
         self.deletion_rules.check(
             replica,
             &self.committed,
             &self.compaction,
-            is_excused,
+            Allowance { is_excused, follows_requests },
             coverage,
         )?;
 
@@ -532,6 +588,7 @@ impl Invariants {
     pub fn on_damaged(&mut self, id: BrokerId, may_be_hidden: bool) {
         self.replicas.on_damaged(id, may_be_hidden);
         self.caching.damaged.insert(id);
+        self.history.on_damaged();
     }
 
     /// The disk of a broker is repaired.

@@ -4,7 +4,7 @@
 use varve_controller::QUIET_MS_MAX;
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 use varve_test::coverage::Branch;
-use varve_test::invariants::CheckResult;
+use varve_test::invariants::{CheckResult, SCRATCH_PREFIX};
 
 use crate::world::link::TRANSACTION_TIMEOUT;
 use crate::world::workloads::applications::ApplicationEvent;
@@ -19,6 +19,8 @@ const CHECK_INTERVAL_US: u64 = 250_000;
 /// In a stable cluster, all transactions end within this time after their timeout. If a coordinator
 /// moves, the timeout starts again, because the wall clocks of brokers differ.
 const MARKER_US_MAX: u64 = 5_000_000;
+/// A deleted topic that rejects a marker is dropped after this time.
+const DELETED_TOPIC_WAIT_US: u64 = 60_000_000;
 /// In calm runs, producers write more often at the end, because each must have a record
 /// acknowledged in each partition.
 const PRODUCE_EVERY_US_MAX: u64 = 250_000;
@@ -174,8 +176,10 @@ impl World {
         if !self.transactions.is_idle() && !self.has_lost_transactions() {
             return Some("producers have not finished their transactions".to_owned());
         }
-        if let Some(what) =
-            ejected.or_else(|| self.unfinished_fuzzing()).or_else(|| self.stray_logs())
+        if let Some(what) = ejected
+            .or_else(|| self.unfinished_fuzzing())
+            .or_else(|| self.overdue_operation())
+            .or_else(|| self.stray_logs())
         {
             return Some(what);
         }
@@ -232,8 +236,13 @@ impl World {
                 0
             };
             let limit_us = 2 * self.transactions.timeout_us().max(of_features) + MARKER_US_MAX;
+            // A forged marker makes a topic reject all later ones, until its deletion is dropped.
+            let mut topics = self.invariants.newest.image.stored_topics();
+            let may_be_forged = topics.any(|topic| topic.name.starts_with(SCRATCH_PREFIX));
+            let limit_us = limit_us + if may_be_forged { DELETED_TOPIC_WAIT_US } else { 0 };
             let until_us =
                 *self.convergence.transactions_until_us.get_or_insert(self.now_us + limit_us);
+            self.convergence.until_us = self.convergence.until_us.max(until_us);
             if self.now_us > until_us {
                 self.convergence.until_us = until_us;
             }

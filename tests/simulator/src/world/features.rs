@@ -120,12 +120,14 @@ impl World {
         Ok(())
     }
 
-    /// The partitions of features that must survive damage like all others.
+    /// The partitions of features that must survive damage like all others, even while they are deleted.
     pub(super) fn feature_partitions(&self) -> Vec<TopicIdPartition> {
         let names =
             [&tiering::TOPICS[..], &groups::TOPICS, &[access::TOPIC, recreation::TOPIC]].concat();
-        let names = names.into_iter().chain(self.profile.restores.then_some(CONSUMER_OFFSETS));
-        let topics = names.filter_map(|name| self.invariants.newest.image.topic(name));
+        let is_wanted = |name: &str| {
+            names.contains(&name) || (self.profile.restores && name == CONSUMER_OFFSETS)
+        };
+        let topics = self.invariants.newest.image.stored_topics().filter(|it| is_wanted(&it.name));
         topics.flat_map(|topic| topic.topic_id_partitions()).collect()
     }
 

@@ -254,6 +254,9 @@ fn addressed_partitions(image: &MetadataImage, work: &MarkerWork) -> Vec<Partiti
         return work.partitions.clone();
     }
     let may_have_records = |deletion: &&Arc<AdminOperation>| {
+        if sabotage::is_on(Sabotage::SkipMarkersOfDeletedTopics) {
+            return false;
+        }
         let latest = deletion.time.0.saturating_add(DELETION_MARGIN_MS);
         work.started_at.is_none_or(|started_at| started_at.0 <= latest)
     };

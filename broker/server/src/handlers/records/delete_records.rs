@@ -24,6 +24,7 @@ use varve_protocol::messages::delete_records::{
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicIdPartition};
 use varve_runtime::vitals::SpaceLevel;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
@@ -155,7 +156,12 @@ async fn begin_topic(
             // Records that are not kept go even without a controller, because that frees a full disk.
             Ok((reason, handle, end)) => {
                 match results.get(&(handle.partition().topic_id, reason.clone())) {
-                    Some(result) if reason.is_none() => result.map(|()| Begun::Hidden(handle)),
+                    Some(result)
+                        if reason.is_none()
+                            && !sabotage::is_on(Sabotage::DestroyTrimmedRecords) =>
+                    {
+                        result.map(|()| Begun::Hidden(handle))
+                    }
                     _ => begin_deletion(handle, end, timeout).await.map(Begun::Deleting),
                 }
             }

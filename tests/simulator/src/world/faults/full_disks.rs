@@ -7,8 +7,9 @@
 //!                    written    rejected of three      accepted
 //! ```
 //!
-//! The disks keep the size at which they were full until leaders accept writes again.
+//! In some runs, [`kept`] comes first. The disks keep the size at which they were full until leaders accept writes again.
 
+mod kept;
 mod stages;
 
 use std::collections::BTreeSet;
@@ -23,10 +24,15 @@ enum Remedy {
     LowerRetention,
 }
 
+impl Remedy {
+    const ALL: [Self; 3] = [Self::DeleteTopic, Self::DeleteRecords, Self::LowerRetention];
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
     #[default]
     Before,
+    Keeping(Remedy),
     Filling,
     Full,
     Freeing(Remedy),
@@ -44,6 +50,7 @@ pub(crate) struct FullDisks {
     /// space.
     accepted: BTreeSet<TopicIdPartition>,
     rejected: BTreeSet<TopicIdPartition>,
+    kept: kept::Progress,
 }
 
 impl FullDisks {

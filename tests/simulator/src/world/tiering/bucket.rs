@@ -31,7 +31,8 @@ pub(super) fn frozen(run: &Run) -> Store {
 }
 
 pub(super) fn partitions(image: &MetadataImage) -> impl Iterator<Item = RemotePartition> {
-    let all = image.topics().flat_map(|topic| topic.topic_id_partitions().zip(&topic.partitions));
+    let all =
+        image.stored_topics().flat_map(|topic| topic.topic_id_partitions().zip(&topic.partitions));
     all.map(|(name, it)| RemotePartition { name, leader_epoch: it.leader_epoch, log: it.remote })
 }
 

@@ -3,12 +3,13 @@
 //! with any `acks`, also to a topic whose `write.caching` changes.
 
 use bytes::Bytes;
+use varve_metadata::topic_config::UNDO_RETENTION;
 use varve_protocol::messages::create_topics::CreatableTopic;
 use varve_protocol::records::{BatchBuilder, BatchHeader, Compression, NewRecord};
 use varve_protocol::vocabulary::Acks;
 use varve_protocol::vocabulary::TimestampMs;
 use varve_test::coverage::Branch;
-use varve_test::invariants::SCRATCH_PREFIX;
+use varve_test::invariants::{SCRATCH_PREFIX, undo_retention_ms};
 
 use crate::world::connections::{Route, produced};
 use crate::world::tiering::FRAGILE_TOPICS;
@@ -23,6 +24,9 @@ pub(crate) const CACHED_TOPIC: &str = "cached";
 /// The number of topics that are created at once.
 const FLOOD: usize = 200;
 const FLOOD_PREFIX: &str = "flood-";
+const FLOOD_KEPT_MS_MAX: u64 = 1_000;
+/// The controller drops an operation within this time after its end.
+const EXPIRY_DELAY_MS_MAX: i64 = 2_000;
 
 /// A setting and its possible values.
 type Setting = (&'static str, &'static [&'static str]);
@@ -66,9 +70,11 @@ impl World {
         let floods = self.profile.floods && self.random.one_in(4);
         if floods && !self.delete_flood() {
             self.coverage.hit(Branch::TopicsCreated);
+            // Thousands of deleted topics would only make the run slow.
+            let kept_ms = self.profile.undo_retention_ms.min(FLOOD_KEPT_MS_MAX).to_string();
             let new = |number: usize| CreatableTopic {
                 replication_factor: 2,
-                ..new_topic(&format!("{FLOOD_PREFIX}{number}"), 1, &[])
+                ..new_topic(&format!("{FLOOD_PREFIX}{number}"), 1, &[(UNDO_RETENTION, &kept_ms)])
             };
             self.create_topics((0..FLOOD).map(new).collect());
         }
@@ -142,7 +148,19 @@ impl World {
             || (self.features.have_ended() && FRAGILE_TOPICS.contains(&topic))
     }
 
-    /// Returns logs of deleted topics that a broker still has.
+    /// Returns an operation that is kept for too long. Nothing expires by a wrong clock.
+    pub(crate) fn overdue_operation(&self) -> Option<String> {
+        let image = &self.invariants.newest.image;
+        let due_ms = self.cluster.wall_ms() - EXPIRY_DELAY_MS_MAX;
+        let mut kept =
+            image.history().kept().filter(|_| self.coverage.count(Branch::ClockJump) == 0);
+        let overdue = kept.find(|operation| {
+            operation.last_time.0 + undo_retention_ms(image, &operation.action) < due_ms
+        })?;
+        Some(format!("{overdue:?} has not expired"))
+    }
+
+    /// Returns logs of dropped topics that a broker still has.
     pub(crate) fn stray_logs(&self) -> Option<String> {
         if !self.profile.floods
             && !self.profile.has_feature_clients()
@@ -156,7 +174,12 @@ impl World {
         }
         for machine in &self.machines {
             let id = machine.id;
-            let logs = machine.broker.as_ref().map_or(0, |broker| broker.partitions().len());
+            let logs =
+                machine.broker.as_ref().map(|broker| broker.partitions()).unwrap_or_default();
+            if let Some((tp, _)) = logs.iter().find(|(tp, _)| image.partition(tp).is_none()) {
+                return Some(format!("{id} still has {tp}"));
+            }
+            let logs = logs.len();
             let directories = machine.directories();
             if directories.len() > logs {
                 return Some(format!("{id} has {logs} logs in {directories:?}"));

@@ -77,7 +77,9 @@ impl World {
         let reason = self.why_records_are_lost(tp).filter(|_| is_about_lost_records(&violation));
         self.excuse(violation, reason)?;
         self.damages.has_lost_records = true;
-        self.features.on_lost(&self.topic_name(tp));
+        if let Some(topic) = self.invariants.newest.image.stored_topic(tp.topic_id) {
+            self.features.on_lost(&topic.name);
+        }
         Ok(())
     }
 

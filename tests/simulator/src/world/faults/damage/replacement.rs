@@ -72,7 +72,7 @@ impl World {
             .filter(|_| serves && self.damages.disks.is_empty());
         let Some(directory) = registered.map(|broker| broker.directory) else { return };
         self.trace.line(self.now_us, format_args!("FAULT {id} is frozen and replaced"));
-        for topic in self.invariants.newest.image.topics() {
+        for topic in self.invariants.newest.image.stored_topics() {
             let led = topic
                 .topic_id_partitions()
                 .zip(&topic.partitions)

@@ -37,14 +37,18 @@ impl World {
         let serves = |machine: &Machine| machine.broker.as_ref().is_some_and(|it| it.is_serving());
         let all_serve = self.machines.iter().all(serves);
         let next = match stage {
+            Stage::Before if self.profile.fills_disks_with_kept => {
+                Some(Stage::Keeping(self.draw_remedy()))
+            }
             Stage::Before if self.profile.fills_disks => Some(Stage::Filling),
             Stage::Before | Stage::After => return Ok(true),
             _ if !all_serve => None,
+            Stage::Keeping(remedy) => {
+                let next = if self.profile.fills_disks { Stage::Filling } else { Stage::After };
+                self.outgrow_disks(remedy)?.then_some(next)
+            }
             Stage::Filling => self.write_bulk().then_some(Stage::Full),
-            Stage::Full => self.are_writes_rejected().then(|| {
-                let remedies = [Remedy::DeleteTopic, Remedy::DeleteRecords, Remedy::LowerRetention];
-                Stage::Freeing(remedies[self.random.index(remedies.len())])
-            }),
+            Stage::Full => self.are_writes_rejected().then(|| Stage::Freeing(self.draw_remedy())),
             Stage::Freeing(remedy) => self.free_space(remedy).then_some(Stage::Resuming),
             Stage::Resuming => self.are_writes_accepted().then_some(Stage::After),
         };
@@ -59,6 +63,10 @@ impl World {
         Ok(next == Stage::After)
     }
 
+    fn draw_remedy(&mut self) -> Remedy {
+        Remedy::ALL[self.random.index(Remedy::ALL.len())]
+    }
+
     fn enter(&mut self, next: Stage) {
         self.trace.line(self.now_us, format_args!("full disks: {next:?}"));
 
@@ -66,8 +74,9 @@ impl World {
         self.full_disks = FullDisks { stage: next, since_us, ..FullDisks::default() };
         match next {
             // Pending faults would look like the effect of a full disk.
-            Stage::Filling => {
+            Stage::Keeping(_) | Stage::Filling => {
                 for index in 0..self.machines.len() {
+                    self.machines[index].disk.set_capacity(None);
                     if !self.machines[index].disk.is_healthy() {
                         self.lose_power(index);
                     }
@@ -183,7 +192,7 @@ impl World {
     }
 
     /// Writes one record to the leader of a partition.
-    fn probe(&mut self, tp: TopicIdPartition, value_bytes: usize) {
+    pub(super) fn probe(&mut self, tp: TopicIdPartition, value_bytes: usize) {
         let partition = self.invariants.newest.image.partition(&tp);
         let Some(leader) = partition.and_then(|partition| partition.leader) else { return };
         let batch = anonymous_batch(value_bytes, TimestampMs(OLD_MS));
@@ -201,7 +210,7 @@ impl World {
         });
     }
 
-    fn partitions_of(&self, topic: &str) -> Vec<TopicIdPartition> {
+    pub(super) fn partitions_of(&self, topic: &str) -> Vec<TopicIdPartition> {
         let topic = self.invariants.newest.image.topic(topic);
         topic.map_or_else(Vec::new, |topic| topic.topic_id_partitions().collect())
     }

@@ -1,11 +1,12 @@
 //! The changes that the administrator requests.
 
 use varve_metadata::TRANSACTION_STATE;
+use varve_metadata::topic_config::UNDO_RETENTION;
 use varve_protocol::messages::create_topics::CreatableTopic;
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use super::requests::new_topic;
-use super::{KEYED_TOPIC, TOPIC};
+use super::{BROKER_RESOURCE, KEYED_TOPIC, TOPIC};
 use crate::world::workloads::clients::ClientEvent;
 use crate::world::workloads::operations::CACHED_TOPIC;
 use crate::world::workloads::transactions::{PARTITIONS, TRANSACTION_TOPIC};
@@ -31,6 +32,7 @@ impl World {
             return;
         }
         self.learn_topics();
+        self.set_undo_retention();
         if self.profile.deletes && !self.is_healed && self.random.one_in(4) {
             self.delete_records();
         }
@@ -45,6 +47,15 @@ impl World {
 
     fn is_busy(&self) -> bool {
         self.now_us > QUIET_US.max(self.profile.calm_us) && !self.is_healed
+    }
+
+    /// An arbitrary request can reset the settings of the cluster.
+    fn set_undo_retention(&mut self) {
+        let current = self.invariants.newest.image.cluster_configs().get(UNDO_RETENTION);
+        let wanted = self.profile.undo_setting().filter(|wanted| current != Some(wanted));
+        if let Some(wanted) = wanted.filter(|_| !self.is_healed) {
+            self.set_config(BROKER_RESOURCE, "", UNDO_RETENTION, &wanted);
+        }
     }
 
     fn learn_topics(&mut self) {

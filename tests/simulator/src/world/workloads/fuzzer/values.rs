@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use varve_metadata::MetadataImage;
 use varve_protocol::ApiKey;
+use varve_protocol::history::{Action, SettingsTarget};
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
 use varve_protocol::wire::{FieldName, FieldValues};
@@ -120,6 +121,21 @@ impl<'a> Values<'a> {
         self.topic.clone()
     }
 
+    /// An operation on a topic of the arbitrary requests, or none.
+    fn operation(&mut self) -> u64 {
+        let is_own = |action: &Action| match action {
+            Action::DeleteTopic { name, .. }
+            | Action::Trim { name, .. }
+            | Action::ChangeSettings { target: SettingsTarget::Topic { name, .. }, .. } => {
+                name.starts_with(SCRATCH_PREFIX)
+            }
+            _ => false,
+        };
+        let latest = self.image.history().iter().rev().filter(|it| is_own(&it.action)).take(4);
+        let ids: Vec<_> = latest.map(|operation| operation.id.0).chain([0]).collect();
+        self.pick(&ids)
+    }
+
     fn group(&mut self) -> String {
         let kind = if self.api.name().contains("Share") && !self.random.one_in(ODD_ONE_IN) {
             "queue-"
@@ -177,6 +193,7 @@ impl FieldValues for Values<'_> {
                 let is_optional = matches!(self.api, ApiKey::Metadata | ApiKey::DeleteTopics);
                 return Some(self.mostly(&[if is_optional { 0 } else { id }], &[0, 1, id]));
             }
+            "id" if self.api == ApiKey::UndoOperation => return Some(self.operation().into()),
             "resource_type" | "resource_types" => {
                 let usual = [TOPIC_RESOURCE, TOPIC_RESOURCE, BROKER_RESOURCE];
                 let kind = self.mostly(&usual, &[0, 8, 16, 32]);

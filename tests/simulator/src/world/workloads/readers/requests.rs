@@ -116,11 +116,18 @@ impl World {
             topics: vec![topic],
             ..FetchRequest::default()
         };
+        let run = self.machines[machine].run;
+        let removed_end = self.removed_end(machine, tp);
         self.request(Route::to(machine), &request, move |world, response| {
             let Some(response) = response.filter(|_| world.invariants.has_history(tp)) else {
                 return Ok(());
             };
             let data = &response.responses[0].partitions[0];
+            if from < removed_end && !data.records.is_empty() && world.machines[machine].run == run
+            {
+                let what = format!("{tp} at {from}, below {removed_end}");
+                return violated("no consumer reads deleted records", what);
+            }
             let Some(next) = world.check_fetched(machine, tp, from, data)? else { return Ok(()) };
             if is_read_committed && !world.has_lost_transactions() {
                 world.check_read_committed(tp, from..next, data)?;
@@ -134,6 +141,14 @@ impl World {
             }
             Ok(())
         });
+    }
+
+    /// The start in a broker's metadata, whatever its log has. Nobody undoes it in the usual topic.
+    fn removed_end(&self, machine: usize, tp: TopicIdPartition) -> i64 {
+        let broker = self.machines[machine].broker.as_ref();
+        let view =
+            broker.filter(|_| self.clients.tps().contains(&tp)).and_then(|it| it.replica(&tp));
+        view.map_or(0, |view| view.role.hidden_end.max(view.role.pointer.log_start).0)
     }
 
     /// Returns the next position, if it has changed.

@@ -1,0 +1,135 @@
+//! Records that are kept for an undo outgrow the disks, while the records that clients see stay small.
+//!
+//! - No producer is rejected, and no disk is low on space.
+//! - Routine trims do not push out a deleted topic.
+
+use varve_metadata::topic_config::UNDO_RETENTION;
+use varve_protocol::history::Action;
+use varve_protocol::vocabulary::TopicIdPartition;
+use varve_storage::{AppendOrigin, Disk};
+use varve_test::coverage::Branch;
+use varve_test::invariants::{CheckResult, Violation, violated};
+
+use super::Remedy;
+use crate::world::World;
+use crate::world::workloads::administrator::requests::new_topic;
+
+/// Its records are removed again and again.
+const CHURNING_TOPIC: &str = "churning";
+/// It is deleted once, before all that.
+const MISTAKEN_TOPIC: &str = "mistaken";
+const CONFIGS: [(&str, &str); 5] = [
+    ("internal.segment.bytes", "16384"),
+    ("message.timestamp.before.max.ms", "9223372036854775807"),
+    ("retention.ms", "-1"),
+    ("retention.bytes", "-1"),
+    (UNDO_RETENTION, "864000000"),
+];
+/// Each check of the cluster writes one such record.
+const VALUE_BYTES: usize = 6 << 10;
+/// What each disk has beyond its alert. A broker wants room for 20 seconds of writes, which is less.
+const ROOM_BYTES: u64 = 896 << 10;
+/// These records need more than that room.
+const RECORDS: usize = 176;
+/// The records of the topic when it is deleted.
+const TOPIC_RECORDS: i64 = 12;
+
+/// The state of this stage.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    has_deleted: bool,
+    is_limited: bool,
+    sent_count: usize,
+}
+
+impl World {
+    /// Returns whether the stage is complete.
+    pub(super) fn outgrow_disks(&mut self, remedy: Remedy) -> Result<bool, Violation> {
+        if !self.full_disks.kept.is_limited {
+            if self.delete_mistaken_topic() {
+                self.limit_disks();
+            }
+            return Ok(false);
+        }
+        self.check_room()?;
+        if self.full_disks.kept.sent_count == RECORDS {
+            if remedy == Remedy::DeleteRecords {
+                self.check_mistaken_topic()?;
+            }
+            self.coverage.hit(Branch::KeptRecordsGaveWay);
+            return Ok(true);
+        }
+        let Some(tp) = self.ensure_topic(CHURNING_TOPIC) else { return Ok(false) };
+        self.full_disks.since_us = self.now_us;
+        self.full_disks.kept.sent_count += 1;
+        let end = self.invariants.committed.end(tp);
+        match remedy {
+            Remedy::DeleteTopic if end >= TOPIC_RECORDS => {
+                self.delete_topics(vec![CHURNING_TOPIC.to_owned()]);
+            }
+            Remedy::DeleteTopic => {}
+            Remedy::DeleteRecords => self.request_deletion(tp, end),
+            Remedy::LowerRetention => {
+                self.set_topic_config(CHURNING_TOPIC, "retention.bytes", "16384")
+            }
+        }
+        self.probe(tp, VALUE_BYTES);
+        Ok(false)
+    }
+
+    /// Returns whether the topic is deleted, with some records.
+    fn delete_mistaken_topic(&mut self) -> bool {
+        if self.full_disks.kept.has_deleted && self.partitions_of(MISTAKEN_TOPIC).is_empty() {
+            return true;
+        }
+        let Some(tp) = self.ensure_topic(MISTAKEN_TOPIC) else { return false };
+        if self.invariants.committed.end(tp) == 0 {
+            self.probe(tp, VALUE_BYTES);
+        } else {
+            self.full_disks.kept.has_deleted = true;
+            self.delete_topics(vec![MISTAKEN_TOPIC.to_owned()]);
+        }
+        false
+    }
+
+    fn ensure_topic(&mut self, name: &str) -> Option<TopicIdPartition> {
+        let tp = self.partitions_of(name).first().copied();
+        if tp.is_none() {
+            self.create_topics(vec![new_topic(name, 1, &CONFIGS)]);
+        }
+        tp
+    }
+
+    fn limit_disks(&mut self) {
+        self.full_disks.kept.is_limited = true;
+        for machine in &self.machines {
+            // The alert begins at a twentieth of the disk.
+            machine.disk.set_capacity(Some((machine.disk.bytes_used() + ROOM_BYTES) / 19 * 20));
+        }
+    }
+
+    fn check_room(&self) -> CheckResult {
+        for machine in &self.machines {
+            let Ok(space) = machine.disk.space() else { continue };
+            let is_low = space.free_bytes < space.total_bytes / 20;
+            if is_low || machine.disk.space_guard().refuses(AppendOrigin::Client) {
+                let what = format!("broker {} has {space:?}", machine.id);
+                return violated(
+                    "kept records cost no producer its room, and cause no alert",
+                    what,
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn check_mistaken_topic(&self) -> CheckResult {
+        let deletion = self.invariants.newest.image.history().iter().rfind(|operation| {
+            matches!(&operation.action, Action::DeleteTopic { name, .. } if name == MISTAKEN_TOPIC)
+        });
+        if deletion.is_some_and(|deletion| deletion.is_kept()) {
+            return Ok(());
+        }
+        violated("routine trims do not push out a deleted topic", format!("{deletion:?}"))
+    }
+}
