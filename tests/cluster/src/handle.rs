@@ -129,6 +129,12 @@ impl ClusterHandle {
         dialer.dial(&host(self.index(broker)), KAFKA_PORT).await
     }
 
+    /// Tells the invariants of a DeleteRecords request on a connection from [`Self::dial`].
+    #[doc(hidden)]
+    pub fn note_deletion(&self, request: &DeleteRecordsRequest) {
+        self.inner.deletions.lock().extend(request.topics.iter().cloned());
+    }
+
     /// Whether all running brokers have started, and their metadata meets the condition.
     #[doc(hidden)]
     pub fn has_applied(&self, condition: impl Fn(&MetadataImage) -> bool) -> bool {

@@ -28,6 +28,8 @@ pub enum Scenario {
     Recreation,
     /// Replaced processes that continue.
     Replacement,
+    /// Mistakes of an operator, and their undo.
+    Undo,
 }
 
 /// The length of a run.
@@ -141,6 +143,8 @@ pub struct Profile {
     pub tiers_all: bool,
     /// Whether a topic is deleted and created again.
     pub recreates_topic: bool,
+    /// Whether an operator makes mistakes and undoes them.
+    pub undoes: bool,
     /// Whether frozen processes are replaced, and then continue.
     pub replaces_processes: bool,
     /// Whether a process restarts after a failed sync, with data in the page cache that the disk lacks.
@@ -264,6 +268,9 @@ impl Profile {
         if let Some(scenario) = only {
             profile.restrict(scenario);
         }
+        if profile.undoes && profile.keeps_nothing() {
+            profile.undo_retention_ms = UNDO_DEFAULT_MS;
+        }
         if length == Length::Long {
             profile.calm(random);
         }
@@ -300,6 +307,7 @@ impl Profile {
         self.has_logins = scenario == Scenario::Access;
         self.recreates_topic = scenario == Scenario::Recreation;
         self.replaces_processes = scenario == Scenario::Replacement;
+        self.undoes = scenario == Scenario::Undo;
         self.tiers_all = false;
         self.keeps_page_cache = false;
         if scenario == Scenario::Main {
@@ -336,7 +344,19 @@ impl Profile {
     /// Whether a feature has clients of its own.
     #[must_use]
     pub fn has_feature_clients(&self) -> bool {
-        self.has_groups || self.has_tiering || self.has_logins || self.recreates_topic
+        self.has_groups || self.has_bucket() || self.has_logins || self.recreates_topic
+    }
+
+    /// Whether the cluster has a bucket, with faults of its own.
+    #[must_use]
+    pub fn has_bucket(&self) -> bool {
+        self.has_tiering || self.undoes
+    }
+
+    /// Whether the operator who undoes mistakes is the only one with topics that have the default retention.
+    #[must_use]
+    pub fn may_shorten_default_retention(&self) -> bool {
+        !self.has_groups && !self.has_logins && !self.recreates_topic && !self.has_disaster
     }
 
     fn calm(&mut self, random: &mut Random) {
@@ -412,6 +432,7 @@ impl Profile {
             calm_us: 0,
             tiers_all: false,
             recreates_topic: false,
+            undoes: false,
             replaces_processes: false,
             keeps_page_cache: false,
             disturbs_lookups: false,
@@ -464,6 +485,8 @@ impl Profile {
         profile.changes_session_timeout = copy.one_in(10);
         profile.undo_retention_ms = [0, UNDO_SHORT_MS, UNDO_DEFAULT_MS][copy.index(3)];
         profile.fills_disks_with_kept = copy.one_in(12);
+        // A restored cluster would delete the objects of its tiered topic.
+        profile.undoes = copy.one_in(8) && !profile.has_tiering;
         profile
     }
 

@@ -56,6 +56,13 @@ const fn in_tiering(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> B
     code(name, sabotage, seeds_max).in_scenario(Scenario::Tiering)
 }
 
+/// For bugs that only an undo reveals, in runs whose operations do not expire.
+const fn in_undo(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
+    code(name, sabotage, seeds_max)
+        .in_scenario(Scenario::Undo)
+        .only_if(|run| run.undo_setting().is_none())
+}
+
 /// Whether faults last long enough for records to reach their delivery timeout.
 fn has_long_faults(run: &Profile) -> bool {
     run.faults_us >= 15_000_000
@@ -244,6 +251,11 @@ impl Bug {
             .only_if(Profile::tests_one_disk),
         code("delete instead of setting aside", Sabotage::SkipSetAside, 1_000)
             .only_if(Profile::may_outvote_last_copy),
+        in_undo("destroy deleted topics", Sabotage::DestroyDeletedTopics, 20),
+        in_undo("forget the former retention", Sabotage::ForgetFormerRetention, 20),
+        in_undo("keep settings after an undo", Sabotage::KeepSettingsAfterUndo, 20),
+        in_undo("reject a repeated undo", Sabotage::RejectRepeatedUndo, 20),
+        in_undo("skip the markers of deleted topics", Sabotage::SkipMarkersOfDeletedTopics, 50),
         code("serve hidden records", Sabotage::ServeHiddenRecords, 50)
             .only_if(|run| run.deletes && !run.keeps_nothing()),
         code("destroy trimmed records", Sabotage::DestroyTrimmedRecords, 50)

@@ -8,7 +8,7 @@
 //! | `step` | what follows a step of a broker |
 //! | `convergence` | the stable state at the end |
 //! | `features`, `link` | how the clients of the next row run beside the others |
-//! | `access`, `groups`, `recreation`, `tiering` | ACLs; KIP-848 and share groups; a recreated topic; tiered topics |
+//! | `access`, `groups`, `recreation`, `tiering`, `undo` | ACLs; KIP-848 and share groups; a recreated topic; tiered topics; mistakes |
 //! | `disaster` | a recovery from the loss of the quorum, at the end of some runs |
 
 mod access;
@@ -24,6 +24,7 @@ mod logs;
 mod recreation;
 mod step;
 mod tiering;
+mod undo;
 mod upgrades;
 mod workloads;
 

@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_partition::shard::ReplicaRole;
@@ -55,6 +56,10 @@ pub struct DeletionRules {
     trusted_ms_max: i64,
     /// By partition: the highest offset of any DeleteRecords request.
     requested: BTreeMap<TopicIdPartition, i64>,
+    /// The same for requests whose topic ID is unknown, by name and index.
+    requested_by_name: BTreeMap<(String, i32), i64>,
+    /// By topic: each name that it has had.
+    names: BTreeMap<TopicId, BTreeSet<Arc<str>>>,
     /// The partitions from which retention has deleted records.
     retained: BTreeSet<TopicIdPartition>,
     /// By replica and base offset: when a batch without timestamps was appended, according to the
@@ -121,6 +126,12 @@ impl DeletionRules {
         *known = before.max(*known);
     }
 
+    /// The same for a request that may reach any topic with this name, because it can be late.
+    pub(super) fn on_requested_by_name(&mut self, topic: &str, partition: i32, before: i64) {
+        let known = self.requested_by_name.entry((topic.to_owned(), partition)).or_default();
+        *known = before.max(*known);
+    }
+
     /// The wall clock of a broker is `skew_ms` ahead from now on.
     pub fn on_clock_set(&mut self, id: BrokerId, skew_ms: i64) {
         self.skews_ms.insert(id, skew_ms);
@@ -131,6 +142,7 @@ impl DeletionRules {
     pub(super) fn on_newest(&mut self, seen: &Seen) {
         let topics = seen.metadata.image.stored_topics();
         for topic in topics.filter(|topic| !topic.name.starts_with(super::SCRATCH_PREFIX)) {
+            self.names.entry(topic.id).or_default().insert(Arc::clone(&topic.name));
             let own = Retention::configured(&seen.metadata.image, topic);
             let known = self.configured.entry(topic.id).or_default();
             known.extend(Some(own).filter(|own| !known.contains(own)));
@@ -280,7 +292,10 @@ impl DeletionRules {
     /// The highest offset of any DeleteRecords request.
     #[must_use]
     pub fn requested(&self, tp: TopicIdPartition) -> i64 {
-        self.requested.get(&tp).copied().unwrap_or(0)
+        let names = self.names.get(&tp.topic_id).into_iter().flatten();
+        let by_name = names
+            .filter_map(|name| self.requested_by_name.get(&(name.to_string(), tp.partition.0)));
+        by_name.chain(self.requested.get(&tp)).max().copied().unwrap_or(0)
     }
 
     /// The highest start that any leader has shown to clients.

@@ -46,9 +46,7 @@ use std::sync::Arc;
 use varve_metadata::PartitionImage;
 use varve_metadata::topic_config::REMOTE_SKIP_DAMAGED;
 use varve_partition::shard::ReplicaRole;
-use varve_protocol::vocabulary::{
-    BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition,
-};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 use varve_replication::quorum::QuorumStatus;
 use varve_storage::{Disk, SimDisk};
 
@@ -249,15 +247,14 @@ impl Invariants {
             self.deletion_rules.on_clock_set(id_of(machine), skew_ms);
         }
         for topic in cluster.take_deletions() {
-            let Some(topic_id) = self.newest.image.topic_id(&topic.name) else { continue };
             for deletion in topic.partitions {
-                let tp = TopicIdPartition {
-                    topic_id,
-                    partition: PartitionIndex(deletion.partition_index),
-                };
                 // -1 stands for the high watermark at the time when the request arrives.
                 let before = if deletion.offset == -1 { i64::MAX } else { deletion.offset };
-                self.deletion_rules.on_requested(tp, before);
+                self.deletion_rules.on_requested_by_name(
+                    &topic.name,
+                    deletion.partition_index,
+                    before,
+                );
             }
         }
     }

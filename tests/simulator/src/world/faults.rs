@@ -48,7 +48,7 @@ impl World {
             let delay_us = self.random.between(2_000_000, self.profile.faults_us / 2);
             self.after(self.profile.calm_us + delay_us, Event::FaultStep(FaultStep::Silence));
         }
-        if self.profile.has_tiering {
+        if self.profile.has_bucket() {
             self.cluster.bucket().set_faults(HEALTHY);
             self.after(self.profile.calm_us, Event::FaultStep(FaultStep::DisturbBucket));
         }
@@ -242,7 +242,7 @@ impl World {
                 self.set_config(BROKER_RESOURCE, "", SESSION_TIMEOUT, "1000");
             }
             FaultStep::LiftRetention => self.lift_retention(),
-            FaultStep::CorrectClock(_) if self.is_healed && self.profile.has_tiering => {}
+            FaultStep::CorrectClock(_) if self.is_healed && self.profile.has_bucket() => {}
             FaultStep::CorrectClock(index) => self.simulation.set_wall_skew(index, 0),
             FaultStep::DisturbBucket => self.disturb_bucket(),
             FaultStep::DisturbLookups => self.disturb_lookups(),
@@ -312,7 +312,7 @@ impl World {
         self.restart_unreachable();
         self.members.wake();
         self.applications.end_faults();
-        if self.profile.has_tiering {
+        if self.profile.has_bucket() {
             self.cluster.bucket().set_faults(HEALTHY);
             self.let_time_pass();
         }

@@ -8,7 +8,7 @@ use varve_test::invariants::CheckResult;
 use varve_test::simulation::Random;
 
 use super::link::Run;
-use super::{Event, RunOptions, World, access, groups, recreation, stuck, tiering};
+use super::{Event, RunOptions, World, access, groups, recreation, stuck, tiering, undo};
 use crate::profile::Profile;
 
 const CHECK_INTERVAL_US: u64 = 100_000;
@@ -31,7 +31,7 @@ struct Feature {
     run: Run,
     /// Counted when its checks have passed.
     branch: Branch,
-    /// Its checks rest on the records of these topics.
+    /// Its checks rest on the records of the topics whose names begin with one of these.
     topics: Vec<&'static str>,
     /// Whether one of them has had an excused loss.
     is_excused: bool,
@@ -49,7 +49,7 @@ impl Features {
 
     pub(super) fn on_lost(&mut self, topic: &str) {
         for feature in &mut self.running {
-            feature.is_excused |= feature.topics.contains(&topic);
+            feature.is_excused |= feature.topics.iter().any(|name| topic.starts_with(name));
         }
     }
 }
@@ -60,7 +60,7 @@ impl World {
             return;
         }
         self.after(CHECK_INTERVAL_US, Event::CheckFeatures);
-        if self.profile.has_tiering {
+        if self.profile.has_bucket() {
             self.machines.iter_mut().for_each(tiering::configure);
         }
         if self.profile.has_logins {
@@ -125,7 +125,9 @@ impl World {
         let names =
             [&tiering::TOPICS[..], &groups::TOPICS, &[access::TOPIC, recreation::TOPIC]].concat();
         let is_wanted = |name: &str| {
-            names.contains(&name) || (self.profile.restores && name == CONSUMER_OFFSETS)
+            names.contains(&name)
+                || name.starts_with(undo::PREFIX)
+                || (self.profile.restores && name == CONSUMER_OFFSETS)
         };
         let topics = self.invariants.newest.image.stored_topics().filter(|it| is_wanted(&it.name));
         topics.flat_map(|topic| topic.topic_id_partitions()).collect()
@@ -165,13 +167,20 @@ impl World {
         if self.profile.recreates_topic {
             self.start_feature(Branch::TopicRecreated, vec![recreation::TOPIC], recreation::run);
         }
+        if self.profile.undoes {
+            let changes_cluster = self.profile.may_shorten_default_retention();
+            let topics = [&[undo::PREFIX][..], &internal].concat();
+            self.start_feature(Branch::MistakesUndone, topics, |run, random| {
+                undo::run(run, random, changes_cluster)
+            });
+        }
     }
 
     fn start_feature<F: Future<Output = CheckResult> + Send + 'static>(
         &mut self,
         branch: Branch,
         topics: Vec<&'static str>,
-        body: fn(Run, Random) -> F,
+        body: impl FnOnce(Run, Random) -> F,
     ) {
         let run = Run::start(&self.cluster, |run| body(run, self.random.fork()));
         self.features.running.push(Feature { run, branch, topics, is_excused: false });

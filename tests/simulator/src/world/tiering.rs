@@ -15,6 +15,7 @@ use varve_test::simulation::Random;
 
 use self::bucket::Inspector;
 use self::pipeline::Pipeline;
+pub(super) use self::records::read_committed;
 use self::records::{Ledger, give_up_corrupt_records};
 use self::restore::{Commits, History};
 use self::table::Table;

@@ -366,8 +366,28 @@ pub(super) async fn read_input(link: &mut Link, from: i64) -> (Vec<i64>, i64) {
     (seen.iter().filter(|record| record.value.is_some()).map(|record| record.offset).collect(), end)
 }
 
-/// Hides aborted records as a client does, and checks that the offsets continue at `from`.
+/// The offsets and values that a `read_committed` consumer gets from a response.
+pub(in crate::world) fn read_committed(
+    run: &Run,
+    data: &PartitionData,
+    from: i64,
+) -> Vec<(i64, Bytes)> {
+    let all = decode_with_gaps(run, data, from).into_iter();
+    all.filter_map(|seen| Some((seen.offset, seen.value?))).collect()
+}
+
+/// Also checks that the offsets continue at `from`.
 fn decode(run: &Run, data: &PartitionData, from: i64) -> Vec<Seen> {
+    let seen = decode_with_gaps(run, data, from);
+    let gap = seen.iter().zip(from..).find(|(it, expected)| it.offset != *expected);
+    run.check(gap.is_none(), "a fetch skips no record", || {
+        format!("{:?}", gap.map(|(it, expected)| (it.offset, expected)))
+    });
+    seen
+}
+
+/// Hides aborted records as a client does.
+fn decode_with_gaps(run: &Run, data: &PartitionData, from: i64) -> Vec<Seen> {
     let mut waiting = data.aborted_transactions.clone().unwrap_or_default();
     let (mut aborting, mut seen) = (BTreeSet::new(), Vec::new());
     for batch in Batches::new(data.records.to_bytes().expect("it is in memory")) {
@@ -398,10 +418,6 @@ fn decode(run: &Run, data: &PartitionData, from: i64) -> Vec<Seen> {
             }));
         }
     }
-    let gap = seen.iter().zip(from..).find(|(it, expected)| it.offset != *expected);
-    run.check(gap.is_none(), "a fetch skips no record", || {
-        format!("{:?}", gap.map(|(it, expected)| (it.offset, expected)))
-    });
     seen
 }
 

@@ -12,7 +12,7 @@ use varve_test::machine::Machine;
 
 use super::BatchId;
 use super::files::kind_of;
-use crate::world::World;
+use crate::world::{World, undo};
 
 impl World {
     /// Notes what is left after damage. Within the promise, the usual invariants check this.
@@ -43,7 +43,9 @@ impl World {
         for tp in self.clients.all_partitions() {
             let is_moving =
                 invariants.newest.image.partition(&tp).is_none_or(|it| it.is_reassigning());
+            let topic = invariants.newest.image.stored_topic(tp.topic_id);
             let may_expire = invariants.compaction.is_compacted(tp)
+                || topic.is_some_and(|topic| topic.name.starts_with(undo::PREFIX))
                 || (self.profile.retains && self.clients.tps().contains(&tp));
             if is_moving || may_expire {
                 continue;

@@ -93,13 +93,13 @@ impl World {
         let tiered = match self.profile.tiers_all {
             true => TIERED,
             // Uploads of tiny segments could not keep up with large records.
-            false if self.profile.has_tiering && self.profile.value_bytes_max > 200 => {
+            false if self.profile.has_bucket() && self.profile.value_bytes_max > 200 => {
                 NOT_BACKED_UP
             }
             false => &[],
         };
         let internal =
-            if self.profile.compacts || self.profile.has_groups || self.profile.has_tiering {
+            if self.profile.compacts || self.profile.has_groups || self.profile.has_bucket() {
                 COMPACTED
             } else {
                 &[]

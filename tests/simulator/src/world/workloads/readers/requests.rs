@@ -12,7 +12,7 @@ use varve_test::invariants::{CheckResult, Invariants, stable_reads, violated};
 
 use crate::world::connections::{Route, result};
 use crate::world::workloads::clients::ClientEvent;
-use crate::world::{Event, World, recreation};
+use crate::world::{Event, World, recreation, undo};
 
 const FETCH_BYTES_MAX: i32 = 8 << 10;
 
@@ -183,8 +183,9 @@ impl World {
             ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..Default::default() };
         let (id, end) = (self.machines[machine].id, self.invariants.committed.end(tp));
         // The request has no topic ID, so it may reach a topic that was created later.
-        let was_deposed =
-            self.invariants.is_deposed(tp, id) && self.topic_name(tp) != recreation::TOPIC;
+        let name = self.topic_name(tp);
+        let is_unique = name != recreation::TOPIC && !name.starts_with(undo::PREFIX);
+        let was_deposed = self.invariants.is_deposed(tp, id) && is_unique;
         let epoch = self.invariants.newest.image.partition(&tp).map(|it| it.leader_epoch.0);
         self.request(Route::to(machine), &request, move |world, response| {
             let listed =
