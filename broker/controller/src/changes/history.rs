@@ -183,7 +183,9 @@ fn trim(
 /// or its next trims would outlast a deleted topic.
 fn continues_routine(planning: &Planning<'_>, action: &Action, retention_ms: i64) -> bool {
     let mut all = planning.image.history().iter().rev();
-    let last = all.find(|operation| operation.routine() == (&*planning.actor.principal, action));
+    let last = all.find(|operation| {
+        operation.action == *action && operation.actor.principal == planning.actor.principal
+    });
     last.is_some_and(|last| {
         last.is_routine && planning.now.0.saturating_sub(last.last_time.0) < retention_ms
     })

@@ -139,6 +139,9 @@ impl History {
             DropReason::Superseded => old.trims_of(operation).all(|(tp, trim)| {
                 new.partition(&tp).is_none_or(|now| trim.end <= now.remote.log_start)
             }),
+            DropReason::TooLarge => {
+                matches!(&operation.action, Action::ChangeOffsets { changes } if changes.unlisted > 0)
+            }
             DropReason::Other => false,
         }
     }
