@@ -41,7 +41,7 @@ pub(crate) struct UndoArgs {
     /// Give a deleted topic this name
     #[arg(long = "as", value_name = "NAME")]
     name: Option<String>,
-    /// Delete the topic that has the name now; that can be undone too
+    /// Delete the topic that has the name now, as `varve topic delete` would
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -128,7 +128,7 @@ async fn find(admin: &Admin, arguments: &UndoArgs) -> Result<(OperationId, Strin
     let found =
         last_removal(&events, topic).and_then(|event| Some((id_of(event)?, described(event))));
     found.ok_or_else(|| {
-        CliError::failed(format!("no operation on topic {topic} keeps records for an undo"))
+        CliError::failed(format!("no operation on topic {topic} has removed records"))
             .help("varve history lists all operations, also those on the whole cluster")
     })
 }
@@ -142,6 +142,9 @@ pub(crate) async fn print_hint(admin: &Admin, topics: &[&str]) {
         else {
             continue;
         };
+        if operation.state != OperationState::Kept {
+            continue;
+        }
         if topics.len() > HINTS_MAX {
             return print_note("`varve history` shows how long this can be undone.");
         }

@@ -98,6 +98,8 @@ message! {
         state: OperationState = OperationState::Kept, 0..;
         /// Whether its user does the same again and again, as Kafka Streams trims its topics.
         is_routine: bool = false, 0..;
+        /// The operation whose undo has caused this one.
+        undoes: Option<OperationId> = None, 0..;
     }
 
     /// Who has sent a request. Both fields are empty for a broker.
@@ -235,6 +237,17 @@ impl OffsetChanges {
 }
 
 impl Action {
+    /// The name that its only topic had.
+    #[must_use]
+    pub fn topic_name(&self) -> Option<&str> {
+        match self {
+            Self::DeleteTopic { name, .. }
+            | Self::Trim { name, .. }
+            | Self::ChangeSettings { target: SettingsTarget::Topic { name, .. }, .. } => Some(name),
+            _ => None,
+        }
+    }
+
     /// The only topic that it concerns.
     #[must_use]
     pub fn topic_id(&self) -> Option<TopicId> {

@@ -1,7 +1,7 @@
 //! Stores operations in the history, and drops them.
 //!
-//! [`Planning::drop_operation`] is the only place that destroys what an operation has removed. Brokers
-//! delete nothing before its records are committed.
+//! [`Planning::drop_operation`] destroys what an operation has removed. Brokers delete that only after
+//! its records are committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +23,8 @@ use crate::planning::Planning;
 const OPERATIONS_MAX: usize = 20_000;
 /// Their size in a snapshot.
 const HISTORY_BYTES_MAX: usize = 16 << 20;
-/// The operations that keep records of one topic, apart from those of the whole cluster.
+/// The operations that keep records of one topic, apart from those of the whole cluster. Routine ones
+/// have the same limit for themselves.
 const TOPIC_OPERATIONS_MAX: usize = 32;
 /// How long the history lists an operation, unless it can still be undone.
 const LISTED_MS: i64 = 7 * 24 * 3_600_000;
@@ -50,8 +51,16 @@ impl Planning<'_> {
         let id = self.image.history().next_id();
         let actor = self.actor.clone();
         let time = self.now;
-        let operation =
-            AdminOperation { id, time, last_time: time, actor, action, state, is_routine };
+        let operation = AdminOperation {
+            id,
+            time,
+            last_time: time,
+            actor,
+            action,
+            state,
+            is_routine,
+            undoes: self.undone,
+        };
         self.apply(vec![operation.into()]);
         Some(id)
     }
@@ -74,8 +83,8 @@ impl Planning<'_> {
         let Some(operation) = self.kept_operation(id) else { return };
         let trims: Vec<_> = self.image.trims_of(&operation).collect();
         self.end_operation(&operation, OperationState::Dropped { reason: reason.clone() });
-        if let Action::DeleteTopic { id, .. } = operation.action {
-            return self.remove_topic(id, reason);
+        if let Some(topic_id) = self.image.topic_deleted_by(&operation).map(|topic| topic.id) {
+            return self.remove_topic(topic_id, reason);
         }
         if sabotage::is_on(Sabotage::ShowDroppedRecords) {
             return;
@@ -128,8 +137,12 @@ impl Planning<'_> {
     pub(crate) fn limit_operations_of(&mut self, topic_id: TopicId) {
         let mut own = self.operations_keeping(topic_id);
         own.retain(|operation| operation.action.topic_id().is_some());
-        for operation in &own[..own.len().saturating_sub(TOPIC_OPERATIONS_MAX)] {
-            self.drop_operation(operation.id, &DropReason::HistoryFull);
+        let (routine, others): (Vec<_>, Vec<_>) =
+            own.iter().partition(|operation| operation.is_routine);
+        for same in [routine, others] {
+            for operation in &same[..same.len().saturating_sub(TOPIC_OPERATIONS_MAX)] {
+                self.drop_operation(operation.id, &DropReason::HistoryFull);
+            }
         }
     }
 
@@ -141,14 +154,8 @@ impl Planning<'_> {
 
     /// Keeps the history and the deleted topics within their limits. Call it after each change.
     pub fn limit_history(&mut self) {
-        let partitions_max = self.settings.limits.partitions_max;
-        if self.image.stored_partition_count() > partitions_max {
-            let deleted = self.image.stored_topics().filter_map(|topic| topic.deleted_by);
-            for id in deleted.collect::<BTreeSet<_>>() {
-                if self.image.stored_partition_count() > partitions_max {
-                    self.drop_operation(id, &DropReason::PartitionLimit);
-                }
-            }
+        for id in choose_excess_topics(self.image, self.settings.limits.partitions_max) {
+            self.drop_operation(id, &DropReason::PartitionLimit);
         }
         self.remove_operations(choose_excess(self.image), &DropReason::HistoryFull);
     }
@@ -233,37 +240,69 @@ fn is_expendable(image: &MetadataImage, operation: &AdminOperation) -> bool {
         })
 }
 
+/// What the end of an operation costs, from the most to the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Loss {
+    /// Records. The undone deletion of a topic counts too, because markers find the topic by it.
+    Records,
+    OldValues,
+    Routine,
+    /// Only its line in the history.
+    Listing,
+}
+
 /// The operations that leave a full history. It then has room for a tenth more.
-///
-/// Those that cannot be undone go first, then routine ones, and then those that keep no records.
-/// Within each class, the user with the most operations loses the oldest one. So a flood displaces
-/// nothing of equal value that belongs to somebody else.
 fn choose_excess(image: &MetadataImage) -> Vec<OperationId> {
     let history = image.history();
     if history.count() <= OPERATIONS_MAX && history.bytes() <= HISTORY_BYTES_MAX {
         return Vec::new();
     }
+    let loss = |operation: &AdminOperation| match (&operation.state, &operation.action) {
+        (OperationState::Undone, Action::DeleteTopic { .. }) => Loss::Records,
+        _ if !operation.is_kept() => Loss::Listing,
+        _ if is_expendable(image, operation) => Loss::Routine,
+        _ if image.keeps_records(operation) => Loss::Records,
+        _ => Loss::OldValues,
+    };
+    let mut operations: Vec<_> = history.iter().rev().map(|operation| &**operation).collect();
+    operations.sort_by_cached_key(|operation| loss(operation));
     // An operation weighs at least its share of the limit on their number.
     let weight = |operation| stored_size(operation).max(HISTORY_BYTES_MAX / OPERATIONS_MAX);
-    let mut newer_weights: BTreeMap<(u8, &str), usize> = BTreeMap::new();
-    let mut ranked = Vec::with_capacity(history.count());
-    for operation in history.iter().rev() {
-        let class = match operation.is_kept() {
-            false => 3,
-            true if is_expendable(image, operation) => 2,
-            true => u8::from(!image.keeps_records(operation)),
-        };
-        let newer = newer_weights.entry((class, &operation.actor.principal)).or_default();
-        *newer += weight(operation);
-        ranked.push((class, *newer, operation.id, weight(operation)));
+    let weighted = operations.into_iter().map(|operation| (operation, weight(operation)));
+    beyond_fair_shares(weighted, HISTORY_BYTES_MAX / 10 * 9)
+}
+
+/// The deletions whose topics exceed the limit of partitions.
+fn choose_excess_topics(image: &MetadataImage, partitions_max: usize) -> Vec<OperationId> {
+    if image.stored_partition_count() <= partitions_max {
+        return Vec::new();
     }
+    let deletions = image.history().kept().rev().filter_map(|operation| {
+        Some((&**operation, image.topic_deleted_by(operation)?.partitions.len()))
+    });
+    beyond_fair_shares(deletions, partitions_max.saturating_sub(image.partition_count()))
+}
+
+/// The operations that do not fit into `room`, oldest first. They come with their weights, the most
+/// valuable one first. The user with the most weight loses first, so a flood displaces only its own.
+fn beyond_fair_shares<'a>(
+    operations: impl Iterator<Item = (&'a AdminOperation, usize)>,
+    room: usize,
+) -> Vec<OperationId> {
+    let mut shares: BTreeMap<&str, usize> = BTreeMap::new();
+    let rank = |(operation, weight): (&'a AdminOperation, usize)| {
+        let share = shares.entry(&operation.actor.principal).or_default();
+        *share += weight;
+        (*share, operation.id, weight)
+    };
+    let mut ranked: Vec<_> = operations.map(rank).collect();
     ranked.sort_unstable();
     let mut total = 0;
     ranked.retain(|(.., weight)| {
         total += weight;
-        total > HISTORY_BYTES_MAX / 10 * 9
+        total > room
     });
-    let mut excess: Vec<_> = ranked.into_iter().map(|(_, _, id, _)| id).collect();
+    let mut excess: Vec<_> = ranked.into_iter().map(|(_, id, _)| id).collect();
     excess.sort_unstable();
     excess
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use varve_metadata::record::MetadataRecord;
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{Delta, MetadataImage};
-use varve_protocol::history::Actor;
+use varve_protocol::history::{Actor, OperationId};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TimestampMs, TopicId, TopicIdPartition};
 use varve_replication::LogState;
 use varve_replication::quorum::{MembershipChange, Quorum};
@@ -28,6 +28,8 @@ pub struct Planning<'a> {
     pub reason: String,
     /// The client that has requested the change.
     pub actor: Actor,
+    /// The operation that the change takes back.
+    pub undone: Option<OperationId>,
     /// By the clock of the cluster.
     pub now: TimestampMs,
     /// A planned change of the quorum's members, which becomes a log entry of its own.

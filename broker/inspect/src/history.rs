@@ -25,6 +25,9 @@ pub fn describe(event: &ClusterEvent) -> String {
     if operation.is_some_and(|operation| operation.is_routine) {
         text.push_str(", routinely");
     }
+    if let Some(undone) = operation.and_then(|operation| operation.undoes) {
+        text = format!("{text}, to undo {undone}");
+    }
     if let Some(bytes) = operation.map(|operation| operation.kept_bytes).filter(|bytes| *bytes > 0)
     {
         text = format!("{text} ({})", size(bytes));
@@ -51,14 +54,17 @@ pub fn undo_state(operation: &DescribedOperation) -> String {
     }
 }
 
-/// The last operation that has removed records of a topic, and can be undone. Routine trims count
-/// only if there is no other one.
+/// The last operation that has removed records of a topic, or that was undone. An undo does not change
+/// the result, so it can be repeated. Routine trims count only if there is no other operation.
 #[must_use]
 pub fn last_removal<'a>(events: &'a [ClusterEvent], topic: &str) -> Option<&'a ClusterEvent> {
     let rank = |event: &'a ClusterEvent| {
-        let operation = event.operation.as_ref().filter(|operation| operation.keeps_records)?;
+        let operation = event.operation.as_ref().filter(|operation| operation.undoes.is_none())?;
+        let is_removal = operation.keeps_records
+            || operation.state == OperationState::Undone
+            || matches!(event.transition, Transition::TopicDeleted | Transition::Trimmed);
         let is_own = matches!(&event.subject, Subject::Topic { name } if name == topic);
-        is_own.then_some(((!operation.is_routine, operation.id), event))
+        (is_own && is_removal).then_some(((!operation.is_routine, operation.id), event))
     };
     events.iter().filter_map(rank).max_by_key(|(rank, _)| *rank).map(|(_, event)| event)
 }

@@ -187,6 +187,13 @@ impl MetadataImage {
         one.into_iter().chain(all.into_iter().flatten())
     }
 
+    /// The topic that an operation has deleted, while it is kept. A recovery can replace that topic.
+    #[must_use]
+    pub fn topic_deleted_by(&self, operation: &AdminOperation) -> Option<&Arc<TopicImage>> {
+        let topic = self.stored_topic(operation.action.topic_id()?)?;
+        (topic.deleted_by == Some(operation.id)).then_some(topic)
+    }
+
     /// The records that an operation hides in topics that it has not deleted.
     pub fn trims_of<'a>(
         &'a self,

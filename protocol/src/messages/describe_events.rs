@@ -117,6 +117,8 @@ message! {
         remaining_ms: i64 = 0, 0..;
         /// Whether its user does the same again and again.
         is_routine: bool = false, 0..;
+        /// The operation whose undo has caused this one.
+        undoes: Option<OperationId> = None, 0..;
         /// Whether an undo brings records back.
         keeps_records: bool = false, 0..;
         /// About the size of those records, for one replica.

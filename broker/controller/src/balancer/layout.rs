@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use varve_metadata::{PartitionImage, TopicImage};
+use varve_metadata::{BrokerIntent, PartitionImage, TopicImage};
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -74,10 +74,21 @@ impl<'a> Layout<'a> {
         });
         let mut hosts: Vec<_> = hosts.collect();
         let mut partitions = Vec::with_capacity(situation.image.partition_count());
-        for topic in situation.image.topics_by_name() {
+        // A deleted topic moves only away from brokers that leave.
+        let is_leaving = |id| {
+            situation
+                .image
+                .broker(id)
+                .is_some_and(|broker| broker.intent != BrokerIntent::default())
+        };
+        let deleted = situation.image.stored_topics().filter(|topic| topic.deleted_by.is_some());
+        for topic in situation.image.topics_by_name().into_iter().chain(deleted) {
             let min_domains =
                 situation.settings().topic_values(&topic.configs).min_in_sync().domains();
             for (name, image) in topic.topic_id_partitions().zip(&topic.partitions) {
+                if topic.deleted_by.is_some() && !image.target_replicas().any(is_leaving) {
+                    continue;
+                }
                 let load = situation.loads.partition(&name);
                 let weight = load.map_or([0.0, 0.0, 1.0], |load| {
                     [load.bytes as f64, load.bytes_per_second, 1.0]

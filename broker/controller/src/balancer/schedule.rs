@@ -160,7 +160,7 @@ fn startable(situation: &Situation<'_>, plan: Plan) -> Vec<Move> {
         *count += 1;
         *bytes = bytes.saturating_add(size);
     };
-    for topic in image.topics() {
+    for topic in image.stored_topics() {
         for (name, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
             for id in partition
                 .adding

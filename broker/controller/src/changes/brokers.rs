@@ -1,6 +1,7 @@
 //! Requests that concern brokers.
 
 use varve_metadata::BrokerIntent;
+use varve_metadata::PartitionImage;
 use varve_metadata::record::PartitionChangeRecord;
 use varve_metadata::record::{EjectionRecord, MetadataRecord, SessionTimeoutRecord};
 use varve_protocol::history::DropReason;
@@ -100,7 +101,7 @@ impl Change for RemoveBroker {
     }
 }
 
-/// The balancer moves no deleted topic, so a removed broker can have replicas of some. Other brokers
+/// A removal does not wait for deleted topics, so the broker can have replicas of some. Other brokers
 /// take them over. If it has the last copy of committed records, the topic is dropped.
 fn leave_deleted_topics(planning: &mut Planning<'_>, id: BrokerId) {
     let image = planning.image.clone();
@@ -108,7 +109,13 @@ fn leave_deleted_topics(planning: &mut Planning<'_>, id: BrokerId) {
         let Some(deletion) = topic.deleted_by else { continue };
         let mut held: Vec<_> = topic.topic_id_partitions().zip(&topic.partitions).collect();
         held.retain(|(_, partition)| partition.replicas.contains(&id));
-        if held.iter().any(|(_, partition)| partition.leader.is_none_or(|leader| leader == id)) {
+        let is_last = |partition: &PartitionImage| {
+            let mut complete = partition.isr.iter().chain(&partition.elr).peekable();
+            partition.leader == Some(id)
+                || (complete.peek().is_some() && complete.all(|other| *other == id))
+                || partition.replicas == [id]
+        };
+        if held.iter().any(|(_, partition)| is_last(partition)) {
             planning.drop_operation(deletion, &DropReason::BrokerRemoved { broker: id });
             continue;
         }
@@ -117,7 +124,9 @@ fn leave_deleted_topics(planning: &mut Planning<'_>, id: BrokerId) {
                 Vec::from_iter(list.iter().copied().filter(|other| *other != id))
             };
             let others = image.brokers().filter(|other| {
-                other.intent == BrokerIntent::default() && !partition.replicas.contains(&other.id)
+                other.intent == BrokerIntent::default()
+                    && other.is_active()
+                    && !partition.replicas.contains(&other.id)
             });
             let others: Vec<_> = others.map(|other| other.id).collect();
             let turn = usize::try_from(name.partition.0).unwrap_or(0) % others.len().max(1);

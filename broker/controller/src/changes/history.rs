@@ -138,15 +138,19 @@ fn trim(
     }
     let mut earlier = planning.operations_keeping(topic.id);
     earlier.retain(|operation| matches!(operation.action, Action::Trim { .. }));
-    // What a shorter retention hides still needs its own trim, or the undo of the retention would show it.
+    earlier.retain(|operation| operation.actor.principal == planning.actor.principal);
+    // Records that another operation hides still need their own trim, or its undo would show them.
     partitions.retain(|wanted| {
-        let ends = earlier.iter().filter_map(|operation| trim_of(topic, wanted, operation.id));
-        ends.map(|trim| trim.end).fold(floor_of(topic, wanted), Offset::max) < wanted.end
+        let repeats = |operation: &Arc<AdminOperation>| {
+            trim_of(topic, wanted, operation.id).is_some_and(|trim| {
+                trim.end == wanted.end || (operation.is_routine && trim.end > wanted.end)
+            })
+        };
+        floor_of(topic, wanted) < wanted.end && !earlier.iter().any(repeats)
     });
     if partitions.is_empty() {
         return Ok(());
     }
-    earlier.retain(|operation| operation.actor.principal == planning.actor.principal);
     let has_trimmed = |operation: &AdminOperation, wanted: &PartitionTrim| {
         trim_of(topic, wanted, operation.id).is_some()
     };
@@ -166,7 +170,7 @@ fn trim(
         planning.apply(vec![AdminOperation { last_time, ..AdminOperation::clone(joined) }.into()]);
         joined.id
     } else {
-        // The series began with these.
+        // The earlier trims of this user belong to the routine too.
         for first in earlier.iter().filter(|operation| is_routine && !operation.is_routine) {
             planning
                 .apply(vec![AdminOperation { is_routine, ..AdminOperation::clone(first) }.into()]);

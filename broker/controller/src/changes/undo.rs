@@ -3,6 +3,7 @@
 //! Old settings, ACLs and quotas return through an ordinary change. That is checked like any other,
 //! and can be undone too. The old offsets of a group must have returned before this change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use varve_metadata::record::RestoreTopicRecord;
@@ -74,6 +75,8 @@ pub enum UndoError {
         "another setting now removes the same records; give the topic its former retention first"
     )]
     ShorterRetention,
+    #[error("delete.topic.enable forbids replacing a topic; choose another name with --as")]
+    DeletionDisabled,
     #[error("its topic no longer exists")]
     TopicGone,
     #[error(transparent)]
@@ -92,6 +95,7 @@ impl UndoError {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Unknown => ErrorCode::ResourceNotFound,
+            Self::DeletionDisabled => ErrorCode::TopicDeletionDisabled,
             Self::NotADeletion => ErrorCode::InvalidRequest,
             Self::NameInUse(_) => ErrorCode::TopicAlreadyExists,
             Self::Dropped(_)
@@ -140,14 +144,24 @@ impl UndoOperation {
             OperationState::Other => return Err(UndoError::Unknown),
         }
         planning.reason = format!("undo of operation {}", self.id);
+        planning.undone = Some(self.id);
+        if let Some(topic_id) = operation.action.topic_id().filter(|_| !is_deletion) {
+            check_records_return(planning.image, &operation, topic_id)?;
+        }
         match &operation.action {
-            Action::DeleteTopic { id, name } => self.restore_topic(planning, *id, name)?,
-            Action::Trim { id, .. } => check_trim(planning, &operation, *id)?,
+            Action::DeleteTopic { id, name } => {
+                planning.image.topic_deleted_by(&operation).ok_or(UndoError::TopicGone)?;
+                self.restore_topic(planning, *id, name)?;
+            }
+            // The end of the operation shows its records.
+            Action::Trim { .. } => {}
             Action::ChangeSettings { .. } if sabotage::is_on(Sabotage::KeepSettingsAfterUndo) => {}
             Action::ChangeSettings { target, changes } => {
                 restore_settings(planning, &operation, target, changes)?;
             }
-            Action::ChangeAcls { acls, are_created } => restore_acls(planning, acls, *are_created)?,
+            Action::ChangeAcls { acls, are_created } => {
+                restore_acls(planning, self.id, acls, *are_created)?
+            }
             Action::ChangeQuotas { changes } => restore_quotas(planning, changes)?,
             Action::ChangeOffsets { changes } => check_offsets(planning.image, self.id, changes)?,
             Action::Other => return Err(UndoError::Unknown),
@@ -178,6 +192,13 @@ impl UndoOperation {
     ) -> Result<(), UndoError> {
         let name = self.topic_name.as_deref().unwrap_or(former_name);
         if self.replaces_topic && planning.image.topic(name).is_some() {
+            if !planning
+                .image
+                .config_layers(None, planning.fixed())
+                .broker_boolean("delete.topic.enable")
+            {
+                return Err(UndoError::DeletionDisabled);
+            }
             let replaced = deletable_topic(planning.image, &TopicSelector::Name(name.to_owned()))?;
             planning.delete_topic(&replaced);
         }
@@ -197,15 +218,16 @@ fn live_topic(image: &MetadataImage, id: TopicId) -> Result<&Arc<TopicImage>, Un
     topic.deleted_by.map_or(Ok(topic), |deletion| Err(UndoError::Conflict(deletion)))
 }
 
-/// A trim is undone only if its records return. The end of the operation does that.
-fn check_trim(
-    planning: &Planning<'_>,
+/// Rejects the undo of an operation on one topic if a later one would still hide all its records of a
+/// partition.
+fn check_records_return(
+    image: &MetadataImage,
     operation: &AdminOperation,
     topic_id: TopicId,
 ) -> Result<(), UndoError> {
-    live_topic(planning.image, topic_id)?;
-    let covering = planning.image.trims_of(operation).flat_map(|(name, own)| {
-        let others = planning.image.partition(&name).into_iter().flat_map(|known| &known.trims);
+    live_topic(image, topic_id)?;
+    let covering = image.trims_of(operation).flat_map(|(name, own)| {
+        let others = image.partition(&name).into_iter().flat_map(|known| &known.trims);
         others.filter(move |other| other.operation > own.operation && other.end >= own.end)
     });
     match covering.map(|other| other.operation).max() {
@@ -341,12 +363,27 @@ fn conflict(image: &MetadataImage, operation: &AdminOperation, setting: &str) ->
     last.map_or_else(|| UndoError::Changed(setting.to_owned()), |last| UndoError::Conflict(last.id))
 }
 
-/// An ACL has only two states, so no later change conflicts.
 fn restore_acls(
     planning: &mut Planning<'_>,
+    id: OperationId,
     acls: &[Acl],
     are_created: bool,
 ) -> Result<(), UndoError> {
+    let present = &planning.image.security().acls;
+    let changed: BTreeSet<_> =
+        acls.iter().filter(|acl| present.contains(acl) == are_created).collect();
+    // A later operation that has done the same again. An undo only returns to an earlier state.
+    let mut later = planning.image.history().kept().rev().take_while(|later| later.id > id);
+    let repeats = |later: &&Arc<AdminOperation>| match &later.action {
+        Action::ChangeAcls { acls, are_created: same } if *same == are_created => {
+            later.undoes.is_none() && acls.iter().any(|acl| changed.contains(acl))
+        }
+        _ => false,
+    };
+    if let Some(later) = later.find(repeats) {
+        return Err(UndoError::Conflict(later.id));
+    }
+    drop(later);
     if are_created {
         let present = acls.iter().filter(|acl| planning.image.security().acls.contains(acl));
         delete_acls(planning, present.cloned().collect());

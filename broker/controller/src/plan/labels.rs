@@ -30,13 +30,18 @@ pub(super) fn add_labelled(image: &mut MetadataImage, index: u64, survivors: &[S
     labels.retain(|label| label.metadata_index > index);
     apply(&|image| plan_brokers(image, &labels, survivors));
     let holders = holders_of(survivors);
+    let mut ids = BTreeSet::new();
+    labels.retain(|label| ids.insert(label.topic_id) && !label.name.is_empty());
     let mut names = BTreeSet::new();
-    // The newest label of a name decides, also between two topics that have had this name.
+    // The newest label of a topic decides its name, and the newest label of a name decides who has it.
     for label in labels.iter().filter(|label| names.insert(&label.name)) {
         apply(&|image| {
-            let old = image.topic(&label.name).map(|old| RemoveTopicRecord { id: old.id }.into());
+            let old =
+                image.topic(&label.name).into_iter().chain(image.stored_topic(label.topic_id));
+            let old: BTreeSet<_> = old.map(|old| old.id).collect();
+            let removals = old.into_iter().map(|id| RemoveTopicRecord { id }.into());
             let topic = plan_topic(label, &holders, survivors);
-            old.into_iter().chain(topic).chain(plan_pointers(image, label)).collect()
+            removals.chain(topic).chain(plan_pointers(image, label)).collect()
         });
     }
 }

@@ -43,6 +43,7 @@ message! {
         /// The next producer ID, divided by 2^32.
         producer_id_steps: i64 = 0, 0..;
         topic_id: TopicId = TopicId::ZERO, 0..;
+        /// Empty if the topic is deleted, and only kept for an undo.
         name: String = String::new(), 0..;
         partition_count: i32 = 0, 0..;
         /// The replicas of the first partition, sorted.
@@ -85,7 +86,7 @@ impl Label {
             directory: broker.directory,
             producer_id_steps: image.next_producer_id() / PRODUCER_ID_STEP,
             topic_id: topic.id,
-            name: topic.name.to_string(),
+            name: if topic.deleted_by.is_some() { String::new() } else { topic.name.to_string() },
             partition_count: topic.partition_count(),
             replicas,
             configs: defaults.chain(topic.configs.clone()).collect(),

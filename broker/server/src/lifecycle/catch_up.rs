@@ -38,5 +38,5 @@ fn lagging_replicas(image: &MetadataImage, own: BrokerId) -> usize {
         let is_needed = partition.replicas.contains(&own) && !partition.adding.contains(&own);
         is_needed && partition.leader.is_some() && !partition.isr.contains(&own)
     };
-    image.topics().flat_map(|topic| &topic.partitions).filter(lags).count()
+    image.stored_topics().flat_map(|topic| &topic.partitions).filter(lags).count()
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use varve_metadata::BrokerIntent;
+use varve_metadata::{BrokerIntent, MetadataImage};
+use varve_protocol::vocabulary::BrokerId;
 
 use crate::metadata_log::MetadataHandle;
 
@@ -18,8 +19,18 @@ pub(super) async fn until_decommissioned(metadata: &MetadataHandle) {
         if image.broker(own).is_some_and(|broker| broker.intent == BrokerIntent::Decommission)
             && !metadata.quorum_status().membership.voters.contains(&own)
             && !partitions.any(|partition| partition.replicas.contains(&own))
+            && !has_last_copy(&image, own)
         {
             return tracing::info!(reason = "decommissioned", "shutting down");
         }
     }
+}
+
+/// Whether a deleted topic has its only in-sync replica here, and another broker can take that over.
+fn has_last_copy(image: &MetadataImage, own: BrokerId) -> bool {
+    let has_successor = image
+        .brokers()
+        .any(|broker| broker.intent == BrokerIntent::default() && broker.is_active());
+    let mut partitions = image.stored_topics().flat_map(|topic| &topic.partitions);
+    has_successor && partitions.any(|partition| partition.isr == [own])
 }

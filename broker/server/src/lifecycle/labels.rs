@@ -45,7 +45,7 @@ fn update(broker: &Broker, mut before: Written) -> (Written, bool) {
     let mut written = Written::new();
     let mut is_complete = true;
     let Some(own) = image.broker(broker.metadata.broker_id()) else { return (before, true) };
-    for topic in image.topics() {
+    for topic in image.stored_topics() {
         let partitions = topic.topic_id_partitions().zip(&topic.partitions);
         let mut hosted =
             partitions.filter(|(_, partition)| partition.replicas.contains(&own.id)).peekable();

@@ -154,6 +154,7 @@ impl Planner {
                 records: Vec::new(),
                 reason: CLIENT_REASON.to_owned(),
                 actor: Actor::default(),
+                undone: None,
                 now: clock::wall(),
                 membership: None,
                 settings: &self.settings,

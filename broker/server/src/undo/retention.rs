@@ -70,9 +70,11 @@ async fn hide_expired(
         let is_own =
             image.partition(&name).is_some_and(|known| known.leader == Some(metadata.broker_id()));
         let Some(handle) = broker.partitions.get(&name).filter(|_| is_own) else { continue };
+        let leader_epoch = handle.leader_epoch();
         match expired_end(broker, &handle, applied, metadata.now().wall).await {
             Some(end) if end > handle.first_offset() => {
-                partitions.push(partition_trim(&handle, end));
+                // The log may have changed since, but only in a later epoch.
+                partitions.push(PartitionTrim { leader_epoch, ..partition_trim(&handle, end) });
             }
             Some(_) => {}
             None => is_complete = false,

@@ -47,7 +47,8 @@ fn trimmed_and_expired_records_return_after_a_failover() {
     assert!(history.contains("User:ANONYMOUS  127.0.0.1  trimmed topic orders ("), "{history}");
     order(&cluster, &["undo", "--topic", TOPIC]);
     wait_for("the first undo", PATIENCE, || (offset_at(&cluster, EARLIEST) == 15).then_some(()));
-    order(&cluster, &["undo", "--topic", TOPIC]);
+    assert!(order(&cluster, &["undo", "--topic", TOPIC]).contains("already undone"));
+    order(&cluster, &["undo", "1"]);
     wait_for_records(&cluster, TOPIC, 20);
 }
 
@@ -65,8 +66,8 @@ fn a_topic_returns_although_clients_have_created_it_again() {
     assert!(!has_succeeded && text.contains("--as") && text.contains("--replace"), "{text}");
     order(&cluster, &["undo", &id, "--replace"]);
     wait_for_records(&cluster, TOPIC, 20);
-    assert!(order(&cluster, &["undo", &id, "--replace"]).contains("already undone"));
-    order(&cluster, &["undo", "--topic", TOPIC, "--as", "newer"]);
+    assert!(order(&cluster, &["undo", "--topic", TOPIC, "--replace"]).contains("already undone"));
+    order(&cluster, &["undo", "2", "--as", "newer"]);
     wait_for_records(&cluster, "newer", 3);
 }
 

@@ -173,6 +173,12 @@ fn trims_are_undone_from_the_last_one() {
     assert_eq!(cluster.ends(), (0, 10));
     let deletion = cluster.delete("a");
     assert_eq!(cluster.undo(first), Err(UndoError::Conflict(deletion)));
+    assert_eq!(cluster.undo(deletion), Ok(false));
+
+    // Regression: a trim of hidden records was forgotten, so they returned with the others.
+    cluster.trim_a(4);
+    assert_eq!(cluster.undo(first), Ok(false));
+    assert_eq!(cluster.ends(), (0, 4));
 }
 
 #[test]

@@ -136,6 +136,7 @@ fn plan_at<C: crate::Change>(
         records: Vec::new(),
         reason: String::new(),
         actor: Default::default(),
+        undone: None,
         now: varve_protocol::vocabulary::TimestampMs(now_ms),
         membership: None,
         settings: &Default::default(),

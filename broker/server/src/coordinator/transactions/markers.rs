@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use varve_coordinator::TransactionMarker;
 use varve_coordinator::transactions::MarkerWork;
-use varve_metadata::{MetadataImage, is_internal_topic};
+use varve_metadata::MetadataImage;
 use varve_net::peers::Peers;
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
@@ -43,7 +43,7 @@ const WARNING_ATTEMPTS: u32 = 12;
 const DELETED_TOPIC_WAIT: Duration = Duration::from_secs(60);
 /// A transaction that begins this long after the deletion of a topic has no records in it. The
 /// coordinator verifies each partition, and its metadata and its clock are far more accurate.
-const DELETION_MARGIN_MS: i64 = 300_000;
+const DELETION_MARGIN_MS: i64 = 60_000;
 
 /// Sends markers to the leaders of partitions, which may be this broker. Clones share the same
 /// connections.
@@ -210,7 +210,7 @@ async fn write_markers(
 ) {
     let metadata = &sender.writer.metadata;
     let mut partitions = addressed_partitions(&metadata.image(), &work);
-    let began = clock::now();
+    let mut blocked_since = clock::now();
     let mut backoff = BACKOFF;
     loop {
         partitions = attempt(&sender, &work, partitions).await;
@@ -221,7 +221,13 @@ async fn write_markers(
             return;
         }
         let delay = backoff.next(Jitter::NONE);
-        if clock::since(began) >= DELETED_TOPIC_WAIT {
+        // The time counts only while the cluster works, and nothing else delays the transaction.
+        let is_deleted = |(name, _): &PartitionName| {
+            find_topic(&metadata.load(), name).is_none_or(|topic| topic.deleted_by.is_some())
+        };
+        if !metadata.lease().holds(clock::monotonic()) || !partitions.iter().all(is_deleted) {
+            blocked_since = clock::now();
+        } else if clock::since(blocked_since) >= DELETED_TOPIC_WAIT {
             sender.drop_deleted_topics(&partitions).await;
         }
         if backoff.failures() == WARNING_ATTEMPTS {
@@ -261,13 +267,15 @@ fn addressed_partitions(image: &MetadataImage, work: &MarkerWork) -> Vec<Partiti
         work.started_at.is_none_or(|started_at| started_at.0 <= latest)
     };
     let mut addressed = Vec::with_capacity(work.partitions.len());
-    for (name, indexes) in group_by_topic(&work.partitions) {
+    for (name, mut indexes) in group_by_topic(&work.partitions) {
+        indexes.sort_unstable();
         let deletions = image.history().deletions_of(name).filter(may_have_records);
         let deleted = deletions.filter_map(|deletion| deletion.action.topic_id());
         let ids: BTreeSet<_> = deleted.chain(image.topic_id(name)).collect();
-        for id in ids {
-            let address = if is_internal_topic(name) { name.to_owned() } else { address_of(id) };
-            addressed.extend(indexes.iter().map(|index| (address.clone(), *index)));
+        for topic in ids.into_iter().filter_map(|id| image.stored_topic(id)) {
+            let address = if topic.is_internal { name.to_owned() } else { address_of(topic.id) };
+            let own = indexes.iter().take_while(|index| **index < topic.partition_count());
+            addressed.extend(own.map(|index| (address.clone(), *index)));
         }
     }
     addressed

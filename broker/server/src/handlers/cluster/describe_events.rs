@@ -48,7 +48,10 @@ impl Handler for DescribeEventsRequest {
         operations.reverse();
         events.splice(0..0, operations);
         events.sort_by_key(|event| event.time);
-        let latest = events.split_off(events.len().saturating_sub(count_max));
+        let mut latest = events.split_off(events.len().saturating_sub(count_max));
+        if !context.gate.shows(DescribeConfigs, Resource::CLUSTER) {
+            latest.iter_mut().for_each(|event| event.actor.address.clear());
+        }
         let events = latest.into_iter().map(|event| describe(broker, &image, event)).collect();
         DescribeEventsResponse { events, ..DescribeEventsResponse::default() }
     }
@@ -154,6 +157,7 @@ fn describe_operation(
             .saturating_sub(age_ms)
             .max(0),
         is_routine: operation.is_routine,
+        undoes: operation.undoes,
         keeps_records: image.keeps_records(operation),
         kept_bytes,
         settings,

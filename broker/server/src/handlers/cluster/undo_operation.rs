@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use varve_controller::{UndoError, UndoOperation};
-use varve_metadata::MetadataImage;
 use varve_metadata::events::Event;
+use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::acl::Operation::{
     Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, Read, Write,
 };
@@ -19,6 +19,7 @@ use varve_protocol::vocabulary::TopicId;
 
 use super::describe_events::is_shown;
 use crate::broker::Broker;
+use crate::handlers::permissions::on_value;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::security::{Denial, Gate};
 use crate::undo::restore_offsets;
@@ -162,12 +163,19 @@ fn check_rights(
             gate.check(Delete, Resource::topic(name))?;
         }
     }
+    if let Action::ChangeSettings { changes, .. } = &operation.action {
+        changes
+            .iter()
+            .try_for_each(|change| on_value(gate, &change.name, change.old.as_deref()))?;
+    }
     let is_deletion = matches!(operation.action, Action::DeleteTopic { .. } | Action::Trim { .. });
+    let was_renamed =
+        |topic: &TopicImage| operation.action.topic_name().is_some_and(|name| name != &*topic.name);
     let mut topics = image.topics_of(&operation.action);
     let exposed = topics.find(|topic| {
         (is_deletion || topic.former_retention(operation.id).is_some())
             && operation.is_kept()
-            && image.history().has_new_readers(operation.id, &topic.name)
+            && (was_renamed(topic) || image.history().has_new_readers(operation.id, &topic.name))
     });
     let Some(exposed) = exposed else { return Ok(()) };
     gate.check(Alter, Resource::CLUSTER).map_err(|denial| Denial {

@@ -7,7 +7,7 @@ use varve_protocol::messages::*;
 
 use super::verdict::{Permissions, Verdict, take_denied, unchecked_requests, whole_requests};
 use crate::handlers::context::RequestContext;
-use crate::security::Denial;
+use crate::security::{Denial, Gate};
 
 unchecked_requests! {
     ApiVersionsRequest: "nothing, not even a login";
@@ -59,12 +59,12 @@ fn on_config(
 }
 
 /// The broker writes dead letters for the user that has chosen their topic.
-fn on_value(context: &RequestContext, key: &str, value: Option<&str>) -> Result<(), Denial> {
+pub(crate) fn on_value(gate: &Gate, key: &str, value: Option<&str>) -> Result<(), Denial> {
     match value
         .map(str::trim)
         .filter(|topic| key == "errors.deadletterqueue.topic.name" && !topic.is_empty())
     {
-        Some(topic) => context.gate.check(Operation::Write, Resource::topic(topic)),
+        Some(topic) => gate.check(Operation::Write, Resource::topic(topic)),
         None => Ok(()),
     }
 }
@@ -81,7 +81,7 @@ macro_rules! config_requests {
                     &mut self.resources,
                     |resource| {
                         on_config(context, $operation, resource.resource_type, &resource.resource_name)?;
-                        $(resource.$values.iter().try_for_each(|config| on_value(context, &config.name, config.value.as_deref()))?;)?
+                        $(resource.$values.iter().try_for_each(|config| on_value(&context.gate, &config.name, config.value.as_deref()))?;)?
                         Ok(())
                     },
                     |resource, error_code, error_message| {

@@ -13,6 +13,7 @@ mod verdict;
 
 use varve_protocol::messages;
 
+pub(crate) use cluster::on_value;
 pub(crate) use verdict::{Permissions, Verdict};
 
 #[cfg(doc)]

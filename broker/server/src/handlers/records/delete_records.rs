@@ -123,19 +123,21 @@ async fn begin_topic(
     let image = broker.metadata.image();
     let has_history = image.cluster_version() >= ClusterVersion::UNDO;
     let mut checked = Vec::with_capacity(topic.partitions.len());
-    // For each fate of the records, the furthest trim of each partition.
+    // The furthest trim of each partition, by the reason for which its records are not kept.
     let mut trims: BTreeMap<_, BTreeMap<PartitionIndex, PartitionTrim>> = BTreeMap::new();
     for wanted in &topic.partitions {
         let found = match check(broker, &topic.name, wanted) {
-            Ok((handle, end)) => Ok((drop_reason(broker, &image, &handle, end).await, handle, end)),
+            Ok((handle, end)) => {
+                // With the leader epoch in which these records are committed.
+                let trim = partition_trim(&handle, end);
+                let reason = drop_reason(broker, &image, &handle, end).await;
+                let same = trims.entry((handle.partition().topic_id, reason.clone())).or_default();
+                let known = same.entry(trim.partition).or_insert(trim);
+                *known = if trim.end > known.end { trim } else { *known };
+                Ok((reason, handle, end))
+            }
             Err(code) => Err(code),
         };
-        if let Ok((reason, handle, end)) = &found {
-            let trim = partition_trim(handle, *end);
-            let same = trims.entry((handle.partition().topic_id, reason.clone())).or_default();
-            let known = same.entry(trim.partition).or_insert(trim);
-            *known = if trim.end > known.end { trim } else { *known };
-        }
         checked.push(found);
     }
     let mut results = BTreeMap::new();
@@ -153,14 +155,21 @@ async fn begin_topic(
     let mut begun = Vec::with_capacity(checked.len());
     for found in checked {
         begun.push(match found {
-            // Records that are not kept go even without a controller, because that frees a full disk.
             Ok((reason, handle, end)) => {
-                match results.get(&(handle.partition().topic_id, reason.clone())) {
-                    Some(result)
+                let committed = results.get(&(handle.partition().topic_id, reason.clone()));
+                // A full disk cannot wait for a controller. Otherwise no hidden record goes without one.
+                let needs_commit = match reason {
+                    None => true,
+                    Some(DropReason::DiskSpace { .. }) => false,
+                    Some(_) => handle.hidden_end() > handle.log_start(),
+                };
+                match committed {
+                    Some(Err(code)) if needs_commit => Err(*code),
+                    Some(_)
                         if reason.is_none()
                             && !sabotage::is_on(Sabotage::DestroyTrimmedRecords) =>
                     {
-                        result.map(|()| Begun::Hidden(handle))
+                        Ok(Begun::Hidden(handle))
                     }
                     _ => begin_deletion(handle, end, timeout).await.map(Begun::Deleting),
                 }
@@ -180,13 +189,15 @@ async fn drop_reason(
 ) -> Option<DropReason> {
     let layers = broker.metadata.layers(image);
     let topic = image.stored_topic(handle.partition().topic_id)?;
+    // Another in-sync replica would repair the log.
+    let is_alone = handle.role().isr.len() == 1;
     let lost = handle.remote().log.lost();
     if layers.topic_values(&topic.configs).integer(UNDO_RETENTION) == 0 {
         Some(DropReason::Expired)
     } else if broker.vitals.disk().space == SpaceLevel::Full {
         Some(DropReason::DiskSpace { broker: broker.metadata.broker_id() })
     } else if (!lost.is_empty() && lost.start < end)
-        || handle.first_unreadable().await.is_some_and(|first| first < end)
+        || (is_alone && handle.first_unreadable().await.is_some_and(|first| first < end))
     {
         // A trim is the remedy for damage, which would otherwise stay.
         Some(DropReason::Damaged)
