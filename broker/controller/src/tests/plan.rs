@@ -700,3 +700,37 @@ fn a_topic_that_is_rebuilt_from_a_label_keeps_its_pointers() {
         assert_eq!(plan.partitions[0].detached_end, detached_end);
     }
 }
+
+/// Regression: the label of a replaced topic was newer than that of the restored one, and won.
+#[test]
+fn labels_rebuild_a_restored_topic_and_not_the_one_that_it_has_replaced() {
+    use varve_metadata::record::HideTopicRecord;
+    use varve_protocol::history::OperationId;
+
+    use crate::plan::{Label, Survivor, plan_recovery};
+
+    let mut image = image_with(1, &[("restored", 1), ("replaced", 1)]);
+    apply(&mut image, &[ClusterVersionRecord { version: ClusterVersion::UNDO }.into()]);
+    let hide = |id| [HideTopicRecord { id: TopicId(id), operation: OperationId(1) }.into()];
+    let label = |image: &MetadataImage, id, metadata_index| {
+        let broker = image.broker(BrokerId(1)).unwrap();
+        Label {
+            metadata_index,
+            ..Label::of(image, broker, image.stored_topic(TopicId(id)).unwrap())
+        }
+    };
+    // The surviving metadata is from before the undo, which gave the topic another name.
+    let mut old = image.clone();
+    apply(&mut old, &hide(1));
+    apply(&mut image, &hide(2));
+    let labels = vec![
+        Label { name: "t".to_owned(), ..label(&image, 1, 12) },
+        Label { name: "t".to_owned(), ..label(&old, 2, 11) },
+        label(&image, 2, 13),
+    ];
+    let survivors = [Survivor { broker: BrokerId(1), labels, ..Survivor::default() }];
+    for (surviving, index) in [(MetadataImage::default(), 0), (old, 10)] {
+        let plan = plan_recovery(surviving, index, &survivors);
+        assert_eq!(plan.image.topic_id("t"), Some(TopicId(1)));
+    }
+}
