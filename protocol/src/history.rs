@@ -225,14 +225,22 @@ impl OffsetChanges {
     /// Whether both change an offset of the same group and partition.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
-        let has = |id, partition| {
-            self.topics.binary_search_by_key(&id, |topic| topic.id).is_ok_and(|index| {
-                let partitions = &self.topics[index].partitions;
-                partitions.binary_search_by_key(&partition, |change| change.partition).is_ok()
-            })
-        };
         self.group == other.group
-            && other.partitions().any(|(topic, change)| has(topic.id, change.partition))
+            && other.partitions().any(|(topic, change)| self.has(topic.id, change.partition))
+    }
+
+    /// Whether these changes have an old offset for each partition of `other`.
+    #[must_use]
+    pub fn contains(&self, other: &Self) -> bool {
+        self.group == other.group
+            && other.partitions().all(|(topic, change)| self.has(topic.id, change.partition))
+    }
+
+    fn has(&self, id: TopicId, partition: i32) -> bool {
+        self.topics.binary_search_by_key(&id, |topic| topic.id).is_ok_and(|index| {
+            let partitions = &self.topics[index].partitions;
+            partitions.binary_search_by_key(&partition, |change| change.partition).is_ok()
+        })
     }
 }
 

@@ -103,7 +103,7 @@ impl History {
         since <= self.unlisted_grants_after || later.any(grants)
     }
 
-    /// The recent operations in which a user has changed the offsets of a group in the same way.
+    /// The recent operations in which a user has changed some of the same offsets in the same way.
     pub fn similar_changes<'a>(
         &'a self,
         principal: &'a str,
@@ -111,11 +111,11 @@ impl History {
         now: TimestampMs,
     ) -> impl Iterator<Item = &'a Arc<AdminOperation>> {
         let routine = (principal, changes.routine());
-        let is_of_group = |operation: &&Arc<AdminOperation>| matches!(&operation.action, Action::ChangeOffsets { changes: other } if other.group == changes.group);
+        let overlaps = |operation: &&Arc<AdminOperation>| matches!(&operation.action, Action::ChangeOffsets { changes: other } if other.overlaps(changes));
         self.iter()
             .rev()
             .take_while(move |operation| now.0 - operation.time.0 < 2 * ROUTINE_OFFSETS_MS)
-            .filter(is_of_group)
+            .filter(overlaps)
             .filter(move |operation| operation.routine() == routine)
     }
 
@@ -127,10 +127,17 @@ impl History {
         changes: &OffsetChanges,
         now: TimestampMs,
     ) -> bool {
-        self.similar_changes(principal, changes, now).next().is_some_and(|last| {
-            last.is_routine
-                && last.state != OperationState::Undone
-                && now.0 - last.time.0 < ROUTINE_OFFSETS_MS
+        self.similar_changes(principal, changes, now).any(|operation| {
+            let contains = match &operation.action {
+                Action::ChangeOffsets { changes: stored } => {
+                    stored.unlisted > 0 || stored.contains(changes)
+                }
+                _ => false,
+            };
+            contains
+                && operation.is_routine
+                && operation.state != OperationState::Undone
+                && now.0 - operation.time.0 < ROUTINE_OFFSETS_MS
         })
     }
 

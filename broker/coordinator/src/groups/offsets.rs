@@ -61,6 +61,8 @@ pub fn find_stored_topic<'a>(
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offsets<T = Committed> {
     topics: BTreeMap<String, BTreeMap<i32, T>>,
+    /// Invariant: the number of positions of each topic ID that has any.
+    ids: BTreeMap<TopicId, usize>,
     /// Invariant: the number of positions.
     count: usize,
     /// Invariant: the sum of the lengths of the topic and the metadata of each position.
@@ -69,7 +71,7 @@ pub struct Offsets<T = Committed> {
 
 impl<T> Default for Offsets<T> {
     fn default() -> Self {
-        Self { topics: BTreeMap::new(), count: 0, text_bytes: 0 }
+        Self { topics: BTreeMap::new(), ids: BTreeMap::new(), count: 0, text_bytes: 0 }
     }
 }
 
@@ -161,7 +163,7 @@ impl<T: Borrow<Committed>> Offsets<T> {
 
     /// The key of a topic's offsets, unless it is the name.
     pub(super) fn key_of(&self, topic: &TopicImage) -> Option<&str> {
-        if self.id_at(&topic.name) == Some(topic.id) {
+        if self.id_at(&topic.name) == Some(topic.id) || !self.ids.contains_key(&topic.id) {
             return None;
         }
         self.topics().find(|(_, first)| first.topic_id == topic.id).map(|(key, _)| key)
@@ -169,6 +171,7 @@ impl<T: Borrow<Committed>> Offsets<T> {
 
     pub(super) fn insert(&mut self, topic: &str, partition: i32, value: T) {
         self.count += 1;
+        *self.ids.entry(value.borrow().topic_id).or_default() += 1;
         self.text_bytes += text_bytes(topic, value.borrow());
         let Some(partitions) = self.topics.get_mut(topic) else {
             self.topics.insert(topic.to_owned(), BTreeMap::from([(partition, value)]));
@@ -190,6 +193,11 @@ impl<T: Borrow<Committed>> Offsets<T> {
 
     fn on_removed(&mut self, topic: &str, removed: &Committed) {
         self.count -= 1;
+        let count = self.ids.get_mut(&removed.topic_id).expect("each position is counted");
+        *count -= 1;
+        if *count == 0 {
+            self.ids.remove(&removed.topic_id);
+        }
         self.text_bytes -= text_bytes(topic, removed);
     }
 }

@@ -57,8 +57,12 @@ impl Coordinator {
             };
             let offset_of = group.offsets.of_topic(topic);
             for new in offsets {
-                let old = offset_of(new.partition).filter(|old| old.offset != new.offset);
-                let Some(old) = old else { continue };
+                let old = offset_of(new.partition);
+                if old.is_none() && is_admin && had_members {
+                    // The members would have begun where `auto.offset.reset` says.
+                    cause = Some(OffsetsCause::Reset);
+                }
+                let Some(old) = old.filter(|old| old.offset != new.offset) else { continue };
                 if is_admin || emptied_at.is_some_and(|at| old.committed_at <= at) {
                     cause = Some(OffsetsCause::Reset);
                 } else if had_members || new.offset < old.offset {
