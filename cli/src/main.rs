@@ -32,6 +32,7 @@ mod produce;
 mod profile;
 mod profile_command;
 mod progress;
+mod purge;
 mod receipt;
 mod recover;
 mod reload;
@@ -110,6 +111,8 @@ enum Command {
     History(history::HistoryArgs),
     /// Take back a deletion, a trim, or a change of offsets, settings, ACLs or quotas
     Undo(history::UndoArgs),
+    /// Erase deleted records for good, from all disks and from the bucket
+    Purge(purge::PurgeArgs),
     /// Find the cause of a problem; exit with 10 if there is one
     #[command(subcommand)]
     Why(why::WhyCommand),
@@ -171,6 +174,7 @@ fn main() -> ExitCode {
         Command::Recover(command) => recover::run(&command),
         Command::History(arguments) => block_on(history::list(&cli.connection, &arguments)),
         Command::Undo(arguments) => block_on(history::undo(&cli.connection, &arguments)),
+        Command::Purge(arguments) => block_on(purge::run(&cli.connection, &arguments)),
         Command::Why(command) => block_on(why::run(&cli.connection, &command)),
         Command::Doctor(output) => block_on(why::doctor(&cli.connection, &output)),
         Command::Bench(command) => block_on(bench::run(&cli.connection, &command)),

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use varve_client::{
     AdminError, ConfigChange, ConfigResource, ErrorCode, NewPartitions, NewTopic, PlacementChange,
-    TopicPartition,
+    PurgeTarget, TopicPartition,
 };
 use varve_inspect::impact::Offsets;
 use varve_inspect::units::{plural, setting_value};
@@ -16,8 +16,8 @@ use super::moves::{MoveOptions, follow};
 use super::name_filter::{NameFilter, matching};
 use super::offsets::Position;
 use super::output::OutputArgs;
-use super::positions;
 use super::table::{Cell, Table};
+use super::{positions, purge};
 
 mod describe;
 
@@ -148,6 +148,9 @@ pub(crate) struct DeleteArgs {
     /// Treat topics as regular expressions
     #[arg(short = 'r', long)]
     regex: bool,
+    /// Also erase them from all disks and backups, with earlier topics of these names; no undo is possible
+    #[arg(long)]
+    purge: bool,
     #[command(flatten)]
     confirm: ConfirmArgs,
     #[command(flatten)]
@@ -165,6 +168,9 @@ pub(crate) struct TrimPrefixArgs {
     /// Only these partitions
     #[arg(short, long, value_delimiter = ',', value_name = "LIST")]
     partitions: Vec<i32>,
+    /// Also erase the records from all disks and backups; no undo is possible
+    #[arg(long)]
+    purge: bool,
     #[command(flatten)]
     confirm: ConfirmArgs,
     #[command(flatten)]
@@ -360,22 +366,36 @@ async fn add_partitions(
 async fn delete(connection: &ConnectionArgs, arguments: &DeleteArgs) -> Result<(), CliError> {
     let admin = connection.admin().await?;
     let names = matching(&admin, &arguments.topics, arguments.regex).await?;
-    let question = format!("Delete these topics and all their records: {}?", names.join(", "));
+    let question = format!(
+        "{} these topics and all their records: {}?",
+        verb(arguments.purge),
+        names.join(", ")
+    );
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     Confirmation::new(question, Risk::wide_if(arguments.regex))
         .with(preview(&admin).delete_topics(&names).await)
         .ask(connection, &admin, arguments.confirm)
         .await?;
     let mut statuses = Statuses::new();
+    let mut purged = Vec::new();
     for (name, result) in admin.delete_topics(&names).await? {
+        if result.is_ok() && arguments.purge {
+            purged.push(PurgeTarget::Topic(name.clone()));
+        }
         match result {
             Ok(()) => statuses.ok(name, "OK"),
             Err(error) => statuses.failed(name, &error),
         }
     }
-    statuses.print(&arguments.output)?;
+    let printed = statuses.print(&arguments.output);
+    purge::erase(&admin, &purged).await?;
+    printed?;
     print_hint(&admin, &names).await;
     Ok(())
+}
+
+fn verb(purges: bool) -> &'static str {
+    if purges { "Irreversibly erase" } else { "Delete" }
 }
 
 async fn trim_prefix(
@@ -401,7 +421,8 @@ async fn trim_prefix(
     }
     let resolved = positions::resolve(&admin, &arguments.topic, &partitions, &range.from).await?;
     let question = format!(
-        "Delete the records of {} before {} in {}?",
+        "{} the records of {} before {} in {}?",
+        verb(arguments.purge),
         arguments.topic,
         arguments.offset,
         plural(partitions.len(), "partition")
@@ -418,7 +439,9 @@ async fn trim_prefix(
         .await?;
     let mut table = Table::new(["TOPIC", "PARTITION", "NEW-START-OFFSET", "ERROR"]);
     let mut has_failed = false;
-    for (at, result) in admin.delete_records(&Vec::from_iter(before)).await? {
+    let mut ends = Vec::new();
+    for (at, result) in admin.delete_records(&Vec::from_iter(before.clone())).await? {
+        ends.extend(before.get(&at).filter(|_| result.is_ok()).map(|end| (at.partition, *end)));
         has_failed |= result.is_err();
         let (start, error) = match result {
             Ok(start) => (Cell::Number(start), Cell::None),
@@ -429,7 +452,12 @@ async fn trim_prefix(
     if !has_failed {
         table.drop_last_column();
     }
-    table.print(&arguments.output)?;
+    let printed = table.print(&arguments.output);
+    if arguments.purge && !ends.is_empty() {
+        purge::erase(&admin, &[PurgeTarget::Prefix { topic: arguments.topic.clone(), ends }])
+            .await?;
+    }
+    printed?;
     if has_failed {
         return Err(CliError::reported(super::exit::EXIT_FAILED));
     }

@@ -147,9 +147,10 @@ pub use admin::{
     ConfigType, CreatedTopic, ElectionType, GroupDescription, GroupListing, ListedOffset,
     LogDirDescription, LogDirPartition, MemberDescription, NewPartitions, NewTopic, OffsetSpec,
     PartitionDescription, PerSubject, PlacementChange, PlacementPlan, PlannedMove,
-    ProducerDescription, QuorumDescription, QuorumMember, Quota, Reassignment, SecurityDescription,
-    ShareOffset, TopicDescription, TopicListing, TransactionDescription, TransactionListing, Undo,
-    UndoOutcome, UnusedFilter, UnusedKind, UnusedListing, UserDescription,
+    ProducerDescription, PurgeState, PurgeTarget, QuorumDescription, QuorumMember, Quota,
+    Reassignment, SecurityDescription, ShareOffset, TopicDescription, TopicListing,
+    TransactionDescription, TransactionListing, Undo, UndoOutcome, UnusedFilter, UnusedKind,
+    UnusedListing, UserDescription,
 };
 pub use client::{Client, ClientBuilder};
 pub use config::{

@@ -171,6 +171,13 @@ message! {
         bytes: u64 = 0, 0..;
     }
 
+    /// What may still have the records of a purge.
+    #[derive(Eq)]
+    pub struct PendingErasure, versions 0..=0, flexible NEVER {
+        brokers: Vec<BrokerId> = Vec::new(), 0..;
+        waits_for_bucket: bool = false, 0..;
+    }
+
     /// What retention keeps of a partition. −1 is no limit.
     #[derive(Copy, Eq, PartialOrd, Ord)]
     pub struct RetentionLimits, versions 0..=0, flexible NEVER {
@@ -248,23 +255,33 @@ impl Action {
     /// The name that its only topic had.
     #[must_use]
     pub fn topic_name(&self) -> Option<&str> {
-        match self {
-            Self::DeleteTopic { name, .. }
-            | Self::Trim { name, .. }
-            | Self::ChangeSettings { target: SettingsTarget::Topic { name, .. }, .. } => Some(name),
-            _ => None,
-        }
+        self.topic().map(|(_, name)| name)
     }
 
     /// The only topic that it concerns.
     #[must_use]
     pub fn topic_id(&self) -> Option<TopicId> {
+        self.topic().map(|(id, _)| id)
+    }
+
+    /// That topic, with the name that it had.
+    #[must_use]
+    pub fn topic(&self) -> Option<(TopicId, &str)> {
         match self {
-            Self::DeleteTopic { id, .. }
-            | Self::Trim { id, .. }
-            | Self::ChangeSettings { target: SettingsTarget::Topic { id, .. }, .. } => Some(*id),
+            Self::DeleteTopic { id, name }
+            | Self::Trim { id, name }
+            | Self::ChangeSettings { target: SettingsTarget::Topic { id, name }, .. } => {
+                Some((*id, name))
+            }
             _ => None,
         }
+    }
+}
+
+impl PendingErasure {
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.brokers.is_empty() && !self.waits_for_bucket
     }
 }
 

@@ -29,6 +29,7 @@
 
 pub(crate) mod checkpoint;
 mod durable_mark;
+mod erasure;
 mod read;
 mod writer;
 
@@ -43,8 +44,10 @@ use varve_sabotage::{self as sabotage, Sabotage};
 pub(crate) use durable_mark::{
     DurableMark, MARK_BYTES, MarkedBatch, decode_durable_marks, encode_durable_marks,
 };
+pub(crate) use erasure::{JournalReplacement, ReplacedJournal};
 pub(crate) use read::{JournalContent, JournalFault, read_entries};
 
+use self::erasure::JournalErasure;
 use self::writer::SectorWriter;
 use crate::config::ShardId;
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, is_unreadable, parent, with_reserve};
@@ -247,6 +250,9 @@ pub(crate) struct Journal<D: Disk> {
     /// failure removed some of them.
     found: Option<u64>,
     renewals: [Renewal; 2],
+    /// The other file, if it has marks that are not synced yet. The next write syncs it first.
+    unsynced_other: Option<Arc<JournalFile<D::File>>>,
+    erasure: JournalErasure,
 }
 
 /// Where the journal that a start has read ends.
@@ -285,6 +291,8 @@ impl<D: Disk> Journal<D> {
             other_last_sequence: None,
             found: (end.sequence > end.covered).then_some(end.sequence),
             renewals: end.renewals,
+            unsynced_other: None,
+            erasure: JournalErasure::default(),
         })
     }
 
@@ -304,7 +312,7 @@ impl<D: Disk> Journal<D> {
             return 0;
         }
         let here = self.files[self.current].room_from(self.position);
-        if self.other_last_sequence.is_some() {
+        if self.other_last_sequence.is_some() || self.erasure.is_replacing {
             return here;
         }
         here.max(self.files[1 - self.current].room_from(JOURNAL_START))
@@ -355,18 +363,11 @@ impl<D: Disk> Journal<D> {
     pub(crate) fn prepare_write(&mut self, entries: Vec<OutgoingEntry>) -> JournalWrite<D> {
         let len: u64 = entries.iter().map(OutgoingEntry::size).sum();
         assert!(len <= self.room());
-        let mut previous_file = None;
         if len > self.files[self.current].room_from(self.position) {
-            assert!(self.other_last_sequence.is_none());
-            previous_file = self.has_unsynced.then(|| Arc::clone(&self.files[self.current]));
-            self.other_last_sequence = Some(self.sequence);
-            self.current = 1 - self.current;
-            self.position = JOURNAL_START;
-            self.synced_position = JOURNAL_START;
-            self.has_unsynced = false;
-            self.lap = self.disk.salt();
+            self.switch_files();
         }
         let must_sync = entries.iter().any(|entry| entry.target.kind != EntryKind::Marks);
+        self.erasure.is_unused[self.current] &= !must_sync;
         let write = JournalWrite {
             file: Arc::clone(&self.files[self.current]),
             position: self.position,
@@ -374,13 +375,26 @@ impl<D: Disk> Journal<D> {
             first_sequence: self.sequence + 1,
             synced_position: self.synced_position,
             must_sync,
-            previous_file,
+            previous_file: self.unsynced_other.take(),
             entries,
         };
         self.sequence += write.entries.len() as u64;
         self.position += len;
         self.has_unsynced = true;
         write
+    }
+
+    /// Begins a lap in the other file.
+    fn switch_files(&mut self) {
+        assert!(self.other_last_sequence.is_none());
+        assert!(!self.erasure.is_replacing);
+        self.unsynced_other = self.has_unsynced.then(|| Arc::clone(&self.files[self.current]));
+        self.other_last_sequence = Some(self.sequence);
+        self.current = 1 - self.current;
+        self.position = JOURNAL_START;
+        self.synced_position = JOURNAL_START;
+        self.has_unsynced = false;
+        self.lap = self.disk.salt();
     }
 
     /// The write that was prepared last has finished.

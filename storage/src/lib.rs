@@ -38,6 +38,7 @@ pub mod config;
 mod data_dir;
 mod disk;
 mod entry_log;
+mod erasure;
 mod format;
 mod journal;
 mod label;
@@ -72,6 +73,7 @@ pub use entry_log::{
     ENTRY_BYTES_MAX, Entry, EntryLog, EntryLogError, EntrySnapshot, RecoveredEntries,
     SalvagedEntries,
 };
+pub use erasure::{ErasedRecords, erase_files};
 pub use format::doubt::{Doubt, mark_restored};
 pub use format::epochs::EpochStart;
 pub use format::fields::{EnvelopeError, FieldError, open_envelope, seal_envelope};

@@ -12,6 +12,7 @@ mod append;
 mod checkpoint;
 mod cleanup;
 mod damage;
+mod erasure;
 mod files;
 mod guarded_dir;
 mod parts;
@@ -38,6 +39,7 @@ use self::active::ActiveSegment;
 use self::checkpoint::{CheckpointState, SnapshotBase};
 use self::cleanup::Cleanup;
 use self::damage::Damage;
+use self::erasure::Erased;
 use self::files::{LogFiles, WriteError};
 use self::replicate::check_fetched;
 use self::truncate::Truncation;
@@ -60,6 +62,7 @@ pub(crate) use self::active::AppendedRange;
 pub(crate) use self::append::NewBatch;
 pub use self::append::{AppendError, Appended};
 pub(crate) use self::checkpoint::{ProducerFile, RolledSegment};
+pub(crate) use self::erasure::ErasureStep;
 pub(crate) use self::files::{Discarded, InstalledSegment, LogId, Rewritten};
 pub(crate) use self::guarded_dir::GuardedDir;
 pub(crate) use self::parts::LogParts;
@@ -94,6 +97,7 @@ pub struct Log<D: Disk> {
     checkpoint: CheckpointState<D>,
     cleanup: Cleanup,
     damage: Damage<D>,
+    erased: Erased,
     recovered_high_watermark: Offset,
 }
 
@@ -125,6 +129,7 @@ impl<D: Disk> Log<D> {
             unsynced: Unsynced::new(&segment),
             checkpoint: CheckpointState::new(covered, parts.rolled, parts.high_watermark),
             cleanup: Cleanup::new(),
+            erased: Erased::default(),
             damage,
             active: ActiveSegment::new(segment, parts.allocated, now_ms),
         }
@@ -1175,7 +1180,8 @@ impl<D: Disk> Log<D> {
     pub(crate) fn take_repair_job(&mut self) -> Option<RepairJob<D>> {
         let reader = self.reader();
         let base = self.checkpointed_base();
-        self.damage.take_job(&self.files, reader, base, self.config.as_ref()?)
+        let job = self.damage.take_job(&self.files, reader, base, self.config.as_ref()?)?;
+        Some(job.without_records_before(self.erased.end))
     }
 
     /// Takes a job that has run. If its file is complete, replaces the damaged segment durably.

@@ -13,6 +13,7 @@ mod clock;
 mod compactions;
 mod confirmations;
 mod doubts;
+mod erasures;
 mod flush;
 mod indexes;
 mod job;
@@ -37,6 +38,7 @@ use self::cache_window::CacheWindow;
 use self::checkpoints::Checkpoints;
 use self::clock::ShardClock;
 use self::compactions::Compactions;
+use self::erasures::Erasures;
 use self::flush::{Confirmation, FlushedLog};
 pub use self::flush::{FlushDone, FlushJob};
 use self::job::RetainJob;
@@ -126,6 +128,7 @@ pub struct LogShard<D: Disk> {
     markers: BTreeMap<DoubtMarker, u64>,
     compactions: Compactions<D>,
     repairs: Repairs<D>,
+    erasures: Erasures<D>,
     write_backs: WriteBacks,
     /// When the memory of the indexes was checked, on the shard's clock.
     indexes_checked_ms: i64,
@@ -188,6 +191,7 @@ impl<D: Disk> LogShard<D> {
             markers: BTreeMap::new(),
             compactions: Compactions::new(),
             repairs: Repairs::new(now),
+            erasures: Erasures::new(),
             write_backs: WriteBacks::default(),
             indexes_checked_ms: 0,
             is_sync_in_flight: false,

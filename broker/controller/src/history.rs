@@ -99,18 +99,22 @@ impl Planning<'_> {
             let (topic_id, partition) = (name.topic_id, name.partition);
             self.apply(vec![RemoteLogRecord { topic_id, partition, log }.into()]);
         }
-        self.drop_emptied_trims(covered);
+        self.drop_emptied_trims(covered, &DropReason::Superseded);
     }
 
     /// Drops those of the operations that are trims, and whose records are all destroyed.
-    pub(crate) fn drop_emptied_trims(&mut self, candidates: BTreeSet<OperationId>) {
+    pub(crate) fn drop_emptied_trims(
+        &mut self,
+        candidates: BTreeSet<OperationId>,
+        reason: &DropReason,
+    ) {
         for id in candidates {
             let Some(operation) = self.kept_operation(id) else { continue };
             let is_emptied = self.image.trims_of(&operation).all(|(name, trim)| {
                 self.image.partition(&name).is_some_and(|known| trim.end <= known.remote.log_start)
             });
             if is_emptied && matches!(operation.action, Action::Trim { .. }) {
-                let state = OperationState::Dropped { reason: DropReason::Superseded };
+                let state = OperationState::Dropped { reason: reason.clone() };
                 self.end_operation(&operation, state);
             }
         }

@@ -49,9 +49,24 @@ pub fn undo_state(operation: &DescribedOperation) -> String {
     match &operation.state {
         OperationState::Kept => format!("for {}", span(operation.remaining_ms / 1_000 * 1_000)),
         OperationState::Undone => "done".to_owned(),
+        OperationState::Dropped { reason } if !operation.erasure.is_complete() => {
+            let brokers: Vec<_> = operation.erasure.brokers.iter().map(|id| id.0).collect();
+            let pending = waiting_for(&brokers, operation.erasure.waits_for_bucket);
+            format!("no: {reason}; the erasure waits for {pending}")
+        }
         OperationState::Dropped { reason } => format!("no: {reason}"),
         OperationState::Other => "no".to_owned(),
     }
+}
+
+/// What a purge waits for, such as `brokers 2, 3 and the bucket`.
+#[must_use]
+pub fn waiting_for(brokers: &[i32], waits_for_bucket: bool) -> String {
+    let ids: Vec<_> = brokers.iter().map(i32::to_string).collect();
+    let noun = if ids.len() == 1 { "broker" } else { "brokers" };
+    let brokers = (!ids.is_empty()).then(|| format!("{noun} {}", ids.join(", ")));
+    let bucket = waits_for_bucket.then(|| "the bucket".to_owned());
+    Vec::from_iter(brokers.into_iter().chain(bucket)).join(" and ")
 }
 
 /// The last operation that has removed records of a topic, or that was undone. An undo does not change

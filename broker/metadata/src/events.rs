@@ -262,6 +262,7 @@ impl EntryEvents {
             | MetadataRecord::FormerRetention(_)
             | MetadataRecord::Release(_)
             | MetadataRecord::History(_)
+            | MetadataRecord::Erasure(_)
             | MetadataRecord::TopicsCreated(_) => {}
         }
         Some(())

@@ -19,8 +19,9 @@ use varve_protocol::history::{
     Action, AdminOperation, OffsetChanges, OperationId, OperationState, RetentionLimits,
     SettingsTarget, Trim,
 };
-use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{TimestampMs, TopicId, TopicIdPartition};
 
+use crate::erasure::Erasure;
 use crate::image::MetadataImage;
 use crate::topic_config::{ConfigLayers, ConfigMap, PartitionConfig, UNDO_RETENTION};
 use crate::topic_image::TopicImage;
@@ -40,6 +41,7 @@ pub struct History {
     /// Since each operation up to this one, somebody may have gained rights in a way that
     /// `operations` does not show.
     pub(crate) unlisted_grants_after: OperationId,
+    pub(crate) erasures: OrdMap<TopicId, Erasure>,
 }
 
 /// The retention of a topic before an operation has shortened it.
@@ -71,6 +73,16 @@ impl History {
     pub fn deletions_of(&self, name: &str) -> impl Iterator<Item = &Arc<AdminOperation>> {
         let key = |id| (name.to_owned(), OperationId(id));
         self.deletions.range(key(0)..=key(u64::MAX)).filter_map(|(_, id)| self.get(*id))
+    }
+
+    /// The erasures that are not complete. A topic has at most one.
+    pub fn erasures(&self) -> impl Iterator<Item = &Erasure> {
+        self.erasures.values()
+    }
+
+    #[must_use]
+    pub fn erasure(&self, topic_id: TopicId) -> Option<&Erasure> {
+        self.erasures.get(&topic_id)
     }
 
     /// The number of operations.

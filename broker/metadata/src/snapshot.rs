@@ -90,6 +90,7 @@ impl MetadataImage {
         );
         records.extend(group_settings.records().map(MetadataRecord::from));
         records.extend(history.iter().map(|operation| AdminOperation::clone(operation).into()));
+        records.extend(history.erasures().cloned().map(MetadataRecord::from));
         let counters = HistoryRecord {
             removed: Vec::new(),
             last_id: history.last_id,

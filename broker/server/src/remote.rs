@@ -22,7 +22,7 @@ use varve_runtime::{ThreadKind, clock, with_environment};
 use varve_tier::{Bucket, RemoteReader, Store, TierLimits, TierMetrics, open_bucket};
 
 use crate::metadata_log::MetadataHandle;
-use crate::tiering::{Cuts, TopicRestores};
+use crate::tiering::{Cuts, TopicRestores, UploadTurns};
 
 /// How long the failure to open a bucket is remembered.
 const REOPEN_BACKOFF_MS: i64 = 5_000;
@@ -66,6 +66,7 @@ pub(crate) struct RemoteStorage {
     pub(crate) restoring: Mutex<Option<Restoring>>,
     pub(crate) topic_restores: TopicRestores,
     pub(crate) cuts: Cuts,
+    pub(crate) upload_turns: UploadTurns,
     /// Held for a copy, or while a bucket is opened, which sends no request.
     state: Mutex<State>,
 }
@@ -160,6 +161,7 @@ impl RemoteStorage {
             restoring,
             topic_restores: TopicRestores::default(),
             cuts: Cuts::default(),
+            upload_turns: UploadTurns::default(),
             wants_audit,
             is_audited,
             has_failed_probe,

@@ -26,7 +26,7 @@ use crate::store::{RemoteError, RemotePartition, Store, download_verified, retry
 /// The objects that are deleted at once.
 const DELETIONS_MAX: usize = 32;
 /// How many names a listing may have beyond those that are expected, without a timeout.
-const UNEXPECTED_NAMES: usize = 1_000;
+pub(crate) const UNEXPECTED_NAMES: usize = 1_000;
 
 /// Why a cluster does not use a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

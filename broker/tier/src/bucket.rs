@@ -25,6 +25,11 @@ pub trait Bucket: Debug + Send + Sync {
 
     /// A missing object is not an error.
     fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()>;
+
+    /// Deletes what interrupted writes have left in a directory. A running write may fail because of it.
+    fn delete_unfinished<'a>(&'a self, _directory: &'a str) -> BucketFuture<'a, ()> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

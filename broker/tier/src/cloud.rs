@@ -178,6 +178,35 @@ impl Bucket for Cloud {
             }
         })
     }
+
+    fn delete_unfinished<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, ()> {
+        Box::pin(async move {
+            let Some(directory) = self.root.as_ref().map(|root| root.join(directory)) else {
+                return Ok(());
+            };
+            match spawn::blocking(move || remove_staged_files(&directory)).await {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                    Err(BucketError::Failed(error.to_string()))
+                }
+                _ => Ok(()),
+            }
+        })
+    }
+}
+
+/// A write to a directory goes to `NAME#NUMBER` first, which no listing shows. Also makes all earlier
+/// deletions in the directory durable.
+fn remove_staged_files(directory: &std::path::Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().contains('#') {
+            match std::fs::remove_file(entry.path()) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                removed => removed?,
+            }
+        }
+    }
+    std::fs::File::open(directory)?.sync_all()
 }
 
 impl std::fmt::Debug for Cloud {

@@ -21,6 +21,7 @@
 //! | `upload` | adds records to a remote log, and chooses what retention removes |
 //! | `blocks`, `reader` | the cache of blocks, and reads by offset, time and epoch |
 //! | `backups` | who owns the bucket, and which objects are garbage or missing |
+//! | `erasure` | removes purged records from objects and backups |
 #![forbid(unsafe_code)]
 
 pub mod backups;
@@ -28,6 +29,7 @@ mod blocks;
 mod bucket;
 mod cloud;
 mod download;
+pub mod erasure;
 mod format;
 mod rate;
 mod reader;

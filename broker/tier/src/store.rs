@@ -279,6 +279,11 @@ impl Store {
         self.request(Operation::Delete, path, Size::Known(0), self.bucket.delete(path)).await
     }
 
+    pub(crate) async fn delete_unfinished(&self, directory: &str) -> Result<(), RemoteError> {
+        let request = self.bucket.delete_unfinished(directory);
+        self.request(Operation::Delete, directory, Size::Known(0), request).await
+    }
+
     async fn request<T>(
         &self,
         kind: Operation,

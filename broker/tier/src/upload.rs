@@ -212,6 +212,10 @@ impl NewSegment {
     pub fn end(&self) -> Offset {
         self.extent.end
     }
+
+    pub(crate) fn into_parts(self) -> (Bytes, Extent, Index) {
+        (self.batches, self.extent, self.index)
+    }
 }
 
 fn add_epoch(epochs: &mut Vec<EpochStart>, next: EpochStart) {
@@ -539,7 +543,7 @@ impl Upload<'_> {
     }
 }
 
-fn summarize(page: &Manifest) -> Extent {
+pub(crate) fn summarize(page: &Manifest) -> Extent {
     let add = |all: Extent, extent: &Extent| Extent {
         end: extent.end,
         size_bytes: all.size_bytes + extent.size_bytes,

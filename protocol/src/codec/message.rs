@@ -51,6 +51,7 @@ pub trait Prefixed: Field {}
 
 impl<T: Message> Prefixed for T {}
 impl Prefixed for bool {}
+impl Prefixed for u64 {}
 impl Prefixed for BrokerId {}
 impl Prefixed for LeaderEpoch {}
 impl Prefixed for Option<BrokerId> {}

@@ -20,6 +20,10 @@ variants! {
         2 => Drop { operations: Vec<OperationId>, reason: DropReason },
         /// A coordinator is about to change offsets.
         3 => ChangeOffsets { actor: Actor, changes: OffsetChanges },
+        /// The leader has erased its logs below the `end` of each partition, for a purge.
+        4 => LeaderErased { topic_id: TopicId, partitions: Vec<PartitionTrim> },
+        /// The broker has erased its files, for these rounds of purges.
+        5 => Erased { rounds: Vec<u64> },
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::acl::Resource;
 use crate::codec::{Text, message, variants};
-use crate::history::{Actor, OperationId, OperationState, SettingChange};
+use crate::history::{Actor, OperationId, OperationState, PendingErasure, SettingChange};
 
 variants! {
     /// What has changed.
@@ -124,5 +124,7 @@ message! {
         /// About the size of those records, for one replica.
         kept_bytes: u64 = 0, 0..;
         settings: Vec<SettingChange> = Vec::new(), 0..;
+        /// After a purge: what may still have its records.
+        erasure: PendingErasure = PendingErasure::default(), 0..;
     }
 }

@@ -100,6 +100,7 @@ macro_rules! with_apis {
         DescribeTiering = 31008, 0..=0, describe_tiering::{DescribeTieringRequest, DescribeTieringResponse};
         DeleteUnused = 31009, 0..=0, delete_unused::{DeleteUnusedRequest, DeleteUnusedResponse};
         UndoOperation = 31020, 0..=0, undo_operation::{UndoOperationRequest, UndoOperationResponse};
+        Purge = 31021, 0..=0, purge::{PurgeRequest, PurgeResponse};
     }
     brokers {
         AlterPartition = 56, 3..=3, alter_partition::{AlterPartitionRequest, AlterPartitionResponse};

@@ -35,6 +35,7 @@ mod control;
 mod error;
 mod header;
 mod lz4;
+mod prefix;
 mod record;
 mod skim;
 mod snappy;
@@ -54,5 +55,6 @@ pub use header::{
     Attributes, BatchHeader, HEADER_BYTES, LOG_OVERHEAD_BYTES, MAGIC, PatchError, TimestampType,
     patch_append_time, patch_base_offset_and_epoch, patch_create_time, patch_producer,
 };
+pub use prefix::PrefixError;
 pub use record::{Header, RawRecord, Record};
 pub use validate::{BatchOrigin, ValidatedBatch, ValidationLimits, validate_batch};

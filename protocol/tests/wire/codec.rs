@@ -150,6 +150,12 @@ macro_rules! oracle {
     (clients, DeleteUnusedResponse) => {
         no_oracle
     };
+    (clients, PurgeRequest) => {
+        no_oracle
+    };
+    (clients, PurgeResponse) => {
+        no_oracle
+    };
     (clients, UndoOperationRequest) => {
         no_oracle
     };

@@ -1,6 +1,6 @@
 //! The names of files and directories. FORMAT.md describes them.
 
-use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
+use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicIdPartition};
 
 use crate::config::ShardId;
 use crate::format::fields::{GENERATION_MAX, topic_bytes, topic_from};
@@ -15,6 +15,8 @@ pub(crate) const RESHARD_FILE: &str = "reshard";
 pub(crate) const LOCK_FILE: &str = "lock";
 /// The suffix of a deleted partition's directory, until its files are removed.
 pub(crate) const DELETED_SUFFIX: &str = ".deleted";
+/// The suffix of a segment that has left its log, until no reader uses it.
+pub(crate) const DISCARDED_SUFFIX: &str = ".void";
 /// Contains the log start and the leader epochs of a partition.
 pub(crate) const STATE_FILE: &str = "partition.state";
 /// Contains what has changed in the producers of a partition since their last snapshot.
@@ -40,6 +42,10 @@ pub(crate) fn parse_shard_dir(name: &str) -> Option<ShardId> {
 
 pub(crate) fn journal_file(shard: ShardId, number: usize) -> String {
     format!("shard-{shard}/journal-{number}")
+}
+
+pub(crate) fn is_journal_name(name: &str) -> bool {
+    name.starts_with("journal-")
 }
 
 pub(crate) fn checkpoint_files(shard: ShardId) -> [String; 2] {
@@ -94,6 +100,11 @@ pub(crate) fn partition_of_dir(dir: &str) -> Option<TopicIdPartition> {
 
 pub(crate) fn segment_name(base_offset: i64) -> String {
     format!("{base_offset:020}.log")
+}
+
+/// The base offset in the name of a segment, also of a discarded or an unfinished one.
+pub(crate) fn parse_segment_copy(name: &str) -> Option<Offset> {
+    name.split_once(".log")?.0.parse().ok().map(Offset)
 }
 
 /// The index file that belongs to a segment file.

@@ -13,7 +13,8 @@ use super::prepared::Preparation;
 use super::shard_context::ShardContext;
 use crate::disk::{DirectoryFailed, Disk, DiskFile, is_full, replace_file, with_reserve};
 use crate::format::layout::{
-    PARTITIONS_DIR, index_path, parse_offset_name, partition_dir, prepared_name, segment_name,
+    DISCARDED_SUFFIX, PARTITIONS_DIR, index_path, parse_offset_name, partition_dir, prepared_name,
+    segment_name,
 };
 use crate::format::partition_state::{PartitionState, StateWrite, StateWriter};
 use crate::format::scan::is_damage;
@@ -236,7 +237,7 @@ impl<D: Disk> LogFiles<D> {
             if segment.base_offset == replaced_base {
                 continue;
             }
-            let path = format!("{}.{}.void", segment.path, segment.generation);
+            let path = format!("{}.{}{DISCARDED_SUFFIX}", segment.path, segment.generation);
             // If the rename fails, recovery still detects the obsolete segment by its generation.
             let disk = self.context.disk();
             let _ = disk.remove(&segment.index_path());

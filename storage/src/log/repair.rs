@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use varve_protocol::records::BatchHeader;
+use varve_protocol::records::{BatchHeader, RecordBatch};
 use varve_protocol::vocabulary::Offset;
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -92,6 +92,10 @@ pub(crate) struct RepairJob<D: Disk> {
     /// The size at which a file for missing segments ends. It takes the rest of the last response
     /// too, so that no batch is fetched twice.
     bytes_max: u64,
+    /// The new file gets no record below this offset, which is at most the log start.
+    erased_end: Offset,
+    /// Part of the name of the new file.
+    purpose: &'static str,
     copies: Copies,
     /// `None` before the first job, and after one that has failed.
     rewrite: Option<Rewrite<D>>,
@@ -112,6 +116,8 @@ impl<D: Disk> RepairJob<D> {
             resets: files.is_reset() && segment.generation == files.generation(),
             segment,
             bytes_max: config.segment_bytes_max().into(),
+            erased_end: Offset(0),
+            purpose: "repaired",
             copies: Copies::default(),
             rewrite: None,
         }
@@ -120,6 +126,20 @@ impl<D: Disk> RepairJob<D> {
     /// Continues the file of an earlier job with new copies.
     pub(super) fn resume(self, rewrite: Option<Rewrite<D>>, copies: Copies) -> Self {
         Self { rewrite, copies, ..self }
+    }
+
+    /// Also removes the first records of a batch that contains `end`, if the log starts there or later.
+    pub(super) fn without_records_before(self, end: Offset) -> Self {
+        Self { erased_end: end.min(self.reader.log_start()), ..self }
+    }
+
+    /// For a job that may run beside the repair of its segment.
+    pub(super) fn named(self, purpose: &'static str) -> Self {
+        Self { purpose, ..self }
+    }
+
+    pub(super) fn erased_end(&self) -> Offset {
+        self.erased_end
     }
 
     pub(crate) fn log(&self) -> LogId {
@@ -149,7 +169,7 @@ impl<D: Disk> RepairJob<D> {
 
     fn begin(&self) -> io::Result<Rewrite<D>> {
         let segment = &self.segment;
-        let scratch = format!("{}.repaired.new", self.segment.path);
+        let scratch = format!("{}.{}.new", self.segment.path, self.purpose);
         let from = segment.base_offset.max(self.reader.log_start().0);
         let seal = Seal::empty(from);
         Ok(Rewrite {
@@ -158,6 +178,7 @@ impl<D: Disk> RepairJob<D> {
             scratch,
             base_offset: if segment.is_missing { from } else { segment.base_offset },
             appended_ms: segment.newest_ms().unwrap_or(0),
+            erased_end: self.erased_end,
             write_back: PacedWriteBack::beginning_at(seal.end_position),
             buffer: Vec::new(),
             seal,
@@ -243,6 +264,7 @@ pub(super) struct Rewrite<D: Disk> {
     base_offset: i64,
     /// The latest possible time at which the batches were appended.
     appended_ms: i64,
+    erased_end: Offset,
     write_back: PacedWriteBack,
     /// The last batches, which are not written yet.
     buffer: Vec<u8>,
@@ -308,6 +330,19 @@ impl<D: Disk> Rewrite<D> {
     }
 
     fn put(&mut self, header: BatchHeader, batch: &[u8]) -> io::Result<()> {
+        if header.base_offset < self.erased_end {
+            let whole =
+                RecordBatch::parse(&Bytes::copy_from_slice(batch)).map_err(io::Error::other)?;
+            if let Some(rest) =
+                whole.without_records_before(self.erased_end).map_err(io::Error::other)?
+            {
+                return self.add(check_batch(&rest).map_err(io::Error::other)?, &rest);
+            }
+        }
+        self.add(header, batch)
+    }
+
+    fn add(&mut self, header: BatchHeader, batch: &[u8]) -> io::Result<()> {
         if self.is_empty() {
             // The log start may be within the first batch.
             self.base_offset = self.base_offset.min(header.base_offset.0);

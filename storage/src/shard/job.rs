@@ -14,6 +14,7 @@ use self::segments::Retained;
 pub(super) use self::segments::{ReplaceSegmentsJob, RetainJob};
 use crate::compaction::{CompactedLog, CompactionJob};
 use crate::disk::{DirectoryFailed, Disk, DiskFile, is_full};
+use crate::journal::{JournalReplacement, ReplacedJournal};
 use crate::log::{Discarded, LogId, PreparedSegment, RepairJob};
 use crate::segment::Segment;
 use crate::shard::flush::{BACKGROUND_SYNCS_MAX, WrittenSegments, sync_segments};
@@ -82,6 +83,9 @@ pub(super) enum Work<D: Disk> {
     ReplaceSegments(ReplaceSegmentsJob<D>),
     Compact(Box<CompactionJob<D>>),
     Repair(Box<RepairJob<D>>),
+    /// Writes a segment again without its purged records.
+    Erase(Box<RepairJob<D>>),
+    ReplaceJournal(JournalReplacement),
     /// Writes the index of a repaired segment, and closes the old file.
     IndexRepaired(ReplaceSegmentsJob<D>),
     WriteBack(Vec<(Arc<Segment<D>>, Range<u64>)>),
@@ -123,6 +127,8 @@ pub(super) enum Outcome<D: Disk> {
     Synced(Vec<LogId>),
     Compacted(Box<CompactedLog<D>>),
     Repaired(Box<RepairJob<D>>),
+    Erased(Box<RepairJob<D>>),
+    JournalReplaced(ReplacedJournal<D>),
 }
 
 impl<D: Disk> Work<D> {
@@ -138,6 +144,8 @@ impl<D: Disk> Work<D> {
             | Work::Prepare { .. }
             | Work::Retain(_)
             | Work::Repair(_)
+            | Work::Erase(_)
+            | Work::ReplaceJournal(_)
             | Work::IndexRepaired(_)
             | Work::Remove { .. } => JobKind::Other,
         }
@@ -166,6 +174,11 @@ impl<D: Disk> Work<D> {
                 job.run();
                 Ok(Outcome::Repaired(job))
             }
+            Work::Erase(mut job) => {
+                job.run();
+                Ok(Outcome::Erased(job))
+            }
+            Work::ReplaceJournal(job) => job.run(disk).map(Outcome::JournalReplaced),
             Work::Compact(job) => {
                 let compacted = job.run();
                 tally.compaction_runs = 1;

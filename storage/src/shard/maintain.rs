@@ -193,7 +193,8 @@ impl<D: Disk> LogShard<D> {
             None => {
                 let write_back = self.write_backs.take_due(&self.logs);
                 let work = write_back.or_else(|| self.cache_window.take_due());
-                work.or_else(|| self.repairs.take_prompt(&mut self.logs))?
+                let work = work.or_else(|| self.repairs.take_prompt(&mut self.logs));
+                work.or_else(|| self.take_erasure_work())?
             }
         };
         Some(MaintenanceJob::new(self.context.disk(), work))
@@ -288,6 +289,8 @@ impl<D: Disk> LogShard<D> {
             Outcome::Unretained(job) => self.unretained.push(job),
             Outcome::Remaining(paths) => self.delete_dirs(paths),
             Outcome::Repaired(job) => self.repairs.finish(*job, &mut self.logs)?,
+            Outcome::Erased(job) => self.finish_erasure(*job)?,
+            Outcome::JournalReplaced(replaced) => self.journal.on_replaced(replaced),
             Outcome::Compacted(compacted) => {
                 self.compactions.install(compacted, &mut self.logs, elapsed_ms)?;
             }

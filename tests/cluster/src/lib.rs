@@ -74,6 +74,8 @@ mod trace;
 #[doc(hidden)]
 pub mod coverage;
 #[doc(hidden)]
+pub mod erasure;
+#[doc(hidden)]
 pub mod group_messages;
 #[doc(hidden)]
 pub mod invariants;

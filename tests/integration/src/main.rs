@@ -21,6 +21,7 @@ mod metrics;
 mod odd;
 mod producer_state;
 mod protection;
+mod purge;
 mod quorum;
 mod readme;
 mod rejected;

@@ -318,6 +318,10 @@ pub enum Sabotage {
     SkipSetAside,
     /// A change of the number of shards drops the records that only the journals have.
     ReshardWithoutJournals,
+    /// A purge leaves the journals as they are.
+    PurgeWithoutJournals,
+    /// A purge deletes objects, but leaves the backups that lead to them as they are.
+    PurgeWithoutBackups,
     /// A log that knows all its producers accepts any first sequence of a new one.
     AnyFirstSequence,
     /// Recovery takes the producers of the snapshot for those of a later checkpoint.

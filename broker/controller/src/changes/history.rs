@@ -14,6 +14,7 @@ use varve_protocol::messages::alter_history::{HistoryEdit, PartitionTrim};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, Offset, TopicId};
 
+use super::purge::{on_broker_erased, on_leader_erased};
 use crate::change::{Change, ChangeError};
 use crate::planning::Planning;
 
@@ -64,6 +65,16 @@ impl Change for AlterHistory {
             HistoryEdit::ChangeOffsets { actor, changes } => {
                 planning.actor = actor;
                 change_offsets(planning, &changes);
+                Ok(())
+            }
+            HistoryEdit::LeaderErased { topic_id, partitions } => {
+                "a leader has erased purged records".clone_into(&mut planning.reason);
+                let topic = led_topic(planning, broker, topic_id, &partitions);
+                topic.map(|topic| on_leader_erased(planning, &topic, &partitions))
+            }
+            HistoryEdit::Erased { rounds } => {
+                planning.reason = format!("broker {broker} has erased purged records");
+                on_broker_erased(planning, broker, &rounds);
                 Ok(())
             }
             HistoryEdit::Other => Err(ErrorCode::InvalidRequest),
@@ -224,7 +235,7 @@ fn destroy(
         planning.record_as(action, OperationState::Dropped { reason }, false);
     }
     planning.apply(records);
-    planning.drop_emptied_trims(covered);
+    planning.drop_emptied_trims(covered, &DropReason::Superseded);
 }
 
 fn expire(

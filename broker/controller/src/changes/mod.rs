@@ -9,6 +9,7 @@ mod configs;
 mod history;
 mod partitions;
 mod placement;
+mod purge;
 mod restore;
 mod security;
 mod tiering;
@@ -21,6 +22,9 @@ pub use configs::AlterConfigs;
 pub use history::AlterHistory;
 pub use partitions::{AlterPartitions, ElectLeaders, HandOver, Reassign, ReportLogs, Withdraw};
 pub use placement::{ReleasePartitions, SetStopPermit, StartMoves};
+pub use purge::{
+    CompleteErasures, ConfirmBucketErasures, Purge, PurgeError, Purged, pending_purge,
+};
 pub use restore::{Restore, RestoreError, RestoreTopic, check_restore};
 pub use security::{
     AlterCredentials, AlterQuotas, AlterRole, CreateAcls, CredentialChange, DeleteAcls,

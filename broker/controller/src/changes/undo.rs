@@ -28,7 +28,7 @@ use crate::plan::{
 use crate::planning::Planning;
 
 /// The settings that decide what retention removes, under their names for topics and for brokers.
-const RETENTION_SETTINGS: [&str; 8] = [
+pub(super) const RETENTION_SETTINGS: [&str; 8] = [
     "cleanup.policy",
     "retention.bytes",
     "retention.ms",

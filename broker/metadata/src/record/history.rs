@@ -7,6 +7,7 @@ use varve_protocol::vocabulary::{PartitionIndex, TopicId, TopicIdPartition};
 
 use super::kind::RecordKind;
 use crate::delta::Delta;
+use crate::erasure::Erasure;
 use crate::history::FormerRetention;
 use crate::image::{ApplyError, MetadataImage};
 
@@ -161,6 +162,21 @@ impl RecordKind for HistoryRecord {
         history.last_id = history.last_id.max(self.last_id);
         history.unlisted_grants_after =
             history.unlisted_grants_after.max(self.unlisted_grants_after);
+        Ok(())
+    }
+}
+
+/// Replaces the erasure of its topic.
+impl RecordKind for Erasure {
+    const KIND: i16 = 47;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::UNDO];
+
+    fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
+        let erasures = &mut image.history.erasures;
+        match self.is_complete {
+            true => erasures.remove(&self.topic_id),
+            false => erasures.insert(self.topic_id, self.clone()),
+        };
         Ok(())
     }
 }

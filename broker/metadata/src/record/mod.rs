@@ -42,6 +42,7 @@ use varve_protocol::release::ClusterVersion;
 use self::kind::RecordKind;
 use super::broker_image::BrokerImage;
 use super::delta::Delta;
+use super::erasure::Erasure;
 use super::image::{ApplyError, MetadataImage};
 use super::security_image::User;
 
@@ -159,6 +160,7 @@ records! {
         FormerRetention(FormerRetentionRecord),
         Release(ReleaseRecord),
         History(HistoryRecord),
+        Erasure(Erasure),
     }
 }
 

@@ -84,6 +84,10 @@ pub enum Command<A> {
     DescribeProducers { partition: TopicIdPartition, response: A },
     /// Returns the first offset that the log cannot read.
     FindUnreadable { partition: TopicIdPartition, response: A },
+    /// Continues to erase the records of logs below these offsets, for a purge.
+    EraseLogs { ends: Vec<(TopicIdPartition, Offset)>, response: A },
+    /// Returns whether the journal is erased. If it `begins`, that includes all present entries.
+    EraseJournal { begins: bool, response: A },
     /// Applies the roles that the metadata assigns to partitions. A role that is older than the
     /// current one changes nothing.
     SetRoles { roles: Vec<PartitionRole>, response: A },
@@ -129,6 +133,8 @@ pub enum Outcome {
     /// `None` if the log does not exist.
     Producers(Option<Vec<ProducerSummary>>),
     Unreadable(Option<Offset>),
+    /// For each log of the command, or for the journal: whether its erasure is complete.
+    Erased(Vec<bool>),
     /// Every follower of every partition that this broker leads.
     Followers(Vec<FollowerLag>),
     /// Where to fetch next, for each append, in the order of the appends.
@@ -142,6 +148,7 @@ typed_responses!(Outcome {
     RecordsDeleted => Result<Offset, DeleteRecordsError>,
     Producers => Option<Vec<ProducerSummary>>,
     Unreadable => Option<Offset>,
+    Erased => Vec<bool>,
     Followers => Vec<FollowerLag>,
     ReplicaAppended => Vec<Result<FollowerPosition, ReplicateError>>,
     BucketResponseApplied => Result<(), ReplicateError>,

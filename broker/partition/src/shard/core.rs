@@ -218,6 +218,18 @@ impl<D: Disk, A> ShardCore<D, A> {
                 let first = log.and_then(|log| log.first_unreadable(log.log_start()));
                 self.respond(response, Outcome::Unreadable(first));
             }
+            Command::EraseLogs { ends, response } => {
+                let erase = |(tp, end)| self.logs.erase_log(&tp, end, now.wall);
+                let results = ends.into_iter().map(erase).collect();
+                self.respond(response, Outcome::Erased(results));
+            }
+            Command::EraseJournal { begins, response } => {
+                if begins {
+                    self.logs.erase_journal();
+                }
+                let is_erased = self.logs.is_journal_erased();
+                self.respond(response, Outcome::Erased(vec![is_erased]));
+            }
             Command::SetRoles { roles, response } => {
                 let results = roles.into_iter().map(|role| self.set_role(role)).collect();
                 self.respond(response, Outcome::LogsChanged(results));

@@ -583,6 +583,27 @@ impl Partitions {
         self.ask_all(|response| Command::DescribeFollowers { response }).await
     }
 
+    /// See [`varve_storage::LogShard::erase_log`]. Returns the logs whose erasure is not complete.
+    pub async fn erase_logs(&self, ends: Vec<(TopicIdPartition, Offset)>) -> Vec<TopicIdPartition> {
+        let mut unerased = Vec::new();
+        for (queue, ends) in Vec::from_iter(self.by_shard(ends, |(name, _)| *name)) {
+            let names: Vec<_> = ends.iter().map(|(name, _)| *name).collect();
+            let (response, responded) = PendingResponse::<Vec<bool>>::channel();
+            // If the shard has stopped, the command is dropped, and the response channel closes.
+            let _ = queue.send(Message::Command(Command::EraseLogs { ends, response })).await;
+            let mut results = responded.receive().await.into_iter().flatten();
+            unerased.extend(names.into_iter().filter(|_| results.next() != Some(true)));
+        }
+        unerased
+    }
+
+    /// Whether all journals have lost the entries that they had at the last call that `begins`.
+    pub async fn erase_journals(&self, begins: bool) -> bool {
+        let results: Vec<bool> =
+            self.ask_all(|response| Command::EraseJournal { begins, response }).await;
+        results == vec![true; self.shard_count()]
+    }
+
     #[must_use]
     pub fn bucket_requests(&self) -> &BucketRequests {
         &self.inner.bucket_requests
@@ -600,7 +621,7 @@ impl Partitions {
         let _ = self.inner.queues[self.shard_of(&partition)].send(Message::Command(command)).await;
     }
 
-    async fn ask_all<T>(&self, command: fn(Responder) -> Command<Responder>) -> Vec<T>
+    async fn ask_all<T>(&self, command: impl Fn(Responder) -> Command<Responder>) -> Vec<T>
     where
         Vec<T>: TypedResponse<Outcome>,
     {

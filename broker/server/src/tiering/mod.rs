@@ -6,6 +6,7 @@
 //! - `backups`: the controller writes its metadata, and deletes garbage.
 //! - `cuts`: the controller chooses the offsets of groups that backups may have.
 //! - `audits`: the controller looks for missing and corrupt objects.
+//! - `erasure`: leaders and the controller remove purged records. `turns` orders that with uploads.
 //! - `manifests`: each broker puts back the lost manifests that it has cached.
 //! - `downloads`: a replica loads its log or its producers from the bucket.
 //! - `requests`: runs downloads and checks when a replica requests them.
@@ -17,12 +18,14 @@ mod backups;
 mod commits;
 mod cuts;
 mod downloads;
+mod erasure;
 mod error;
 mod local_retention;
 mod manifests;
 mod requests;
 mod restore;
 mod topic_restore;
+mod turns;
 mod uploads;
 
 use std::sync::Arc;
@@ -41,6 +44,7 @@ pub(crate) use self::cuts::Cuts;
 pub(crate) use self::error::BackupError;
 pub(crate) use self::restore::{RestoreOptions, restore};
 pub(crate) use self::topic_restore::{TopicOrder, TopicRestores, check_topic, restore_topic};
+pub(crate) use self::turns::UploadTurns;
 use crate::broker::Broker;
 
 /// How often the URL of the bucket is compared.
@@ -73,6 +77,7 @@ pub(crate) async fn run(broker: Arc<Broker>) {
             () = tier.run(requests::run(Arc::clone(&broker), Arc::clone(&tier), memory)) => {}
             () = tier.run(backups::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
             () = tier.run(manifests::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
+            () = tier.run(erasure::run(Arc::clone(&broker), Arc::clone(&tier))) => {}
         }
         broker.remote.has_failed_probe.store(false, Ordering::Relaxed);
         // A request may have failed to open the next bucket already.

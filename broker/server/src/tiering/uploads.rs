@@ -33,6 +33,7 @@ use varve_tier::{NewSegment, RemoteError, RemotePartition, Retention, RetentionP
 
 use super::backups::check_newest_backup;
 use super::commits::{commit, report_uploads};
+use super::turns::UploadTurn;
 use crate::broker::Broker;
 use crate::remote::{Failure, Tier};
 
@@ -116,7 +117,8 @@ struct Progress {
     reported: u64,
     /// The result of the last job. It stays valid until the pointer moves.
     planned: Option<RetentionPlan>,
-    is_busy: bool,
+    /// While a job runs, or its result is being committed.
+    turn: Option<UploadTurn>,
     failures: u32,
     retry_at: MonotonicMs,
     error: Option<String>,
@@ -226,14 +228,14 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>, memory: Arc<Semaph
         };
         for (name, error) in ended {
             let state = partitions.entry(name).or_default();
-            assert!(state.is_busy, "a partition has one job at a time");
+            assert!(state.turn.is_some(), "a partition has one job at a time");
             state.failures = if error.is_some() { state.failures.saturating_add(1) } else { 0 };
             let backoff = if error.is_some() {
                 BACKOFF.delay_after(state.failures, Jitter::NONE)
             } else {
                 Duration::ZERO
             };
-            state.is_busy = false;
+            state.turn = None;
             state.error = error;
             state.retry_at = clock::monotonic().after(backoff.as_millis() as i64);
         }
@@ -276,7 +278,7 @@ impl Uploader {
                     .or_insert(before.remove(&at.name).unwrap_or_default());
                 let waiting_bytes = state.note_waiting(&handle, &at.log, now);
                 let named = |error| Failure::of_partition(&topic.name, at.name.partition, error);
-                let may_start = !state.is_busy && state.retry_at <= now;
+                let may_start = state.turn.is_none() && state.retry_at <= now;
                 if !handle.is_leader() {
                     state.due_since = None;
                     state.error = None;
@@ -294,8 +296,8 @@ impl Uploader {
                 };
                 let error = state.error.as_ref().filter(|_| topic.deleted_by.is_none());
                 upload_error = upload_error.or_else(|| error.map(named));
-                if may_start {
-                    state.is_busy = true;
+                if may_start && let Some(turn) = broker.remote.upload_turns.try_take(at.name) {
+                    state.turn = Some(turn);
                     jobs.push(Box::pin(async move { (at, self.run_job(&handle, job).await) }));
                 }
             }
@@ -309,7 +311,7 @@ impl Uploader {
         broker.remote.overdue_ms.set(overdue_ms.unsigned_abs());
         broker.remote.note(BucketActivity::Upload, upload_error.map_or(Ok(()), Err));
         // Their topics may become tiered again before their jobs end.
-        partitions.extend(before.into_iter().filter(|(_, state)| state.is_busy));
+        partitions.extend(before.into_iter().filter(|(_, state)| state.turn.is_some()));
         jobs
     }
 
@@ -781,7 +783,7 @@ impl Progress {
         let uploads = rules.wait_ms_max.is_some_and(is_due) && handle.is_high_watermark_current();
         self.due_since = self
             .due_since
-            .filter(|_| self.failures > 0 || self.is_busy)
+            .filter(|_| self.failures > 0 || self.turn.is_some())
             .or(Some(now))
             .filter(|_| uploads);
         // An estimate could be too high, and would then delete too much.

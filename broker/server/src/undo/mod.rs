@@ -1,6 +1,7 @@
 //! The work that operations in the history need while they can be undone.
 //!
 //! - `edits`: asks the controller to store or to drop operations.
+//! - `erasure`: removes purged records from the broker's disk.
 //! - `offsets`: stores the old offsets of groups, and brings them back.
 //! - `retention`: hides the records that a shortened retention removes.
 //! - `room`: gives up kept records before the disk is short of space.
@@ -8,6 +9,7 @@
 //! `varve_metadata::History` explains what is kept, and the controller decides.
 
 mod edits;
+mod erasure;
 mod offsets;
 mod retention;
 mod room;
@@ -29,7 +31,12 @@ const TICK: Duration = Duration::from_millis(500);
 
 /// Runs until it is dropped. No kind of work waits for another one.
 pub(crate) async fn run(broker: Arc<Broker>) {
-    tokio::join!(expire(&broker), retention::run(&broker), room::run(&broker));
+    tokio::join!(
+        expire(&broker),
+        retention::run(&broker),
+        room::run(&broker),
+        erasure::run(&broker)
+    );
 }
 
 /// On the controller: drops the operations whose time has passed.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::checkpoint::{ignore_deleted, write_derived};
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, with_reserve};
-use crate::format::layout::parse_offset_name;
+use crate::format::layout::{DISCARDED_SUFFIX, parse_offset_name};
 use crate::format::partition_state::StateWrite;
 use crate::format::segment_header::SegmentHeader;
 use crate::log::{Discarded, GuardedDir, InstalledSegment, Log};
@@ -143,7 +143,7 @@ fn void_file<D: Disk>(
         return None;
     }
     let _ = disk.remove(&segment.index_path());
-    let path = format!("{}.{}.void", segment.path, segment.generation);
+    let path = format!("{}.{}{DISCARDED_SUFFIX}", segment.path, segment.generation);
     with_reserve(disk, || disk.rename(&segment.path, &path)).ok()?;
     Some(Discarded { path, segment })
 }

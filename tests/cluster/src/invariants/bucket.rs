@@ -58,10 +58,13 @@ pub(super) fn check_upload(
             }
             return violated(NAME, format!("{tp}: {log:?} is not readable at {from}: {polled:?}"));
         };
-        let found: Vec<_> =
+        let mut found: Vec<_> =
             Batches::new(batches).flatten().map(|batch| mark(batch.header())).collect();
         let expected = &known[known.partition_point(|batch| batch.next <= from.0)
             ..known.partition_point(|batch| batch.base < next.0)];
+        if let Some(oldest) = found.first_mut().filter(|batch| batch.base < log.log_start.0) {
+            oldest.restore_purged(expected.first());
+        }
         let is_subset = may_lack_records
             && found.iter().filter(|batch| batch.count > 0).all(|batch| {
                 expected.iter().any(|known| (known.base, known.epoch) == (batch.base, batch.epoch))

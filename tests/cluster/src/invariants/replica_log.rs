@@ -36,6 +36,21 @@ pub struct BatchMark {
     pub bytes: usize,
 }
 
+impl BatchMark {
+    /// A purge that ends within the first batch of a log removes records from it. It then stands for
+    /// the original one.
+    pub(super) fn restore_purged(&mut self, original: Option<&Self>) {
+        let identity =
+            |batch: &Self| (batch.base, batch.next, batch.epoch, batch.producer, batch.sequence);
+        if let Some(original) = original
+            && identity(original) == identity(self)
+            && original.count > self.count
+        {
+            *self = *original;
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaLog {
     /// The run of the process in which the log was last seen.

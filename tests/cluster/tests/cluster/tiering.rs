@@ -5,6 +5,7 @@ mod backups;
 mod jobs;
 mod local_copies;
 mod objects;
+mod purges;
 mod reader;
 mod repairs;
 mod restore;

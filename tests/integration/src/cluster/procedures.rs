@@ -13,13 +13,14 @@ use varve_harness::process::{BrokerProcess, binary};
 use super::{order, order_json, start, varve};
 
 /// Each section, and a file below `tests` that follows it.
-const SECTIONS: [(&str, &str); 23] = [
+const SECTIONS: [(&str, &str); 24] = [
     ("Start a cluster", "integration/src/cluster/peer_transports.rs"),
     ("Change the configuration", "integration/src/cluster/procedures.rs"),
     ("Protect a topic", "integration/src/protection.rs"),
     ("Give a broker memory", "suites/tenants"),
     ("Monitor a cluster", "integration/src/metrics.rs"),
     ("Undo an operation", "integration/src/cluster/undo.rs"),
+    ("Erase records", "integration/src/purge.rs"),
     ("Find out what happened", "integration/src/cluster/procedures.rs"),
     ("Sick brokers", "cluster/tests/cluster/sick_brokers.rs"),
     ("Restart a broker", "integration/src/cluster/placement.rs"),

@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use varve_controller::pending_purge;
 use varve_metadata::MetadataImage;
 use varve_metadata::events::{Event, EventKind};
 use varve_protocol::acl::Operation::{Describe, DescribeConfigs};
 use varve_protocol::acl::Resource;
 use varve_protocol::history::{Action, AdminOperation, OperationState, TopicOffsetChanges};
 use varve_protocol::messages::describe_events::{DescribedEvent, DescribedOperation, Subject};
+use varve_protocol::messages::purge::PurgeScope;
 use varve_protocol::messages::{DescribeEventsRequest, DescribeEventsResponse};
 
 use crate::broker::Broker;
@@ -161,5 +163,10 @@ fn describe_operation(
         keeps_records: image.keeps_records(operation),
         kept_bytes,
         settings,
+        erasure: pending_purge(
+            image,
+            &PurgeScope::Operation { id: operation.id },
+            metadata.fixed(),
+        ),
     }
 }

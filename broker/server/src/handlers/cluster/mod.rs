@@ -18,6 +18,7 @@ pub(crate) mod unregister_broker;
 pub(crate) mod update_features;
 pub(crate) mod voters;
 
+mod purge;
 #[cfg(test)]
 mod tests;
 mod undo_operation;

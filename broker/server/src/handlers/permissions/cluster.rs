@@ -114,6 +114,15 @@ impl Permissions for UndoOperationRequest {
     }
 }
 
+impl Permissions for PurgeRequest {
+    const NEEDS: &'static str = "For a topic: Delete Topic. Otherwise those of each operation: Delete Topic, AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster or Alter Cluster. For one operation, the history must list it: Describe Topic, Describe Group, Describe Cluster, DescribeConfigs Topic, DescribeConfigs Group or DescribeConfigs Cluster, as for DescribeEvents";
+
+    /// The handler finds the operations, and then checks.
+    fn authorize(&mut self, _: &RequestContext) -> Verdict<Self::Response> {
+        Verdict::Allowed
+    }
+}
+
 impl Permissions for DescribeEventsRequest {
     const NEEDS: &'static str = "DescribeConfigs Cluster. Lists those with Describe Topic or Describe Group, and ACLs with Describe Cluster. The history of topics and groups needs no right on the cluster; its settings then need DescribeConfigs Topic or DescribeConfigs Group";
 

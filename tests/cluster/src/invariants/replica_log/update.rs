@@ -44,10 +44,13 @@ impl Replicas {
                     true => first..first,
                     false => start.0..first,
                 };
-                let read = match is_compacted {
+                let mut read = match is_compacted {
                     true => compaction.restored(tp, id, offsets, records, committed, coverage)?,
                     false => marks(records)?,
                 };
+                if let Some(oldest) = read.first_mut().filter(|batch| batch.base <= start.0) {
+                    oldest.restore_purged(written.get(&(oldest.epoch, oldest.base)));
+                }
                 written.extend(read.iter().map(|batch| ((batch.epoch, batch.base), *batch)));
                 actual.extend(read);
                 if is_complete || !is_damaged {

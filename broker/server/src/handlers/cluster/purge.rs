@@ -1,0 +1,80 @@
+//! Purge (varve's own API): destroys what operations have removed, and returns how far the erasure is.
+
+use std::sync::Arc;
+
+use varve_controller::{ChangeError, Purge, PurgeError, Purged};
+use varve_metadata::MetadataImage;
+use varve_protocol::acl::Operation::Delete;
+use varve_protocol::acl::Resource;
+use varve_protocol::messages::purge::PurgeScope;
+use varve_protocol::messages::{PurgeRequest, PurgeResponse};
+use varve_protocol::release::ClusterVersion;
+
+use super::undo_operation::{check_operation_rights, find_operation};
+use crate::broker::Broker;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Denial, Gate};
+
+impl Handler for PurgeRequest {
+    const HANDLED_BY: HandledBy = HandledBy::ControllerFrom(ClusterVersion::UNDO);
+
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        match context.remotely(purge(broker, context, self)).await {
+            Ok(Purged { dropped, pending }) => {
+                let applied_index = broker.metadata.applied_index();
+                PurgeResponse { dropped, pending, applied_index, ..Default::default() }
+            }
+            Err(Denial { code, message }) => {
+                context.note_error(code);
+                PurgeResponse {
+                    error_code: code.code(),
+                    error_message: message,
+                    ..Default::default()
+                }
+            }
+        }
+    }
+}
+
+async fn purge(
+    broker: &Broker,
+    context: &RequestContext,
+    PurgeRequest { scope, validate_only, applied_index }: PurgeRequest,
+) -> Result<Purged, Denial> {
+    // A replaced controller may not know the erasure, and would report that it is complete.
+    if broker.metadata.applied_index() < applied_index {
+        return Err(rejected(&ChangeError::NotController.into()));
+    }
+    let image = broker.metadata.committed();
+    check_rights(&context.gate, &image, &scope)?;
+    let change = Purge { scope, checked_end: image.history().next_id(), validate_only };
+    let purged = context.metadata(broker).submit(change).await;
+    purged.map_err(PurgeError::Change).flatten().map_err(|error| rejected(&error))
+}
+
+fn rejected(error: &PurgeError) -> Denial {
+    Denial { code: error.code(), message: Some(error.to_string()) }
+}
+
+fn check_rights(gate: &Gate, image: &MetadataImage, scope: &PurgeScope) -> Result<(), Denial> {
+    match scope {
+        PurgeScope::Operation { id } => {
+            check_operation_rights(gate, image, &find_operation(gate, image, *id)?.action)
+        }
+        PurgeScope::Topic { name } | PurgeScope::Prefix { topic: name, .. } => {
+            gate.check(Delete, Resource::topic(name))
+        }
+        PurgeScope::All => Purge::all_operations(image)
+            .try_for_each(|operation| check_operation_rights(gate, image, &operation.action))
+            // The denial would name a topic that the user may not see.
+            .map_err(|denial| Denial {
+                message: Some(
+                    "a purge of everything needs the rights of every operation that has removed \
+                     records; purge single operations or topics instead"
+                        .to_owned(),
+                ),
+                ..denial
+            }),
+        PurgeScope::Other => Err(rejected(&PurgeError::UnknownScope)),
+    }
+}

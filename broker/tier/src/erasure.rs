@@ -1,0 +1,337 @@
+//! Erases purged records from the bucket, long before they would be garbage.
+//!
+//! 1. The leader replaces the first segment of its pointer, if that has erased records.
+//! 2. The controller finds the other segments that have some, by their first batch.
+//! 3. It writes the backups again that lead to such a segment, newest first.
+//! 4. It deletes the segments.
+//!
+//! So each backup is complete at all times. Later backups never have an older pointer than earlier
+//! ones, as the rule for garbage requires.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use varve_metadata::MetadataImage;
+use varve_metadata::record::{BucketRecord, MetadataRecord, RemoteLogRecord, RemoveTopicRecord};
+use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
+use varve_protocol::records::{BatchHeader, HEADER_BYTES, RecordBatch};
+use varve_protocol::vocabulary::{Offset, TimestampMs, TopicId, TopicIdPartition};
+use varve_runtime::random;
+use varve_sabotage::{self as sabotage, Sabotage};
+
+use crate::backups::{OwnerError, UNEXPECTED_NAMES};
+use crate::bucket::{BucketError, PutMode};
+use crate::format::{
+    Backup, Extent, Index, MANIFEST, Manifest, PAGE, SEGMENT, Sealed, backup_path, directory_of,
+    from_offset, object_path, parse_object,
+};
+use crate::store::{RemoteError, RemotePartition, Store, download_verified, retry};
+use crate::upload::{NewSegment, summarize};
+
+/// The objects that are checked or deleted at once.
+const REQUESTS_MAX: usize = 32;
+
+/// What leaves the bucket.
+#[derive(Clone, Debug, Default)]
+pub struct ErasedObjects {
+    /// Topics that the cluster no longer stores.
+    pub topics: BTreeSet<TopicId>,
+    pub prefixes: Vec<RemotePrefix>,
+}
+
+/// The records of a partition below `end`.
+#[derive(Clone, Copy, Debug)]
+pub struct RemotePrefix {
+    /// A committed pointer that leads to none of them.
+    pub at: RemotePartition,
+    pub end: Offset,
+    /// Whether a running upload may have such records. Its objects must stay, because it may be committed.
+    pub may_be_uploading: bool,
+}
+
+/// Step 1.
+impl Store {
+    /// Whether a pointer leads to an object with a record below `end`, which is at most its start.
+    ///
+    /// # Errors
+    /// If a request fails several times, or the list of segments is damaged.
+    pub async fn leads_to_records_before(
+        &self,
+        at: &RemotePartition,
+        end: Offset,
+    ) -> Result<bool, RemoteError> {
+        match self.first_segment(at).await? {
+            Some(first) => self.has_records_before(&at.name, first.id, end).await,
+            None => Ok(false),
+        }
+    }
+
+    /// Writes the first segment of a pointer again, from the start of the pointer on and without records
+    /// below `end`. Returns the pointer to commit.
+    ///
+    /// # Errors
+    /// If an object is missing or corrupt, or a request fails, several times.
+    pub async fn rewrite_first_segment(
+        &self,
+        at: &RemotePartition,
+        end: Offset,
+        now: TimestampMs,
+    ) -> Result<RemoteLog, OwnerError> {
+        let Some(old) = self.first_segment(at).await? else { return Ok(at.log) };
+        let start = at.log.log_start;
+        let new_id = || ObjectId { version: at.log.manifest.version + 1, nonce: random::number() };
+        let (batches, extent, index) = self.read_without_prefix(at, &old, end, now).await?;
+        let id = new_id();
+        let aborted = retry(|| self.index(&at.name, &old)).await?.aborted.clone();
+        let index = Index { id, aborted, ..index }.seal();
+        let new = Extent { id, index_bytes: index.len() as u64, newest: old.newest, ..extent };
+        let mut objects = vec![(object_path(&at.name, id, SEGMENT), vec![batches, index])];
+
+        let mut segments = retry(|| self.segments_from(at, start)).await?;
+        segments[0] = new;
+        let mut manifest = Manifest::clone(&*retry(|| self.manifest(at)).await?);
+        manifest.id = new_id();
+        manifest.pages = from_offset(&manifest.pages, start).to_vec();
+        match manifest.pages.first_mut() {
+            Some(first) => {
+                let page = Manifest { id: new_id(), segments, ..Manifest::default() };
+                *first = summarize(&page);
+                objects.push((object_path(&at.name, page.id, PAGE), vec![page.seal()]));
+            }
+            None => manifest.segments = segments,
+        }
+        objects.push((object_path(&at.name, manifest.id, MANIFEST), vec![manifest.seal()]));
+        for (path, parts) in &objects {
+            retry(|| self.put(path, parts.clone(), PutMode::Overwrite)).await?;
+        }
+        // As after an upload: a missing mount accepts objects too.
+        self.check_not_empty().await?;
+        for (path, _) in &objects {
+            retry(|| self.check_exists(path)).await?;
+        }
+        let extents = manifest.pages.iter().chain(&manifest.segments);
+        let size_bytes = extents.map(|extent| extent.size_bytes).sum();
+        Ok(RemoteLog { manifest: self.keep_manifest(&at.name, manifest).id, size_bytes, ..at.log })
+    }
+
+    async fn read_without_prefix(
+        &self,
+        at: &RemotePartition,
+        segment: &Extent,
+        end: Offset,
+        now: TimestampMs,
+    ) -> Result<(Bytes, Extent, Index), RemoteError> {
+        let start = at.log.log_start;
+        let corrupt = |reason: String| {
+            RemoteError::corrupt(&object_path(&at.name, segment.id, SEGMENT), reason)
+        };
+        let (mut part, mut from) = self.download(at, start).await?;
+        let first = RecordBatch::parse(&part).map_err(|error| corrupt(error.to_string()))?;
+        let rest = first.without_records_before(end).map_err(|error| corrupt(error.to_string()))?;
+        let mut batches = rest.unwrap_or_else(|| first.bytes().clone()).to_vec();
+        batches.extend_from_slice(&part[first.bytes().len()..]);
+        while from < segment.end {
+            (part, from) = self.download(at, from).await?;
+            batches.extend_from_slice(&part);
+        }
+        let built = NewSegment::build(batches.into(), start, &[], self.limits.block_bytes_max, now);
+        let built = built.map_err(|error| corrupt(error.to_string()))?;
+        Ok(built.expect("it has the first batch").into_parts())
+    }
+
+    async fn first_segment(&self, at: &RemotePartition) -> Result<Option<Extent>, RemoteError> {
+        match at.log.has_records() {
+            true => Ok(Some(retry(|| self.segments_from(at, at.log.log_start)).await?[0])),
+            false => Ok(None),
+        }
+    }
+
+    /// A missing segment has no records. One with a corrupt first batch may have any.
+    async fn has_records_before(
+        &self,
+        name: &TopicIdPartition,
+        id: ObjectId,
+        end: Offset,
+    ) -> Result<bool, RemoteError> {
+        let path = object_path(name, id, SEGMENT);
+        let check = || async {
+            let Ok(header) = BatchHeader::parse(&self.get_twice(&path, HEADER_BYTES).await?) else {
+                return Ok(true);
+            };
+            if header.base_offset >= end || header.next_offset() <= end {
+                return Ok(header.base_offset < end);
+            }
+            let download = || self.get(&path, Some(0..header.size() as u64));
+            let check_batch = |bytes: &Bytes| {
+                let batch = RecordBatch::parse(bytes).map_err(|error| error.to_string())?;
+                batch.check_crc().map_err(|error| error.to_string())?;
+                let rest = batch.without_records_before(end).map_err(|error| error.to_string())?;
+                Ok(rest.is_some())
+            };
+            download_verified(&path, download, check_batch).await
+        };
+        let checked = || async {
+            match check().await {
+                Err(error) if error.is_damage() => Ok(!error.is(&BucketError::NotFound)),
+                checked => checked,
+            }
+        };
+        retry(checked).await
+    }
+
+    /// The first bytes of an object. No checksum covers the base offset of a batch.
+    async fn get_twice(&self, path: &str, size: usize) -> Result<Bytes, RemoteError> {
+        let bytes = self.get(path, Some(0..size as u64)).await?;
+        if bytes == self.get(path, Some(0..size as u64)).await? {
+            return Ok(bytes);
+        }
+        let source = BucketError::Failed("two downloads returned different bytes".to_owned());
+        Err(RemoteError::Request { operation: "get", path: path.to_owned(), source })
+    }
+}
+
+/// Steps 2 to 4.
+impl Store {
+    /// Deletes the objects with these records, and removes the records from all backups. The bucket must
+    /// have a backup that is newer than the pointers in `erased`, so that no older one can still arrive.
+    /// `sequence` is that of the cluster.
+    ///
+    /// # Errors
+    /// If a request fails several times, or a present list of segments is damaged. The call can be repeated.
+    pub async fn erase(&self, erased: &ErasedObjects, sequence: u64) -> Result<(), RemoteError> {
+        let mut segments = BTreeMap::new();
+        for prefix in &erased.prefixes {
+            segments.insert(prefix.at.name, self.find_erased_segments(prefix).await?);
+        }
+        if !sabotage::is_on(Sabotage::PurgeWithoutBackups) {
+            self.erase_from_backups(erased, &segments, sequence).await?;
+        }
+        for (name, ids) in &segments {
+            self.delete_all(name, ids.iter().map(|id| object_path(name, *id, SEGMENT)).collect())
+                .await?;
+        }
+        if erased.topics.is_empty() {
+            return Ok(());
+        }
+        let mut names = retry(|| self.partitions(0)).await?;
+        names.retain(|name| erased.topics.contains(&name.topic_id));
+        for name in names {
+            let directory = directory_of(&name);
+            let objects = retry(|| self.list(&directory, UNEXPECTED_NAMES)).await?;
+            let own = objects.iter().filter(|object| parse_object(object).is_some());
+            self.delete_all(&name, own.map(|object| format!("{directory}/{object}")).collect())
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn find_erased_segments(
+        &self,
+        RemotePrefix { at, end, may_be_uploading }: &RemotePrefix,
+    ) -> Result<BTreeSet<ObjectId>, RemoteError> {
+        let live = retry(|| self.objects_of(at)).await?;
+        let directory = directory_of(&at.name);
+        let names = retry(|| self.list(&directory, 2 * live.len() + UNEXPECTED_NAMES)).await?;
+        let segments = names.iter().filter(|name| name.ends_with(SEGMENT));
+        let mut candidates: Vec<_> = segments.filter_map(|name| parse_object(name)).collect();
+        candidates.retain(|id| {
+            !live.contains(id) && (id.version <= at.log.manifest.version || !may_be_uploading)
+        });
+        let mut found = BTreeSet::new();
+        for ids in candidates.chunks(REQUESTS_MAX) {
+            let checks = ids.iter().map(|id| self.has_records_before(&at.name, *id, *end));
+            let results = try_join_all(checks.collect::<Vec<_>>()).await?;
+            found.extend(ids.iter().zip(results).filter_map(|(id, has)| has.then_some(*id)));
+        }
+        Ok(found)
+    }
+
+    /// A backup keeps its pointer, with a later start. If that still leads to one of the `segments`,
+    /// all backups get the present pointer of that partition.
+    async fn erase_from_backups(
+        &self,
+        erased: &ErasedObjects,
+        segments: &BTreeMap<TopicIdPartition, BTreeSet<ObjectId>>,
+        sequence: u64,
+    ) -> Result<(), RemoteError> {
+        let numbers = retry(|| self.backup_numbers()).await?;
+        let mut replaced = BTreeSet::new();
+        for number in numbers.iter().filter(|_| !erased.prefixes.is_empty()) {
+            let Some((_, image)) = self.intact_backup(*number).await? else { continue };
+            for RemotePrefix { at, end, .. } in &erased.prefixes {
+                let Some(partition) = image.partition(&at.name) else { continue };
+                let old = RemotePartition { log: partition.remote.starting_at(*end), ..*at };
+                let first = match self.first_segment(&old).await {
+                    // The backup has expired.
+                    Err(error) if error.is_damage() => None,
+                    first => first?,
+                };
+                if first.is_some_and(|first| segments[&at.name].contains(&first.id)) {
+                    replaced.insert(at.name);
+                }
+            }
+        }
+        for number in numbers.into_iter().rev() {
+            let Some((backup, mut image)) = self.intact_backup(number).await? else { continue };
+            let is_own = BucketRecord::restore_count(backup.sequence)
+                == BucketRecord::restore_count(sequence)
+                && backup.copy_of == 0;
+            let records = plan_erasure(&image, erased, &replaced, is_own);
+            if !records.is_empty() {
+                image.apply_all(&records).expect("the records are planned on this image");
+                let sealed = Backup { snapshot: image.to_snapshot(), ..backup }.seal();
+                let path = backup_path(number);
+                retry(|| self.put(&path, vec![sealed.clone()], PutMode::Overwrite)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` for a backup that is missing or corrupt. Nobody can restore it.
+    async fn intact_backup(
+        &self,
+        number: u64,
+    ) -> Result<Option<(Backup, MetadataImage)>, RemoteError> {
+        match retry(|| self.backup(number)).await.and_then(|backup| Ok((backup.image()?, backup))) {
+            Ok((image, backup)) => Ok(Some((backup, image))),
+            Err(error) if error.is_damage() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn delete_all(
+        &self,
+        name: &TopicIdPartition,
+        paths: Vec<String>,
+    ) -> Result<(), RemoteError> {
+        for paths in paths.chunks(REQUESTS_MAX) {
+            let deletions = paths.iter().map(|path| retry(|| self.delete(path)));
+            try_join_all(deletions.collect::<Vec<_>>()).await?;
+        }
+        let directory = directory_of(name);
+        retry(|| self.delete_unfinished(&directory)).await
+    }
+}
+
+/// The changes of the image in a backup. The versions in that of a former cluster are not comparable.
+fn plan_erasure(
+    image: &MetadataImage,
+    erased: &ErasedObjects,
+    replaced: &BTreeSet<TopicIdPartition>,
+    is_own: bool,
+) -> Vec<MetadataRecord> {
+    let topics = erased.topics.iter().filter(|id| image.stored_topic(**id).is_some());
+    let mut records: Vec<_> = topics.map(|id| RemoveTopicRecord { id: *id }.into()).collect();
+    for RemotePrefix { at, end, .. } in &erased.prefixes {
+        let Some(old) = image.partition(&at.name).map(|partition| partition.remote) else {
+            continue;
+        };
+        let is_older = !is_own || old.manifest.version < at.log.manifest.version;
+        let log =
+            if is_older && replaced.contains(&at.name) { at.log } else { old.starting_at(*end) };
+        let TopicIdPartition { topic_id, partition } = at.name;
+        records.extend((log != old).then(|| RemoteLogRecord { topic_id, partition, log }.into()));
+    }
+    records
+}

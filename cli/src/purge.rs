@@ -1,0 +1,134 @@
+//! `varve purge`: destroys what operations have removed, and waits until no file or object has it.
+
+use std::time::Duration;
+
+use varve_client::{Admin, PurgeState, PurgeTarget};
+use varve_inspect::history::waiting_for;
+
+use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
+use crate::connection::ConnectionArgs;
+use crate::exit::{CliError, EXIT_FAILED};
+use crate::output::{OutputArgs, print_json, print_note, print_text};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The checks after which the command explains a broker that it still waits for.
+const CHECKS_BEFORE_HINT: u32 = 60;
+/// The operations that the question names.
+const NAMED_OPERATIONS_MAX: usize = 20;
+
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("target").required(true))]
+pub(crate) struct PurgeArgs {
+    /// ID of an operation in varve history
+    #[arg(value_name = "ID", group = "target")]
+    id: Option<u64>,
+    /// All deleted topics with this name, and what was removed from the topic that has it now
+    #[arg(long, value_name = "TOPIC", group = "target")]
+    topic: Option<String>,
+    /// Everything that the operations in the history have removed
+    #[arg(long, group = "target")]
+    all: bool,
+    /// Print the state instead of waiting; exit with 1 unless the erasure is complete
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+pub(crate) async fn run(
+    connection: &ConnectionArgs,
+    arguments: &PurgeArgs,
+) -> Result<(), CliError> {
+    let (target, what) = match (arguments.id, &arguments.topic) {
+        (Some(id), _) => (PurgeTarget::Operation(id), format!("what operation {id} has removed")),
+        (None, Some(topic)) => {
+            (PurgeTarget::Topic(topic.clone()), format!("all deleted records of {topic}"))
+        }
+        (None, None) => (PurgeTarget::All, "all deleted records of the cluster".to_owned()),
+    };
+    let admin = connection.admin().await?;
+    let dropped = admin.preview_purge(&target).await?;
+    let question = format!("Erase {what} from all disks and backups?{}", consequence(&dropped));
+    // Older backups may have the records even if no operation keeps them.
+    let risk = Risk::wide_if(arguments.all && !dropped.is_empty());
+    Confirmation::new(question, risk).ask(connection, &admin, arguments.confirm).await?;
+    let mut state = admin.purge(&target).await?;
+    if !arguments.no_wait {
+        state = wait(&admin, state).await?;
+    }
+    if arguments.output.is_json() {
+        print_json(&serde_json::json!({
+            "complete": state.is_complete(),
+            "dropped_operations": state.dropped,
+            "waiting_for_brokers": state.brokers,
+            "waiting_for_bucket": state.waits_for_bucket,
+        }))?;
+    } else {
+        print_text(&describe(&state))?;
+    }
+    if state.is_complete() { Ok(()) } else { Err(CliError::reported(EXIT_FAILED)) }
+}
+
+/// For `--purge`. All purges are committed before the first wait, because the user may end the command.
+pub(crate) async fn erase(admin: &Admin, targets: &[PurgeTarget]) -> Result<(), CliError> {
+    let mut states = Vec::new();
+    for target in targets {
+        states.push(admin.purge(target).await.map_err(|error| {
+            CliError::from(error)
+                .help("the records are deleted, but not erased; run varve purge --topic TOPIC")
+        })?);
+    }
+    let mut last = None;
+    for state in states {
+        last = Some(wait(admin, state).await?);
+    }
+    last.iter().for_each(|state| print_note(&describe(state)));
+    Ok(())
+}
+
+async fn wait(admin: &Admin, mut state: PurgeState) -> Result<PurgeState, CliError> {
+    let mut printed = String::new();
+    let mut check_count = 0;
+    while !state.is_complete() {
+        let line = describe(&state);
+        if line != printed {
+            print_note(&line);
+            printed = line;
+        }
+        check_count += 1;
+        if check_count == CHECKS_BEFORE_HINT {
+            print_note(
+                "The erasure continues if you end this command; varve purge shows its state again. A broker \
+                 that is down erases its files when it returns. If you remove it from the cluster instead, \
+                 varve no longer waits for it, and you must erase its disk yourself.",
+            );
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        state = admin.refresh_purge(&state).await.map_err(|error| {
+            CliError::from(error).help("the erasure continues; varve purge shows its state again")
+        })?;
+    }
+    Ok(state)
+}
+
+fn describe(state: &PurgeState) -> String {
+    match state.is_complete() {
+        true => "The erasure is complete: no broker of the cluster and no backup has the records."
+            .to_owned(),
+        false => format!("Waiting for {}.", waiting_for(&state.brokers, state.waits_for_bucket)),
+    }
+}
+
+fn consequence(dropped: &[u64]) -> String {
+    let named: Vec<_> = dropped.iter().take(NAMED_OPERATIONS_MAX).map(u64::to_string).collect();
+    match dropped.len() {
+        0 => String::new(),
+        1 => format!(" Operation {} can then no longer be undone.", named[0]),
+        ..=NAMED_OPERATIONS_MAX => {
+            format!(" The operations {} can then no longer be undone.", named.join(", "))
+        }
+        count => format!(" {count} operations can then no longer be undone."),
+    }
+}
