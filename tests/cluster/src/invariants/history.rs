@@ -156,10 +156,11 @@ impl<'a> Transition<'a> {
         all.filter(move |operation| !operation.is_kept() && was_open(operation.id))
     }
 
-    /// Whether an operation that may have hidden records of a topic has just been dropped.
+    /// Whether an operation that may have hidden records of a topic has just been dropped, or is being purged.
     pub(super) fn has_drop(self, topic: TopicId) -> bool {
         let has_left = self.old.history().kept().any(|it| self.new.history().get(it.id).is_none());
         has_left
+            || self.new.history().erasure(topic).is_some()
             || self.ended().any(|operation| {
                 operation.state != OperationState::Undone
                     && operation.action.topic_id().is_none_or(|own| own == topic)

@@ -115,7 +115,7 @@ impl Permissions for UndoOperationRequest {
 }
 
 impl Permissions for PurgeRequest {
-    const NEEDS: &'static str = "For a topic: Delete Topic. Otherwise those of each operation: Delete Topic, AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster or Alter Cluster. For one operation, the history must list it: Describe Topic, Describe Group, Describe Cluster, DescribeConfigs Topic, DescribeConfigs Group or DescribeConfigs Cluster, as for DescribeEvents";
+    const NEEDS: &'static str = "For a topic: Delete Topic. Otherwise those of each operation: Delete Topic, AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster or Alter Cluster; for offsets, Read Group or Delete Group, and Read Topic. For one operation, the history must list it: Describe Topic, Describe Group, Describe Cluster, DescribeConfigs Topic, DescribeConfigs Group or DescribeConfigs Cluster, as for DescribeEvents";
 
     /// The handler finds the operations, and then checks.
     fn authorize(&mut self, _: &RequestContext) -> Verdict<Self::Response> {
