@@ -255,6 +255,7 @@ impl Bug {
         in_undo("forget the former retention", Sabotage::ForgetFormerRetention, 20),
         in_undo("keep settings after an undo", Sabotage::KeepSettingsAfterUndo, 20),
         in_undo("reject a repeated undo", Sabotage::RejectRepeatedUndo, 20),
+        in_undo("purge without the journals", Sabotage::PurgeWithoutJournals, 20),
         in_undo("skip the markers of deleted topics", Sabotage::SkipMarkersOfDeletedTopics, 50),
         code("serve hidden records", Sabotage::ServeHiddenRecords, 50)
             .only_if(|run| run.deletes && !run.keeps_nothing()),

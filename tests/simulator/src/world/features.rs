@@ -4,7 +4,8 @@ use varve_metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use varve_protocol::vocabulary::TopicIdPartition;
 use varve_test::SimBucket;
 use varve_test::coverage::Branch;
-use varve_test::invariants::CheckResult;
+use varve_test::erasure;
+use varve_test::invariants::{CheckResult, violated};
 use varve_test::simulation::Random;
 
 use super::link::Run;
@@ -100,6 +101,11 @@ impl World {
             }
             if !feature.is_excused {
                 feature.run.result()?;
+                feature
+                    .run
+                    .take_erased()
+                    .iter()
+                    .try_for_each(|marker| self.check_erased(marker))?;
             }
             if feature.run.is_done() || (feature.is_excused && self.clients.is_stopped()) {
                 self.trace.line(self.now_us, format_args!("ENDED {}", feature.branch.name()));
@@ -169,10 +175,21 @@ impl World {
         }
         if self.profile.undoes {
             let changes_cluster = self.profile.may_shorten_default_retention();
-            let topics = [&[undo::PREFIX][..], &internal].concat();
+            let topics = [&[undo::PREFIX, undo::PURGED_PREFIX][..], &internal].concat();
             self.start_feature(Branch::MistakesUndone, topics, |run, random| {
                 undo::run(run, random, changes_cluster)
             });
+        }
+    }
+
+    /// Damage can put an old copy of a file back, or write records to any other file.
+    fn check_erased(&self, marker: &str) -> CheckResult {
+        let intact = self.machines.iter().filter(|machine| !machine.was_damaged);
+        let disks = intact.map(|machine| (machine.id, machine.disk.clone()));
+        let copies = erasure::find_copies(disks, self.cluster.bucket(), marker.as_bytes());
+        match copies.is_empty() {
+            true => Ok(()),
+            false => violated(erasure::NAME, format!("{marker} {copies:?}")),
         }
     }
 

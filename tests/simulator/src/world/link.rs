@@ -44,6 +44,8 @@ struct RunState {
     is_healed: bool,
     is_done: bool,
     tasks: Vec<AbortHandle>,
+    /// The markers of complete purges, until the world has searched for them.
+    erased: Vec<String>,
     cluster_request: Option<(SimBucket, oneshot::Sender<Run>)>,
 }
 
@@ -120,6 +122,14 @@ impl Run {
 
     pub(super) fn take_cluster_request(&self) -> Option<(SimBucket, oneshot::Sender<Self>)> {
         self.state.lock().cluster_request.take()
+    }
+
+    pub(super) fn expect_erased(&self, marker: String) {
+        self.state.lock().erased.push(marker);
+    }
+
+    pub(super) fn take_erased(&self) -> Vec<String> {
+        std::mem::take(&mut self.state.lock().erased)
     }
 
     pub(super) async fn client(&self) -> Client {

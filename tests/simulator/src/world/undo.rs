@@ -6,6 +6,7 @@
 mod clients;
 mod model;
 mod operator;
+mod purges;
 mod topics;
 
 use tokio::time::sleep;
@@ -17,6 +18,7 @@ use varve_test::simulation::Random;
 
 use self::model::Model;
 use self::operator::Operator;
+pub(super) use self::purges::PURGED_PREFIX;
 pub(super) use self::topics::PREFIX;
 use self::topics::{Kind, own_topics};
 use super::link::{Link, Run, SECOND, repeat};
@@ -41,9 +43,12 @@ pub(super) async fn run(run: Run, mut random: Random, changes_cluster: bool) -> 
     clients::start(&run, &model, random);
     commit_offsets(&admin).await;
     let mut operator = Operator::new(Link::new(&run, random), model.clone(), changes_cluster);
-    while run.has_faults() {
-        operator.make_and_undo_mistakes().await;
-    }
+    let mistakes = async {
+        while run.has_faults() {
+            operator.make_and_undo_mistakes().await;
+        }
+    };
+    tokio::join!(biased; mistakes, purges::run(&run, random.fork()));
     run.heal_clients();
     let mut link = Link::new(&run, random);
     let mut compared = Ok(());
