@@ -254,6 +254,10 @@ pub enum Sabotage {
     ShowDroppedRecords,
     /// An undo leaves the settings as they are.
     KeepSettingsAfterUndo,
+    /// A coordinator removes the offsets of a topic before its deletion is dropped.
+    ForgetOffsetsOfDeletedTopics,
+    /// The undo of a reset writes no offsets.
+    KeepOffsetsAfterUndo,
     /// An undo that is repeated fails.
     RejectRepeatedUndo,
     /// Deleted topics get no transaction markers.

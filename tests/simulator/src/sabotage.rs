@@ -254,6 +254,8 @@ impl Bug {
         in_undo("destroy deleted topics", Sabotage::DestroyDeletedTopics, 20),
         in_undo("forget the former retention", Sabotage::ForgetFormerRetention, 20),
         in_undo("keep settings after an undo", Sabotage::KeepSettingsAfterUndo, 20),
+        in_undo("forget the offsets of deleted topics", Sabotage::ForgetOffsetsOfDeletedTopics, 20),
+        in_undo("keep offsets after an undo", Sabotage::KeepOffsetsAfterUndo, 20),
         in_undo("reject a repeated undo", Sabotage::RejectRepeatedUndo, 20),
         in_undo("purge without the journals", Sabotage::PurgeWithoutJournals, 20),
         in_undo("skip the markers of deleted topics", Sabotage::SkipMarkersOfDeletedTopics, 50),

@@ -369,7 +369,10 @@ impl StateMachine for Coordinator {
 
     fn on_topics_deleted(&mut self, now: Now, topics: &[(String, TopicId)]) {
         let image = &self.context.image;
-        let is_dropped = |id: &TopicId| image.stored_topic(*id).is_none();
+        let is_dropped = |id: &TopicId| {
+            image.stored_topic(*id).is_none()
+                || sabotage::is_on(Sabotage::ForgetOffsetsOfDeletedTopics)
+        };
         let dropped: HashSet<_> = topics.iter().map(|(_, id)| *id).filter(is_dropped).collect();
         // An old commit has no topic ID. It must not pass to a new topic with the same name.
         let names: HashSet<&str> = topics

@@ -15,6 +15,7 @@ use varve_protocol::messages::alter_history::HistoryEdit;
 use varve_protocol::messages::{RestoreOffsetsRequest, RestoreOffsetsResponse};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::Now;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::send_edit;
 use crate::broker::Broker;
@@ -91,7 +92,7 @@ pub(crate) async fn restore_offsets(
     };
     let restoring = async {
         let planned = ask_coordinator(broker, request(true)).await?;
-        if validate_only {
+        if validate_only || sabotage::is_on(Sabotage::KeepOffsetsAfterUndo) {
             return Ok(());
         }
         if !planned.topics.is_empty() {

@@ -23,6 +23,7 @@ mod sick_brokers;
 mod silent_broker;
 mod tiering;
 mod transactions;
+mod undo;
 mod waits;
 mod why;
 

@@ -1,5 +1,5 @@
 //! An operator makes mistakes and undoes them during the faults, on a plain, a compacted and a tiered topic.
-//! Producers write to all of them, also in transactions.
+//! Producers write to all of them, also in transactions. `resets` does the same with the offsets of groups.
 //!
 //! After the faults, the operator undoes all that is left. Each topic must then match its `model`.
 
@@ -7,6 +7,7 @@ mod clients;
 mod model;
 mod operator;
 mod purges;
+mod resets;
 mod topics;
 
 use tokio::time::sleep;
@@ -41,6 +42,7 @@ pub(super) async fn run(run: Run, mut random: Random, changes_cluster: bool) -> 
     }
     let model = Model::default();
     clients::start(&run, &model, random);
+    run.spawn(resets::run(Link::new(&run, random)));
     commit_offsets(&admin).await;
     let mut operator = Operator::new(Link::new(&run, random), model.clone(), changes_cluster);
     let mistakes = async {

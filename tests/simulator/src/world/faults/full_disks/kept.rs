@@ -51,6 +51,11 @@ impl World {
             }
             return Ok(false);
         }
+        if self.trace.is_read() {
+            let used: Vec<_> =
+                self.machines.iter().map(|machine| machine.disk.bytes_used()).collect();
+            self.trace.line(self.now_us, format_args!("full disks: {used:?} bytes used"));
+        }
         self.check_room()?;
         if self.full_disks.kept.sent_count == RECORDS {
             if remedy == Remedy::DeleteRecords {
