@@ -60,6 +60,8 @@ struct Damage {
     leader: Option<i32>,
     /// The in-sync replicas, and the first offsets on their disks.
     local_starts: Vec<(i32, i64)>,
+    /// The other replicas, and their first offsets. `None` if one has not answered.
+    other_starts: Vec<(i32, Option<i64>)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,6 +101,18 @@ impl Damage {
         remedies
     }
 
+    /// A replica that may have records which these remedies give up.
+    fn possible_source(&self, remedies: &[Remedy]) -> Option<i32> {
+        let may_have_records = |start: Option<i64>| {
+            remedies.iter().any(|remedy| match *remedy {
+                Remedy::Skip => start.is_none(),
+                Remedy::Trim(end) => start.is_none_or(|start| self.trim_offset(start) < Some(end)),
+                Remedy::Lead(_) | Remedy::EnableUploads | Remedy::Upload => false,
+            })
+        };
+        self.other_starts.iter().find(|(_, start)| may_have_records(*start)).map(|(id, _)| *id)
+    }
+
     /// The lowest start from which a leader with this local start has every damaged record. `None` if it has all.
     fn trim_offset(&self, local_start: i64) -> Option<i64> {
         let last = self.ranges.iter().rfind(|range| range.start < local_start)?;
@@ -111,11 +125,11 @@ impl Damage {
                  retries can be duplicates; an older backup, or a stopped replica, may have them"
                 .to_owned(),
             Remedy::Lead(id) => format!("let broker {id} lead, which has older records; loses nothing"),
-            Remedy::EnableUploads => format!("set {REMOTE_COPY_DISABLE}=false; loses nothing"),
+            Remedy::EnableUploads => format!("set {REMOTE_COPY_DISABLE}=false, which stays set; loses nothing"),
             Remedy::Trim(end) => {
                 let damaged: i64 = self.ranges.iter().map(|range| (range.end.min(end) - range.start).max(0)).sum();
                 format!(
-                    "delete the records before offset {end}; LOSES {}, of which {} can still be read",
+                    "delete the records before offset {end}; LOSES {}, of which at least {} can still be read",
                     plural(end - self.log_start, "offset"),
                     end - self.log_start - damaged
                 )
@@ -294,6 +308,14 @@ impl Repair<'_> {
             })
             .collect();
         let in_sync = local.iter().filter(|(id, _)| isr.contains(id));
+        let start_of = |id: i32| {
+            local.iter().find(|(own, _)| *own == id).map(|(_, replica)| replica.local_start.0)
+        };
+        let other_starts = replicas
+            .iter()
+            .map(|id| (*id, start_of(*id)))
+            .filter(|(id, start)| start.is_none() || !isr.contains(id))
+            .collect();
         Ok(Some(Damage {
             at: TopicPartition::new(&topic.name, partition),
             log_start: log.log_start.0,
@@ -302,6 +324,7 @@ impl Repair<'_> {
             is_upload_disabled: topic.is_tiered && topic.is_upload_disabled,
             is_loading: local.iter().any(|(id, replica)| Some(*id) == leader && replica.is_loading),
             local_starts: in_sync.map(|(id, replica)| (*id, replica.local_start.0)).collect(),
+            other_starts,
             replicas,
             leader,
         }))
@@ -312,6 +335,12 @@ impl Repair<'_> {
         let mut steps = Vec::new();
         for damage in damaged {
             let remedies = damage.choose_remedies();
+            if let Some(id) = damage.possible_source(&remedies) {
+                return Err(CliError::failed(format!(
+                    "{damage}, and broker {id} may have these records, but it does not answer or is not in sync"
+                ))
+                .help("repeat this when that broker is in sync; if it is permanently lost, remove its replica with varve cluster partitions move"));
+            }
             plan.push(format!("{damage}:"));
             plan.extend(remedies.iter().map(|remedy| format!("  {}", damage.explain(remedy))));
             plan.extend(
@@ -321,6 +350,7 @@ impl Repair<'_> {
             );
             steps.extend(remedies.into_iter().map(|remedy| (damage, remedy)));
         }
+        plan.push("then write backups, each of which replaces the oldest one".to_owned());
         let loses =
             steps.iter().any(|(_, remedy)| matches!(remedy, Remedy::Skip | Remedy::Trim(_)));
         if loses {
@@ -441,6 +471,7 @@ mod tests {
             replicas: vec![1, 2, 3],
             leader: Some(1),
             local_starts: (1..).zip(local_starts.iter().copied()).collect(),
+            other_starts: Vec::new(),
         }
     }
 
@@ -456,6 +487,18 @@ mod tests {
         check(&damage(&[40, 30]), &[Trim(20), Upload]);
         check(&damage(&[55]), &[Trim(55), Upload]);
         check(&damage(&[90]), &[Trim(60)]);
+    }
+
+    #[test]
+    fn no_records_are_given_up_that_another_replica_may_have() {
+        let source = |start, remedy| {
+            Damage { other_starts: vec![(2, start)], ..damage(&[90]) }.possible_source(&[remedy])
+        };
+        assert_eq!(source(None, Trim(60)), Some(2));
+        assert_eq!(source(None, Skip), Some(2));
+        assert_eq!(source(Some(30), Trim(60)), Some(2));
+        assert_eq!(source(Some(70), Trim(60)), None);
+        assert_eq!(source(None, Upload), None);
     }
 
     #[test]

@@ -62,7 +62,12 @@ fn one_command_repairs_backups_and_objects() {
 
     check(&broker, "cluster backup repair --dry-run", 0, "before offset 3; LOSES 3 offsets");
     let from = format!("cluster backup repair --from file://{}", copy.path().display());
-    check(&broker, &from, 2, "before offset 2; LOSES 2 offsets, of which 1 can still be read");
+    check(
+        &broker,
+        &from,
+        2,
+        "before offset 2; LOSES 2 offsets, of which at least 1 can still be read",
+    );
     assert_eq!(broker.connect().offset_at(TOPIC, 0, -2).unwrap(), 0);
 
     fs::write(files(&bucket.path().join("backup")).pop().unwrap(), "corrupt").unwrap();
