@@ -97,7 +97,7 @@ async fn run(
     let restored = &source;
     let now = metadata.now().wall;
     let rewrites = stream::iter(partitions).map(|at| async move {
-        let records = read_offsets(store, &at, order).await?.into_restored(now, restored);
+        let records = read_offsets(store, &at, order, now).await?.into_restored(now, restored);
         write_offsets(store, &at, records, limits, now).await
     });
     let offsets = rewrites.buffered(PARTITIONS_MAX).try_collect().await?;
@@ -126,11 +126,20 @@ async fn read_offsets(
     store: &Store,
     at: &RemotePartition,
     order: RestoreOptions,
+    now: TimestampMs,
 ) -> Result<Replay, BackupError> {
     let mut log = LoadedLog::<Replay>::default();
     let mut from = at.log.log_start;
-    while from < at.log.end {
-        let damage = match store.download(at, from).await {
+    let mut lacks_markers = from < at.log.end && at.log.marker_count > 0;
+    while from < at.log.end || lacks_markers {
+        let downloaded = if from < at.log.end {
+            store.download(at, from).await
+        } else {
+            // Only the manifest has the outcome of the transactions that are open at the end.
+            lacks_markers = false;
+            store.continuation(at, now).await.map(|continuation| (continuation.markers, from))
+        };
+        let damage = match downloaded {
             Ok((batches, next)) => {
                 from = next;
                 let mut batches =
