@@ -110,7 +110,7 @@ impl Replay {
         image: &MetadataImage,
     ) -> Vec<(CoordinatorRecord, Owner)> {
         let end_of = |topic: Option<&Arc<TopicImage>>, partition: PartitionIndex| {
-            let end = topic?.partition(partition)?.remote.end;
+            let end = topic?.partition(partition)?.restorable().end;
             Some(if sabotage::is_on(Sabotage::RestoreLaterOffsets) {
                 Offset(i64::MAX)
             } else {
