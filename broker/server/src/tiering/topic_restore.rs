@@ -12,6 +12,7 @@ use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use varve_controller::{ChangeError, RestoreTopic};
+use varve_metadata::topic_config::topic_config;
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{TopicId, TopicIdPartition};
@@ -25,6 +26,9 @@ use crate::remote::{Restoring, Tier};
 
 /// The partitions that are copied at once. Each has one segment in memory, twice.
 const PARTITIONS_MAX: usize = 4;
+
+/// The settings that decide which records a topic keeps.
+const CLEANUP_SETTINGS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
 
 /// Which topic is restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,7 +72,7 @@ pub(crate) async fn check_topic(
     source: &MetadataImage,
     order: &TopicOrder,
 ) -> Result<(), BackupError> {
-    let source = find_topic(source, order)?;
+    let source = pin_cleanup(metadata, source, find_topic(source, order)?);
     let id = TopicId(random::id());
     let check = RestoreTopic { source, name: order.new_name.clone(), id, logs: None };
     Ok(metadata.submit(check).await??)
@@ -127,7 +131,7 @@ async fn run(
     let kept = from.store.kept_backups().await?;
     let image = from.store.choose_backup(order.number, &kept).await?.image()?;
     check_topic(metadata, &image, order).await?;
-    let source = find_topic(&image, order)?;
+    let source = pin_cleanup(metadata, &image, find_topic(&image, order)?);
 
     let partitions = source.topic_id_partitions().zip(&source.partitions);
     let partitions: Vec<_> = partitions
@@ -170,4 +174,25 @@ fn find_topic(source: &MetadataImage, order: &TopicOrder) -> Result<TopicImage, 
             order.topic
         ))
     })
+}
+
+/// Overrides the defaults of this cluster where those in the backup differ. They could delete the restored records.
+fn pin_cleanup(
+    metadata: &MetadataHandle,
+    source: &MetadataImage,
+    mut topic: TopicImage,
+) -> TopicImage {
+    let target = metadata.committed();
+    for name in CLEANUP_SETTINGS {
+        let definition = topic_config(name).expect("the table has the key");
+        let value_in = |image: &MetadataImage| {
+            let layers = image.config_layers(None, metadata.fixed());
+            layers.resource_value(definition, &topic.configs).map(|(text, _)| text.to_owned())
+        };
+        let (former, current) = (value_in(source), value_in(&target));
+        if let Some(value) = former.filter(|value| Some(value) != current.as_ref()) {
+            topic.configs.insert(name.to_owned(), value);
+        }
+    }
+    topic
 }
