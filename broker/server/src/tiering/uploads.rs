@@ -44,6 +44,8 @@ const VISITS_PER_MS_MAX: usize = 20;
 /// The completed uploads in one request to the controller.
 const REPORTED_MAX: usize = 10_000;
 const JOBS_MAX: usize = 32;
+/// The other jobs are left to tiered topics, whose disks fill while they wait.
+const BACKUP_JOBS_MAX: usize = JOBS_MAX / 2;
 /// The segments that one job writes in parallel.
 const SEGMENTS_MAX: usize = 4;
 /// A short `local.retention.ms` makes uploads due earlier, but not more often than this.
@@ -158,6 +160,8 @@ struct Uploader {
     broker: Arc<Broker>,
     tier: Arc<Tier>,
     jobs: Semaphore,
+    /// A backup takes one of these before it waits for `jobs`.
+    backup_jobs: Semaphore,
     /// One permit for each KiB of segments in memory.
     memory: Arc<Semaphore>,
     /// Whether this broker has seen that its bucket is the one that the controller owns. Held during that check,
@@ -172,6 +176,7 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>, memory: Arc<Semaph
         broker,
         tier,
         jobs: Semaphore::new(JOBS_MAX),
+        backup_jobs: Semaphore::new(BACKUP_JOBS_MAX),
         memory,
         is_verified: Mutex::new(false),
     };
@@ -396,6 +401,8 @@ impl Uploader {
         handle: &PartitionHandle,
         Job { mut at, rules, uploads }: Job,
     ) -> Result<RetentionPlan, JobError> {
+        let is_backup = rules.purpose == Purpose::Backup;
+        let _backup_turn = OptionFuture::from(is_backup.then(|| self.backup_jobs.acquire())).await;
         let _turn = self.jobs.acquire().await;
         self.check_owner().await?;
         // Records below the local start were uploaded, unless retention or a user has deleted them before.
