@@ -95,7 +95,7 @@ impl Cuts {
             began_at => running_ms.max(metadata.now().wall.0 - began_at - interval_ms),
         };
         let first = state.pending.keys().next()?;
-        let topic = image.topic_by_id(first.topic_id)?.name.to_string();
+        let topic = image.stored_topic(first.topic_id)?.name.to_string();
         let other_count = state.pending.len() as u64 - 1;
         let delay =
             Condition::BackupHeldBack { topic, partition: first.partition, other_count, late_ms };
@@ -151,8 +151,8 @@ async fn take_cut(broker: &Broker, tier: &Tier) -> Result<(), ChangeError> {
     metadata.submit(CompleteCut(Cut { number, began_at, offsets: image.offset_pointers() })).await
 }
 
-/// Waits until the leaders of some topics have completed the request in `requested`. A topic that is deleted or
-/// excluded in the meantime does not count.
+/// Waits until the leaders of some topics have completed the request in `requested`. An excluded topic does not count.
+/// A deleted one counts while it has a leader, because an undo can bring it back.
 async fn wait_for_uploads(
     broker: &Broker,
     requested: &MetadataImage,
@@ -162,7 +162,7 @@ async fn wait_for_uploads(
     let metadata = &broker.metadata;
     let state = &broker.remote.cuts.state;
     let mut pending = BTreeMap::new();
-    for topic in requested.topics().filter(|topic| is_wanted(topic)) {
+    for topic in requested.stored_topics().filter(|topic| is_wanted(topic)) {
         let request = requested.bucket().upload_request(topic);
         pending.extend(topic.topic_id_partitions().map(|name| (name, request)));
     }
@@ -177,9 +177,14 @@ async fn wait_for_uploads(
             let State { pending, completed, .. } = &mut *state.lock();
             let mut is_uploaded = BTreeMap::new();
             pending.retain(|name, request| {
+                let topic = image.stored_topic(name.topic_id);
+                let is_awaited = |topic: &TopicImage| {
+                    topic.deleted_by.is_none()
+                        || topic.partition(name.partition).is_some_and(|own| own.leader.is_some())
+                };
                 completed.get(name).is_none_or(|known| known < request)
+                    && topic.is_some_and(|topic| is_awaited(topic))
                     && *is_uploaded.entry(name.topic_id).or_insert_with(|| {
-                        let topic = image.topic_by_id(name.topic_id);
                         topic.is_some_and(|topic| image.is_uploaded(topic, metadata.fixed()))
                     })
             });

@@ -236,7 +236,7 @@ fn describe_image(broker: &Broker, image: &MetadataImage) -> BackupDescription {
     let count = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     let pending = broker.remote.cuts.pending();
     let named = |name: &TopicIdPartition| {
-        let topic = own.topic_by_id(name.topic_id)?.name.to_string();
+        let topic = own.stored_topic(name.topic_id)?.name.to_string();
         Some(PendingPartition { topic, partition: name.partition.0 })
     };
     let has_cuts = image.cluster_version() >= ClusterVersion::UNDO;
