@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use varve_budget::{Charge, Owner};
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::history::OperationId;
 use varve_protocol::vocabulary::{MonotonicMs, TimestampMs};
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -40,6 +41,9 @@ pub(super) struct Entry {
     /// Set while the producer has the epoch that this coordinator has loaded. The producer may have given up any
     /// connection from before this time.
     pub(super) loaded_at: Option<MonotonicMs>,
+    /// The first operation in the history after the start of the transaction. 0 if it has begun with
+    /// another coordinator.
+    pub(super) next_operation: OperationId,
 }
 
 /// A change that is not durable yet.
@@ -75,6 +79,7 @@ impl Entry {
             connection: None,
             adding_connection: None,
             loaded_at: None,
+            next_operation: OperationId(0),
         }
     }
 

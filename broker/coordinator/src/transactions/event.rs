@@ -3,7 +3,8 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
+use varve_protocol::history::OperationId;
+use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 
 /// A transactional ID, as the client sent it.
 pub type TransactionalId = Arc<str>;
@@ -35,6 +36,6 @@ pub struct MarkerWork {
     /// Names the transaction, if the epoch does not.
     pub number: Option<NonZeroU64>,
     pub partitions: Vec<(String, i32)>,
-    /// When the transaction has begun, if that is known.
-    pub started_at: Option<TimestampMs>,
+    /// The transaction has no records in the topics that earlier operations have deleted.
+    pub next_operation: OperationId,
 }

@@ -14,6 +14,7 @@ use varve_budget::{Charge, OverBudget, Owner};
 use varve_metadata::topic_config::ConfigLayers;
 use varve_metadata::{MetadataImage, TRANSACTION_STATE};
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::history::OperationId;
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Now, TimestampMs, TopicId};
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -51,6 +52,8 @@ pub struct TransactionMachine {
     last_commits: LastCommits,
     /// Of the topic. Its partitions share the memory for `last_commits` equally.
     partition_count: usize,
+    /// The first operation that the metadata does not have yet.
+    next_operation: OperationId,
     /// The entries whose removal is being appended.
     removing: usize,
     effects: VecDeque<Effect>,
@@ -72,6 +75,7 @@ impl TransactionMachine {
             entries: BTreeMap::new(),
             last_commits: LastCommits::default(),
             partition_count: 1,
+            next_operation: OperationId(0),
             removing: 0,
             effects: VecDeque::new(),
             timers: Timers::default(),
@@ -319,7 +323,7 @@ impl TransactionMachine {
                 transaction_version: next.transaction_version,
                 number: next.marker_number(),
                 partitions: next.partition_names(),
-                started_at: next.started_at,
+                next_operation: entry.next_operation,
             };
             self.effects.push_back(Effect::Event(TransactionEvent::WriteMarkers(work)));
         }
@@ -395,6 +399,12 @@ impl TransactionMachine {
                 }
                 let was_preparing = self.entries.get(id).is_some_and(|e| e.state().is_preparing());
                 let is_commit = next.state.is_commit().filter(|_| was_preparing);
+                if let Some(entry) = self.entries.get_mut(id)
+                    && next.state == TransactionState::Ongoing
+                    && entry.state() != TransactionState::Ongoing
+                {
+                    entry.next_operation = self.next_operation;
+                }
                 self.enter(now, id, next);
                 let Some(is_commit) = is_commit else { return };
                 TransactionEvent::Completed { id: Arc::clone(id), is_commit }
@@ -540,6 +550,7 @@ impl StateMachine for TransactionMachine {
     fn on_metadata(&mut self, image: &Arc<MetadataImage>) {
         let topic = image.topic(TRANSACTION_STATE);
         self.partition_count = topic.map_or(1, |topic| topic.partitions.len().max(1));
+        self.next_operation = image.history().next_id();
     }
 
     fn on_cluster_settings(&mut self, settings: &ConfigLayers<'_>) {

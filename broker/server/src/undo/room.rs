@@ -24,9 +24,26 @@ const RATE_MARGIN: u64 = 4;
 /// How long the space of dropped records counts as free before the disk shows it.
 const DELETION_MS: i64 = 3_000;
 
+/// The latest measurements of a size.
+#[derive(Default)]
+struct Samples(VecDeque<u64>);
+
+impl Samples {
+    /// Returns the oldest one.
+    fn add(&mut self, bytes: u64) -> u64 {
+        if self.0.len() == SAMPLES_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(bytes);
+        self.0[0]
+    }
+}
+
 pub(super) async fn run(broker: &Broker) {
     let metadata = &broker.metadata;
-    let mut samples: VecDeque<u64> = VecDeque::new();
+    let mut free = Samples::default();
+    // The size of the logs without routine trims, while space is short.
+    let mut lasting = Samples::default();
     let mut total_bytes = 0;
     let mut expected: Option<(u64, MonotonicMs)> = None;
     loop {
@@ -38,16 +55,13 @@ pub(super) async fn run(broker: &Broker) {
         }
         // A disk that shrinks loses free space without any write.
         if std::mem::replace(&mut total_bytes, space.total_bytes) != space.total_bytes {
-            samples.clear();
+            free = Samples::default();
         }
-        if samples.len() == SAMPLES_MAX {
-            samples.pop_front();
-        }
-        samples.push_back(space.free_bytes);
+        let earlier_free_bytes = free.add(space.free_bytes);
         let low_bytes = low_space_bytes(space, broker.config.storage.free_bytes_min.0);
         expected = expected.filter(|(_, since)| clock::monotonic() - *since < DELETION_MS);
         let free_bytes = space.free_bytes.max(expected.map_or(0, |(free_bytes, _)| free_bytes));
-        let written_bytes = samples[0].saturating_sub(free_bytes);
+        let written_bytes = earlier_free_bytes.saturating_sub(free_bytes);
         let room_for = |growth_bytes: u64| DiskRoom {
             free_bytes,
             wanted_bytes: (low_bytes / 2)
@@ -56,19 +70,21 @@ pub(super) async fn run(broker: &Broker) {
         };
         let room = room_for(written_bytes);
         if room.free_bytes >= room.wanted_bytes {
+            lasting = Samples::default();
             continue;
         }
         let image = metadata.image();
         let kept = kept_bytes(&image, &broker.partitions);
         let mut operations = room.choose_drops(&image, &kept);
-        // What routine trims give back is no growth, so it must not cost other operations their place.
         let is_routine = |id: &OperationId| {
             image.history().get(*id).is_some_and(|operation| operation.is_routine)
         };
+        // What routine trims hide or have just freed is no growth, so it costs no other operation its place.
         let routine_bytes: u64 =
-            operations.iter().filter(|id| is_routine(id)).map(|id| kept[id]).sum();
-        let needed =
-            room_for(written_bytes.saturating_sub(routine_bytes)).choose_drops(&image, &kept);
+            kept.iter().filter(|(id, _)| is_routine(id)).map(|(_, bytes)| bytes).sum();
+        let lasting_bytes = log_bytes(&image, &broker.partitions).saturating_sub(routine_bytes);
+        let growth_bytes = lasting_bytes.saturating_sub(lasting.add(lasting_bytes));
+        let needed = room_for(growth_bytes).choose_drops(&image, &kept);
         operations.retain(|id| is_routine(id) || needed.contains(id));
         if operations.is_empty() {
             continue;
@@ -81,6 +97,11 @@ pub(super) async fn run(broker: &Broker) {
             expected = Some((room.free_bytes + freed_bytes, clock::monotonic()));
         }
     }
+}
+
+fn log_bytes(image: &MetadataImage, partitions: &Partitions) -> u64 {
+    let names = image.stored_topics().flat_map(|topic| topic.topic_id_partitions());
+    names.filter_map(|name| partitions.get(&name)).map(|log| log.reader().size_bytes()).sum()
 }
 
 /// About the bytes that this broker stores only for each operation.

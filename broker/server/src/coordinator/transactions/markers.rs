@@ -41,9 +41,6 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_
 const WARNING_ATTEMPTS: u32 = 12;
 /// A deleted topic that delays a transaction this long is dropped. Kafka's producers wait as long.
 const DELETED_TOPIC_WAIT: Duration = Duration::from_secs(60);
-/// A transaction that begins this long after the deletion of a topic has no records in it. The
-/// coordinator verifies each partition, and its metadata and its clock are far more accurate.
-const DELETION_MARGIN_MS: i64 = 60_000;
 
 /// Sends markers to the leaders of partitions, which may be this broker. Clones share the same
 /// connections.
@@ -260,11 +257,7 @@ fn addressed_partitions(image: &MetadataImage, work: &MarkerWork) -> Vec<Partiti
         return work.partitions.clone();
     }
     let may_have_records = |deletion: &&Arc<AdminOperation>| {
-        if sabotage::is_on(Sabotage::SkipMarkersOfDeletedTopics) {
-            return false;
-        }
-        let latest = deletion.time.0.saturating_add(DELETION_MARGIN_MS);
-        work.started_at.is_none_or(|started_at| started_at.0 <= latest)
+        deletion.id >= work.next_operation && !sabotage::is_on(Sabotage::SkipMarkersOfDeletedTopics)
     };
     let mut addressed = Vec::with_capacity(work.partitions.len());
     for (name, mut indexes) in group_by_topic(&work.partitions) {
@@ -314,7 +307,7 @@ mod tests {
     fn one_request_has_all_partitions_of_a_leader() {
         let partitions = vec![name("b", 1), name("a", 2), name("b", 0)];
         let work = MarkerWork {
-            started_at: None,
+            next_operation: varve_protocol::history::OperationId(0),
             number: None,
             id: "id".into(),
             producer_id: ProducerId(7),

@@ -123,6 +123,11 @@ pub(crate) async fn check_locally(
         let added = broker.transactions.try_add_partitions(&id, add).await;
         added.map(|()| with_code(partitions.clone(), ErrorCode::None))
     };
+    // A topic that was deleted before the transaction began gets no marker.
+    let results = results.and_then(|results| {
+        let is_live = has_partitions(&broker.metadata.committed(), &partitions, &request.topic_ids);
+        is_live.then_some(results).ok_or(ErrorCode::CoordinatorNotAvailable)
+    });
     let mut results = results.unwrap_or_else(|error| with_code(partitions, error));
     for (_, code) in &mut results {
         *code = broker.redirect_without_lease(&id, *code);
