@@ -240,8 +240,6 @@ pub enum Sabotage {
     // Operations that can be undone.
     /// A broker deletes the logs of a deleted topic before its deletion is dropped.
     DestroyDeletedTopics,
-    /// A broker does not put a missing log in doubt if its topic is deleted.
-    TrustDeletedTopics,
     /// A leader destroys the records of a trim that the history keeps.
     DestroyTrimmedRecords,
     /// Consumers can read hidden records.

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use varve_partition::shard::{HostError, PartitionHost};
 use varve_protocol::vocabulary::TopicIdPartition;
-use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::handle::MetadataHandle;
 use super::hosted::{delete_logs, hosted_logs, hosted_partitions, set_aside_logs};
@@ -102,12 +101,7 @@ pub async fn reconcile(
             "creating missing logs that have no other replica; any records that they had are lost"
         );
     }
-    let is_trusted = |name: &TopicIdPartition| {
-        sabotage::is_on(Sabotage::TrustDeletedTopics) && image.topic_by_id(name.topic_id).is_none()
-    };
-    let reported = host
-        .report_missing(missing.iter().copied().filter(|name| !is_trusted(name)).collect())
-        .await;
+    let reported = host.report_missing(missing.iter().copied().collect()).await;
     log_failures("failed to store the doubt of missing logs", reported);
     let logs = hosted_logs(&image, &missing, broker, handle.fixed());
     let failed = log_failures("failed to create logs", host.create(logs).await);

@@ -49,5 +49,5 @@ fn a_replica_that_has_lost_a_deleted_topic_is_in_doubt_after_the_undo() {
 #[test]
 fn a_missing_doubt_is_found() {
     let test = a_replica_that_has_lost_a_deleted_topic_is_in_doubt_after_the_undo;
-    assert_found(Sabotage::TrustDeletedTopics, test, "without its copy leads");
+    assert_found(Sabotage::ElectFirstReport, test, "without its copy leads");
 }

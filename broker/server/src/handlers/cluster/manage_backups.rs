@@ -8,7 +8,7 @@ use varve_controller::{ChangeError, RequestUploads, check_restore};
 use varve_metadata::topic_config::{
     REMOTE_BACKUP_INTERVAL, REMOTE_COPY_DISABLE, REMOTE_UPLOAD_INTERVAL, REMOTE_URL, broker_config,
 };
-use varve_metadata::{BrokerIntent, MetadataImage, TopicImage};
+use varve_metadata::{BrokerIntent, MetadataImage, PartitionImage, TopicImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::manage_backups::{
     BackupDescription, BackupTopic, CutStatus, PendingPartition, action,
@@ -207,7 +207,7 @@ async fn describe(
         Ok::<_, BackupError>((kept, backup.image()?, backup, owner_id))
     });
     let (kept, image, backup, owner_id) = reading.await?;
-    let description = BackupDescription {
+    let mut description = BackupDescription {
         number: backup.number,
         owner_id,
         copy_of: backup.copy_of,
@@ -217,6 +217,12 @@ async fn describe(
         age_ms: clock::wall().0.saturating_sub(backup.written_at.0),
         ..describe_image(broker, &image)
     };
+    // No restore brings hidden records back.
+    for topic in &mut description.topics {
+        let stored =
+            image.topic_by_id(topic.topic_id).into_iter().flat_map(|topic| &topic.partitions);
+        topic.partitions = stored.map(PartitionImage::restorable).collect();
+    }
     Ok((description, image))
 }
 

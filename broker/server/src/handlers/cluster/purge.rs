@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use varve_controller::{ChangeError, Purge, PurgeError, Purged};
 use varve_metadata::MetadataImage;
-use varve_protocol::acl::Operation::Delete;
+use varve_protocol::acl::Operation::{Alter, Delete};
 use varve_protocol::acl::Resource;
 use varve_protocol::messages::purge::PurgeScope;
 use varve_protocol::messages::{PurgeRequest, PurgeResponse};
@@ -75,6 +75,9 @@ fn check_rights(gate: &Gate, image: &MetadataImage, scope: &PurgeScope) -> Resul
                 ),
                 ..denial
             }),
-        PurgeScope::Other => Err(rejected(&PurgeError::UnknownScope)),
+        PurgeScope::Other => {
+            gate.check(Alter, Resource::CLUSTER)?;
+            Err(rejected(&PurgeError::UnknownScope))
+        }
     }
 }
