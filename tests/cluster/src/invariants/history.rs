@@ -151,7 +151,10 @@ impl<'a> Transition<'a> {
     /// The operations that have just been undone or dropped.
     fn ended(self) -> impl Iterator<Item = &'a AdminOperation> {
         let Self { old, new } = self;
-        let was_open = move |id| old.history().get(id).is_none_or(|before| before.is_kept());
+        // After a recovery, the first metadata has operations that have ended long before.
+        let is_first = old.cluster_id().is_empty();
+        let was_open =
+            move |id| !is_first && old.history().get(id).is_none_or(|before| before.is_kept());
         let all = new.history().iter().map(|operation| &**operation);
         all.filter(move |operation| !operation.is_kept() && was_open(operation.id))
     }

@@ -150,6 +150,12 @@ impl World {
     /// Frees space in one way. Returns whether that is complete.
     fn free_space(&mut self, remedy: Remedy) -> bool {
         let bulk = self.partitions_of(BULK_TOPIC);
+        // The end of other operations may have made room, so that these records are only hidden.
+        let image = &self.invariants.newest.image;
+        let is_hidden = |tp: &_| image.partition(tp).is_some_and(|it| it.hidden_end() > Offset(0));
+        if remedy != Remedy::DeleteTopic && !bulk.is_empty() && bulk.iter().all(is_hidden) {
+            return true;
+        }
         match remedy {
             Remedy::DeleteTopic => {
                 if bulk.is_empty() {
