@@ -1,5 +1,6 @@
 //! Every record that a consumer reads is committed and does not change, even if a deposed
-//! leader responds. A batch of a compacted log may have fewer records.
+//! leader responds. A batch of a compacted log may have fewer records. After a purge, the first
+//! batch may lack those before the position.
 
 use bytes::Bytes;
 use varve_protocol::records::Batches;
@@ -27,8 +28,10 @@ pub fn check(
         let header = batch.header();
         let at = known.binary_search_by_key(&header.base_offset.0, |known| known.base);
         let is_known = at.is_ok_and(|at| {
+            let count = i64::from(header.record_count);
+            let is_purged = (known[at].next - position..known[at].count.into()).contains(&count);
             let is_same = known[at].crc == header.crc
-                || (is_compacted && known[at].next == header.next_offset().0);
+                || ((is_compacted || is_purged) && known[at].next == header.next_offset().0);
             is_same && known[at].epoch == header.partition_leader_epoch.0
         });
         if !is_known {

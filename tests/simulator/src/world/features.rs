@@ -133,6 +133,7 @@ impl World {
         let is_wanted = |name: &str| {
             names.contains(&name)
                 || name.starts_with(undo::PREFIX)
+                || name.starts_with(undo::PURGED_PREFIX)
                 || (self.profile.restores && name == CONSUMER_OFFSETS)
         };
         let topics = self.invariants.newest.image.stored_topics().filter(|it| is_wanted(&it.name));
