@@ -72,9 +72,9 @@ pub enum UndoError {
     #[error("{0} has changed since; set it directly instead")]
     Changed(String),
     #[error(
-        "another setting now removes the same records; give the topic its former retention first"
+        "another setting now removes the same records of topic {0}; give it its former retention first"
     )]
-    ShorterRetention,
+    ShorterRetention(String),
     #[error("delete.topic.enable forbids replacing a topic; choose another name with --as")]
     DeletionDisabled,
     #[error("its topic no longer exists")]
@@ -102,7 +102,7 @@ impl UndoError {
             | Self::RestoredAs(_)
             | Self::Conflict(_)
             | Self::Changed(_)
-            | Self::ShorterRetention
+            | Self::ShorterRetention(_)
             | Self::TopicGone => ErrorCode::PolicyViolation,
             Self::Topic(error) => error.code(),
             Self::Config(error) => error.code(),
@@ -296,37 +296,49 @@ fn restore_settings(
     }
     let (resource, current) = settings_of(&image, target)?;
     let mut edits = Vec::new();
-    let mut changed_since = None;
+    let mut overwrites = Vec::new();
     for SettingChange { name, old, new } in changes {
         let now = current.get(name);
         if now == old.as_ref() {
             continue;
         }
+        let set = |old: &String| ConfigEdit::set(name.as_str(), old.as_str());
+        let edit = old.as_ref().map_or_else(|| ConfigEdit::delete(name.as_str()), set);
         if now == new.as_ref() {
-            let set = |old: &String| ConfigEdit::set(name.as_str(), old.as_str());
-            edits.push(old.as_ref().map_or_else(|| ConfigEdit::delete(name.as_str()), set));
+            edits.push(edit);
         } else if !shortened.is_empty() && RETENTION_SETTINGS.contains(&name.as_str()) {
-            changed_since = Some(name);
+            overwrites.push(edit);
         } else {
             return Err(conflict(&image, operation, name));
         }
     }
-    let owner = planning.actor.principal.clone();
-    let change = ConfigChange { resource, edits: ConfigEdits::Incremental(edits), owner };
-    let results = AlterConfigs { changes: vec![change], validate_only: false }.plan(planning)?;
-    results.into_iter().collect::<Result<(), _>>()?;
-    // A value that somebody has set since, or a new default, stays if it keeps the records.
     let broker = if let SettingsTarget::Broker { id } = target { Some(*id) } else { None };
-    let layers = planning.image.config_layers(broker, planning.fixed());
-    let keeps_all = shortened.iter().all(|(topic, former)| {
-        let now = planning.image.stored_topic(topic.id).unwrap_or(topic);
-        layers.topic_values(&now.configs).retention_limits().covers(*former)
-    });
-    match changed_since {
-        _ if keeps_all => Ok(()),
-        Some(name) => Err(conflict(&image, operation, name)),
-        None => Err(UndoError::ShorterRetention),
+    // Returns a topic that would still lose the records.
+    let restore = |planning: &mut Planning<'_>, edits| {
+        let owner = planning.actor.principal.clone();
+        let edits = ConfigEdits::Incremental(edits);
+        let changes = vec![ConfigChange { resource: resource.clone(), edits, owner }];
+        let results = AlterConfigs { changes, validate_only: false }.plan(planning)?;
+        results.into_iter().collect::<Result<(), _>>()?;
+        let layers = planning.image.config_layers(broker, planning.fixed());
+        let losing = shortened.iter().find(|(topic, former)| {
+            let now = planning.image.stored_topic(topic.id).unwrap_or(topic);
+            !layers.topic_values(&now.configs).retention_limits().covers(*former)
+        });
+        Ok::<_, UndoError>(losing.map(|(topic, _)| topic.name.to_string()))
+    };
+    // A retention that somebody has set since stays only if it keeps the records.
+    let record_count = planning.records.len();
+    let singles = overwrites.chunks(1).filter(|_| overwrites.len() > 1);
+    for fewer in std::iter::once(&[][..]).chain(singles) {
+        if restore(planning, [&edits, fewer].concat())?.is_none() {
+            return Ok(());
+        }
+        planning.records.truncate(record_count);
+        *planning.image = image.clone();
     }
+    let losing = restore(planning, [edits, overwrites].concat())?;
+    losing.map_or(Ok(()), |topic| Err(UndoError::ShorterRetention(topic)))
 }
 
 /// The resource of a target, and its own values.

@@ -211,8 +211,9 @@ fn logs_follow_the_former_retention_until_its_operation_ends() {
     // A user who deletes hidden records does not want them back with the others.
     cluster.trim_a(5);
 
-    let too_short = cluster.set_of_a("retention.ms", "2000");
-    assert_eq!(cluster.undo(mistake), Err(UndoError::Conflict(too_short)));
+    let shorter = cluster.set_of_a("retention.ms", "500");
+    assert_eq!(cluster.undo(mistake), Err(UndoError::Conflict(shorter)));
+    assert_eq!(cluster.undo(shorter), Ok(false));
     cluster.set_of_a("retention.ms", "-1");
     assert_eq!(cluster.ends(), (0, 50), "a longer retention alone brings nothing back");
     assert_eq!(cluster.undo(mistake), Ok(false));
@@ -222,6 +223,17 @@ fn logs_follow_the_former_retention_until_its_operation_ends() {
     cluster.now_ms = 24 * HOUR_MS;
     cluster.plan(ExpireOperations);
     assert_eq!(cluster.log_retention_ms(), 1_000);
+}
+
+/// Regression: the undo named the correction as a conflict. Undoing that repeated the mistake, without end.
+#[test]
+fn a_partial_correction_does_not_prevent_the_undo_of_a_retention() {
+    let mut cluster = Cluster::new();
+    cluster.set_of_a("retention.ms", "900000000");
+    let mistake = cluster.set_of_a("retention.ms", "1000");
+    cluster.set_of_a("retention.ms", "2000");
+    assert_eq!(cluster.undo(mistake), Ok(false));
+    assert_eq!(cluster.image.topic("a").unwrap().configs["retention.ms"], "900000000");
 }
 
 #[test]
