@@ -1,11 +1,15 @@
 //! Requests that concern configuration values.
 
+use std::collections::BTreeMap;
+
 use varve_metadata::MetadataImage;
 use varve_metadata::record::{ConfigTarget, FormerRetentionRecord, MetadataRecord};
-use varve_metadata::topic_config::UNDO_RETENTION;
+use varve_metadata::topic_config::{ConfigLayers, UNDO_RETENTION};
 use varve_protocol::history::{Action, SettingChange, SettingsTarget};
+use varve_protocol::vocabulary::TopicId;
 use varve_sabotage::{self as sabotage, Sabotage};
 
+use super::undo::RETENTION_SETTINGS;
 use crate::change::{Change, ChangeError, check_item_count};
 use crate::plan::{
     ConfigChange, ConfigError, ConfigResource, plan_config_change, plan_config_effects,
@@ -71,6 +75,51 @@ fn apply_operation(
             planning.limit_operations_of(new.id);
         }
     }
+}
+
+/// Gives new topics the retentions that they would have had before the operations that have changed a default.
+pub(super) fn keep_former_defaults(planning: &mut Planning<'_>, new_topics: &[TopicId]) {
+    let image = planning.image.clone();
+    // The defaults of the cluster and of single brokers, from the present ones back in time.
+    let mut defaults = BTreeMap::from([(None, image.cluster_configs().clone())]);
+    let mut records = Vec::new();
+    for operation in image.history().iter().rev() {
+        let Action::ChangeSettings { target, changes } = &operation.action else { continue };
+        let broker = match target {
+            SettingsTarget::Cluster => None,
+            SettingsTarget::Broker { id } => Some(*id),
+            _ => continue,
+        };
+        if !changes.iter().any(|change| RETENTION_SETTINGS.contains(&change.name.as_str())) {
+            continue;
+        }
+        let present = image.config_layers(broker, planning.fixed());
+        let values = defaults.entry(broker).or_insert_with(|| present.broker.clone());
+        let newer = values.clone();
+        for SettingChange { name, old, .. } in changes {
+            match old {
+                Some(old) => values.insert(name.clone(), old.clone()),
+                None => values.remove(name),
+            };
+        }
+        let [before, after] = [&*values, &newer].map(|values| match broker {
+            Some(_) => ConfigLayers { broker: values, ..present },
+            None => ConfigLayers { cluster: values, ..present },
+        });
+        let topics = new_topics.iter().filter_map(|id| image.stored_topic(*id));
+        for topic in topics.filter(|_| operation.is_kept()) {
+            let limits = before.topic_values(&topic.configs).retention_limits();
+            let loses = |layers: &ConfigLayers<'_>| {
+                !layers.topic_values(&topic.configs).retention_limits().covers(limits)
+            };
+            let keeps = present.topic_values(&topic.configs).integer(UNDO_RETENTION) > 0;
+            if keeps && loses(&after) && loses(&present) {
+                let operation = operation.id;
+                records.push(FormerRetentionRecord { topic_id: topic.id, operation, limits });
+            }
+        }
+    }
+    planning.apply(records.into_iter().rev().map(MetadataRecord::from).collect());
 }
 
 /// `None` if the records change no value of the resource.

@@ -6,6 +6,7 @@ use varve_metadata::TopicImage;
 use varve_metadata::topic_config::ConfigMap;
 use varve_protocol::vocabulary::TopicId;
 
+use super::configs::keep_former_defaults;
 use crate::change::{Change, ChangeError, FailedLogs, check_item_count};
 use crate::plan::{
     NewPartitions, NewTopic, TopicError, TopicSelector, deletable_topic, plan_create_partitions,
@@ -56,7 +57,12 @@ impl Change for CreateTopics {
                 configs: planned.configs,
             })
         };
-        Ok(self.topics.iter().map(&mut create).collect())
+        let results: Self::Outcome = self.topics.iter().map(&mut create).collect();
+        let created: Vec<_> = results.iter().flatten().map(|topic| topic.id).collect();
+        if !created.is_empty() && !self.validate_only {
+            keep_former_defaults(planning, &created);
+        }
+        Ok(results)
     }
 
     fn report_failed_logs(outcome: &mut Self::Outcome, failed: &FailedLogs) {

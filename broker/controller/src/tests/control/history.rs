@@ -13,8 +13,8 @@ use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicId};
 use super::plan_at;
 use crate::tests::{apply, image_with};
 use crate::{
-    AlterConfigs, AlterHistory, Change, ConfigChange, ConfigEdits, ConfigResource, DeleteTopics,
-    DiskRoom, ExpireOperations, TopicSelector, UndoError, UndoOperation,
+    AlterConfigs, AlterHistory, Change, ConfigChange, ConfigEdits, ConfigResource, CreateTopics,
+    DeleteTopics, DiskRoom, ExpireOperations, NewTopic, TopicSelector, UndoError, UndoOperation,
 };
 
 const A: TopicId = TopicId(1);
@@ -248,6 +248,20 @@ fn a_default_or_a_policy_can_shorten_the_retention() {
     cluster.set_of_a("cleanup.policy", "compact");
     cluster.set_of_a("cleanup.policy", "compact,delete");
     assert_eq!(cluster.log_retention_ms(), -1);
+}
+
+/// Regression: retention destroyed the records of such a topic, and the undo reported success.
+#[test]
+fn a_topic_that_is_created_after_a_shorter_default_keeps_its_records() {
+    let mut cluster = Cluster::new();
+    let before = cluster.log_retention_ms();
+    let mistake = cluster.set(ConfigResource::Cluster, "log.retention.ms", "1000");
+    let topics = vec![NewTopic::named("new")];
+    let id = cluster.plan(CreateTopics { topics, validate_only: false }).remove(0).unwrap().id;
+    let former = |cluster: &Cluster| cluster.image.stored_topic(id)?.former_retention(mistake);
+    assert_eq!(former(&cluster), Some(RetentionLimits { ms: before, bytes: -1 }));
+    assert_eq!(cluster.undo(mistake), Ok(false));
+    assert_eq!(former(&cluster), None);
 }
 
 #[test]
