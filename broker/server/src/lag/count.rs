@@ -18,7 +18,9 @@ use varve_protocol::vocabulary::{
 };
 use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::{clock, spawn};
-use varve_storage::Backlog;
+use varve_storage::{Backlog, LogConfig};
+
+use crate::metadata_log::MetadataHandle;
 
 /// After this time, the remaining positions of a request get only what the offsets show.
 const SCAN_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -81,11 +83,12 @@ impl UnreadCounter {
     pub(crate) async fn count(
         &self,
         logs: &Partitions,
+        metadata: &MetadataHandle,
         request: CountUnreadRequest,
     ) -> Vec<Unread> {
         let mut counts = Vec::new();
         for (owner, positions) in split_by_owner(request) {
-            counts.push(self.count_for(owner, logs, positions.into()));
+            counts.push(self.count_for(owner, logs, metadata, positions.into()));
         }
         join_all(counts).await.concat()
     }
@@ -94,6 +97,7 @@ impl UnreadCounter {
         &self,
         owner: Owner,
         logs: &Partitions,
+        metadata: &MetadataHandle,
         positions: Arc<[ReadPosition]>,
     ) -> Vec<Unread> {
         let mut results: Vec<Unread> = Vec::with_capacity(positions.len());
@@ -103,11 +107,17 @@ impl UnreadCounter {
                 let turn = self.turns.acquire(&allowance.owner).await;
                 let scans = Arc::clone(&self.scans);
                 let logs = logs.clone();
+                let metadata = metadata.clone();
                 let positions = Arc::clone(&positions);
                 let first = results.len();
                 let counting = spawn::blocking(move || {
                     let _turn = turn;
-                    let found = scans.lock().count_some(&logs, &positions[first..], &mut allowance);
+                    let found = scans.lock().count_some(
+                        &logs,
+                        &metadata,
+                        &positions[first..],
+                        &mut allowance,
+                    );
                     (found, allowance)
                 });
                 let (found, left) = counting.await;
@@ -129,6 +139,7 @@ impl Scans {
     fn count_some(
         &mut self,
         logs: &Partitions,
+        metadata: &MetadataHandle,
         positions: &[ReadPosition],
         allowance: &mut Allowance,
     ) -> Vec<Unread> {
@@ -141,7 +152,7 @@ impl Scans {
         let mut results = Vec::new();
         for position in positions {
             let log = log_of(logs, position);
-            let unread = log.map(|log| self.count(&log, position, now, allowance));
+            let unread = log.map(|log| self.count(&log, metadata, position, now, allowance));
             results.push(unread.unwrap_or_default());
             if clock::since(began) >= TURN_DURATION {
                 break;
@@ -153,6 +164,7 @@ impl Scans {
     fn count(
         &mut self,
         log: &PartitionHandle,
+        metadata: &MetadataHandle,
         position: &ReadPosition,
         now: Now,
         allowance: &mut Allowance,
@@ -165,8 +177,7 @@ impl Scans {
         let Some(backlog) = found else { return unread };
         let records = backlog.records(Offset(unread.high_watermark));
         let age_ms = backlog.first_timestamp.map(|time| now.wall.0.saturating_sub(time.0).max(0));
-        let time_to_loss_ms = log
-            .config()
+        let time_to_loss_ms = visible_config(log, metadata)
             .filter(|_| !log.tiering().is_tiered())
             .and_then(|config| log.reader().time_to_loss_ms(&backlog, &config, now.wall));
         Unread {
@@ -239,6 +250,16 @@ fn split_by_owner(request: CountUnreadRequest) -> Vec<(Owner, Vec<ReadPosition>)
     }
     lists.push((Owner::Unknown, positions.collect()));
     lists
+}
+
+/// The settings by which clients lose records. A log keeps more while a shorter retention can be undone.
+fn visible_config(log: &PartitionHandle, metadata: &MetadataHandle) -> Option<Arc<LogConfig>> {
+    let image = metadata.image();
+    let topic = image.stored_topic(log.partition().topic_id)?;
+    match topic.former_retentions.is_empty() {
+        true => log.config(),
+        false => Some(Arc::new(metadata.layers(&image).log_config(&topic.configs))),
+    }
 }
 
 fn log_of(logs: &Partitions, position: &ReadPosition) -> Option<PartitionHandle> {

@@ -162,7 +162,7 @@ impl LagMeter {
 
     /// Counts for a coordinator.
     pub(crate) async fn count_unread(&self, request: CountUnreadRequest) -> Vec<Unread> {
-        self.counter.count(&self.logs, request).await
+        self.counter.count(&self.logs, &self.metadata, request).await
     }
 
     /// Adds what the leaders know to listed groups. `owners` has one entry for each group.

@@ -104,7 +104,9 @@ fn a_backed_up_topic_reports_its_time_to_loss() {
         it.commit(at(), 5).await;
         it.back_up().await;
         let lag = it.admin.describe_lag("billing").await.unwrap();
-        assert!(lag.time_to_loss_ms().is_some_and(|time_ms| time_ms > 500_000), "{lag:?}");
+        // The log still follows the former retention of a week.
+        let expected = 500_000..=600_000;
+        assert!(lag.time_to_loss_ms().is_some_and(|ms| expected.contains(&ms)), "{lag:?}");
     });
 }
 
