@@ -89,6 +89,8 @@ impl RecordKind for RestoreTopicRecord {
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         image.restore_topic(self.id, &self.name)?;
+        // Groups match their regular expressions again when this rises.
+        image.topics_created = image.topics_created.saturating_add(1);
         delta.topics_created.insert(self.id);
         delta.topic_configs_changed.insert(self.id);
         Ok(())

@@ -133,7 +133,9 @@ fn a_deleted_topic_returns_under_a_free_name() {
     assert_eq!((cluster.image.partition_count(), cluster.image.stored_partition_count()), (1, 2));
     assert_eq!(cluster.undo_as(of_a, Some("b"), false), Err(UndoError::NameInUse("b".to_owned())));
     assert!(cluster.undo_as(of_a, Some("__consumer_offsets"), false).is_err());
+    let created = cluster.image.topics_created();
     assert_eq!(cluster.undo_as(of_a, Some("b"), true), Ok(false));
+    assert!(cluster.image.topics_created() > created, "subscriptions by pattern find it");
     assert_eq!(cluster.image.topic_id("b"), Some(A));
     assert_eq!(cluster.undo_as(of_a, Some("b"), true), Ok(true), "a repetition deletes nothing");
     assert_eq!(cluster.undo(of_a), Err(UndoError::RestoredAs("b".to_owned())));
