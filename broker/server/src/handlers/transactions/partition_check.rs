@@ -1,6 +1,7 @@
 //! Asks the coordinator of a transaction whether partitions belong to it (KIP-890). The coordinator
 //! runs on this broker or on another one.
 
+use std::collections::BTreeSet;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -147,7 +148,10 @@ pub(crate) fn has_partitions(
     let exists = |(topic, index): &PartitionName| {
         image.topic(topic).is_some_and(|topic| topic.partition(PartitionIndex(*index)).is_some())
     };
-    partitions.iter().all(exists) && topic_ids.iter().all(|id| image.topic_by_id(*id).is_some())
+    // A deleted topic can return under another name.
+    let named: BTreeSet<_> =
+        partitions.iter().filter_map(|(topic, _)| image.topic_id(topic)).collect();
+    partitions.iter().all(exists) && topic_ids.iter().all(|id| named.contains(id))
 }
 
 async fn ask(
