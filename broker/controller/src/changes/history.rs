@@ -141,6 +141,10 @@ fn trim(
     if topic.deleted_by.is_some() {
         return Err(ErrorCode::UnknownTopicOrPartition);
     }
+    // The leader may not know of the protection yet.
+    if topic.is_protected() {
+        return Err(ErrorCode::PolicyViolation);
+    }
     let action = Action::Trim { id: topic.id, name: topic.name.to_string() };
     let retention_ms = planning.undo_retention_ms(&action);
     if let Some(reason) = drop_reason.or((retention_ms == 0).then_some(DropReason::Expired)) {

@@ -449,7 +449,7 @@ fn partition_response(
             index,
             base_offset: response.base_offset.0,
             log_append_time_ms: response.log_append_time.map_or(-1, |time| time.0),
-            log_start_offset: response.log_start.0,
+            log_start_offset: response.log_start.max(handle.hidden_end()).0,
             ..PartitionProduceResponse::default()
         },
         Err(error) => PartitionProduceResponse {
