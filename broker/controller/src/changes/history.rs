@@ -22,7 +22,10 @@ use crate::planning::Planning;
 const DISTINCT_TRIMS_MAX: usize = 3;
 /// Routine trims share an operation for this part of `undo.retention.ms`.
 const ROUTINE_OPERATIONS: i64 = 8;
-/// A client sends one request to each leader. They share an operation if they arrive within this time.
+/// A client sends one request to each leader, and a script may send one for each partition. They share
+/// an operation if the pauses between them are shorter than this.
+const SAME_TRIM_PAUSE_MS: i64 = 60_000;
+/// A client repeats a change of offsets within this time.
 const SAME_REQUEST_MS: i64 = 10_000;
 /// Trims that keep nothing share an operation for this long.
 const DROPPED_TRIMS_MS: i64 = 3_600_000;
@@ -176,9 +179,9 @@ fn trim(
         });
     let joined = earlier.last().filter(|last| {
         let age_ms = planning.now.0.saturating_sub(last.time.0);
-        let is_same_request =
-            age_ms < SAME_REQUEST_MS && !partitions.iter().any(|wanted| has_trimmed(last, wanted));
-        is_same_request || (last.is_routine && age_ms < retention_ms / ROUTINE_OPERATIONS)
+        let is_same_trim = planning.now.0.saturating_sub(last.last_time.0) < SAME_TRIM_PAUSE_MS
+            && !partitions.iter().any(|wanted| has_trimmed(last, wanted));
+        is_same_trim || (last.is_routine && age_ms < retention_ms / ROUTINE_OPERATIONS)
     });
     let id = if let Some(joined) = joined {
         let last_time = planning.now.max(joined.last_time);
