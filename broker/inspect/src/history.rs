@@ -3,6 +3,7 @@
 use varve_client::history::{OperationState, SettingChange};
 use varve_client::{ClusterEvent, DescribedOperation, Subject, Transition};
 
+use crate::impact::is_retention_setting;
 use crate::units::{setting, size, span};
 
 /// What a client has done, such as `deleted topic orders (41 GiB)`.
@@ -75,8 +76,10 @@ pub fn waiting_for(brokers: &[i32], waits_for_bucket: bool) -> String {
 pub fn last_removal<'a>(events: &'a [ClusterEvent], topic: &str) -> Option<&'a ClusterEvent> {
     let rank = |event: &'a ClusterEvent| {
         let operation = event.operation.as_ref().filter(|operation| operation.undoes.is_none())?;
+        let mut settings = operation.settings.iter();
         let is_removal = operation.keeps_records
-            || operation.state == OperationState::Undone
+            || (operation.state == OperationState::Undone
+                && settings.any(|change| is_retention_setting(&change.name)))
             || matches!(event.transition, Transition::TopicDeleted | Transition::Trimmed);
         let is_own = matches!(&event.subject, Subject::Topic { name } if name == topic);
         (is_own && is_removal).then_some(((!operation.is_routine, operation.id), event))
