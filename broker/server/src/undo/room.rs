@@ -29,13 +29,23 @@ const DELETION_MS: i64 = 3_000;
 struct Samples(VecDeque<u64>);
 
 impl Samples {
-    /// Returns the oldest one.
-    fn add(&mut self, bytes: u64) -> u64 {
+    fn add(&mut self, bytes: u64) {
         if self.0.len() == SAMPLES_MAX {
             self.0.pop_front();
         }
         self.0.push_back(bytes);
-        self.0[0]
+    }
+
+    /// How much the last one would exceed the first one if `freed_bytes` had stayed.
+    fn growth(&self, freed_bytes: u64) -> u64 {
+        let ends = self.0.front().zip(self.0.back());
+        ends.map_or(0, |(first, last)| (last + freed_bytes).saturating_sub(*first))
+    }
+
+    /// The sum of all decreases, whatever the increases between them are.
+    fn decreases(&self) -> u64 {
+        let pairs = self.0.iter().zip(self.0.iter().skip(1));
+        pairs.map(|(before, after)| before.saturating_sub(*after)).sum()
     }
 }
 
@@ -44,6 +54,8 @@ pub(super) async fn run(broker: &Broker) {
     let mut free = Samples::default();
     // The size of the logs without routine trims, while space is short.
     let mut lasting = Samples::default();
+    // The size of the other kept records then. Their end must not hide the growth of the logs.
+    let mut droppable = Samples::default();
     let mut total_bytes = 0;
     let mut expected: Option<(u64, MonotonicMs)> = None;
     loop {
@@ -57,20 +69,20 @@ pub(super) async fn run(broker: &Broker) {
         if std::mem::replace(&mut total_bytes, space.total_bytes) != space.total_bytes {
             free = Samples::default();
         }
-        let earlier_free_bytes = free.add(space.free_bytes);
+        free.add(space.free_bytes);
         let low_bytes = low_space_bytes(space, broker.config.storage.free_bytes_min.0);
         expected = expected.filter(|(_, since)| clock::monotonic() - *since < DELETION_MS);
         let free_bytes = space.free_bytes.max(expected.map_or(0, |(free_bytes, _)| free_bytes));
-        let written_bytes = earlier_free_bytes.saturating_sub(free_bytes);
         let room_for = |growth_bytes: u64| DiskRoom {
             free_bytes,
             wanted_bytes: (low_bytes / 2)
                 .saturating_mul(3)
                 .saturating_add(growth_bytes.saturating_mul(RATE_MARGIN)),
         };
-        let room = room_for(written_bytes);
+        let room = room_for(free.decreases());
         if room.free_bytes >= room.wanted_bytes {
             lasting = Samples::default();
+            droppable = Samples::default();
             continue;
         }
         let image = metadata.image();
@@ -82,8 +94,9 @@ pub(super) async fn run(broker: &Broker) {
         // What routine trims hide or have just freed is no growth, so it costs no other operation its place.
         let routine_bytes: u64 =
             kept.iter().filter(|(id, _)| is_routine(id)).map(|(_, bytes)| bytes).sum();
-        let lasting_bytes = log_bytes(&image, &broker.partitions).saturating_sub(routine_bytes);
-        let growth_bytes = lasting_bytes.saturating_sub(lasting.add(lasting_bytes));
+        droppable.add(kept.values().sum::<u64>() - routine_bytes);
+        lasting.add(log_bytes(&image, &broker.partitions).saturating_sub(routine_bytes));
+        let growth_bytes = lasting.growth(droppable.decreases());
         let needed = room_for(growth_bytes).choose_drops(&image, &kept);
         operations.retain(|id| is_routine(id) || needed.contains(id));
         if operations.is_empty() {
