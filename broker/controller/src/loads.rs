@@ -24,6 +24,8 @@ pub struct Loads {
 pub(crate) struct Space {
     pub(crate) free_bytes: u64,
     pub(crate) total_bytes: u64,
+    /// What the broker frees if it needs the room, by dropping operations.
+    pub(crate) kept_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,9 +48,9 @@ impl Loads {
         logs: &[LogSize],
         now: MonotonicMs,
     ) {
-        let HealthReport { free_bytes, total_bytes, .. } = *health;
+        let HealthReport { free_bytes, total_bytes, kept_bytes, .. } = *health;
         if total_bytes > 0 {
-            self.disks.insert(broker, Space { free_bytes, total_bytes });
+            self.disks.insert(broker, Space { free_bytes, total_bytes, kept_bytes });
         }
         for log in logs {
             let partition = PartitionIndex(log.partition);

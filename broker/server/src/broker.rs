@@ -129,6 +129,7 @@ impl Broker {
             is_full: self.disk.space_guard().refuses(AppendOrigin::Client),
             free_bytes: disk.free_bytes,
             total_bytes: disk.total_bytes,
+            kept_bytes: disk.kept_bytes,
             unfinished_sync_ms: i64::try_from(unfinished.as_millis()).unwrap_or(i64::MAX),
             is_volume_at_limit: self.is_volume_at_limit(),
             ..sampled

@@ -55,6 +55,8 @@ message! {
     } tagged {
         // Its syncs are slow because its volume does as much as it can.
         0 => is_volume_at_limit: bool = false, 0..;
+        // About the size of the records that it stores only for an undo.
+        1 => kept_bytes: u64 = 0, 0..;
     }
 }
 

@@ -41,6 +41,8 @@ pub(super) struct Host {
     /// What is left once the new replicas have arrived. Removed replicas free nothing yet.
     free_bytes: f64,
     total_bytes: f64,
+    /// The records that it keeps for an undo. They give way only to a replica that a partition needs.
+    kept_bytes: f64,
 }
 
 pub(super) struct Placed<'a> {
@@ -70,6 +72,7 @@ impl<'a> Layout<'a> {
                 load: [0.0; 3],
                 free_bytes: space.map_or(f64::INFINITY, |space| space.free_bytes as f64),
                 total_bytes: space.map_or(0.0, |space| space.total_bytes as f64),
+                kept_bytes: space.map_or(0.0, |space| space.kept_bytes as f64),
             }
         });
         let mut hosts: Vec<_> = hosts.collect();
@@ -346,10 +349,13 @@ impl<'a> Layout<'a> {
         let needs_new_rack = is_needed || (has_new_rack && !matches!(reason, MoveReason::Gone(_)));
         let suitable = free.clone().filter(|host| !needs_new_rack || is_new_rack(host));
         let availability = |host: &usize| self.hosts[*host].availability;
-        let fitting = suitable
-            .clone()
-            .filter(|host| availability(host) == Availability::Ready && self.fits(index, *host));
-        let ranked = fitting.map(|host| (!is_new_rack(&host), self.cost(index, host), host));
+        let fitting = suitable.clone().filter(|host| {
+            availability(host) == Availability::Ready
+                && self.fits_with(index, *host, self.hosts[*host].kept_bytes)
+        });
+        let ranked = fitting.map(|host| {
+            ((!is_new_rack(&host), !self.fits(index, host)), self.cost(index, host), host)
+        });
         let best =
             ranked.min_by(|left, right| left.0.cmp(&right.0).then(left.1.total_cmp(&right.1)));
         best.map(|(.., host)| host).ok_or_else(|| match () {
@@ -386,13 +392,17 @@ impl<'a> Layout<'a> {
         (0..3).map(|kind| self.factors[kind] * weight[kind] * load[kind]).sum()
     }
 
-    /// A new replica must leave a tenth of the disk free.
     fn fits(&self, index: usize, host: usize) -> bool {
+        self.fits_with(index, host, 0.0)
+    }
+
+    /// A new replica must leave a tenth of the disk free, after `freed_bytes` are deleted.
+    fn fits_with(&self, index: usize, host: usize, freed_bytes: f64) -> bool {
         let bytes = self.partitions[index].weight[0];
         let host = &self.hosts[host];
-        let reserve = host.total_bytes / 10.0;
-        let is_small = bytes <= SMALL_REPLICA_BYTES_MAX && host.free_bytes >= bytes;
-        is_small || host.free_bytes - bytes >= reserve
+        let free_bytes = host.free_bytes + freed_bytes;
+        let is_small = bytes <= SMALL_REPLICA_BYTES_MAX && free_bytes >= bytes;
+        is_small || free_bytes - bytes >= host.total_bytes / 10.0
     }
 
     fn has_rack(&self, index: usize, rack: usize, except: Option<usize>) -> bool {

@@ -326,6 +326,23 @@ fn a_replacement_leaves_a_tenth_of_the_disk_free() {
     }
 }
 
+/// Regression: a partition stayed under-replicated until a deleted topic had expired.
+#[test]
+fn a_replacement_may_take_the_room_of_kept_records() {
+    let mut cluster = Cluster::new("abc");
+    cluster.create("t", 3, &[100 * MIB]);
+    cluster.add("c");
+    cluster.fence(3);
+    let health = HealthReport {
+        free_bytes: 9_000 * MIB,
+        kept_bytes: 1_100 * MIB,
+        total_bytes: 100_000 * MIB,
+        ..HealthReport::default()
+    };
+    cluster.loads.on_heartbeat(BrokerId(4), &health, &[], cluster.now);
+    assert_eq!(cluster.tick(16 * MINUTE_MS).moves.len(), 1);
+}
+
 #[test]
 fn a_drain_is_rejected_if_racks_space_or_brokers_do_not_suffice() {
     let mut cluster = Cluster::new("abc");

@@ -37,6 +37,8 @@ pub struct DiskState {
     /// The number of logs whose last round of compaction has failed.
     pub failed_compactions: u64,
     pub set_aside: SetAsideSize,
+    /// About the size of the records that are stored only for an undo.
+    pub kept_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -78,6 +80,10 @@ impl Vitals {
         disk.free_bytes = space.free_bytes;
         disk.total_bytes = space.total_bytes;
         disk.space = level;
+    }
+
+    pub fn on_kept_measured(&self, bytes: u64) {
+        self.disk.lock().kept_bytes = bytes;
     }
 
     pub fn on_set_aside_measured(&self, size: SetAsideSize) {

@@ -58,8 +58,12 @@ pub(super) async fn run(broker: &Broker) {
     let mut droppable = Samples::default();
     let mut total_bytes = 0;
     let mut expected: Option<(u64, MonotonicMs)> = None;
-    loop {
+    for tick in (0..SAMPLES_MAX).cycle() {
         sleep(TICK).await;
+        if tick == 0 {
+            let kept = kept_bytes(&metadata.image(), &broker.partitions);
+            broker.vitals.on_kept_measured(kept.values().sum());
+        }
         let disk = broker.vitals.disk();
         let space = DiskSpace { free_bytes: disk.free_bytes, total_bytes: disk.total_bytes };
         if space.total_bytes == 0 || sabotage::is_on(Sabotage::KeepUntilFull) {
