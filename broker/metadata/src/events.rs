@@ -14,6 +14,7 @@ use varve_protocol::vocabulary::{BrokerId, TimestampMs};
 use crate::image::MetadataImage;
 use crate::record::{
     BrokerChangeRecord, CauseRecord, ConfigTarget, MetadataRecord, PartitionChangeRecord,
+    RemoteLogRecord, TrimRecord,
 };
 use crate::topic_image::PartitionImage;
 
@@ -47,7 +48,7 @@ impl Event {
     /// The event with which an operation has begun.
     #[must_use]
     pub fn of_operation(operation: &AdminOperation) -> Self {
-        let (kind, subject, change) = describe_action(&operation.action);
+        let (kind, subject, change) = describe_action(&operation.action, ITEMS_MAX);
         Self {
             time: operation.time,
             kind,
@@ -62,6 +63,14 @@ impl Event {
             actor: operation.actor.clone(),
             operation: Some(operation.id),
         }
+    }
+
+    /// The same event with all settings, ACLs, quotas or offsets of its operation.
+    #[must_use]
+    pub fn in_full(&self, image: &MetadataImage) -> Self {
+        let operation = self.operation.and_then(|id| image.history().get(id));
+        let change = operation.map(|operation| describe_action(&operation.action, usize::MAX).2);
+        Self { change: change.map_or_else(|| self.change.clone(), Text::new), ..self.clone() }
     }
 }
 
@@ -101,6 +110,8 @@ pub struct EntryEvents {
     has_operation: bool,
     /// The new operations.
     operations: Vec<Event>,
+    /// The old and the new start of each trimmed partition, by topic.
+    starts: BTreeMap<String, Vec<String>>,
     counts: BTreeMap<EventKind, usize>,
     listed: Vec<(EventKind, Subject, Transition, Text)>,
     /// The topic of the last topic record. Its partitions are no events of their own.
@@ -120,8 +131,47 @@ impl EntryEvents {
         if let MetadataRecord::Cause(cause) = record {
             self.cause = Some(cause.clone());
         } else if self.cause.is_some() {
+            self.note_start(record, image);
             self.describe(record, image);
         }
+    }
+
+    /// The offsets that a client has trimmed, for the audit log. Each leader reports its own partitions.
+    #[must_use]
+    pub fn trimmed_offsets(&self) -> Vec<Event> {
+        let Some(CauseRecord { time, reason, actor }) = &self.cause else { return Vec::new() };
+        let event = |(name, starts): (&String, &Vec<String>)| Event {
+            time: *time,
+            kind: EventKind::Topic,
+            subject: Subject::Topic { name: name.clone() },
+            transition: Transition::Trimmed,
+            change: Text::new(starts.join("; ")),
+            reason: Text::new(reason.clone()),
+            actor: actor.clone(),
+            operation: None,
+        };
+        self.starts.iter().map(event).collect()
+    }
+
+    /// `None` unless a client moves the start of a partition with this record, and not routinely.
+    fn note_start(&mut self, record: &MetadataRecord, image: &MetadataImage) -> Option<()> {
+        self.cause.as_ref().filter(|cause| !cause.actor.principal.is_empty())?;
+        let (topic_id, index, old, new) = match record {
+            MetadataRecord::Trim(TrimRecord { topic_id, partition, trim }) => {
+                image.history().get(trim.operation).filter(|operation| !operation.is_routine)?;
+                (*topic_id, *partition, trim.start, trim.end)
+            }
+            MetadataRecord::RemoteLog(RemoteLogRecord { topic_id, partition, log }) => {
+                let known = image.topic_by_id(*topic_id)?.partition(*partition)?;
+                let old = known.remote.log_start.max(known.hidden_end());
+                (*topic_id, *partition, old, log.log_start)
+            }
+            _ => return None,
+        };
+        let topic = image.topic_by_id(topic_id).filter(|_| old < new)?;
+        let starts = self.starts.entry(topic.name.to_string()).or_default();
+        starts.push(format!("partition {} starts at {new} (was {old})", index.0));
+        Some(())
     }
 
     /// The events in the order of the records, then the counts of those that are not listed.
@@ -281,7 +331,7 @@ impl EntryEvents {
             }
             _ => return,
         };
-        let (kind, subject, _) = describe_action(&operation.action);
+        let (kind, subject, _) = describe_action(&operation.action, 0);
         self.push(kind, Transition::Other, subject, || change);
     }
 
@@ -300,7 +350,7 @@ impl EntryEvents {
     }
 }
 
-fn describe_action(action: &Action) -> (EventKind, Subject, String) {
+fn describe_action(action: &Action, items_max: usize) -> (EventKind, Subject, String) {
     let topic = |name: &String| Subject::Topic { name: name.clone() };
     match action {
         Action::DeleteTopic { name, .. } => (EventKind::Topic, topic(name), "deleted".to_owned()),
@@ -317,12 +367,12 @@ fn describe_action(action: &Action) -> (EventKind, Subject, String) {
                 let old = old.as_deref().map_or("the default".to_owned(), shown_value);
                 format!("{} (was {old})", config_change(name, new.as_deref()))
             };
-            (EventKind::Config, subject, items(changes, describe))
+            (EventKind::Config, subject, items(changes, items_max, describe))
         }
         Action::ChangeAcls { acls, are_created } => {
             let verb = if *are_created { "created" } else { "deleted" };
             let describe = |acl: &Acl| format!("ACL {verb}: {}", acl.to_string().escape_debug());
-            (EventKind::Security, Subject::Acls, items(acls, describe))
+            (EventKind::Security, Subject::Acls, items(acls, items_max, describe))
         }
         Action::ChangeQuotas { changes } => {
             let value = |value: Float64| match value.get() {
@@ -334,17 +384,17 @@ fn describe_action(action: &Action) -> (EventKind, Subject, String) {
                 let entity = entity.escape_debug();
                 format!("{} of {entity}: {} (was {})", key.name(), value(*new), value(*old))
             };
-            (EventKind::Security, Subject::Cluster, items(changes, describe))
+            (EventKind::Security, Subject::Cluster, items(changes, items_max, describe))
         }
         Action::ChangeOffsets { changes } => {
             let subject = Subject::Group { name: changes.group.clone() };
-            (EventKind::Group, subject, describe_offsets(changes))
+            (EventKind::Group, subject, describe_offsets(changes, items_max))
         }
         Action::Other => (EventKind::Config, Subject::Other, String::new()),
     }
 }
 
-fn describe_offsets(changes: &OffsetChanges) -> String {
+fn describe_offsets(changes: &OffsetChanges, items_max: usize) -> String {
     let what = match &changes.cause {
         OffsetsCause::Reset | OffsetsCause::Other => "offsets reset".to_owned(),
         OffsetsCause::Commit => "offsets committed without a member".to_owned(),
@@ -353,18 +403,18 @@ fn describe_offsets(changes: &OffsetChanges) -> String {
         OffsetsCause::Undo { operation } => format!("offsets restored from operation {operation}"),
     };
     let shown = |offset: i64| if offset < 0 { "none".to_owned() } else { offset.to_string() };
-    let listed = changes.partitions().take(ITEMS_MAX).map(|(topic, change)| {
+    let listed = changes.partitions().take(items_max).map(|(topic, change)| {
         let name = &topic.name;
         format!("{name}/{} {} (was {})", change.partition, shown(change.new), shown(change.old))
     });
-    let more = changes.partitions().skip(ITEMS_MAX).count() as u64 + changes.unlisted;
+    let more = changes.partitions().skip(items_max).count() as u64 + changes.unlisted;
     let more = (more > 0).then(|| format!("{more} more"));
     format!("{what}: {}", listed.chain(more).collect::<Vec<_>>().join("; "))
 }
 
-fn items<T>(all: &[T], describe: impl Fn(&T) -> String) -> String {
-    let more = (all.len() > ITEMS_MAX).then(|| format!("{} more", all.len() - ITEMS_MAX));
-    all.iter().take(ITEMS_MAX).map(describe).chain(more).collect::<Vec<_>>().join("; ")
+fn items<T>(all: &[T], items_max: usize, describe: impl Fn(&T) -> String) -> String {
+    let more = (all.len() > items_max).then(|| format!("{} more", all.len() - items_max));
+    all.iter().take(items_max).map(describe).chain(more).collect::<Vec<_>>().join("; ")
 }
 
 fn transition(record: &MetadataRecord, image: &MetadataImage) -> Option<Transition> {

@@ -403,16 +403,19 @@ impl Node {
                 panic!("entry {index} of the metadata log does not fit what comes before: {error}");
             }
         }
+        // A controller applies only entries that it has planned itself.
+        let is_planned = self.planner.image().is_some();
+        let trimmed = if is_planned { events.trimmed_offsets() } else { Vec::new() };
         for event in events.finish() {
-            // A controller applies only entries that it has planned itself.
-            if self.planner.image().is_some() {
+            if is_planned {
                 let Event { kind, subject, reason, .. } = &event;
                 let change = event.change.to_string();
                 tracing::info!(kind = kind.name(), %subject, change, %reason, "cluster changed");
-                self.events.audit(&event);
+                self.events.audit(&event.in_full(image));
             }
             self.events.push(event);
         }
+        trimmed.iter().for_each(|event| self.events.audit(event));
     }
 
     /// Adds registered brokers to the quorum as learners, so that they receive the log, and removes
