@@ -39,10 +39,14 @@ pub(super) async fn run(broker: &Broker) {
         let mut due = Vec::new();
         let before = std::mem::take(&mut begun_uploads);
         let turns = &broker.remote.upload_turns;
+        let hosted: BTreeSet<_> =
+            broker.partitions.list().iter().map(|name| name.topic_id).collect();
         for erasure in image.history().erasures() {
-            if erase_logs(broker, &image, erasure).await
-                && erasure.brokers.contains(&metadata.broker_id())
-            {
+            let is_erased = match erasure.is_whole(&image) {
+                true => !hosted.contains(&erasure.topic_id),
+                false => erase_logs(broker, &image, erasure).await,
+            };
+            if is_erased && erasure.brokers.contains(&metadata.broker_id()) {
                 let count =
                     before.get(&erasure.round).copied().unwrap_or_else(|| turns.taken_count());
                 begun_uploads.insert(erasure.round, count);
@@ -72,9 +76,6 @@ pub(super) async fn run(broker: &Broker) {
 /// It also runs after the confirmation, so that a repair after a restart copies no erased record.
 async fn erase_logs(broker: &Broker, image: &MetadataImage, erasure: &Erasure) -> bool {
     let own = broker.metadata.broker_id();
-    if erasure.is_whole(image) {
-        return broker.partitions.list().iter().all(|name| name.topic_id != erasure.topic_id);
-    }
     let mut ends = Vec::new();
     let mut led = Vec::new();
     let mut is_round_outdated = false;
