@@ -169,6 +169,8 @@ message! {
         end: Offset = Offset(0), 0..;
         /// About the size of those records.
         bytes: u64 = 0, 0..;
+        /// The last cut that had begun when `end` was set. Only backups with a later one have this trim.
+        cut: u64 = 0, 0..;
     }
 
     /// What may still have the records of a purge.

@@ -144,6 +144,8 @@ pub enum Sabotage {
     RestoreLaterOffsets,
     /// A backup has the newest uploaded offsets of groups, although earlier records are not uploaded.
     BackUpOffsetsBeforeRecords,
+    /// A backup has the trims that came after the offsets of its groups.
+    BackUpLaterTrims,
     /// A restored cluster collects garbage by the backups of the former cluster.
     CollectByFormerCluster,
     /// A new replica of a tiered partition gets no state of the producers.

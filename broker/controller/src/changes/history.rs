@@ -268,11 +268,13 @@ fn hide(
     partitions: &[PartitionTrim],
     operation: OperationId,
 ) {
+    let cut = planning.image.bucket().begun_cut;
     let record = |wanted: &PartitionTrim| {
         let start = wanted.start.min(wanted.end);
         let old = trim_of(topic, wanted, operation);
-        let old = old.unwrap_or(Trim { operation, start, end: start, bytes: 0 });
-        let trim = Trim { end: wanted.end, bytes: old.bytes.saturating_add(wanted.bytes), ..old };
+        let old = old.unwrap_or(Trim { operation, start, end: start, bytes: 0, cut });
+        let bytes = old.bytes.saturating_add(wanted.bytes);
+        let trim = Trim { end: wanted.end, bytes, cut, ..old };
         let record = TrimRecord { topic_id: topic.id, partition: wanted.partition, trim };
         trim_of(topic, wanted, operation)
             .is_none_or(|old| old.end < trim.end)

@@ -4,11 +4,12 @@
 use std::ops::Range;
 
 use varve_metadata::record::{
-    BucketRecord, ConfigRecord, ConfigTarget, Cut, MetadataRecord, RemoteLogRecord,
+    BucketRecord, ConfigRecord, ConfigTarget, Cut, MetadataRecord, RemoteLogRecord, TrimRecord,
 };
 use varve_metadata::topic_config::{REMOTE_ENABLE, REMOTE_URL, StaticConfig};
 use varve_metadata::{CONSUMER_OFFSETS, MetadataImage};
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::history::Trim;
 use varve_protocol::messages::commit_remote_logs::{RemoteCommit, RemoteLog};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, Offset, TimestampMs, TopicIdPartition};
@@ -174,7 +175,7 @@ impl Change for BeginBackup {
         planning.reason = "a backup is due".to_owned();
         planning.apply(vec![BucketRecord { sequence: bucket.sequence + 1, ..bucket }.into()]);
         planning.apply(plan_backup_pointers(planning.image, planning.fixed()));
-        Ok(Some(with_offsets_of_cut(planning.image)))
+        Ok(Some(without_later_trims(with_offsets_of_cut(planning.image))))
     }
 }
 
@@ -199,6 +200,24 @@ fn with_offsets_of_cut(image: &MetadataImage) -> MetadataImage {
     }
     stored.apply_all(&records).expect("the partitions exist");
     stored
+}
+
+/// An application trims its input after it has committed an offset. A backup with the earlier offset needs that input.
+fn without_later_trims(mut image: MetadataImage) -> MetadataImage {
+    let cut = image.bucket().cut.number;
+    let mut records = Vec::<MetadataRecord>::new();
+    for topic in image.stored_topics().filter(|_| !sabotage::is_on(Sabotage::BackUpLaterTrims)) {
+        for (name, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
+            for later in partition.trims.iter().filter(|trim| trim.cut >= cut) {
+                let trim = Trim { operation: later.operation, ..Trim::default() };
+                records.push(
+                    TrimRecord { topic_id: topic.id, partition: name.partition, trim }.into(),
+                );
+            }
+        }
+    }
+    image.apply_all(&records).expect("the partitions exist");
+    image
 }
 
 /// The state of the bucket. A cluster that has just been upgraded keeps its uploaded offsets until its first cut is complete.

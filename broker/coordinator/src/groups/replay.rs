@@ -109,13 +109,12 @@ impl Replay {
         now: TimestampMs,
         image: &MetadataImage,
     ) -> Vec<(CoordinatorRecord, Owner)> {
-        let end_of = |topic: Option<&Arc<TopicImage>>, partition: PartitionIndex| {
-            let end = topic?.partition(partition)?.restorable().end;
-            Some(if sabotage::is_on(Sabotage::RestoreLaterOffsets) {
-                Offset(i64::MAX)
-            } else {
-                end
-            })
+        let log_of = |topic: Option<&Arc<TopicImage>>, partition: PartitionIndex| {
+            let mut log = topic?.partition(partition)?.restorable();
+            if sabotage::is_on(Sabotage::RestoreLaterOffsets) {
+                log.end = Offset(i64::MAX);
+            }
+            Some(log)
         };
         let mut records = Vec::new();
         for (group, known) in self.groups {
@@ -123,16 +122,17 @@ impl Replay {
                 let Some(topic) = old.live_topic(topic, image).map(|topic| &*topic.name) else {
                     continue;
                 };
-                let Some(end) = end_of(image.topic(topic), PartitionIndex(partition)) else {
+                let Some(log) = log_of(image.topic(topic), PartitionIndex(partition)) else {
                     continue;
                 };
-                let leader_epoch = if old.offset > end { -1 } else { old.leader_epoch };
-                let value = Some(Committed {
-                    offset: old.offset.min(end),
-                    leader_epoch,
-                    committed_at: now,
-                    ..old.clone()
-                });
+                // Below the start, a consumer would reset its position, and might skip to the end.
+                let offset = match old.offset < Offset(0) {
+                    true => old.offset,
+                    false => old.offset.clamp(log.log_start, log.end),
+                };
+                let leader_epoch = if offset == old.offset { old.leader_epoch } else { -1 };
+                let value =
+                    Some(Committed { offset, leader_epoch, committed_at: now, ..old.clone() });
                 let record = CoordinatorRecord::OffsetCommit {
                     group: group.clone(),
                     topic: topic.to_owned(),
@@ -144,10 +144,10 @@ impl Replay {
             for ((group_type, key), mut value) in known.modern {
                 match (group_type, &key, &mut value) {
                     (GroupType::Share, ModernKey::Window(at), ModernValue::Window(stored)) => {
-                        let Some(end) = end_of(image.topic_by_id(at.topic_id), at.partition) else {
+                        let Some(log) = log_of(image.topic_by_id(at.topic_id), at.partition) else {
                             continue;
                         };
-                        stored.window.truncate(end.0);
+                        stored.window.truncate(log.end.0);
                     }
                     (
                         GroupType::Share,

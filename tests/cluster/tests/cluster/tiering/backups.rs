@@ -3,6 +3,7 @@
 use varve_client::acl::{Acl, Operation, Resource};
 use varve_client::{BackupSource, RemoteLog};
 use varve_protocol::condition::Condition;
+use varve_sabotage::{Sabotage, assert_found};
 
 use super::*;
 
@@ -209,6 +210,32 @@ fn a_backup_keeps_older_offsets_while_a_partition_holds_its_cut_back() {
         sleep(10 * SECOND).await;
         assert_eq!(restored_offset().await, Some(10));
     });
+}
+
+/// Regression: a backup had the offsets of its cut, but a later trim, so the group lost that input.
+#[test]
+fn a_backup_has_the_input_that_was_trimmed_after_its_cut() {
+    check_plain(async |it| {
+        it.send(0..10).await;
+        it.commit(at(), 5).await;
+        it.admin.delete_records(&[(at(), 5)]).await.unwrap().remove(0).1.unwrap();
+        it.back_up().await;
+        it.set(ConfigResource::Cluster, &[("remote.upload.interval.ms", "900000")]).await.unwrap();
+        sleep(3 * SECOND).await;
+        it.commit(at(), 10).await;
+        it.admin.delete_records(&[(at(), 10)]).await.unwrap().remove(0).1.unwrap();
+        sleep(5 * SECOND).await;
+        let new = it.successor(3).await;
+        new.restore(None, false).await.unwrap();
+        assert_eq!(new.committed(at()).await, Some(5), "the group skips input");
+        assert_eq!(new.read().await, numbers(5..10));
+    });
+}
+
+#[test]
+fn a_later_trim_in_a_backup_is_found() {
+    let test = a_backup_has_the_input_that_was_trimmed_after_its_cut;
+    assert_found(Sabotage::BackUpLaterTrims, test, "the group skips input");
 }
 
 #[test]
