@@ -302,7 +302,8 @@ impl Store {
             ..Manifest::default()
         };
         let producers = decode_producers(at, &old)?;
-        Ok(Upload { store: self, name: at.name, log: at.log, next, producers, written: Vec::new() })
+        let RemotePartition { name, log, .. } = *at;
+        Ok(Upload { store: self, name, log, start: log.end, next, producers, written: Vec::new() })
     }
 
     /// Begins an upload that replaces all segments, from the start of the pointer on. Replacing only some could
@@ -316,7 +317,8 @@ impl Store {
         let log =
             RemoteLog { replaced_at, lost_start, lost_end, ..empty.starting_at(at.log.log_start) };
         let (next, producers) = Default::default();
-        Upload { store: self, name: at.name, log, next, producers, written: Vec::new() }
+        let start = log.end;
+        Upload { store: self, name: at.name, log, start, next, producers, written: Vec::new() }
     }
 
     /// Begins an upload that replaces the first lost segment and all later ones. The log must not be compacted. The
@@ -343,7 +345,7 @@ impl Store {
             upload.log.size_bytes += kept.size_bytes;
         }
         next.epochs.retain(|epoch| epoch.start < upload.log.end);
-        Ok(Upload { next, producers, ..upload })
+        Ok(Upload { start: upload.log.end, next, producers, ..upload })
     }
 }
 
@@ -434,6 +436,7 @@ pub struct Upload<'a> {
     name: TopicIdPartition,
     /// It has the old manifest until the end.
     log: RemoteLog,
+    start: Offset,
     next: Manifest,
     producers: ProducerHistory,
     /// The paths of its objects.
@@ -459,6 +462,18 @@ impl Upload<'_> {
         if !std::mem::replace(&mut self.log.is_copy, true) {
             self.next.cleaned_end = cleaned_end;
         }
+    }
+
+    /// Says whether this upload is a backup, and its log has not compacted the added records. The whole remote
+    /// log is [exact](RemoteLog::is_exact) if that holds for all its uploads.
+    pub fn set_exact(&mut self, is_exact: bool) {
+        self.log.is_exact = is_exact && (self.log.is_exact || self.start <= self.log.log_start);
+    }
+
+    /// The offset of the first added record.
+    #[must_use]
+    pub fn start(&self) -> Offset {
+        self.start
     }
 
     /// The producers that the manifest gets.
@@ -513,8 +528,8 @@ impl Upload<'_> {
     /// If a request fails several times, or if the objects are not in the same place as the backups.
     pub async fn finish(mut self, high_watermark: Offset) -> Result<RemoteLog, OwnerError> {
         self.next.id = self.new_id();
-        let Self { store, name, log, mut next, producers, mut written } = self;
-        if !log.is_copy {
+        let Self { store, name, log, mut next, producers, mut written, .. } = self;
+        if !log.is_copy || log.is_exact {
             next.producers = producers.encode(&name).into();
         }
         let path = object_path(&name, next.id, MANIFEST);

@@ -59,6 +59,8 @@ message! {
         0 => is_backup: bool = false, 0..;
         // Whether all versions were copies, so that no replica has left records to the bucket. Only the controller sets it.
         1 => has_only_copies: bool = false, 0..;
+        // Whether it is a backup with all batches of a log that was not compacted, and with their producers.
+        2 => is_exact: bool = false, 0..;
     }
 
     /// Names an object of a partition. The default names none.
@@ -107,6 +109,18 @@ impl RemoteLog {
     #[must_use]
     pub fn required(self) -> Self {
         if self.is_backup { self.served() } else { self }
+    }
+
+    /// Whether tiering can continue this backup, if the leader's log matches it.
+    #[must_use]
+    pub fn can_become_tier(&self) -> bool {
+        self.is_backup && self.is_exact && self.has_records() && self.lost().is_empty()
+    }
+
+    /// The same objects as a tier.
+    #[must_use]
+    pub fn into_tier(self) -> Self {
+        Self { is_copy: false, is_backup: false, has_only_copies: false, is_exact: false, ..self }
     }
 
     /// Whether this is a copy that the logs need not match, because a leader has skipped a part of it.

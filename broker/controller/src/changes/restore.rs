@@ -205,7 +205,7 @@ impl Restore {
 
 /// A leader must load a restored backup. It marks it as a backup again when the in-sync replicas have its records.
 fn to_load(log: RemoteLog) -> RemoteLog {
-    RemoteLog { is_backup: log.is_backup && !log.has_records(), ..log }
+    RemoteLog { is_backup: log.is_backup && !log.has_records(), is_exact: false, ..log }
 }
 
 /// Creates a topic with the settings of one in a backup. Its objects must be in the bucket, under the new ID.

@@ -76,6 +76,12 @@ impl CommitRemoteLogs {
         let is_replaced = new.replaced_at != old.replaced_at;
         let next = if !is_upload {
             old
+        } else if new.manifest == old.manifest
+            && (new.has_records() && !new.is_copy)
+            && (old.can_become_tier() && !is_backup && !values.has_policy("compact"))
+        {
+            // The leader has found that its log matches the backup.
+            RemoteLog { size_bytes: new.size_bytes, ..old.into_tier() }
         } else if new.manifest == old.manifest {
             let end_epoch = if new.is_abandoned() { new.end_epoch } else { old.end_epoch };
             // The replicas have loaded a restored copy.

@@ -422,6 +422,10 @@ impl Uploader {
             at.log = at.log.starting_at(local_start);
         }
         let store = &self.tier.store;
+        if uploads && becomes_tier(handle, &at.log, rules) {
+            let log = store.plan_retention(&at, Retention::default()).await?.log;
+            return Ok(RetentionPlan { log: log.into_tier(), first: None });
+        }
         // Any prefix of such records is a correct copy.
         let is_plain = !rules.is_copied()
             || (!rules.is_compacted && handle.reader().compacted_end() <= at.log.end);
@@ -451,7 +455,7 @@ impl Uploader {
         };
         let log = match is_plain {
             true => self.upload_some(handle, upload, &at, rules).await?,
-            false => self.upload_all(handle, upload, Some(at.log.end)).await?,
+            false => self.upload_all(handle, upload, Some(at.log.end), rules).await?,
         };
         Ok(RetentionPlan { log: log.unwrap_or(plan.log), ..plan })
     }
@@ -470,11 +474,11 @@ impl Uploader {
                 false => store.replace_lost(at, rules.now).await?,
             };
         let intact_end = rules.is_copied().then(|| handle.reader().compacted_end());
-        let log = match self.upload_all(handle, upload, intact_end).await {
+        let log = match self.upload_all(handle, upload, intact_end, rules).await {
             // If the corrupt records are already uploaded, the newer ones can still be appended.
             Err(error @ JobError::UnreadableCompacted(_)) if can_continue_copy(handle, &at.log) => {
                 let upload = store.continue_log(at).await?;
-                Some(self.upload_all(handle, upload, Some(at.log.end)).await?.ok_or(error)?)
+                Some(self.upload_all(handle, upload, Some(at.log.end), rules).await?.ok_or(error)?)
             }
             log => log?,
         };
@@ -522,7 +526,7 @@ impl Uploader {
             upload.mark_as_copy(handle.reader().cleaned_end());
         }
         upload.add(segments).await?;
-        Ok(Some(self.finish(handle, upload).await?))
+        Ok(Some(self.finish(handle, upload, rules).await?))
     }
 
     /// Gives up the corrupt records at the start of a range, if the operator allows it and no other replica can have them.
@@ -555,6 +559,7 @@ impl Uploader {
         handle: &PartitionHandle,
         mut upload: Upload<'_>,
         intact_end: Option<Offset>,
+        rules: Rules,
     ) -> Result<Option<RemoteLog>, JobError> {
         let start = upload.end();
         let reader = handle.reader();
@@ -589,7 +594,7 @@ impl Uploader {
             upload.mark_as_copy(cleaned_end);
         }
         match upload.end() > start {
-            true => Ok(Some(self.finish(handle, upload).await?)),
+            true => Ok(Some(self.finish(handle, upload, rules).await?)),
             false => Ok(None),
         }
     }
@@ -598,7 +603,10 @@ impl Uploader {
         &self,
         handle: &PartitionHandle,
         mut upload: Upload<'_>,
+        rules: Rules,
     ) -> Result<RemoteLog, OwnerError> {
+        let is_whole = !rules.is_compacted && handle.reader().compacted_end() <= upload.start();
+        upload.set_exact(rules.purpose == Purpose::Backup && is_whole);
         let now = self.broker.metadata.now();
         let config = handle.config().unwrap_or_default();
         let expiration_ms = match self.broker.metadata.allows_expiry() {
@@ -859,6 +867,15 @@ fn has_diverged(handle: &PartitionHandle, log: &RemoteLog) -> bool {
         && handle.log_start() < log.end
         && (handle.log_end() < log.end
             || handle.reader().epoch_at(Offset(log.end.0 - 1)) != Some(log.end_epoch))
+}
+
+/// Whether tiering has been turned on, and can continue the backup without another upload.
+fn becomes_tier(handle: &PartitionHandle, log: &RemoteLog, rules: Rules) -> bool {
+    rules.purpose == Purpose::Tier
+        && log.can_become_tier()
+        && !log.is_abandoned()
+        && !has_diverged(handle, log)
+        && handle.high_watermark() >= log.committed_end()
 }
 
 /// Whether the in-sync replicas have the records of a restored backup, so that no later leader has to load it.

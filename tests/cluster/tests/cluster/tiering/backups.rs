@@ -168,11 +168,13 @@ fn a_backup_keeps_its_records_while_tiering_is_turned_on_and_off() {
     check_plain(async |it| {
         it.send(0..80).await;
         it.back_up().await;
+        let manifest = it.backup_pointer().manifest;
         it.set_topic(&[("remote.storage.enable", "true")]).await.unwrap();
         assert_eq!(it.backup_pointer().end, Offset(80));
         it.back_up().await;
         sleep(3 * SECOND).await;
         assert!(!it.backup_pointer().is_copy);
+        assert_eq!(it.backup_pointer().manifest, manifest, "nothing is uploaded again");
         it.set_topic(&OFF).await.unwrap();
         assert!(it.backup_pointer().is_backup && it.backup_pointer().end == Offset(80));
         it.send(80..90).await;
