@@ -49,6 +49,8 @@ variants! {
         30 => NotBackedUp { topic: String, other_count: u64 },
         /// The next cut is `late_ms` overdue. It waits for this partition, and for `other_count` more.
         31 => BackupHeldBack { topic: String, partition: PartitionIndex, other_count: u64, late_ms: i64 },
+        /// This partition has lost records that the backup with this number has. So have at least `other_count` more.
+        32 => LostRecordsInBackup { topic: String, partition: PartitionIndex, number: u64, other_count: u64 },
     }
 }
 
@@ -142,6 +144,7 @@ impl Condition {
             | Self::PartitionBucketFailure { topic, .. }
             | Self::NotBackedUp { topic, .. }
             | Self::BackupHeldBack { topic, .. }
+            | Self::LostRecordsInBackup { topic, .. }
             | Self::BucketDamage { topic, .. } => Resource::topic(topic),
             Self::DiskFault { .. }
             | Self::SetAside { .. }
@@ -274,6 +277,19 @@ impl fmt::Display for Condition {
                     write!(f, " and {other_count} more")?;
                 }
                 write!(f, "; see `varve why partition {topic}/{partition}`")
+            }
+            Self::LostRecordsInBackup { topic, partition, number, other_count } => {
+                write!(
+                    f,
+                    "keeps backup {number}, because it has records that {topic}/{partition} has lost"
+                )?;
+                if *other_count > 0 {
+                    write!(f, ", as have {other_count} more partitions")?;
+                }
+                write!(
+                    f,
+                    "; before undo.retention.ms has passed, run `varve cluster restore --topic {topic} --backup {number} --as NAME`"
+                )
             }
             Self::HiddenBucketDamage => f.write_str(
                 "has found that the bucket lacks offsets of a topic that you may not describe",

@@ -2,7 +2,7 @@
 
 use varve_protocol::codec::message;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
-use varve_protocol::vocabulary::TimestampMs;
+use varve_protocol::vocabulary::{PartitionIndex, TimestampMs, TopicId};
 
 use crate::{CONSUMER_OFFSETS, TopicImage};
 
@@ -26,6 +26,18 @@ message! {
         begun_cut: u64 = 0, 1..;
         /// The last complete cut.
         cut: Cut = Cut::default(), 1..;
+        /// Oldest first.
+        held: Vec<HeldBackup> = Vec::new(), 1..;
+    }
+
+    /// A backup with records that a partition has lost. Neither it nor a later backup expires.
+    #[derive(Copy, Eq)]
+    pub struct HeldBackup, versions 1..=1, flexible 1 {
+        number: u64 = 0, 1..;
+        /// When an upload has replaced those records.
+        since: TimestampMs = TimestampMs(0), 1..;
+        topic_id: TopicId = TopicId::ZERO, 1..;
+        partition: PartitionIndex = PartitionIndex(0), 1..;
     }
 
     /// Offsets of groups that a backup can have: the bucket has every record that was acknowledged before them.
@@ -53,6 +65,12 @@ impl BucketRecord {
     #[must_use]
     pub fn upload_request(&self, topic: &TopicImage) -> u64 {
         self.upload_requests + if &*topic.name == CONSUMER_OFFSETS { self.begun_cut } else { 0 }
+    }
+
+    /// The oldest backup that stays, if those from `unexpired` on stay anyway.
+    #[must_use]
+    pub fn oldest_kept(&self, unexpired: u64) -> u64 {
+        self.held.iter().map(|held| held.number).fold(unexpired, u64::min)
     }
 
     /// How many restores of the bucket precede a sequence.

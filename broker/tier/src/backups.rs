@@ -258,7 +258,12 @@ impl Store {
         {
             numbers.retain(|number| *number >= self.oldest_kept(collected));
         }
-        Ok(numbers[numbers.len().saturating_sub(self.limits.backups_kept)]..=newest)
+        let unexpired = numbers[numbers.len().saturating_sub(self.limits.backups_kept)];
+        match retry(|| self.backup(newest)).await.and_then(|backup| backup.image()) {
+            Ok(image) => Ok(image.bucket().oldest_kept(unexpired)..=newest),
+            Err(error) if error.is_damage() => Ok(unexpired..=newest),
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn oldest_kept(&self, newest: u64) -> u64 {
@@ -351,7 +356,7 @@ impl Store {
         newest: u64,
         image: &MetadataImage,
     ) -> Result<Vec<u64>, OwnerError> {
-        let oldest = self.oldest_kept(newest);
+        let oldest = image.bucket().oldest_kept(self.oldest_kept(newest));
         let numbers = self.backup_numbers().await?;
         let restore_count = BucketRecord::restore_count(image.bucket().sequence);
         for &number in numbers.iter().filter(|number| **number < newest) {

@@ -61,6 +61,8 @@ message! {
         1 => has_only_copies: bool = false, 0..;
         // Whether it is a backup with all batches of a log that was not compacted, and with their producers.
         2 => is_exact: bool = false, 0..;
+        // Only in a commit: whether it replaces a backup with records that the log has lost.
+        3 => lacks_former_records: bool = false, 0..;
     }
 
     /// Names an object of a partition. The default names none.

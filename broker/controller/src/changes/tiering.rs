@@ -4,9 +4,10 @@
 use std::ops::Range;
 
 use varve_metadata::record::{
-    BucketRecord, ConfigRecord, ConfigTarget, Cut, MetadataRecord, RemoteLogRecord, TrimRecord,
+    BucketRecord, ConfigRecord, ConfigTarget, Cut, HeldBackup, MetadataRecord, RemoteLogRecord,
+    TrimRecord,
 };
-use varve_metadata::topic_config::{REMOTE_ENABLE, REMOTE_URL, StaticConfig};
+use varve_metadata::topic_config::{REMOTE_ENABLE, REMOTE_URL, StaticConfig, UNDO_RETENTION};
 use varve_metadata::{CONSUMER_OFFSETS, MetadataImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::Trim;
@@ -18,6 +19,9 @@ use varve_sabotage::{self as sabotage, Sabotage};
 use crate::change::{Change, ChangeError};
 use crate::plan::plan_backup_pointers;
 use crate::planning::Planning;
+
+/// Further losses need no entry, because all backups after the oldest held one stay too.
+const HELD_MAX: usize = 1_000;
 
 /// A leader has uploaded records, or deletes some.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +43,9 @@ impl Change for CommitRemoteLogs {
             let record =
                 RemoteLogRecord { topic_id: commit.topic_id, partition: commit.partition, log };
             planning.apply(Vec::from_iter((log != old).then(|| record.into())));
+            if commit.log.lacks_former_records && log.manifest != old.manifest {
+                hold_newest_backup(planning, commit);
+            }
             Ok(())
         };
         Ok(self.commits.iter().map(commit).collect())
@@ -104,6 +111,7 @@ impl CommitRemoteLogs {
                 lost_start: audited.lost_start,
                 lost_end: audited.lost_end,
                 has_only_copies,
+                lacks_former_records: false,
                 ..new
             }
         } else {
@@ -118,6 +126,28 @@ impl CommitRemoteLogs {
             Ok((old, next))
         }
     }
+}
+
+/// The newest backup has the last copy of records that a partition has lost. It stays as long as a deleted topic would.
+fn hold_newest_backup(planning: &mut Planning<'_>, commit: &RemoteCommit) {
+    let mut bucket = planning.image.bucket().clone();
+    let RemoteCommit { topic_id, partition, .. } = *commit;
+    let held =
+        HeldBackup { number: bucket.newest_backup, since: planning.now, topic_id, partition };
+    let is_known = |other: &HeldBackup| other.number == held.number && other.topic_id == topic_id;
+    if bucket.held.len() < HELD_MAX && !bucket.held.iter().any(is_known) && is_held(planning, &held)
+    {
+        bucket.held.push(held);
+        planning.apply(vec![bucket.into()]);
+    }
+}
+
+fn is_held(planning: &Planning<'_>, held: &HeldBackup) -> bool {
+    let layers = planning.image.config_layers(None, planning.fixed());
+    planning.image.stored_topic(held.topic_id).is_some_and(|topic| {
+        let age_ms = planning.now.0.saturating_sub(held.since.0).max(0);
+        age_ms < layers.topic_values(&topic.configs).integer(UNDO_RETENTION)
+    })
 }
 
 /// The result of an audit: which offsets of a partition the bucket lacks. Replicas keep their copies of them.
@@ -174,10 +204,11 @@ impl Change for BeginBackup {
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         require_bucket(planning, &self.url)?;
-        let bucket = bucket_with_cut(planning.image);
+        let mut bucket = bucket_with_cut(planning.image);
         if bucket.sequence < self.newest_sequence {
             return Ok(None);
         }
+        bucket.held.retain(|held| is_held(planning, held));
         planning.reason = "a backup is due".to_owned();
         planning.apply(vec![BucketRecord { sequence: bucket.sequence + 1, ..bucket }.into()]);
         planning.apply(plan_backup_pointers(planning.image, planning.fixed()));

@@ -322,6 +322,7 @@ fn plan_other_bucket(
             // The next number rejects a running cut.
             begun_cut: old.begun_cut + u64::from(old.begun_cut > 0),
             cut: Cut::default(),
+            held: Vec::new(),
             ..*old
         }
         .into(),

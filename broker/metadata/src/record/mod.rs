@@ -31,7 +31,7 @@ pub use partitions::{PartitionChangeRecord, PartitionRecord};
 pub use security::{AclRecord, QuotaRecord, RoleMemberRecord, SecretRecord};
 pub use tiering::RemoteLogRecord;
 
-pub use crate::bucket::{BucketRecord, Cut};
+pub use crate::bucket::{BucketRecord, Cut, HeldBackup};
 pub use topics::{RemoveTopicRecord, TopicRecord, TopicsCreatedRecord};
 
 use bytes::Bytes;

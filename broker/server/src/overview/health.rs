@@ -67,6 +67,7 @@ impl Problem {
             | Condition::OnlyReplica { .. }
             | Condition::NotBackedUp { .. }
             | Condition::BackupHeldBack { .. }
+            | Condition::LostRecordsInBackup { .. }
             | Condition::CertificateExpired { .. }
             | Condition::CertificateExpires { .. }
             | Condition::CertificateUnreadable { .. }

@@ -363,7 +363,7 @@ async fn collect_garbage(broker: &Broker, tier: &Tier, mut due: watch::Receiver<
             let kept = tier.store.expire_backups(number, &image).await?;
             // Only the image of this backup is known to be newer than the listing.
             assert_eq!(kept.last(), Some(&number), "new topics do not count as deleted");
-            assert_eq!(kept.len(), broker.remote.limits.backups_kept, "all kept backups count");
+            assert!(kept.len() >= broker.remote.limits.backups_kept, "all kept backups count");
             Ok::<_, OwnerError>(
                 tier.store.plan_collection(&kept, image.bucket().sequence, listed).await?,
             )

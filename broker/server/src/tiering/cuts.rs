@@ -67,7 +67,7 @@ impl Cuts {
         self.state.lock().pending.keys().copied().collect()
     }
 
-    /// On the controller: the topics that backups leave out, and the partitions that hold them back.
+    /// On the controller: the topics that backups leave out, the partitions that hold them back, and lost records.
     pub(crate) fn conditions(&self, metadata: &MetadataHandle) -> Vec<Condition> {
         let image = metadata.committed();
         if !metadata.is_controller() || image.bucket().owned_url.is_empty() {
@@ -82,7 +82,16 @@ impl Cuts {
         let first = left_out.next().map(|topic| topic.name.to_string());
         let other_count = left_out.count() as u64;
         let left_out = first.map(|topic| Condition::NotBackedUp { topic, other_count });
-        left_out.into_iter().chain(self.delay(metadata, &image)).collect()
+        let held = &image.bucket().held;
+        let lost = held.iter().find_map(|backup| {
+            Some(Condition::LostRecordsInBackup {
+                topic: image.topic_by_id(backup.topic_id)?.name.to_string(),
+                partition: backup.partition,
+                number: backup.number,
+                other_count: held.len() as u64 - 1,
+            })
+        });
+        [left_out, self.delay(metadata, &image), lost].into_iter().flatten().collect()
     }
 
     fn delay(&self, metadata: &MetadataHandle, image: &MetadataImage) -> Option<Condition> {

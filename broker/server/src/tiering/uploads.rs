@@ -488,6 +488,7 @@ impl Uploader {
                     partition = %at.name, old_end = %at.log.end, end = %log.end,
                     "replacing a backup whose last records the log has lost, older backups still have them"
                 );
+                return Ok(Some(RemoteLog { lacks_former_records: true, ..log }));
             } else if log.end < at.log.end {
                 return Err(JobError::Shorter(at.name));
             }

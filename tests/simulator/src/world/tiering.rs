@@ -74,6 +74,15 @@ pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
             let bounded = ConfigResource::Topic(BOUNDED.to_owned());
             run.configure(bounded, &[("remote.log.copy.disable", "false")]).await;
         }
+        // docs/tiering.md: "The last backup with those records then stays for the topic's `undo.retention.ms`"
+        if let Some(image) = run.cluster.newest_image() {
+            let held =
+                image.bucket().held.iter().filter_map(|held| image.topic_by_id(held.topic_id));
+            for topic in held {
+                let topic = ConfigResource::Topic(topic.name.to_string());
+                run.configure(topic, &[("undo.retention.ms", "0")]).await;
+            }
+        }
         why_not_converged = match ledger.why_not_converged(&run, &admin).await {
             None if table.has_writers() || pipeline.is_running() => {
                 Some("the writers have not ended".to_owned())

@@ -17,6 +17,8 @@ pub(super) fn pointer() -> RemoteLog {
         replaced_at: TimestampMs(5),
         is_backup: false,
         has_only_copies: false,
+        is_exact: false,
+        lacks_former_records: false,
     }
 }
 

@@ -56,7 +56,12 @@ impl Scene {
             conditions.extend(described.unwrap().1);
         }
         conditions.retain(|condition| {
-            matches!(condition, Condition::NotBackedUp { .. } | Condition::BackupHeldBack { .. })
+            matches!(
+                condition,
+                Condition::NotBackedUp { .. }
+                    | Condition::BackupHeldBack { .. }
+                    | Condition::LostRecordsInBackup { .. }
+            )
         });
         conditions
     }
@@ -136,7 +141,19 @@ fn an_unclean_leader_does_not_load_a_backup_but_replaces_it() {
         let expected = [numbers(0..10), numbers(100..140)].concat();
         assert_eq!(it.read().await, expected);
         assert_eq!(it.restored_numbers().await, expected);
-        it.restore_topic(before_loss, "earlier").await.unwrap();
+        // Regression: these backups displaced the last one with the lost records.
+        for _ in 0..7 {
+            it.back_up().await;
+        }
+        let conditions = it.backup_conditions().await;
+        let [Condition::LostRecordsInBackup { number, .. }] = conditions[..] else {
+            panic!("{conditions:?}")
+        };
+        assert!(number >= before_loss);
+        it.restore_topic(number, "earlier").await.unwrap();
+        it.set_topic(&[("undo.retention.ms", "0")]).await.unwrap();
+        it.back_up().await;
+        assert_eq!(it.backup_conditions().await, []);
         let image = it.cluster.newest_image().unwrap();
         assert_eq!(
             image.topic("earlier").unwrap().partitions.first().unwrap().remote.end,
