@@ -269,6 +269,13 @@ groups:
           summary: An upload of broker {{ $labels.instance }} has been due for {{ $value | humanizeDuration }}.
           runbook_url: file:///usr/share/doc/varve/monitoring.md#varveuploadsstalled
 
+      - alert: VarveBackupHeldBack
+        expr: varve_remote_backup_overdue_seconds > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The backups are {{ $value | humanizeDuration }} too old.
+          runbook_url: file:///usr/share/doc/varve/monitoring.md#varvebackupheldback
+
       - alert: VarveBucketDamaged
         expr: varve_remote_damaged_partitions > 0 or increase(varve_remote_damaged_reads_total[1h]) > 0
         labels: {severity: critical}

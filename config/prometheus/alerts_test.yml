@@ -341,6 +341,16 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'varve_remote_backup_overdue_seconds{cluster="c", instance="a"}', values: 0 900+60x20}
+      - {series: 'varve_remote_backup_overdue_seconds{cluster="c", instance="b"}', values: 0x20}
+    alert_rule_test: [{alertname: VarveBackupHeldBack, eval_time: 0m, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="VarveBackupHeldBack", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{cluster="c", instance="a", severity="warning"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'varve_remote_damaged_partitions{cluster="c", instance="a"}', values: 0 1x20}
       - {series: 'varve_remote_damaged_reads_total{cluster="c", instance="b"}', values: 0 1x20}
       - {series: 'varve_remote_damaged_reads_total{cluster="c", instance="d"}', values: 1x20}

@@ -48,7 +48,8 @@ variants! {
         /// The cluster has a bucket, but uploads no records of `topic` and of `other_count` more topics.
         30 => NotBackedUp { topic: String, other_count: u64 },
         /// The next cut is `late_ms` overdue. It waits for this partition, and for `other_count` more.
-        31 => BackupHeldBack { topic: String, partition: PartitionIndex, other_count: u64, late_ms: i64 },
+        /// `deleted_by` is the operation that has deleted the topic, or 0.
+        31 => BackupHeldBack { topic: String, partition: PartitionIndex, other_count: u64, late_ms: i64, deleted_by: u64 },
         /// This partition has lost records that the backup with this number has. So have at least `other_count` more.
         32 => LostRecordsInBackup { topic: String, partition: PartitionIndex, number: u64, other_count: u64 },
     }
@@ -270,13 +271,16 @@ impl fmt::Display for Condition {
                 }
                 f.write_str("; `varve cluster backup describe` shows why")
             }
-            Self::BackupHeldBack { topic, partition, other_count, late_ms } => {
+            Self::BackupHeldBack { topic, partition, other_count, late_ms, deleted_by } => {
                 write!(f, "has backups that are {} min too old, ", late_ms / 60_000)?;
                 write!(f, "because it waits for the upload of {topic}/{partition}")?;
                 if *other_count > 0 {
                     write!(f, " and {other_count} more")?;
                 }
-                write!(f, "; see `varve why partition {topic}/{partition}`")
+                match deleted_by {
+                    0 => write!(f, "; see `varve why partition {topic}/{partition}`"),
+                    id => write!(f, "; that topic is deleted, and `varve purge {id}` gives it up"),
+                }
             }
             Self::LostRecordsInBackup { topic, partition, number, other_count } => {
                 write!(

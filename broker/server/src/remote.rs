@@ -399,6 +399,10 @@ impl RemoteStorage {
             help,
             seconds(self.backup_age_ms.value()),
         );
+        let help = "On the controller: how long the next cut of the backups has been due; 0 until it is a whole \
+                    remote.upload.interval.ms late.";
+        let late_ms = self.cuts.late_ms(&self.metadata).unwrap_or(0).unsigned_abs();
+        out.one("varve_remote_backup_overdue_seconds", Kind::Gauge, help, seconds(late_ms));
     }
 }
 

@@ -94,21 +94,31 @@ impl Cuts {
         [left_out, self.delay(metadata, &image), lost].into_iter().flatten().collect()
     }
 
-    fn delay(&self, metadata: &MetadataHandle, image: &MetadataImage) -> Option<Condition> {
-        let state = self.state.lock();
-        let running_ms = clock::monotonic() - state.running_since?;
-        let interval_ms = metadata.layers(image).broker_integer(REMOTE_UPLOAD_INTERVAL);
+    /// On the controller: how long the running cut has been due. `None` unless it is a whole interval late.
+    pub(crate) fn late_ms(&self, metadata: &MetadataHandle) -> Option<i64> {
+        let image = metadata.committed();
+        let running_ms = clock::monotonic() - self.state.lock().running_since?;
+        let interval_ms = metadata.layers(&image).broker_integer(REMOTE_UPLOAD_INTERVAL);
         // Earlier controllers may have waited too.
         let late_ms = match image.bucket().cut.began_at.0 {
             0 => running_ms,
             began_at => running_ms.max(metadata.now().wall.0 - began_at - interval_ms),
         };
+        (running_ms >= LATE_MS_MIN && late_ms >= interval_ms).then_some(late_ms)
+    }
+
+    fn delay(&self, metadata: &MetadataHandle, image: &MetadataImage) -> Option<Condition> {
+        let late_ms = self.late_ms(metadata)?;
+        let state = self.state.lock();
         let first = state.pending.keys().next()?;
-        let topic = image.stored_topic(first.topic_id)?.name.to_string();
-        let other_count = state.pending.len() as u64 - 1;
-        let delay =
-            Condition::BackupHeldBack { topic, partition: first.partition, other_count, late_ms };
-        (running_ms >= LATE_MS_MIN && late_ms >= interval_ms).then_some(delay)
+        let topic = image.stored_topic(first.topic_id)?;
+        Some(Condition::BackupHeldBack {
+            topic: topic.name.to_string(),
+            partition: first.partition,
+            other_count: state.pending.len() as u64 - 1,
+            late_ms,
+            deleted_by: topic.deleted_by.map_or(0, |operation| operation.0),
+        })
     }
 
     fn reset(&self, running_since: Option<MonotonicMs>) {
