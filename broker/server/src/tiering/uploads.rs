@@ -272,7 +272,12 @@ impl Uploader {
         let mut before = std::mem::take(partitions);
         let mut upload_error = None;
         self.set_rates(&image);
-        for topic in image.stored_topics().filter(|topic| self.uses_bucket(&image, topic)) {
+        let own = broker.metadata.broker_id();
+        let is_hosted = |topic: &TopicImage| {
+            topic.partitions.iter().any(|partition| partition.replicas.contains(&own))
+        };
+        let hosted = image.stored_topics().filter(|topic| is_hosted(topic));
+        for topic in hosted.filter(|topic| self.uses_bucket(&image, topic)) {
             let rules = self.rules(&image, topic, is_space_low);
             let request = image.bucket().upload_request(topic);
             for (name, known) in topic.topic_id_partitions().zip(&topic.partitions) {
