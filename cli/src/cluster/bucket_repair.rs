@@ -60,8 +60,8 @@ struct Damage {
     leader: Option<i32>,
     /// The in-sync replicas, and the first offsets on their disks.
     local_starts: Vec<(i32, i64)>,
-    /// The other replicas, and their first offsets. `None` if one has not answered.
-    other_starts: Vec<(i32, Option<i64>)>,
+    /// The replicas that cannot take over and upload, and the offsets on their disks. `None` if one has not answered.
+    other_logs: Vec<(i32, Option<Range<i64>>)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,6 +74,12 @@ enum Remedy {
     /// No replica has the damaged records below this offset.
     Trim(i64),
     Upload,
+}
+
+impl Remedy {
+    fn loses_records(&self) -> bool {
+        matches!(self, Self::Skip | Self::Trim(_))
+    }
 }
 
 impl Damage {
@@ -103,14 +109,30 @@ impl Damage {
 
     /// A replica that may have records which these remedies give up.
     fn possible_source(&self, remedies: &[Remedy]) -> Option<i32> {
-        let may_have_records = |start: Option<i64>| {
+        let may_have_records = |log: &Range<i64>| {
             remedies.iter().any(|remedy| match *remedy {
-                Remedy::Skip => start.is_none(),
-                Remedy::Trim(end) => start.is_none_or(|start| self.trim_offset(start) < Some(end)),
+                Remedy::Skip => {
+                    self.ranges.iter().any(|lost| lost.start.max(log.start) < lost.end.min(log.end))
+                }
+                Remedy::Trim(end) => self.trim_offset(log.start) < Some(end),
                 Remedy::Lead(_) | Remedy::EnableUploads | Remedy::Upload => false,
             })
         };
-        self.other_starts.iter().find(|(_, start)| may_have_records(*start)).map(|(id, _)| *id)
+        let loses = remedies.iter().any(Remedy::loses_records);
+        let mut others = self.other_logs.iter().filter(|_| loses);
+        others.find(|(_, log)| log.as_ref().is_none_or(may_have_records)).map(|(id, _)| *id)
+    }
+
+    /// What the operator must do first, if a remedy would give up records that a replica may have.
+    fn obstacle(&self, remedies: &[Remedy]) -> Option<String> {
+        let id = self.possible_source(remedies)?;
+        let step = match self.leader.filter(|_| self.is_loading) {
+            Some(leader) => format!("start it, and stop broker {leader} so that broker {id} leads"),
+            None => "repeat this when it is in sync".to_owned(),
+        };
+        Some(format!(
+            "broker {id} may have these records; {step}. To give them up, remove its replica with varve cluster partitions move"
+        ))
     }
 
     /// The lowest start from which a leader with this local start has every damaged record. `None` if it has all.
@@ -121,13 +143,19 @@ impl Damage {
 
     fn explain(&self, remedy: &Remedy) -> String {
         match *remedy {
-            Remedy::Skip => "continue without the damaged objects; LOSES their records, so keys can have older values and \
-                 retries can be duplicates; an older backup, or a stopped replica, may have them"
-                .to_owned(),
-            Remedy::Lead(id) => format!("let broker {id} lead, which has older records; loses nothing"),
-            Remedy::EnableUploads => format!("set {REMOTE_COPY_DISABLE}=false, which stays set; loses nothing"),
+            Remedy::Skip => format!(
+                "continue without the damaged objects, by setting {REMOTE_SKIP_DAMAGED} meanwhile; LOSES their records, so keys \
+                 can have older values and retries can be duplicates; an older backup may have them"
+            ),
+            Remedy::Lead(id) => {
+                format!("let broker {id} lead, which has older records; loses nothing")
+            }
+            Remedy::EnableUploads => {
+                format!("set {REMOTE_COPY_DISABLE}=false, which stays set; loses nothing")
+            }
             Remedy::Trim(end) => {
-                let damaged: i64 = self.ranges.iter().map(|range| (range.end.min(end) - range.start).max(0)).sum();
+                let damaged: i64 =
+                    self.ranges.iter().map(|range| (range.end.min(end) - range.start).max(0)).sum();
                 format!(
                     "delete the records before offset {end}; LOSES {}, of which at least {} can still be read",
                     plural(end - self.log_start, "offset"),
@@ -308,13 +336,18 @@ impl Repair<'_> {
             })
             .collect();
         let in_sync = local.iter().filter(|(id, _)| isr.contains(id));
-        let start_of = |id: i32| {
-            local.iter().find(|(own, _)| *own == id).map(|(_, replica)| replica.local_start.0)
+        let is_loading =
+            local.iter().any(|(id, replica)| Some(*id) == leader && replica.is_loading);
+        let log_of = |id: i32| {
+            let found = local.iter().find(|(own, _)| *own == id);
+            found.map(|(_, replica)| replica.local_start.0..replica.local_end.0)
         };
-        let other_starts = replicas
+        let other_logs = replicas
             .iter()
-            .map(|id| (*id, start_of(*id)))
-            .filter(|(id, start)| start.is_none() || !isr.contains(id))
+            .map(|id| (*id, log_of(*id)))
+            .filter(|(id, log)| {
+                log.is_none() || !isr.contains(id) || (is_loading && Some(*id) != leader)
+            })
             .collect();
         Ok(Some(Damage {
             at: TopicPartition::new(&topic.name, partition),
@@ -322,9 +355,9 @@ impl Repair<'_> {
             ranges,
             is_copy: log.is_copy,
             is_upload_disabled: topic.is_tiered && topic.is_upload_disabled,
-            is_loading: local.iter().any(|(id, replica)| Some(*id) == leader && replica.is_loading),
+            is_loading,
             local_starts: in_sync.map(|(id, replica)| (*id, replica.local_start.0)).collect(),
-            other_starts,
+            other_logs,
             replicas,
             leader,
         }))
@@ -335,13 +368,11 @@ impl Repair<'_> {
         let mut steps = Vec::new();
         for damage in damaged {
             let remedies = damage.choose_remedies();
-            if let Some(id) = damage.possible_source(&remedies) {
-                return Err(CliError::failed(format!(
-                    "{damage}, and broker {id} may have these records, but it does not answer or is not in sync"
-                ))
-                .help("repeat this when that broker is in sync; if it is permanently lost, remove its replica with varve cluster partitions move"));
-            }
             plan.push(format!("{damage}:"));
+            if let Some(obstacle) = damage.obstacle(&remedies) {
+                plan.push(format!("  {obstacle}"));
+                continue;
+            }
             plan.extend(remedies.iter().map(|remedy| format!("  {}", damage.explain(remedy))));
             plan.extend(
                 remedies
@@ -350,9 +381,12 @@ impl Repair<'_> {
             );
             steps.extend(remedies.into_iter().map(|remedy| (damage, remedy)));
         }
+        if steps.is_empty() {
+            print_text(&plan.join("\n"))?;
+            return Err(CliError::reported(DAMAGED));
+        }
         plan.push("then write backups, each of which replaces the oldest one".to_owned());
-        let loses =
-            steps.iter().any(|(_, remedy)| matches!(remedy, Remedy::Skip | Remedy::Trim(_)));
+        let loses = steps.iter().any(|(_, remedy)| remedy.loses_records());
         if loses {
             plan.push(
                 "If you have a copy of the bucket, use --from instead. Save the records that you need first, also those in \
@@ -471,7 +505,7 @@ mod tests {
             replicas: vec![1, 2, 3],
             leader: Some(1),
             local_starts: (1..).zip(local_starts.iter().copied()).collect(),
-            other_starts: Vec::new(),
+            other_logs: Vec::new(),
         }
     }
 
@@ -491,13 +525,15 @@ mod tests {
 
     #[test]
     fn no_records_are_given_up_that_another_replica_may_have() {
-        let source = |start, remedy| {
-            Damage { other_starts: vec![(2, start)], ..damage(&[90]) }.possible_source(&[remedy])
+        let source = |log, remedy| {
+            Damage { other_logs: vec![(2, log)], ..damage(&[90]) }.possible_source(&[remedy])
         };
         assert_eq!(source(None, Trim(60)), Some(2));
         assert_eq!(source(None, Skip), Some(2));
-        assert_eq!(source(Some(30), Trim(60)), Some(2));
-        assert_eq!(source(Some(70), Trim(60)), None);
+        assert_eq!(source(Some(0..15), Skip), Some(2));
+        assert_eq!(source(Some(20..50), Skip), None);
+        assert_eq!(source(Some(30..90), Trim(60)), Some(2));
+        assert_eq!(source(Some(70..90), Trim(60)), None);
         assert_eq!(source(None, Upload), None);
     }
 

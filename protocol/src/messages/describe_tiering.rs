@@ -40,5 +40,7 @@ message! {
         local_start: Offset = Offset(0), 0..;
         /// Whether it waits for records or producers from the bucket.
         is_loading: bool = false, 0..;
+        /// The end of its log.
+        local_end: Offset = Offset(0), 0..;
     }
 }

@@ -35,9 +35,11 @@ impl Handler for DescribeTieringRequest {
             let requests = broker.partitions.bucket_requests().of(&name);
             let is_load =
                 |request: &_| matches!(request, BucketRequest::Load(_) | BucketRequest::Producers);
+            let log = broker.partitions.get(&name)?;
             Some(LocalReplica {
                 partition: name.partition.0,
-                local_start: broker.partitions.get(&name)?.log_start(),
+                local_start: log.log_start(),
+                local_end: log.log_end(),
                 is_loading: requests.iter().any(is_load),
             })
         };
