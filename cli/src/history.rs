@@ -4,12 +4,13 @@ use serde_json::json;
 use varve_client::history::{OperationId, OperationState};
 use varve_client::{Admin, ClusterEvent, Undo};
 use varve_inspect::history::{describe, last_removal, undo_state};
+use varve_inspect::impact::Impact;
 use varve_inspect::timestamp;
 use varve_inspect::units::span;
 
 use crate::clock;
 use crate::cluster::EventFilter;
-use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
+use crate::confirmation::{ConfirmArgs, Confirmation, Risk, preview};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
 use crate::output::{OutputArgs, print_json, print_note, print_text};
@@ -99,7 +100,8 @@ pub(crate) async fn undo(
     arguments: &UndoArgs,
 ) -> Result<(), CliError> {
     let admin = connection.admin().await?;
-    let (id, what) = find(&admin, arguments).await?;
+    let (id, event) = find(&admin, arguments).await?;
+    let what = event.as_ref().map(|event| format!(" ({})", describe(event))).unwrap_or_default();
     let mut undo = Undo::of(id).replace_topic(arguments.replace);
     if let Some(name) = &arguments.name {
         undo = undo.topic_name(name);
@@ -108,25 +110,33 @@ pub(crate) async fn undo(
         return print_text(&format!("Operation {id} is already undone."));
     }
     let replaced = if arguments.replace { ", and delete the topic that has its name" } else { "" };
-    Confirmation::new(format!("Undo operation {id}{what}{replaced}?"), Risk::Named)
+    let name = arguments.name.clone().or_else(|| Some(event?.subject.to_string()));
+    let impact = match name.filter(|_| arguments.replace) {
+        Some(name) => preview(&admin).replace_topic(&name).await,
+        None => Impact::default(),
+    };
+    let risk = Risk::wide_if(impact.has_running_consumers());
+    Confirmation::new(format!("Undo operation {id}{what}{replaced}?"), risk)
+        .with(impact)
         .ask(connection, &admin, arguments.confirm)
         .await?;
     admin.undo(&undo).await?;
     print_text(&format!("Undid operation {id}{what}."))
 }
 
-/// Returns the operation, and its description if the user may see that.
-async fn find(admin: &Admin, arguments: &UndoArgs) -> Result<(OperationId, String), CliError> {
+/// Returns the operation, and its event if the user may see that.
+async fn find(
+    admin: &Admin,
+    arguments: &UndoArgs,
+) -> Result<(OperationId, Option<ClusterEvent>), CliError> {
     let id_of = |event: &ClusterEvent| event.operation.as_ref().map(|operation| operation.id);
-    let described = |event| format!(" ({})", describe(event));
     let events = admin.history(arguments.topic.as_deref(), 0, SEARCHED_MAX).await?;
     if let Some(id) = arguments.id.map(OperationId) {
-        let event = events.iter().find(|event| id_of(event) == Some(id));
-        return Ok((id, event.map(described).unwrap_or_default()));
+        return Ok((id, events.into_iter().find(|event| id_of(event) == Some(id))));
     }
     let topic = arguments.topic.as_deref().unwrap_or_default();
     let found =
-        last_removal(&events, topic).and_then(|event| Some((id_of(event)?, described(event))));
+        last_removal(&events, topic).and_then(|event| Some((id_of(event)?, Some(event.clone()))));
     found.ok_or_else(|| {
         CliError::failed(format!("no operation on topic {topic} has removed records"))
             .help("varve history lists all operations, also those on the whole cluster")

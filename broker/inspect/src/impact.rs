@@ -12,11 +12,16 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use varve_client::{Admin, AdminError, ConfigChange, ConfigResource, ErrorCode, TopicPartition};
+use varve_client::{
+    Admin, AdminError, ConfigChange, ConfigOperation, ConfigResource, ErrorCode, GroupListing,
+    Subject, TopicPartition,
+};
+use varve_metadata::topic_config::UNDO_RETENTION;
 
 use self::logs::Logs;
 use self::retention::Retention;
 pub use self::retention::is_retention_setting;
+use crate::history::describe;
 use crate::units::{plural, size};
 
 /// The time for one request.
@@ -47,6 +52,12 @@ pub struct Impact {
     removed: BTreeMap<String, Amount>,
     /// The records of each topic for which compaction begins.
     compacted: BTreeMap<String, Amount>,
+    /// The records of each topic whose backup is deleted.
+    excluded: BTreeMap<String, Amount>,
+    /// The operations whose kept records are destroyed, in words.
+    expired: Vec<String>,
+    /// The groups whose members would overwrite restored offsets.
+    running: Vec<String>,
     /// By group and topic.
     groups: BTreeMap<(String, String, GroupEffect), Amount>,
     gaps: BTreeSet<Gap>,
@@ -89,6 +100,21 @@ impl Preview<'_> {
         impact
     }
 
+    /// An undo that gives the name of this topic to a deleted one.
+    pub async fn replace_topic(&self, topic: &str) -> Impact {
+        let mut impact = self.delete_topics(&[topic]).await;
+        let mut groups = in_time(self.admin.list_groups(&[], &[])).await.unwrap_or_default();
+        groups.retain(|listed| listed.state != "Empty");
+        let ask = |listed: GroupListing| async move {
+            let members = self.admin.describe_group(&listed.group).await.ok()?.members;
+            let mut assigned = members.iter().flat_map(|member| &member.assignment);
+            assigned.any(|at| &*at.topic == topic).then_some(listed.group)
+        };
+        impact.running = survey(groups.into_iter().map(ask).collect()).await;
+        impact.running.sort();
+        impact
+    }
+
     /// The deletion of the records before these offsets.
     pub async fn trim(&self, starts: &Offsets) -> Impact {
         let mut impact = Impact::default();
@@ -103,7 +129,8 @@ impl Preview<'_> {
         resources: &[ConfigResource],
         changes: &[ConfigChange],
     ) -> Impact {
-        let mut impact = Impact::default();
+        let mut impact =
+            Impact { expired: self.expired(resources, changes).await, ..Impact::default() };
         if !changes.iter().any(|change| is_retention_setting(&change.name)) {
             return impact;
         }
@@ -112,10 +139,15 @@ impl Preview<'_> {
         let logs = Logs::measure(self, &topics, &mut impact.gaps).await;
         let mut starts = logs.starts_with(self, &shortened, &mut impact.gaps).await;
         starts.retain(|at, start| logs.amount(at, 0..*start).records > 0);
-        for (at, log) in logs.iter() {
-            if shortened[&*at.topic].compacts && !log.offsets.is_empty() {
-                let all = logs.amount(at, log.offsets.clone());
+        let has_bucket =
+            shortened.values().any(|stricter| stricter.is_excluded) && self.may_have_bucket().await;
+        for (at, log) in logs.iter().filter(|(_, log)| !log.offsets.is_empty()) {
+            let all = logs.amount(at, log.offsets.clone());
+            if shortened[&*at.topic].compacts {
                 impact.compacted.entry(at.topic.to_string()).or_default().add(all);
+            }
+            if shortened[&*at.topic].is_excluded && has_bucket {
+                impact.excluded.entry(at.topic.to_string()).or_default().add(all);
             }
         }
         self.add_removal(&mut impact, &logs, &starts).await;
@@ -157,6 +189,40 @@ impl Preview<'_> {
             }
         }
         impact
+    }
+
+    /// The operations that keep records, and are older than a new `undo.retention.ms`.
+    async fn expired(&self, resources: &[ConfigResource], changes: &[ConfigChange]) -> Vec<String> {
+        let limit_ms = changes.iter().find_map(|change| match &change.operation {
+            ConfigOperation::Set(value) if change.name == UNDO_RETENTION => {
+                value.trim().parse::<i64>().ok()
+            }
+            _ => None,
+        });
+        let Some(limit_ms) = limit_ms else { return Vec::new() };
+        let is_affected = |subject: &Subject| {
+            resources.iter().any(|resource| match resource {
+                ConfigResource::Topic(own) => {
+                    matches!(subject, Subject::Topic { name } if name == own)
+                }
+                _ => true,
+            })
+        };
+        let events = in_time(self.admin.history(None, 0, u32::MAX)).await.unwrap_or_default();
+        let expired = events.iter().rev().filter_map(|event| {
+            let operation = event.operation.as_ref().filter(|operation| operation.keeps_records)?;
+            let is_old = self.now_ms.saturating_sub(event.time_ms).max(0) >= limit_ms;
+            (is_old && is_affected(&event.subject))
+                .then(|| format!("{} ({})", operation.id, describe(event)))
+        });
+        expired.collect()
+    }
+
+    async fn may_have_bucket(&self) -> bool {
+        !self.may_describe_cluster
+            || in_time(self.admin.describe_tiering(None, None, false))
+                .await
+                .is_none_or(|tiering| tiering.url.is_some())
     }
 
     /// Adds the records before `starts`, and the groups that have not read them.
@@ -226,7 +292,7 @@ impl Preview<'_> {
         let only = only.map(|names| BTreeSet::from_iter(names.iter().copied()));
         groups.retain(|listed| only.as_ref().is_none_or(|only| only.contains(&*listed.group)));
         let count = groups.len();
-        let ask = |listed: varve_client::GroupListing| async move {
+        let ask = |listed: GroupListing| async move {
             let offsets = group_offsets(self.admin, &listed.group, listed.group_type == "share");
             let offsets = offsets.await.ok()?;
             Some((listed.group, offsets))
@@ -245,10 +311,18 @@ impl Impact {
     pub fn may_lose_records(&self) -> bool {
         self.removed.values().any(|amount| amount.records > 0)
             || !self.compacted.is_empty()
+            || !self.excluded.is_empty()
+            || !self.expired.is_empty()
             || self.groups.keys().any(|(.., effect)| *effect == GroupEffect::Skips)
             || [Gap::Settings, Gap::Offsets, Gap::SizeLimit]
                 .iter()
                 .any(|gap| self.gaps.contains(gap))
+    }
+
+    /// Whether consumers would overwrite the offsets that an undo restores.
+    #[must_use]
+    pub fn has_running_consumers(&self) -> bool {
+        !self.running.is_empty()
     }
 
     /// One sentence for each fact.
@@ -276,12 +350,30 @@ impl Impact {
             };
             (amount.records, format!("Group {} {fact}.", group.escape_debug()))
         });
+        let excluded = self.excluded.iter().map(|(topic, amount)| {
+            (amount.records, format!("Topic {topic} has {amount}, and loses its backup."))
+        });
+        let expired = self
+            .expired
+            .iter()
+            .map(|operation| (0, format!("Operation {operation} can no longer be undone.")));
+        let running = self.running.iter().map(|group| {
+            let group = group.escape_debug();
+            (0, format!("Group {group} is running. Stop it first, or its commits overwrite the restored offsets."))
+        });
         let gaps = self.gaps.iter().map(|gap| gap.sentence().to_owned());
-        [largest(removed.collect()), largest(compacted.collect()), largest(groups.collect())]
-            .into_iter()
-            .flatten()
-            .chain(gaps)
-            .collect()
+        [
+            largest(removed.collect()),
+            largest(compacted.collect()),
+            largest(excluded.collect()),
+            largest(expired.collect()),
+            largest(groups.collect()),
+            largest(running.collect()),
+        ]
+        .into_iter()
+        .flatten()
+        .chain(gaps)
+        .collect()
     }
 
     fn add_group(&mut self, group: &str, at: &TopicPartition, effect: GroupEffect, amount: Amount) {

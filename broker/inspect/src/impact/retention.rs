@@ -1,7 +1,7 @@
 //! Which limits of a topic become stricter with a change of settings.
 
 use varve_client::{ConfigChange, ConfigEntry, ConfigOperation, ConfigResource, ConfigSource};
-use varve_metadata::topic_config::{REMOTE_ENABLE, topic_config};
+use varve_metadata::topic_config::{BACKUP_ENABLE, REMOTE_ENABLE, topic_config};
 
 const POLICY: &str = "cleanup.policy";
 const AGE: &str = "retention.ms";
@@ -24,12 +24,15 @@ pub(super) struct Retention {
     pub(super) compacts: bool,
     /// Records that are only in the bucket are not kept.
     pub(super) is_local_only: bool,
+    /// The bucket keeps no records of the topic.
+    pub(super) is_excluded: bool,
 }
 
 /// Whether a change of this setting of a topic or of the cluster can remove records.
 #[must_use]
 pub fn is_retention_setting(name: &str) -> bool {
-    [POLICY, AGE, BYTES, REMOTE_ENABLE].contains(&name.strip_prefix("log.").unwrap_or(name))
+    [POLICY, AGE, BYTES, REMOTE_ENABLE, BACKUP_ENABLE]
+        .contains(&name.strip_prefix("log.").unwrap_or(name))
 }
 
 impl Retention {
@@ -54,6 +57,7 @@ impl Retention {
             bytes_max: lower(before.bytes_max, after.bytes_max),
             compacts: after.compacts && !before.compacts,
             is_local_only: after.is_local_only && !before.is_local_only,
+            is_excluded: after.is_excluded && !before.is_excluded,
         }
     }
 
@@ -62,13 +66,15 @@ impl Retention {
         let has_policy = |name| items(&policy).any(|item| item == name);
         // A negative value is no limit.
         let limit = |name| value(name)?.trim().parse().ok().filter(|_| has_policy("delete"));
-        let is_tiered =
-            value(REMOTE_ENABLE).is_some_and(|text| text.trim().eq_ignore_ascii_case("true"));
+        let is =
+            |name, wanted| value(name).is_some_and(|text| text.trim().eq_ignore_ascii_case(wanted));
+        let is_tiered = is(REMOTE_ENABLE, "true");
         Self {
             age_ms_max: limit(AGE),
             bytes_max: limit(BYTES),
             compacts: has_policy("compact"),
             is_local_only: !is_tiered,
+            is_excluded: !is_tiered && is(BACKUP_ENABLE, "false"),
         }
     }
 }
