@@ -129,17 +129,11 @@ impl ConnectionArgs {
                 profiles.position(name).map(|index| Some(profiles.all.remove(index)))
             })?,
             None if given.command_config.is_some() => None,
-            None if given.brokers.is_empty() => Profiles::load()?.current().cloned(),
+            None if given.brokers.is_empty() => Profiles::load()?.current()?.cloned(),
             None => Profiles::load().unwrap_or_default().all.into_iter().find(|profile| {
                 given.brokers.iter().all(|broker| profile.brokers.contains(broker))
             }),
         };
-        if let Some(Profile { name, .. }) = stored.as_ref().filter(|stored| stored.has_ended()) {
-            let message = format!("the `varve dev` of the profile {name} has ended");
-            return Err(CliError::unreachable(message).help(format!(
-                "start it again, select another cluster with varve profile use NAME, or run varve profile delete {name}"
-            )));
-        }
         let profile = stored.as_ref().map(|profile| profile.name.clone());
         let origin = match (&profile, given.brokers.is_empty()) {
             (Some(name), true) => format!("the profile {name}"),

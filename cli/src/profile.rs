@@ -1,10 +1,12 @@
 //! Profiles: the addresses of clusters and the credentials for them, in one private file.
 //!
-//! Only a deliberate command changes the cluster of another terminal. So if there is another cluster,
-//! the profile of `varve dev` applies only in its own terminal, and stays after its end to stop commands.
+//! No command changes the cluster of another terminal. Before a change would do so, the terminal is
+//! pinned to the profile that it has. If that profile is gone, its commands fail.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::net::TcpStream;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -16,9 +18,12 @@ use crate::files::{create_private_directory, write_private};
 /// The content of the file.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Profiles {
-    /// The first one that applies in a terminal is its current one. The names differ.
+    /// The first one that is not private is the default. The names differ.
     #[serde(default, rename = "profile")]
     pub(crate) all: Vec<Profile>,
+    /// The profiles of the terminals that do not follow the default. An empty name stands for none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    terminals: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -37,25 +42,13 @@ pub(crate) struct Profile {
     pub(crate) command_config: Option<PathBuf>,
     /// The directory of the `varve dev` that has added this profile. At most one profile has one.
     pub(crate) dev_folder: Option<PathBuf>,
-    /// The session IDs of the terminals in which it applies. `None` for all terminals.
-    pub(crate) terminals: Option<Vec<u32>>,
+    /// Whether only terminals that have selected it use it.
+    pub(crate) is_private: bool,
 }
 
 impl Profile {
-    /// Whether it belongs to a `varve dev` that has ended.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.dev_folder.is_some() && self.brokers.is_empty()
-    }
-
-    fn applies_in(&self, terminal: Option<u32>) -> bool {
-        let is_listed = |ids: &Vec<u32>| terminal.is_some_and(|own| ids.contains(&own));
-        self.terminals.as_ref().is_none_or(is_listed)
-    }
-
-    fn forget_closed_terminals(&mut self) {
-        if let Some(terminals) = &mut self.terminals {
-            terminals.retain(|id| Path::new(&format!("/proc/{id}")).exists());
-        }
+    fn has_default_broker(&self) -> bool {
+        self.brokers.iter().any(|broker| broker.ends_with(DEFAULT_BROKER))
     }
 }
 
@@ -98,80 +91,134 @@ impl Profiles {
         let lock = File::open(folder)?;
         lock.lock()?;
         let mut profiles = Self::load()?;
+        let open: BTreeSet<_> =
+            open_terminals().map(|terminal| profiles.key_of(terminal)).collect();
+        profiles.terminals.retain(|terminal, _| open.contains(terminal));
+        let before = profiles.default_profile().cloned();
         let outcome = change(&mut profiles)?;
-        match profiles.all.is_empty() {
+        if let Some(name) = profiles.choose_pin(before.as_ref()) {
+            for terminal in open {
+                profiles.terminals.entry(terminal).or_insert_with(|| name.clone());
+            }
+        }
+        match profiles.all.is_empty() && profiles.terminals.is_empty() {
             true => drop(std::fs::remove_file(&path)),
             false => write_private(&path, toml::to_string(&profiles).map_err(CliError::failed)?)?,
         }
         Ok(outcome)
     }
 
-    /// The profile of this terminal.
-    pub(crate) fn current(&self) -> Option<&Profile> {
-        let terminal = terminal();
-        self.all.iter().find(|profile| profile.applies_in(terminal))
+    /// The profile that keeps the terminals at their cluster, if the default was `before`. `None` if they need none.
+    fn choose_pin(&self, before: Option<&Profile>) -> Option<String> {
+        let Some(before) = before else {
+            return (self.default_profile().is_some() && self.has_unnamed_cluster())
+                .then(String::new);
+        };
+        // Commands without a profile go to the same address.
+        let is_implied = self.position(&before.name).is_err() && before.has_default_broker();
+        let name = if is_implied { String::new() } else { before.name.clone() };
+        (before.name != self.default_name()).then_some(name)
     }
 
-    /// Makes a profile the current one of all terminals.
+    /// The name of this terminal's profile, which may no longer exist.
+    pub(crate) fn current_name(&self) -> Option<&str> {
+        let pinned = terminal_of("self").and_then(|own| self.terminals.get(&self.key_of(own)));
+        Some(pinned.map_or(self.default_name(), String::as_str)).filter(|name| !name.is_empty())
+    }
+
+    /// The profile of this terminal.
+    pub(crate) fn current(&self) -> Result<Option<&Profile>, CliError> {
+        let Some(name) = self.current_name() else { return Ok(None) };
+        let index = self.position(name).map_err(|_| {
+            CliError::unreachable(format!("the profile {name} has ended, or was deleted")).help(
+                format!(
+                    "start varve dev again, or select another cluster with varve profile use NAME; \
+                 for {DEFAULT_BROKER}, run varve profile delete {name}"
+                ),
+            )
+        })?;
+        Ok(Some(&self.all[index]))
+    }
+
+    /// Makes a profile the current one of this terminal, and of new ones unless it is private.
     pub(crate) fn select(&mut self, index: usize) {
-        let selected = Profile { terminals: None, ..self.all.remove(index) };
-        self.all.retain(|profile| !profile.has_ended());
-        for profile in self.all.iter_mut().filter(|profile| profile.dev_folder.is_some()) {
-            profile.terminals = Some(Vec::new());
-        }
+        let selected = self.all.remove(index);
+        self.pin_own_terminal(&selected.name);
         self.all.insert(0, selected);
+    }
+
+    /// Removes a profile. If this terminal has used it, it continues with the default.
+    pub(crate) fn delete(&mut self, name: &str) -> Result<(), CliError> {
+        let own = self.current_name().unwrap_or_default().to_owned();
+        match self.position(name) {
+            Ok(index) => drop(self.all.remove(index)),
+            Err(error) if own != name => return Err(error),
+            Err(_) => {}
+        }
+        let next = if own == name { self.default_name().to_owned() } else { own };
+        self.pin_own_terminal(&next);
+        Ok(())
     }
 
     /// Adds a profile as the current one, with a number after its name if that is taken. Returns the name.
     pub(crate) fn add(&mut self, name: &str, profile: Profile) -> String {
         let name = self.unused_name(name);
+        // A deleted profile with this name may have had another cluster.
+        for pinned in self.terminals.values_mut().filter(|pinned| **pinned == name) {
+            pinned.push_str(".old");
+        }
         self.all.insert(0, Profile { name: name.clone(), ..profile });
         self.select(0);
         name
     }
 
-    /// Adds the profile of a `varve dev`. It replaces that of an earlier one, and applies where that did.
+    /// Adds the profile of a `varve dev`, in place of that of an earlier one. It is private if there is another cluster.
     pub(crate) fn start_dev(&mut self, profile: Profile) -> &Profile {
-        let earlier = self.take_dev();
-        let mut terminals = match earlier {
-            Some(earlier) => earlier.terminals,
-            None => self.has_other_cluster(&profile.brokers).then(Vec::new),
-        };
-        if let Some((terminals, own)) = terminals.as_mut().zip(terminal())
-            && !terminals.contains(&own)
-        {
-            terminals.push(own);
+        self.end_dev();
+        self.all.insert(0, Profile { name: self.unused_name("dev"), ..profile });
+        self.all[0].is_private = self.all.len() > 1 || self.has_unnamed_cluster();
+        if !self.all[0].is_private {
+            self.terminals.retain(|_, pinned| !pinned.is_empty());
         }
-        self.all.insert(0, Profile { name: self.unused_name("dev"), terminals, ..profile });
+        // It also replaces an earlier pin.
+        if self.all[0].is_private || self.current_name() != Some(&self.all[0].name) {
+            self.select(0);
+        }
         &self.all[0]
     }
 
-    /// Removes the profile of `varve dev`. If a terminal would then use another cluster, it only
-    /// removes the brokers and the credentials.
     pub(crate) fn end_dev(&mut self) {
-        let Some(Profile { name, dev_folder, terminals, .. }) = self.take_dev() else { return };
-        let is_used = terminals.as_ref().is_none_or(|ids| !ids.is_empty());
-        if is_used && self.has_other_cluster(&[]) {
-            self.all.insert(0, Profile { name, dev_folder, terminals, ..Profile::default() });
-        }
+        self.all.retain(|profile| profile.dev_folder.is_none());
     }
 
     pub(crate) fn dev_folder(&self) -> Option<&Path> {
-        let mut running = self.all.iter().filter(|profile| !profile.has_ended());
-        running.find_map(|profile| profile.dev_folder.as_deref())
+        self.all.iter().find_map(|profile| profile.dev_folder.as_deref())
     }
 
-    fn take_dev(&mut self) -> Option<Profile> {
-        let index = self.all.iter().position(|profile| profile.dev_folder.is_some())?;
-        let mut profile = self.all.remove(index);
-        profile.forget_closed_terminals();
-        Some(profile)
+    fn default_profile(&self) -> Option<&Profile> {
+        self.all.iter().find(|profile| !profile.is_private)
     }
 
-    /// Whether commands reach a cluster without the profile of `varve dev`, which has these brokers.
-    fn has_other_cluster(&self, dev_brokers: &[String]) -> bool {
-        let is_own_address = dev_brokers.iter().any(|broker| broker.ends_with(DEFAULT_BROKER));
-        !self.all.is_empty() || (!is_own_address && TcpStream::connect(DEFAULT_BROKER).is_ok())
+    fn default_name(&self) -> &str {
+        self.default_profile().map_or("", |profile| &profile.name)
+    }
+
+    fn pin_own_terminal(&mut self, name: &str) {
+        let own = terminal_of("self").map(|own| self.key_of(own));
+        self.terminals.extend(own.map(|own| (own, name.to_owned())));
+    }
+
+    /// A terminal whose leader has exited has no start time any more, but keeps its entry.
+    fn key_of(&self, terminal: String) -> String {
+        let known =
+            self.terminals.keys().find(|key| terminal.ends_with('-') && key.starts_with(&terminal));
+        known.cloned().unwrap_or(terminal)
+    }
+
+    /// Whether commands without a profile reach a cluster that no profile names.
+    fn has_unnamed_cluster(&self) -> bool {
+        !self.all.iter().any(Profile::has_default_broker)
+            && TcpStream::connect(DEFAULT_BROKER).is_ok()
     }
 
     fn unused_name(&self, name: &str) -> String {
@@ -189,9 +236,26 @@ impl Profiles {
     }
 }
 
-/// The session ID of this process, which all commands of one terminal share.
-fn terminal() -> Option<u32> {
-    let status = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name of the program is followed by the state, the parent, the process group and the session.
-    status.rsplit_once(')')?.1.split_whitespace().nth(3)?.parse().ok()
+/// The terminals in which this user has a process.
+fn open_terminals() -> impl Iterator<Item = String> {
+    let owner = |path: &Path| path.metadata().ok().map(|metadata| metadata.uid());
+    let user = owner(Path::new("/proc/self"));
+    let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let own = processes.filter(move |process| owner(&process.path()) == user);
+    own.filter_map(|process| terminal_of(process.file_name().to_str()?))
+}
+
+/// Names the terminal of a process by its session ID. The start time of the session's leader
+/// distinguishes it from a later session with the same ID.
+fn terminal_of(process: &str) -> Option<String> {
+    // The fields after the name of the program, as in proc_pid_stat(5).
+    const SESSION: usize = 3;
+    const START_TIME: usize = 19;
+    let field = |process: &str, index| {
+        let status = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+        Some(status.rsplit_once(')')?.1.split_whitespace().nth(index)?.to_owned())
+    };
+    let session = field(process, SESSION)?;
+    let start_time = field(&session, START_TIME).unwrap_or_default();
+    Some(format!("{session}-{start_time}"))
 }

@@ -8,9 +8,9 @@ use crate::table::Table;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ProfileCommand {
-    /// Store --brokers, --ca, --user, its password and the other options of the connection, and use them from now on
+    /// Store --brokers, --ca, --user, its password and the other options of the connection, and use them in this terminal and in new ones
     Create { name: String },
-    /// Use another profile from now on
+    /// Use another profile in this terminal and in new ones
     Use { name: String },
     /// List the profiles
     List(OutputArgs),
@@ -37,13 +37,11 @@ pub(crate) fn run(connection: &ConnectionArgs, command: &ProfileCommand) -> Resu
         ProfileCommand::Use { name } => {
             change(|profiles| profiles.position(name).map(|index| profiles.select(index)))
         }
-        ProfileCommand::Delete { name } => {
-            change(|profiles| profiles.position(name).map(|index| drop(profiles.all.remove(index))))
-        }
+        ProfileCommand::Delete { name } => change(|profiles| profiles.delete(name)),
         ProfileCommand::List(output) => {
             let mut table = Table::new(["CURRENT", "NAME", "BROKERS", "USER"]);
             let profiles = Profiles::load()?;
-            let current = profiles.current().map(|profile| profile.name.clone());
+            let current = profiles.current_name().map(str::to_owned);
             for profile in profiles.all {
                 table.row([
                     if current.as_ref() == Some(&profile.name) { "*" } else { "" }.into(),
@@ -59,9 +57,9 @@ pub(crate) fn run(connection: &ConnectionArgs, command: &ProfileCommand) -> Resu
 
 fn change(change: impl FnOnce(&mut Profiles) -> Result<(), CliError>) -> Result<(), CliError> {
     let current = Profiles::update(|profiles| {
-        change(profiles).map(|()| profiles.current().map(|profile| profile.name.clone()))
+        change(profiles).map(|()| profiles.current_name().map(str::to_owned))
     })?;
     print_text(&current.map_or("There is no profile.".to_owned(), |name| {
-        format!("Commands now use the profile {name}.")
+        format!("Commands in this terminal now use the profile {name}.")
     }))
 }

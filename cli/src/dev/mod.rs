@@ -144,11 +144,11 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
             if profiles.dev_folder() == Some(folder.path()) {
                 profiles.end_dev();
             }
-            if profiles.current().is_some_and(Profile::has_ended) {
-                crate::output::print_note("To use another cluster: varve profile use NAME");
-            }
             Ok(())
         });
+        if Profiles::load().is_ok_and(|profiles| profiles.current().is_err()) {
+            crate::output::print_note("To use another cluster: varve profile use NAME");
+        }
     }
     outcome.and(ended)
 }
@@ -191,9 +191,9 @@ fn save_profile(folder: &Folder, profile: Profile) -> Option<String> {
         }
         let saved =
             profiles.start_dev(Profile { dev_folder: Some(folder.path().to_owned()), ..profile });
-        Ok(Some(match saved.terminals {
-            Some(_) => format!(" --profile {}", saved.name),
-            None => String::new(),
+        Ok(Some(match saved.is_private {
+            true => format!(" --profile {}", saved.name),
+            false => String::new(),
         }))
     });
     saved.inspect_err(CliError::print).ok().flatten()

@@ -410,6 +410,31 @@ fn dev_changes_the_cluster_of_no_other_terminal() {
     assert!(!dev.says(&["profile", "list"], "").contains("dev"));
 }
 
+/// Regression: `profile use` moved all terminals.
+#[test]
+fn a_selection_changes_the_cluster_of_no_other_terminal() {
+    let home = tempfile::tempdir().expect("a temporary folder");
+    let in_other_terminal = |arguments: &str| {
+        let mut other = Command::new("setsid");
+        other.args(["--wait", env!("CARGO_BIN_EXE_varve"), "profile"]).args(arguments.split(' '));
+        other.env_remove("VARVE_PROFILE").env_remove("XDG_CONFIG_HOME").env("HOME", home.path());
+        assert!(other.output().expect("it runs").status.success());
+    };
+    let current = || {
+        let listed = String::from_utf8(run(&["profile", "list"], home.path(), "").stdout).unwrap();
+        let line = listed.lines().find(|line| line.starts_with('*'));
+        line.and_then(|line| line.split_whitespace().nth(1)).map(str::to_owned)
+    };
+    in_other_terminal("create staging --brokers 127.0.0.1:1");
+    run(&["profile", "use", "staging"], home.path(), "");
+    in_other_terminal("create production --brokers 127.0.0.1:2");
+    assert_eq!(current().as_deref(), Some("staging"));
+    in_other_terminal("delete staging");
+    in_other_terminal("create staging --brokers 127.0.0.1:3");
+    let refused = run(&["topic", "delete", "orders"], home.path(), "");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("has ended, or was deleted"));
+}
+
 #[test]
 fn a_group_commits_only_what_was_printed() {
     let dev = Dev::start(&[]);
