@@ -193,9 +193,9 @@ impl Store {
 
 /// Steps 2 to 4.
 impl Store {
-    /// Deletes the objects with these records, and removes the records from all backups. The bucket must
-    /// have a backup that is newer than the pointers in `erased`, so that no older one can still arrive.
-    /// `sequence` is that of the cluster.
+    /// Deletes the objects with these records, and removes the records from all backups. `sequence` is
+    /// that of the image with the pointers in `erased`. The bucket must have a backup with at least that
+    /// sequence, so that no backup with older pointers can still arrive.
     ///
     /// # Errors
     /// If a request fails several times, or a present list of segments is damaged. The call can be repeated.

@@ -73,8 +73,12 @@ pub(crate) async fn check_usable(broker: &Broker) -> Result<(), BackupError> {
 
 /// Returns when the bucket has a backup with everything that is committed now.
 pub(crate) async fn back_up_now(broker: &Broker) -> Result<(), BackupError> {
+    back_up(broker, broker.metadata.committed().bucket().sequence + 1).await
+}
+
+/// Returns when this controller has written a backup with at least the `wanted` sequence.
+pub(super) async fn back_up(broker: &Broker, wanted: u64) -> Result<(), BackupError> {
     let remote = &broker.remote;
-    let wanted = broker.metadata.committed().bucket().sequence + 1;
     remote.wanted_sequence.fetch_max(wanted, Ordering::Relaxed);
     let problem = || broker.metadata.committed().bucket().problem.clone();
     let is_written = async {

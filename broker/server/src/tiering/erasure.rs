@@ -13,7 +13,7 @@ use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 use varve_tier::erasure::{ErasedObjects, RemotePrefix};
 use varve_tier::{RemoteError, RemotePartition};
 
-use super::backups::back_up_now;
+use super::backups::back_up;
 use super::commits::commit;
 use super::error::BackupError;
 use crate::broker::Broker;
@@ -101,24 +101,18 @@ async fn rewrite_segment(
 
 /// On the controller.
 async fn delete_objects(broker: &Broker, tier: &Tier) {
-    // The last objects for which a backup was written. Each retry would make an older backup expire.
-    let mut prepared = None;
     loop {
         sleep(TICK).await;
-        if !broker.metadata.is_controller() {
-            prepared = None;
-        } else if let Err(error) = delete_due_objects(broker, tier, &mut prepared).await {
+        if broker.metadata.is_controller()
+            && let Err(error) = delete_due_objects(broker, tier).await
+        {
             tracing::warn!(%error, "failed to erase purged records from the bucket, retrying");
             sleep(RETRY_BACKOFF).await;
         }
     }
 }
 
-async fn delete_due_objects(
-    broker: &Broker,
-    tier: &Tier,
-    prepared: &mut Option<Vec<Erasure>>,
-) -> Result<(), BackupError> {
+async fn delete_due_objects(broker: &Broker, tier: &Tier) -> Result<(), BackupError> {
     let image = broker.metadata.committed();
     let is_running = |id: &_| image.broker(*id).is_some_and(|broker| !broker.is_fenced);
     let due: Vec<_> = due_erasures(broker, tier, &image)
@@ -140,9 +134,11 @@ async fn delete_due_objects(
         }
     }
     if !erasures.is_empty() {
-        if prepared.as_ref() != Some(&erasures) {
-            back_up_now(broker).await?;
-            *prepared = Some(erasures.clone());
+        // A backup that has begun with older pointers must not arrive afterwards. Writing one for each
+        // purge would make all others expire.
+        let newest = tier.store.newest_own_backup(image.cluster_id()).await?;
+        if newest.is_none_or(|backup| backup.sequence < image.bucket().sequence) {
+            back_up(broker, image.bucket().sequence).await?;
         }
         tier.store.erase(&objects, image.bucket().sequence).await?;
         // A missing mount has no objects to delete.

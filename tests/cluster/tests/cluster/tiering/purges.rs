@@ -236,3 +236,14 @@ fn an_erasure_survives_crashes_power_failures_and_moves() {
         });
     }
 }
+
+/// Regression: each purge wrote a backup, so twelve purges displaced all restore points.
+#[test]
+fn a_purge_displaces_no_backup() {
+    check_seed(1, &[], async |it| {
+        it.slow_down().await;
+        let newest = it.back_up().await;
+        it.assert_erased(it.delete_and_purge().await).await;
+        assert_eq!(it.admin.list_backups(None).await.unwrap().last().unwrap().number, newest);
+    });
+}
