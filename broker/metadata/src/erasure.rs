@@ -26,6 +26,8 @@ message! {
         topic_id: TopicId = TopicId::ZERO, 0..;
         /// That of the topic at the time of the purge.
         name: String = String::new(), 0..;
+        /// Whether it stands for all topics with this name that only backups have. Its topic ID is then unused.
+        is_by_name: bool = false, 0..;
         /// A random number. A confirmation counts only for its round.
         round: u64 = 0, 0..;
         /// In the order of the partitions of a stored topic.

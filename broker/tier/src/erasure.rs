@@ -37,6 +37,8 @@ const REQUESTS_MAX: usize = 32;
 pub struct ErasedObjects {
     /// Topics that the cluster no longer stores.
     pub topics: BTreeSet<TopicId>,
+    /// Further ones, from [`Store::find_former_topics`]. Their objects go before the backups lose them.
+    pub former_topics: BTreeSet<TopicId>,
     pub prefixes: Vec<RemotePrefix>,
 }
 
@@ -193,6 +195,31 @@ impl Store {
 
 /// Steps 2 to 4.
 impl Store {
+    /// The topics with these names that a backup has, but `image` no longer stores.
+    ///
+    /// # Errors
+    /// If a request fails several times.
+    pub async fn find_former_topics(
+        &self,
+        names: &BTreeSet<&str>,
+        image: &MetadataImage,
+    ) -> Result<BTreeSet<TopicId>, RemoteError> {
+        let mut found = BTreeSet::new();
+        if names.is_empty() {
+            return Ok(found);
+        }
+        for number in retry(|| self.backup_numbers()).await? {
+            // A later backup can have a topic that was created after `image`.
+            let older = self.intact_backup(number).await?;
+            let older = older.filter(|(backup, _)| backup.sequence <= image.bucket().sequence);
+            let topics = older.iter().flat_map(|(_, stored)| stored.stored_topics());
+            let named = topics.filter(|topic| names.contains(&*topic.name) && !topic.is_internal);
+            found
+                .extend(named.map(|topic| topic.id).filter(|id| image.stored_topic(*id).is_none()));
+        }
+        Ok(found)
+    }
+
     /// Deletes the objects with these records, and removes the records from all backups. `sequence` is
     /// that of the image with the pointers in `erased`. The bucket must have a backup with at least that
     /// sequence, so that no backup with older pointers can still arrive.
@@ -200,6 +227,8 @@ impl Store {
     /// # Errors
     /// If a request fails several times, or a present list of segments is damaged. The call can be repeated.
     pub async fn erase(&self, erased: &ErasedObjects, sequence: u64) -> Result<(), RemoteError> {
+        // A retry finds a former topic only while a backup has it.
+        self.delete_topics(&erased.former_topics).await?;
         let mut segments = BTreeMap::new();
         for prefix in &erased.prefixes {
             segments.insert(prefix.at.name, self.find_erased_segments(prefix).await?);
@@ -211,11 +240,15 @@ impl Store {
             self.delete_all(name, ids.iter().map(|id| object_path(name, *id, SEGMENT)).collect())
                 .await?;
         }
-        if erased.topics.is_empty() {
+        self.delete_topics(&erased.topics).await
+    }
+
+    async fn delete_topics(&self, topics: &BTreeSet<TopicId>) -> Result<(), RemoteError> {
+        if topics.is_empty() {
             return Ok(());
         }
         let mut names = retry(|| self.partitions(0)).await?;
-        names.retain(|name| erased.topics.contains(&name.topic_id));
+        names.retain(|name| topics.contains(&name.topic_id));
         for name in names {
             let directory = directory_of(&name);
             let objects = retry(|| self.list(&directory, UNEXPECTED_NAMES)).await?;
@@ -321,7 +354,8 @@ fn plan_erasure(
     replaced: &BTreeSet<TopicIdPartition>,
     is_own: bool,
 ) -> Vec<MetadataRecord> {
-    let topics = erased.topics.iter().filter(|id| image.stored_topic(**id).is_some());
+    let topics =
+        erased.topics.union(&erased.former_topics).filter(|id| image.stored_topic(**id).is_some());
     let mut records: Vec<_> = topics.map(|id| RemoveTopicRecord { id: *id }.into()).collect();
     for RemotePrefix { at, end, .. } in &erased.prefixes {
         let Some(old) = image.partition(&at.name).map(|partition| partition.remote) else {

@@ -30,6 +30,9 @@ pub struct Purge {
     pub scope: PurgeScope,
     /// [`PurgeScope::All`] leaves out the operations from this one on. Their rights were not checked.
     pub checked_end: OperationId,
+    /// Whether backups may have a topic with the name in [`PurgeScope::Topic`] that the cluster no longer stores.
+    /// The history knows nothing of the time before a restore, or of a bucket that was not in use.
+    pub has_former_topics: bool,
     /// Only return the state.
     pub validate_only: bool,
 }
@@ -121,7 +124,12 @@ impl Purge {
                 }
                 purge_operation(planning, &image, operation, &mut erased);
             }
-            PurgeScope::Topic { name } => purge_name(planning, &image, name, &mut erased)?,
+            PurgeScope::Topic { name } => {
+                if self.has_former_topics {
+                    erase_by_name(planning, name);
+                }
+                purge_name(planning, &image, name, &mut erased)?;
+            }
             PurgeScope::Prefix { topic, ends } => {
                 let topic = live_topic(&image, topic)?.ok_or(PurgeError::UnknownTopic)?;
                 purge_prefix(planning, topic, ends);
@@ -220,6 +228,17 @@ fn topics_of(image: &MetadataImage, operation: &AdminOperation) -> Erased {
         .collect()
 }
 
+fn erase_by_name(planning: &mut Planning<'_>, name: &str) {
+    let is_same = |erasure: &Erasure| erasure.is_by_name && erasure.name == name;
+    if !planning.image.history().erasures().any(is_same) {
+        let topic_id = planning.fresh_id();
+        store(
+            planning,
+            Erasure { topic_id, name: name.to_owned(), is_by_name: true, ..Erasure::default() },
+        );
+    }
+}
+
 fn purge_name(
     planning: &mut Planning<'_>,
     image: &MetadataImage,
@@ -230,7 +249,7 @@ fn purge_name(
     let deletions = image.history().deletions_of(name);
     let deletions: Vec<_> =
         deletions.filter(|deletion| deletion.state != OperationState::Undone).collect();
-    let is_pending = image.history().erasures().any(|erasure| erasure.name == name);
+    let is_pending = planning.image.history().erasures().any(|erasure| erasure.name == name);
     if live.is_none() && deletions.is_empty() && !is_pending {
         return Err(PurgeError::UnknownTopic);
     }

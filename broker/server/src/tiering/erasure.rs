@@ -1,10 +1,11 @@
 //! Erases purged records from the bucket. `varve_tier::erasure` explains the steps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
+use varve_budget::Owner;
 use varve_controller::ConfirmBucketErasures;
 use varve_metadata::{Erasure, MetadataImage};
 use varve_partition::shard::PartitionHandle;
@@ -21,11 +22,27 @@ use crate::remote::Tier;
 
 const TICK: Duration = Duration::from_millis(250);
 const RETRY_BACKOFF: Duration = Duration::from_secs(2);
+/// How long a request searches the backups. After that, the erasure searches them.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Uploads start once in a tick, so a much shorter interval finds the gap between two of them.
 const TURN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
     tokio::join!(rewrite_segments(&broker, &tier), delete_objects(&broker, &tier));
+}
+
+/// Whether a backup has a topic with this name that the cluster no longer stores, or the bucket does not say so in time.
+pub(crate) async fn may_have_former_topics(broker: &Broker, owner: &Owner, name: &str) -> bool {
+    let Some(tier) = broker.remote.tier() else { return broker.remote.url().is_some() };
+    let image = broker.metadata.committed();
+    let store = Arc::clone(&tier.store);
+    let name = name.to_owned();
+    let searching = async {
+        let _turn = broker.remote.inspections.acquire(owner).await;
+        tier.run(async move { store.find_former_topics(&BTreeSet::from([&*name]), &image).await })
+            .await
+    };
+    !matches!(timeout(SEARCH_TIMEOUT, searching).await, Ok(Ok(found)) if found.is_empty())
 }
 
 /// The erasures for which this broker may change the bucket now.
@@ -120,12 +137,16 @@ async fn delete_due_objects(broker: &Broker, tier: &Tier) -> Result<(), BackupEr
         .collect();
     let mut erasures = Vec::new();
     let mut objects = ErasedObjects::default();
+    let mut names = BTreeSet::new();
     let mut failure = None;
     for erasure in due {
         match find_prefixes(tier, &image, erasure).await {
             Ok(Some(prefixes)) => {
                 objects.prefixes.extend(prefixes);
                 objects.topics.extend(erasure.is_whole(&image).then_some(erasure.topic_id));
+                if erasure.is_by_name {
+                    names.insert(erasure.name.as_str());
+                }
                 erasures.push(erasure.clone());
             }
             Ok(None) => {}
@@ -140,6 +161,10 @@ async fn delete_due_objects(broker: &Broker, tier: &Tier) -> Result<(), BackupEr
         if newest.is_none_or(|backup| backup.sequence < image.bucket().sequence) {
             back_up(broker, image.bucket().sequence).await?;
         }
+        let former = tier.store.find_former_topics(&names, &image).await?;
+        // The others have erasures of their own, which keep each backup complete at all times.
+        objects.former_topics =
+            former.into_iter().filter(|id| image.history().erasure(*id).is_none()).collect();
         tier.store.erase(&objects, image.bucket().sequence).await?;
         // A missing mount has no objects to delete.
         tier.store.check_not_empty().await?;

@@ -41,6 +41,7 @@ pub(crate) use self::backups::{
 };
 pub(crate) use self::commits::{commit_start, decide_commits};
 pub(crate) use self::cuts::Cuts;
+pub(crate) use self::erasure::may_have_former_topics;
 pub(crate) use self::error::BackupError;
 pub(crate) use self::restore::{RestoreOptions, restore};
 pub(crate) use self::topic_restore::{TopicOrder, TopicRestores, check_topic, restore_topic};

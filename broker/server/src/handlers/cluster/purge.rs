@@ -14,6 +14,7 @@ use super::undo_operation::{check_operation_rights, find_operation};
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::security::{Denial, Gate};
+use crate::tiering::may_have_former_topics;
 
 impl Handler for PurgeRequest {
     const HANDLED_BY: HandledBy = HandledBy::ControllerFrom(ClusterVersion::UNDO);
@@ -47,7 +48,16 @@ async fn purge(
     }
     let image = broker.metadata.committed();
     check_rights(&context.gate, &image, &scope)?;
-    let change = Purge { scope, checked_end: image.history().next_id(), validate_only };
+    let has_former_topics = match &scope {
+        // The purge has begun, so its topic is known, although nothing may be left of it.
+        PurgeScope::Topic { .. } if validate_only && applied_index > 0 => true,
+        PurgeScope::Topic { name } => {
+            may_have_former_topics(broker, &context.gate.caller.owner(), name).await
+        }
+        _ => false,
+    };
+    let checked_end = image.history().next_id();
+    let change = Purge { scope, checked_end, has_former_topics, validate_only };
     let purged = context.metadata(broker).submit(change).await;
     purged.map_err(PurgeError::Change).flatten().map_err(|error| rejected(&error))
 }

@@ -247,3 +247,17 @@ fn a_purge_displaces_no_backup() {
         assert_eq!(it.admin.list_backups(None).await.unwrap().last().unwrap().number, newest);
     });
 }
+
+/// Regression: the restored cluster did not know the earlier topic, and reported a complete erasure.
+#[test]
+fn a_purge_reaches_a_topic_that_was_deleted_before_a_restore() {
+    check_seed(1, &[], async |it| {
+        it.admin.delete_topic(TOPIC).await.unwrap();
+        it.back_up().await;
+        let new = it.successor(3).await;
+        new.restore(None, false).await.unwrap();
+        assert!(new.copies().iter().any(|place| place.starts_with("bucket")));
+        new.assert_erased(new.admin.purge(&PurgeTarget::Topic(TOPIC.to_owned())).await.unwrap())
+            .await;
+    });
+}
