@@ -159,7 +159,7 @@ pub(crate) async fn print_hint(admin: &Admin, topics: &[&str]) {
             return print_note("`varve history` shows how long this can be undone.");
         }
         print_note(&format!(
-            "`varve undo {}` takes this back, {}.",
+            "`varve undo {}` takes this back, {}, while the disks have room.",
             operation.id,
             undo_state(operation)
         ));

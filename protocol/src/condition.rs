@@ -50,7 +50,8 @@ variants! {
         /// The next cut is `late_ms` overdue. It waits for this partition, and for `other_count` more.
         /// `deleted_by` is the operation that has deleted the topic, or 0.
         31 => BackupHeldBack { topic: String, partition: PartitionIndex, other_count: u64, late_ms: i64, deleted_by: u64 },
-        /// This partition has lost records that the backup with this number has. So have at least `other_count` more.
+        /// This partition has lost uploaded records. The backup with this number is the last one before that.
+        /// The cluster knows of `other_count` more such losses.
         32 => LostRecordsInBackup { topic: String, partition: PartitionIndex, number: u64, other_count: u64 },
     }
 }
@@ -285,10 +286,10 @@ impl fmt::Display for Condition {
             Self::LostRecordsInBackup { topic, partition, number, other_count } => {
                 write!(
                     f,
-                    "keeps backup {number}, because it has records that {topic}/{partition} has lost"
+                    "keeps backup {number}, because it may have records that {topic}/{partition} has lost"
                 )?;
                 if *other_count > 0 {
-                    write!(f, ", as have {other_count} more partitions")?;
+                    f.write_str(", and there are further such losses")?;
                 }
                 write!(
                     f,

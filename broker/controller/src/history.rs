@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use varve_metadata::record::{
-    HideTopicRecord, HistoryRecord, ReleaseRecord, RemoteLogRecord, RemoveTopicRecord,
+    HeldBackup, HideTopicRecord, HistoryRecord, ReleaseRecord, RemoteLogRecord, RemoveTopicRecord,
 };
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, TopicImage, stored_size};
@@ -17,6 +17,7 @@ use varve_protocol::vocabulary::{TimestampMs, TopicId};
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::change::{Change, ChangeError};
+use crate::changes::hold_newest_backup;
 use crate::planning::Planning;
 
 /// The operations in the history. Every broker has them in memory, and every snapshot and backup too.
@@ -83,8 +84,15 @@ impl Planning<'_> {
         let Some(operation) = self.kept_operation(id) else { return };
         let trims: Vec<_> = self.image.trims_of(&operation).collect();
         self.end_operation(&operation, OperationState::Dropped { reason: reason.clone() });
-        if let Some(topic_id) = self.image.topic_deleted_by(&operation).map(|topic| topic.id) {
-            return self.remove_topic(topic_id, reason);
+        if let Some(topic) = self.image.topic_deleted_by(&operation).cloned() {
+            let is_early = !matches!(reason, DropReason::Expired | DropReason::Purged);
+            if is_early && topic.partitions.iter().any(|partition| partition.remote.has_records()) {
+                hold_newest_backup(
+                    self,
+                    HeldBackup { since: operation.last_time, ..HeldBackup::default() },
+                );
+            }
+            return self.remove_topic(topic.id, reason);
         }
         if sabotage::is_on(Sabotage::ShowDroppedRecords) {
             return;

@@ -30,12 +30,14 @@ message! {
         held: Vec<HeldBackup> = Vec::new(), 1..;
     }
 
-    /// A backup with records that a partition has lost. Neither it nor a later backup expires.
+    /// A backup with records that a partition has lost, or with a deleted topic that was dropped early.
+    /// Neither it nor a later backup expires.
     #[derive(Copy, Eq)]
     pub struct HeldBackup, versions 1..=1, flexible 1 {
         number: u64 = 0, 1..;
-        /// When an upload has replaced those records.
+        /// When an upload has replaced those records, or the topic was deleted.
         since: TimestampMs = TimestampMs(0), 1..;
+        /// Zero stands for all dropped topics.
         topic_id: TopicId = TopicId::ZERO, 1..;
         partition: PartitionIndex = PartitionIndex(0), 1..;
     }

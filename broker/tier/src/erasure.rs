@@ -322,7 +322,10 @@ impl Store {
     }
 
     /// `None` for a backup that is missing or corrupt. Nobody can restore it.
-    async fn intact_backup(
+    ///
+    /// # Errors
+    /// If a request fails several times.
+    pub async fn intact_backup(
         &self,
         number: u64,
     ) -> Result<Option<(Backup, MetadataImage)>, RemoteError> {

@@ -267,7 +267,7 @@ impl Store {
         expected: usize,
     ) -> Result<Vec<String>, RemoteError> {
         let bytes = expected as u64 * 1_024;
-        // Only a few backups are kept, but garbage has no limit.
+        // At most the backups of a day are kept, but garbage has no limit.
         let size = if directory == BACKUPS { Size::Known(bytes) } else { Size::Estimated(bytes) };
         let names =
             self.request(Operation::List, directory, size, self.bucket.list(directory)).await?;

@@ -458,7 +458,8 @@ async fn restore_topic(
     name: &str,
     arguments: &RestoreArgs,
 ) -> Result<(), CliError> {
-    let new_name = arguments.new_name.as_deref().unwrap_or(name);
+    let former_name = name.split_once('@').map_or(name, |(name, _)| name);
+    let new_name = arguments.new_name.as_deref().unwrap_or(former_name);
     let planned = admin.plan_topic_restore(&arguments.source.parse(), name, new_name).await;
     let mut backup = planned.map_err(|error| match error.code() {
         Some(ErrorCode::TopicAlreadyExists) => {
@@ -466,7 +467,6 @@ async fn restore_topic(
         }
         _ => error.into(),
     })?;
-    backup.topics.retain(|topic| topic.name == name);
     let notes = [
         "Records keep their offsets. No offsets of groups are restored.".to_owned(),
         "The topic gets its settings from the backup, so retention deletes the records that have become too old.".to_owned(),

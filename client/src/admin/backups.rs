@@ -165,7 +165,8 @@ impl Admin {
         Ok(())
     }
 
-    /// Describes the backup from which [`Self::restore_topic`] would restore `topic` as `new_name`. Changes nothing.
+    /// Describes the backup from which [`Self::restore_topic`] would restore `topic` as `new_name`, with only that topic.
+    /// Without a number, that is the newest backup that has the topic. `NAME@ID` selects the topic that this operation has deleted. Changes nothing.
     ///
     /// # Errors
     /// As for [`Self::describe_backup`], or why this cluster cannot create that topic.

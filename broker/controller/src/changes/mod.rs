@@ -30,6 +30,7 @@ pub use security::{
     AlterCredentials, AlterQuotas, AlterRole, CreateAcls, CredentialChange, DeleteAcls,
     NAME_BYTES_MAX, QuotaChanges, SecurityError, check_security_version, is_user_name,
 };
+pub(crate) use tiering::hold_newest_backup;
 pub use tiering::{
     BeginBackup, BeginCut, CommitRemoteLogs, CompleteCut, RequestUploads, SetBucketOwner,
     SetLostOffsets,

@@ -7,21 +7,25 @@ use varve_metadata::record::{
     BucketRecord, ConfigRecord, ConfigTarget, Cut, HeldBackup, MetadataRecord, RemoteLogRecord,
     TrimRecord,
 };
-use varve_metadata::topic_config::{REMOTE_ENABLE, REMOTE_URL, StaticConfig, UNDO_RETENTION};
+use varve_metadata::topic_config::{
+    ConfigMap, REMOTE_ENABLE, REMOTE_URL, StaticConfig, UNDO_RETENTION,
+};
 use varve_metadata::{CONSUMER_OFFSETS, MetadataImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::Trim;
 use varve_protocol::messages::commit_remote_logs::{RemoteCommit, RemoteLog};
 use varve_protocol::release::ClusterVersion;
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, Offset, TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    BrokerEpoch, BrokerId, Offset, TimestampMs, TopicId, TopicIdPartition,
+};
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::change::{Change, ChangeError};
 use crate::plan::plan_backup_pointers;
 use crate::planning::Planning;
 
-/// Further losses need no entry, because all backups after the oldest held one stay too.
-const HELD_MAX: usize = 1_000;
+/// The topics that are named for one held backup. It also has the records of further ones.
+const HELD_TOPICS_MAX: usize = 4;
 
 /// A leader has uploaded records, or deletes some.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +48,12 @@ impl Change for CommitRemoteLogs {
                 RemoteLogRecord { topic_id: commit.topic_id, partition: commit.partition, log };
             planning.apply(Vec::from_iter((log != old).then(|| record.into())));
             if commit.log.lacks_former_records && log.manifest != old.manifest {
-                hold_newest_backup(planning, commit);
+                let RemoteCommit { topic_id, partition, .. } = *commit;
+                let since = planning.now;
+                hold_newest_backup(
+                    planning,
+                    HeldBackup { topic_id, partition, since, ..HeldBackup::default() },
+                );
             }
             Ok(())
         };
@@ -98,7 +107,7 @@ impl CommitRemoteLogs {
             && image.bucket().usable_url().is_some()
             && new.is_backup == is_backup
             && new.is_copy == (is_backup || values.has_policy("compact"))
-            // A copy lacks the producers, and may differ from the logs.
+            // A copy may lack the producers, and differ from the logs.
             && (new.is_copy || !old.is_copy || is_replaced)
         {
             // A replacement repairs only the damage that its leader knew.
@@ -128,26 +137,31 @@ impl CommitRemoteLogs {
     }
 }
 
-/// The newest backup has the last copy of records that a partition has lost. It stays as long as a deleted topic would.
-fn hold_newest_backup(planning: &mut Planning<'_>, commit: &RemoteCommit) {
+/// The newest backup may have the last copy of some records. It stays as long after their loss as a deleted topic would.
+pub(crate) fn hold_newest_backup(planning: &mut Planning<'_>, loss: HeldBackup) {
     let mut bucket = planning.image.bucket().clone();
-    let RemoteCommit { topic_id, partition, .. } = *commit;
-    let held =
-        HeldBackup { number: bucket.newest_backup, since: planning.now, topic_id, partition };
-    let is_known = |other: &HeldBackup| other.number == held.number && other.topic_id == topic_id;
-    if bucket.held.len() < HELD_MAX && !bucket.held.iter().any(is_known) && is_held(planning, &held)
-    {
-        bucket.held.push(held);
+    let held = HeldBackup { number: bucket.newest_backup, ..loss };
+    let is_same =
+        |other: &&mut HeldBackup| other.number == held.number && other.topic_id == held.topic_id;
+    let count = bucket.held.iter().filter(|other| other.number == held.number).count();
+    match bucket.held.iter_mut().find(is_same) {
+        Some(same) => same.since = same.since.max(held.since),
+        None if count < HELD_TOPICS_MAX || held.topic_id == TopicId::ZERO => bucket.held.push(held),
+        None => {}
+    }
+    if is_held(planning, &held) && bucket != *planning.image.bucket() {
         planning.apply(vec![bucket.into()]);
     }
 }
 
+/// A hold delays the deletion of the objects of all topics. So a topic can shorten it, but not extend it.
 fn is_held(planning: &Planning<'_>, held: &HeldBackup) -> bool {
     let layers = planning.image.config_layers(None, planning.fixed());
-    planning.image.stored_topic(held.topic_id).is_some_and(|topic| {
-        let age_ms = planning.now.0.saturating_sub(held.since.0).max(0);
-        age_ms < layers.topic_values(&topic.configs).integer(UNDO_RETENTION)
-    })
+    let age_ms = planning.now.0.saturating_sub(held.since.0).max(0);
+    let allows =
+        |configs: &ConfigMap| age_ms < layers.topic_values(configs).integer(UNDO_RETENTION);
+    let topic = planning.image.stored_topic(held.topic_id);
+    held.number > 0 && allows(&ConfigMap::new()) && topic.is_none_or(|topic| allows(&topic.configs))
 }
 
 /// The result of an audit: which offsets of a partition the bucket lacks. Replicas keep their copies of them.

@@ -31,6 +31,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The partitions whose garbage is collected at once.
 const COLLECTIONS_MAX: usize = 8;
+/// The backups that a listing downloads at once.
+const LISTED_AT_ONCE_MAX: usize = 8;
 
 /// The number of a backup, and the partitions that were in the bucket before its image was taken.
 type Round = (u64, BTreeSet<TopicIdPartition>);
@@ -131,9 +133,13 @@ pub(crate) async fn list_backups(
     };
     let mut is_blocking = broker.remote.url().is_some_and(|url| url == tier.url);
     let mut listed = Vec::new();
-    for number in tier.store.backup_numbers().await?.into_iter().rev() {
+    let numbers = tier.store.backup_numbers().await?.into_iter().rev();
+    let downloads = stream::iter(numbers)
+        .map(|number| async move { (number, tier.store.backup(number).await) });
+    let mut downloads = downloads.buffered(LISTED_AT_ONCE_MAX);
+    while let Some((number, backup)) = downloads.next().await {
         let entry = ListedBackup { number, is_kept: number >= *kept.start(), ..Default::default() };
-        let backup = match tier.store.backup(number).await {
+        let backup = match backup {
             Err(error) if error.is_damage() => {
                 listed.push(ListedBackup { is_corrupt: true, is_blocking, ..entry });
                 continue;

@@ -82,14 +82,14 @@ impl Cuts {
         let first = left_out.next().map(|topic| topic.name.to_string());
         let other_count = left_out.count() as u64;
         let left_out = first.map(|topic| Condition::NotBackedUp { topic, other_count });
-        let held = &image.bucket().held;
-        let lost = held.iter().find_map(|backup| {
-            Some(Condition::LostRecordsInBackup {
-                topic: image.topic_by_id(backup.topic_id)?.name.to_string(),
-                partition: backup.partition,
-                number: backup.number,
-                other_count: held.len() as u64 - 1,
-            })
+        let held = image.bucket().held.iter();
+        let mut held =
+            held.filter_map(|backup| Some((backup, image.topic_by_id(backup.topic_id)?)));
+        let lost = held.next().map(|(backup, topic)| Condition::LostRecordsInBackup {
+            topic: topic.name.to_string(),
+            partition: backup.partition,
+            number: backup.number,
+            other_count: held.count() as u64,
         });
         [left_out, self.delay(metadata, &image), lost].into_iter().flatten().collect()
     }

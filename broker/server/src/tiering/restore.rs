@@ -115,6 +115,7 @@ async fn run(
         owned_url: tier.url.clone(),
         restored_from: order.number,
         newest_backup: backup.number,
+        held: source.bucket().held.clone(),
         ..BucketRecord::default()
     };
     metadata.submit(Restore { source, bucket, offsets }).await??;

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use varve_controller::{ChangeError, RestoreTopic};
 use varve_metadata::topic_config::topic_config;
 use varve_metadata::{MetadataImage, TopicImage};
+use varve_protocol::history::OperationId;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{TopicId, TopicIdPartition};
 use varve_runtime::random;
@@ -167,13 +168,29 @@ async fn run(
 }
 
 fn find_topic(source: &MetadataImage, order: &TopicOrder) -> Result<TopicImage, BackupError> {
-    let topic = source.topic(&order.topic).map(|topic| TopicImage::clone(topic));
+    let topic = select_topic(source, &order.topic).map(|topic| TopicImage::clone(topic));
     topic.ok_or_else(|| {
         BackupError::Refused(format!(
-            "the backup has no topic {}; choose another one from varve cluster backup list",
+            "the backup has no topic {}; without --backup, all backups are searched",
             order.topic
         ))
     })
+}
+
+/// The topic with this name, or else the last deleted one that had it. `NAME@ID` is the one that this operation has deleted.
+pub(crate) fn select_topic<'a>(
+    image: &'a MetadataImage,
+    selector: &str,
+) -> Option<&'a Arc<TopicImage>> {
+    let (name, wanted) = match selector.split_once('@') {
+        Some((name, id)) => (name, Some(OperationId(id.parse().ok()?))),
+        None => (selector, None),
+    };
+    let deletions = image.history().deletions_of(name);
+    let deleted = deletions
+        .filter(|deletion| wanted.is_none_or(|id| id == deletion.id))
+        .filter_map(|deletion| image.topic_deleted_by(deletion));
+    image.topic(name).filter(|_| wanted.is_none()).or_else(|| deleted.last())
 }
 
 /// Overrides the defaults of this cluster where those in the backup differ. They could delete the restored records.

@@ -74,13 +74,12 @@ pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
             let bounded = ConfigResource::Topic(BOUNDED.to_owned());
             run.configure(bounded, &[("remote.log.copy.disable", "false")]).await;
         }
-        // docs/tiering.md: "The last backup with those records then stays for the topic's `undo.retention.ms`"
+        // docs/tiering.md: "The last backup before that then stays for a day"
         if let Some(image) = run.cluster.newest_image() {
-            let held =
-                image.bucket().held.iter().filter_map(|held| image.topic_by_id(held.topic_id));
-            for topic in held {
-                let topic = ConfigResource::Topic(topic.name.to_string());
-                run.configure(topic, &[("undo.retention.ms", "0")]).await;
+            for held in &image.bucket().held {
+                let topic = image.topic_by_id(held.topic_id).map(|topic| topic.name.to_string());
+                let resource = topic.map_or(ConfigResource::Cluster, ConfigResource::Topic);
+                run.configure(resource, &[("undo.retention.ms", "0")]).await;
             }
         }
         why_not_converged = match ledger.why_not_converged(&run, &admin).await {

@@ -15,7 +15,7 @@ use varve_protocol::messages::manage_backups::{
 };
 use varve_protocol::messages::{ManageBackupsRequest, ManageBackupsResponse};
 use varve_protocol::release::ClusterVersion;
-use varve_protocol::vocabulary::{LeaderEpoch, PartitionIndex, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition};
 use varve_runtime::clock;
 use varve_tier::RemotePartition;
 
@@ -25,7 +25,7 @@ use crate::remote::Tier;
 use crate::security::Caller;
 use crate::tiering::{
     BackupError, RestoreOptions, TopicOrder, accept_empty_bucket, back_up_now, check_topic,
-    check_usable, list_backups, reclaim_bucket, restore, restore_topic, verify,
+    check_usable, list_backups, reclaim_bucket, restore, restore_topic, select_topic, verify,
 };
 
 /// Below the timeouts of clients, and of forwarded requests.
@@ -99,8 +99,16 @@ async fn perform(
             describe_image(broker, &image)
         }
         action::CHECK_TOPIC => {
-            let (backup, source) = describe(broker, caller, &*open()?, request.number).await?;
+            let tier = open()?;
+            let number = match request.number {
+                0 => find_backup_with(broker, caller, &tier, &request.topic).await?,
+                number => number,
+            };
+            let (mut backup, source) = describe(broker, caller, &tier, number).await?;
             check_topic(&broker.metadata, &source, &order()).await?;
+            let topic = select_topic(&source, &request.topic);
+            backup.topics =
+                Vec::from_iter(topic.map(|topic| restorable_topic(broker, &source, topic)));
             backup
         }
         action::RESTORE_TOPIC if request.number > 0 => {
@@ -189,6 +197,37 @@ async fn inspect(
     }
 }
 
+/// The newest intact backup with a topic, or 0 if none has it.
+async fn find_backup_with(
+    broker: &Broker,
+    caller: &Caller,
+    tier: &Tier,
+    selector: &str,
+) -> Result<u64, BackupError> {
+    let _turn = broker.remote.inspections.acquire(&caller.owner()).await;
+    let store = Arc::clone(&tier.store);
+    let selector = selector.to_owned();
+    let held = broker.metadata.committed().bucket().held.clone();
+    let recent_count = broker.remote.limits.backups_kept;
+    let searching = tier.run(async move {
+        let kept = store.kept_backups().await?;
+        // A hold keeps hundreds of backups. The last one with a dropped topic is a held one.
+        let mut numbers: Vec<_> = kept.rev().collect();
+        let older = numbers.get_mut(recent_count..).unwrap_or_default();
+        older.sort_by_key(|number| {
+            held.iter().all(|held| held.number != *number || held.topic_id != TopicId::ZERO)
+        });
+        for number in numbers {
+            match store.intact_backup(number).await? {
+                Some((_, image)) if select_topic(&image, &selector).is_some() => return Ok(number),
+                _ => {}
+            }
+        }
+        Ok(0)
+    });
+    searching.await
+}
+
 async fn describe(
     broker: &Broker,
     caller: &Caller,
@@ -217,28 +256,35 @@ async fn describe(
         age_ms: clock::wall().0.saturating_sub(backup.written_at.0),
         ..describe_image(broker, &image)
     };
-    // No restore brings hidden records back.
-    for topic in &mut description.topics {
-        let stored =
-            image.topic_by_id(topic.topic_id).into_iter().flat_map(|topic| &topic.partitions);
-        topic.partitions = stored.map(PartitionImage::restorable).collect();
-    }
+    description.topics =
+        image.topics().map(|topic| restorable_topic(broker, &image, topic)).collect();
     Ok((description, image))
 }
 
-fn describe_image(broker: &Broker, image: &MetadataImage) -> BackupDescription {
-    let layers = broker.metadata.layers(image);
-    let own = broker.metadata.committed();
-    let topic = |topic: &Arc<TopicImage>| BackupTopic {
+/// No restore brings hidden records back.
+fn restorable_topic(broker: &Broker, image: &MetadataImage, topic: &TopicImage) -> BackupTopic {
+    let partitions = topic.partitions.iter().map(PartitionImage::restorable).collect();
+    BackupTopic { partitions, ..describe_topic(broker, image, topic) }
+}
+
+fn describe_topic(broker: &Broker, image: &MetadataImage, topic: &TopicImage) -> BackupTopic {
+    let values = broker.metadata.layers(image).topic_values(&topic.configs);
+    BackupTopic {
         name: topic.name.to_string(),
         topic_id: topic.id,
         is_internal: topic.is_internal,
         is_tiered: topic.is_tiered(),
         is_backed_up: image.is_backed_up(topic, broker.metadata.fixed()),
-        is_upload_disabled: layers.topic_values(&topic.configs).boolean(REMOTE_COPY_DISABLE),
+        is_upload_disabled: values.boolean(REMOTE_COPY_DISABLE),
         replication_factor: i16::try_from(topic.replication_factor()).unwrap_or(i16::MAX),
         partitions: topic.partitions.iter().map(|partition| partition.remote).collect(),
-    };
+    }
+}
+
+fn describe_image(broker: &Broker, image: &MetadataImage) -> BackupDescription {
+    let layers = broker.metadata.layers(image);
+    let own = broker.metadata.committed();
+    let topic = |topic: &Arc<TopicImage>| describe_topic(broker, image, topic);
     let count = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     let pending = broker.remote.cuts.pending();
     let named = |name: &TopicIdPartition| {

@@ -1,7 +1,7 @@
 //! Backups of topics that are not tiered, cuts, and the restore of one topic.
 
 use varve_client::acl::{Acl, Operation, Resource};
-use varve_client::{BackupSource, RemoteLog};
+use varve_client::{BackupSource, RemoteLog, Undo};
 use varve_protocol::condition::Condition;
 use varve_sabotage::{Sabotage, assert_found};
 
@@ -311,6 +311,36 @@ fn a_restore_has_no_hidden_records_and_no_deleted_topics() {
         it.admin.delete_topic(TOPIC).await.unwrap();
         it.restore_topic(number, TOPIC).await.unwrap();
         assert_eq!(it.read().await, numbers(25..40));
+    });
+}
+
+/// Regression: only backups from before the deletion had the topic, and those expire within the hour.
+#[test]
+fn a_deleted_topic_is_restored_after_it_has_lost_its_room() {
+    let small = builder().configure(|config, _| config.limits.partitions_max = 200);
+    varve_test::run(async {
+        let it = Scene::start(small).await;
+        it.set(ConfigResource::Cluster, &[("remote.storage.url", URL)]).await.unwrap();
+        it.admin.create_topic(NewTopic::new(TOPIC).partitions(1)).await.unwrap();
+        it.send(0..40).await;
+        it.admin.delete_topic(TOPIC).await.unwrap();
+        it.back_up().await;
+        let image = it.cluster.newest_image().unwrap();
+        let deletion = image.history().deletions_of(TOPIC).next().unwrap().id;
+        let room = i32::try_from(200 - image.partition_count()).unwrap();
+        it.admin
+            .create_topic(NewTopic::new("wide").partitions(room).replication_factor(1))
+            .await
+            .unwrap();
+        it.admin.delete_topic("wide").await.unwrap();
+        it.admin.undo(&Undo::of(deletion)).await.unwrap_err();
+        for _ in 0..7 {
+            it.back_up().await;
+        }
+        let selector = format!("{TOPIC}@{deletion}");
+        let plan = it.admin.plan_topic_restore(&BackupSource::default(), &selector, TOPIC).await;
+        it.admin.restore_topic(&plan.unwrap(), &selector, TOPIC).await.unwrap();
+        assert_eq!(it.read().await, numbers(0..40));
     });
 }
 
