@@ -60,8 +60,8 @@ pub enum UndoError {
     Dropped(DropReason),
     #[error("only a deleted topic can get another name or replace a topic")]
     NotADeletion,
-    #[error("an earlier undo has restored the topic as {0}")]
-    RestoredAs(String),
+    #[error("an earlier undo has restored the topic under another name")]
+    RestoredAsOther,
     #[error(
         "the name is in use by topic {0}; restore under another name with --as, or delete that topic \
          in the same step with --replace"
@@ -99,7 +99,7 @@ impl UndoError {
             Self::NotADeletion => ErrorCode::InvalidRequest,
             Self::NameInUse(_) => ErrorCode::TopicAlreadyExists,
             Self::Dropped(_)
-            | Self::RestoredAs(_)
+            | Self::RestoredAsOther
             | Self::Conflict(_)
             | Self::Changed(_)
             | Self::ShorterRetention(_)
@@ -181,7 +181,7 @@ impl UndoOperation {
         let Action::DeleteTopic { id, name } = &operation.action else { return Ok(true) };
         let topic = live_topic(image, *id)?;
         let is_same = *topic.name == **self.topic_name.as_ref().unwrap_or(name);
-        is_same.then_some(true).ok_or_else(|| UndoError::RestoredAs(topic.name.to_string()))
+        is_same.then_some(true).ok_or(UndoError::RestoredAsOther)
     }
 
     fn restore_topic(

@@ -73,9 +73,8 @@ impl RecordKind for RoleMemberRecord {
     const SINCE: &[ClusterVersion] = &[ClusterVersion::SECURITY];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
-        if self.is_member {
-            image.history.unlisted_grants_after = image.history.last_id;
-        }
+        // Leaving a role can end a denial.
+        image.history.unlisted_grants_after = image.history.last_id;
         let all = Arc::make_mut(&mut image.security.roles);
         let roles = all.entry(self.user.clone()).or_default();
         match self.is_member {

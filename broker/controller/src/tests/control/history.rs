@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use varve_metadata::MetadataImage;
-use varve_metadata::record::ClusterVersionRecord;
+use varve_metadata::record::{ClusterVersionRecord, RoleMemberRecord};
 use varve_metadata::topic_config::ConfigEdit;
 use varve_protocol::history::{Actor, DropReason, OperationId, OperationState, RetentionLimits};
 use varve_protocol::messages::alter_history::{HistoryEdit, PartitionTrim};
@@ -138,7 +138,7 @@ fn a_deleted_topic_returns_under_a_free_name() {
     assert!(cluster.image.topics_created() > created, "subscriptions by pattern find it");
     assert_eq!(cluster.image.topic_id("b"), Some(A));
     assert_eq!(cluster.undo_as(of_a, Some("b"), true), Ok(true), "a repetition deletes nothing");
-    assert_eq!(cluster.undo(of_a), Err(UndoError::RestoredAs("b".to_owned())));
+    assert_eq!(cluster.undo(of_a), Err(UndoError::RestoredAsOther));
     assert_eq!(cluster.undo_as(cluster.last(), Some("c"), false), Ok(false));
     assert_eq!(cluster.image.topic_id("c"), Some(B));
 }
@@ -264,6 +264,20 @@ fn a_topic_that_is_created_after_a_shorter_default_keeps_its_records() {
     assert_eq!(former(&cluster), Some(RetentionLimits { ms: before, bytes: -1 }));
     assert_eq!(cluster.undo(mistake), Ok(false));
     assert_eq!(former(&cluster), None);
+}
+
+/// Regression: a user left a role that was denied, and then read the trimmed records after an undo.
+#[test]
+fn leaving_a_role_counts_as_a_new_right() {
+    let mut cluster = Cluster::new();
+    let member = |is_member| {
+        RoleMemberRecord { user: "eve".to_owned(), role: "guests".to_owned(), is_member }.into()
+    };
+    apply(&mut cluster.image, &[member(true)]);
+    let trim = cluster.trim_a(10);
+    assert!(!cluster.image.history().has_new_readers(trim, "a"));
+    apply(&mut cluster.image, &[member(false)]);
+    assert!(cluster.image.history().has_new_readers(trim, "a"));
 }
 
 #[test]
