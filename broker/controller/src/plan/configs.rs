@@ -20,7 +20,7 @@ use varve_protocol::vocabulary::BrokerId;
 use super::broker_state::plan_maintenance;
 use super::partition_changes::apply_topic_rules;
 use super::pointers::{plan_backup_pointers, plan_empty_pointers, plan_end_of_tiering};
-use super::protection::{check_enforceable, check_protection};
+use super::protection::{SAFEGUARDS, check_enforceable, check_protection};
 use super::topics::{CLEANUP_POLICY, COMPACT};
 
 const GROUP_NAME_BYTES_MAX: usize = 1_024;
@@ -67,7 +67,7 @@ pub struct ConfigChange {
 pub enum ConfigEdits {
     /// These keys; all others stay (KIP-339).
     Incremental(Vec<ConfigEdit>),
-    /// These keys and values; all others return to their defaults. A null value is rejected.
+    /// These keys and values; all others return to their defaults, except the protection of a topic. A null value is rejected.
     Replace(Vec<(String, Option<String>)>),
 }
 
@@ -416,7 +416,10 @@ fn edits_of(edits: &ConfigEdits, current: &ConfigMap) -> Vec<ConfigEdit> {
     match edits {
         ConfigEdits::Incremental(edits) => edits.clone(),
         ConfigEdits::Replace(values) => {
-            let gone = |name: &&String| !values.iter().any(|(kept, _)| kept == *name);
+            let gone = |name: &&String| {
+                !values.iter().any(|(kept, _)| kept == *name)
+                    && !SAFEGUARDS.contains(&name.as_str())
+            };
             let removed = current.keys().filter(gone).map(|name| ConfigEdit::delete(name.as_str()));
             let set = values.iter().map(|(name, value)| ConfigEdit {
                 value: value.clone(),

@@ -2,7 +2,8 @@
 
 use varve_metadata::record::MetadataRecord;
 use varve_metadata::topic_config::{
-    AlterError, DELETION_PROTECTION, READ_ONLY, REMOTE_ENABLE, StaticConfig, TopicValues,
+    AlterError, BACKUP_ENABLE, DELETION_PROTECTION, READ_ONLY, REMOTE_ENABLE, StaticConfig,
+    TopicValues, UNDO_RETENTION,
 };
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::release::ClusterVersion;
@@ -16,13 +17,16 @@ const LIMITS: [(&str, [&str; 2]); 2] = [
     (COMPACT, ["min.compaction.lag.ms", "delete.retention.ms"]),
 ];
 
+/// A request that replaces all settings leaves these unless it names them, because Kafka's tools do not know them.
+pub(super) const SAFEGUARDS: [&str; 2] = [DELETION_PROTECTION, READ_ONLY];
+
 /// Rejects both settings while a broker of an older release could ignore them.
 pub(super) fn check_enforceable(
     image: &MetadataImage,
     changes: &[(String, Option<String>)],
 ) -> Result<(), AlterError> {
     let is_new = |(name, value): &&(String, Option<String>)| {
-        value.is_some() && [DELETION_PROTECTION, READ_ONLY].contains(&name.as_str())
+        value.is_some() && SAFEGUARDS.contains(&name.as_str())
     };
     match changes.iter().find(is_new) {
         Some((name, _)) if image.cluster_version() < ClusterVersion::UNDO => {
@@ -72,13 +76,15 @@ fn destructive_setting(before: &TopicValues<'_>, after: &TopicValues<'_>) -> Opt
     if LIMITS.iter().any(|(policy, _)| before.has_policy(policy) != after.has_policy(policy)) {
         return Some(CLEANUP_POLICY);
     }
-    if before.boolean(REMOTE_ENABLE) && !after.boolean(REMOTE_ENABLE) {
-        return Some(REMOTE_ENABLE);
+    let mut copies = [REMOTE_ENABLE, BACKUP_ENABLE].into_iter();
+    if let Some(name) = copies.find(|name| before.boolean(name) && !after.boolean(name)) {
+        return Some(name);
     }
     let limit = |values: &TopicValues<'_>, name: &str| {
         u64::try_from(values.integer(name)).unwrap_or(u64::MAX)
     };
     (LIMITS.into_iter().filter(|(policy, _)| after.has_policy(policy)))
         .flat_map(|(_, names)| names)
+        .chain([UNDO_RETENTION])
         .find(|name| limit(after, name) < limit(before, name))
 }

@@ -280,6 +280,24 @@ fn leaving_a_role_counts_as_a_new_right() {
     assert!(cluster.image.history().has_new_readers(trim, "a"));
 }
 
+/// Regression: an old client lifted the protection with an unrelated change, and others destroyed copies despite it.
+#[test]
+fn a_protection_is_lifted_only_by_name() {
+    let mut cluster = Cluster::new();
+    cluster.set_of_a("deletion.protection", "true");
+    let mut replace = |name: &str, value: &str| {
+        let edits = ConfigEdits::Replace(vec![(name.to_owned(), Some(value.to_owned()))]);
+        let resource = ConfigResource::Topic("a".to_owned());
+        let changes = vec![ConfigChange { resource, edits, owner: String::new() }];
+        cluster.plan(AlterConfigs { changes, validate_only: false }).remove(0).is_ok()
+    };
+    assert!(replace("max.message.bytes", "500000"));
+    assert!(!replace("undo.retention.ms", "0"));
+    assert!(!replace("backup.enable", "false"));
+    assert!(replace("deletion.protection", "false"));
+    assert!(replace("undo.retention.ms", "0"));
+}
+
 #[test]
 fn a_full_history_keeps_deleted_topics() {
     let mut cluster = Cluster::new();
