@@ -34,6 +34,9 @@ const DISTINCT_RESETS_MAX: usize = 10;
 /// The same for other commits without a member.
 const DISTINCT_COMMITS_MAX: usize = 2;
 
+/// Kafka allows 32,767 bytes. Real names have a few dozen.
+const GROUP_NAME_BYTES_MAX: usize = 1_024;
+
 /// A broker stores or drops operations that concern its logs or its groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterHistory {
@@ -67,7 +70,7 @@ impl Change for AlterHistory {
             }
             HistoryEdit::ChangeOffsets { actor, changes } => {
                 planning.actor = actor;
-                change_offsets(planning, &changes);
+                change_offsets(planning, &with_short_name(changes));
                 Ok(())
             }
             HistoryEdit::LeaderErased { topic_id, partitions } => {
@@ -83,6 +86,18 @@ impl Change for AlterHistory {
             HistoryEdit::Other => Err(ErrorCode::InvalidRequest),
         })
     }
+}
+
+/// The history lists a group with a longer name, but keeps none of its offsets. Deleting many such groups
+/// would otherwise displace the other operations of that user.
+fn with_short_name(mut changes: OffsetChanges) -> OffsetChanges {
+    if changes.group.len() > GROUP_NAME_BYTES_MAX {
+        changes.group.truncate(changes.group.floor_char_boundary(GROUP_NAME_BYTES_MAX));
+        let count = changes.partitions().count();
+        changes.unlisted += count.max(1) as u64;
+        changes.topics.clear();
+    }
+    changes
 }
 
 fn change_offsets(planning: &mut Planning<'_>, changes: &OffsetChanges) {

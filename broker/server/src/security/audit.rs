@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use serde_json::json;
+use varve_metadata::events::EventKind;
 pub(super) use varve_protocol::messages::describe_security::AuditOutcome as Outcome;
 use varve_protocol::messages::describe_security::{DeniedAccess, DescribedDenial};
 use varve_protocol::vocabulary::TimestampMs;
@@ -45,7 +46,9 @@ impl Event {
     }
 
     fn is_change(&self) -> bool {
-        matches!(self.outcome, Outcome::Allowed | Outcome::Changed)
+        // Any consumer can change the offsets of its own groups, as often as it likes.
+        self.outcome == Outcome::Allowed
+            || (self.outcome == Outcome::Changed && self.api != EventKind::Group.name())
     }
 
     fn is_denial(&self) -> bool {
@@ -140,7 +143,7 @@ impl Audit {
             host,
             listener: Arc::default(),
             api: event.kind.name(),
-            action: format!("{}: {}", event.subject, event.change),
+            action: format!("{}: {}", Event::cut(&event.subject.to_string()), event.change),
             denied: None,
             reason: operation.unwrap_or_else(|| event.reason.to_string()),
         });

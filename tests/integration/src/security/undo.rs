@@ -93,6 +93,6 @@ fn a_reset_does_not_reveal_the_topics_of_a_group() {
     tenant.allow(Operation::Read, Resource::topic("closed"));
     assert_eq!(undo(&tenant, reset, None).0, ErrorCode::None);
     wait_for("the audit log", PATIENCE, || {
-        tenant.read("data/audit/changes.log").contains("closed/0 9 (was 7)").then_some(())
+        tenant.read("data/audit/audit.log").contains("closed/0 9 (was 7)").then_some(())
     });
 }
