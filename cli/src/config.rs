@@ -244,9 +244,13 @@ async fn alter(
     let resource = broker.map_or(ConfigResource::Cluster, ConfigResource::Broker);
     admin.alter_config(&resource, changes, true).await?;
     let impact = preview(admin).configure(std::slice::from_ref(&resource), changes).await;
+    let is_destructive = impact.may_lose_records();
     Confirmation::of_settings(impact).ask_unless_dry_run(connection, admin, confirm).await?;
     if !confirm.dry_run {
         admin.alter_config(&resource, changes, false).await?;
+        if is_destructive {
+            crate::history::print_cluster_hint(admin).await;
+        }
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use varve_client::history::{OperationId, OperationState};
-use varve_client::{Admin, ClusterEvent, Undo};
+use varve_client::{Admin, AdminError, ClusterEvent, DescribedOperation, ErrorCode, Subject, Undo};
 use varve_inspect::history::{describe, last_removal, undo_state};
 use varve_inspect::impact::Impact;
 use varve_inspect::timestamp;
@@ -21,6 +21,8 @@ use crate::table::{Cell, Table};
 const SEARCHED_MAX: u32 = 1_000;
 /// After the deletion of more topics, one hint stands for all.
 const HINTS_MAX: usize = 3;
+/// The further operations that an undo names.
+const REMAINING_MAX: usize = 10;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct HistoryArgs {
@@ -106,13 +108,19 @@ pub(crate) async fn undo(
     if let Some(name) = &arguments.name {
         undo = undo.topic_name(name);
     }
-    if admin.undo(&undo.clone().validate_only(true)).await?.was_undone {
-        return print_text(&format!("Operation {id} is already undone."));
+    if admin.undo(&undo.clone().validate_only(true)).await.map_err(explain)?.was_undone {
+        print_text(&format!("Operation {id} is already undone."))?;
+        print_remaining(&admin, arguments.topic.as_deref()).await;
+        return Ok(());
     }
     let replaced = if arguments.replace { ", and delete the topic that has its name" } else { "" };
-    let name = arguments.name.clone().or_else(|| Some(event?.subject.to_string()));
+    let topic = event.and_then(|event| match event.subject {
+        Subject::Topic { name } => Some(name),
+        _ => None,
+    });
+    let name = arguments.name.as_ref().or(topic.as_ref());
     let impact = match name.filter(|_| arguments.replace) {
-        Some(name) => preview(&admin).replace_topic(&name).await,
+        Some(name) => preview(&admin).replace_topic(name).await,
         None => Impact::default(),
     };
     let risk = Risk::wide_if(impact.has_running_consumers());
@@ -120,8 +128,42 @@ pub(crate) async fn undo(
         .with(impact)
         .ask(connection, &admin, arguments.confirm)
         .await?;
-    admin.undo(&undo).await?;
-    print_text(&format!("Undid operation {id}{what}."))
+    admin.undo(&undo).await.map_err(explain)?;
+    print_text(&format!("Undid operation {id}{what}."))?;
+    print_remaining(&admin, topic.as_deref()).await;
+    Ok(())
+}
+
+/// The message of these rejections has its own advice.
+fn explain(error: AdminError) -> CliError {
+    match error {
+        AdminError::Rejected {
+            code: ErrorCode::TopicAlreadyExists | ErrorCode::NonEmptyGroup,
+            message: Some(message),
+            ..
+        } => CliError::failed(format!("the undo is not possible now: {message}")),
+        error => error.into(),
+    }
+}
+
+/// Names the operations that still keep records of a topic. A client that repeats a deletion can cause several.
+async fn print_remaining(admin: &Admin, topic: Option<&str>) {
+    let Some(topic) = topic else { return };
+    let events = admin.history(Some(topic), 0, SEARCHED_MAX).await.unwrap_or_default();
+    for (id, event) in keeping(&events).take(REMAINING_MAX) {
+        print_note(&format!(
+            "Operation {id} ({}) still keeps records; `varve undo {id}` brings them back.",
+            describe(event)
+        ));
+    }
+}
+
+/// The operations that keep records and are not routine, newest first.
+fn keeping(events: &[ClusterEvent]) -> impl Iterator<Item = (OperationId, &ClusterEvent)> {
+    events.iter().rev().filter_map(|event| {
+        let operation = event.operation.as_ref()?;
+        (operation.keeps_records && !operation.is_routine).then_some((operation.id, event))
+    })
 }
 
 /// Returns the operation, and its event if the user may see that.
@@ -137,9 +179,16 @@ async fn find(
     let topic = arguments.topic.as_deref().unwrap_or_default();
     let found =
         last_removal(&events, topic).and_then(|event| Some((id_of(event)?, Some(event.clone()))));
-    found.ok_or_else(|| {
-        CliError::failed(format!("no operation on topic {topic} has removed records"))
-            .help("varve history lists all operations, also those on the whole cluster")
+    found.ok_or_else(|| match keeping(&events).next() {
+        Some((id, event)) => CliError::failed(format!(
+            "operation {id} ({}) concerns other topics too",
+            describe(event)
+        ))
+        .help(format!("undo it for all of them with: varve undo {id}")),
+        None => CliError::failed(format!(
+            "no operation that you may see has removed records of topic {topic}"
+        ))
+        .help("varve history lists all operations"),
     })
 }
 
@@ -147,21 +196,29 @@ async fn find(
 /// history, so errors are ignored.
 pub(crate) async fn print_hint(admin: &Admin, topics: &[&str]) {
     for topic in topics.iter().take(HINTS_MAX) {
-        let events = admin.history(Some(topic), 0, 1).await.unwrap_or_default();
-        let Some(operation) = last_removal(&events, topic).and_then(|last| last.operation.as_ref())
-        else {
-            continue;
-        };
-        if operation.state != OperationState::Kept {
-            continue;
-        }
+        let Some(operation) = last_kept(admin, Some(topic)).await else { continue };
         if topics.len() > HINTS_MAX {
             return print_note("`varve history` shows how long this can be undone.");
         }
-        print_note(&format!(
-            "`varve undo {}` takes this back, {}, while the disks have room.",
-            operation.id,
-            undo_state(operation)
-        ));
+        print_undo(&operation);
     }
+}
+
+/// The same after a change of a default.
+pub(crate) async fn print_cluster_hint(admin: &Admin) {
+    last_kept(admin, None).await.iter().for_each(print_undo);
+}
+
+/// The last operation, if it keeps records.
+async fn last_kept(admin: &Admin, topic: Option<&str>) -> Option<DescribedOperation> {
+    let event = admin.history(topic, 0, 1).await.ok()?.pop()?;
+    event.operation.filter(|operation| operation.keeps_records)
+}
+
+fn print_undo(operation: &DescribedOperation) {
+    let DescribedOperation { id, .. } = operation;
+    print_note(&format!(
+        "`varve undo {id}` takes this back, {}, while the disks have room.",
+        undo_state(operation)
+    ));
 }

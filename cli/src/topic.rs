@@ -314,6 +314,7 @@ async fn alter_config(
     let valid = results.iter().filter(|(_, result)| result.is_ok());
     let valid: Vec<_> = valid.map(|(resource, _)| resource.clone()).collect();
     let impact = preview(&admin).configure(&valid, &changes).await;
+    let is_destructive = impact.may_lose_records();
     Confirmation::of_settings(impact)
         .ask_unless_dry_run(connection, &admin, arguments.confirm)
         .await?;
@@ -321,6 +322,9 @@ async fn alter_config(
         for (resource, result) in results.iter_mut().filter(|(_, result)| result.is_ok()) {
             *result = admin.alter_config(resource, &changes, false).await;
         }
+        let changed = arguments.topics.iter().zip(&results);
+        let changed = changed.filter(|(_, (_, result))| is_destructive && result.is_ok());
+        print_hint(&admin, &Vec::from_iter(changed.map(|(name, _)| name.as_str()))).await;
     }
     let mut statuses = Statuses::new();
     for (name, (_, result)) in arguments.topics.iter().zip(results) {

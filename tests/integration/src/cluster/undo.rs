@@ -64,7 +64,9 @@ fn a_topic_returns_although_clients_have_created_it_again() {
 
     let (has_succeeded, text) = try_order(&cluster, &["undo", &id]);
     assert!(!has_succeeded && text.contains("--as") && text.contains("--replace"), "{text}");
-    order(&cluster, &["undo", &id, "--replace"]);
+    let undone = order(&cluster, &["undo", &id, "--replace"]);
+    assert!(undone.contains("Topic orders loses 3 records"), "{undone}");
+    assert!(undone.contains("`varve undo 2` brings them back"), "{undone}");
     wait_for_records(&cluster, TOPIC, 20);
     assert!(order(&cluster, &["undo", "--topic", TOPIC, "--replace"]).contains("already undone"));
     order(&cluster, &["undo", "2", "--as", "newer"]);

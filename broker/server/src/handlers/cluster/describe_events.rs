@@ -32,7 +32,10 @@ impl Handler for DescribeEventsRequest {
         let image = broker.metadata.committed();
         let is_wanted = |event: &Event| {
             event.time.0 >= self.since_ms
-                && self.topic.as_ref().is_none_or(|topic| event.subject.concerns(topic))
+                && self
+                    .topic
+                    .as_ref()
+                    .is_none_or(|topic| concerns(&image, &context.gate, event, topic))
                 && (!self.is_history || is_history(event))
                 && is_shown(&context.gate, event)
         };
@@ -57,6 +60,17 @@ impl Handler for DescribeEventsRequest {
         let events = latest.into_iter().map(|event| describe(broker, &image, event)).collect();
         DescribeEventsResponse { events, ..DescribeEventsResponse::default() }
     }
+}
+
+/// Also if the event has shortened the topic's retention by a default, or has changed a group's offsets in it.
+fn concerns(image: &MetadataImage, gate: &Gate, event: &Event, name: &str) -> bool {
+    let has_changed = |operation: &Arc<AdminOperation>| match &operation.action {
+        Action::ChangeOffsets { changes } => changes.topics.iter().any(|topic| topic.name == name),
+        _ => image.topic(name).is_some_and(|topic| topic.former_retention(operation.id).is_some()),
+    };
+    let operation = event.operation.and_then(|id| image.history().get(id));
+    event.subject.concerns(name)
+        || (operation.is_some_and(has_changed) && gate.shows(Describe, Resource::topic(name)))
 }
 
 /// Whether a client has requested the event, and it is not just an effect on replicas.
