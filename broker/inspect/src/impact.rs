@@ -16,7 +16,7 @@ use varve_client::{
     Admin, AdminError, ConfigChange, ConfigOperation, ConfigResource, ErrorCode, GroupListing,
     Subject, TopicPartition,
 };
-use varve_metadata::topic_config::UNDO_RETENTION;
+use varve_metadata::topic_config::{REMOTE_URL, UNDO_RETENTION};
 
 use self::logs::Logs;
 use self::retention::Retention;
@@ -56,6 +56,8 @@ pub struct Impact {
     excluded: BTreeMap<String, Amount>,
     /// The operations whose kept records are destroyed, in words.
     expired: Vec<String>,
+    /// Whether the cluster leaves its bucket.
+    ends_backups: bool,
     /// The groups whose members would overwrite restored offsets.
     running: Vec<String>,
     /// By group and topic.
@@ -131,6 +133,12 @@ impl Preview<'_> {
     ) -> Impact {
         let mut impact =
             Impact { expired: self.expired(resources, changes).await, ..Impact::default() };
+        if changes
+            .iter()
+            .any(|change| change.name == REMOTE_URL && change.operation == ConfigOperation::Delete)
+        {
+            impact.ends_backups = self.may_have_bucket().await;
+        }
         if !changes.iter().any(|change| is_retention_setting(&change.name)) {
             return impact;
         }
@@ -313,6 +321,7 @@ impl Impact {
             || !self.compacted.is_empty()
             || !self.excluded.is_empty()
             || !self.expired.is_empty()
+            || self.ends_backups
             || self.groups.keys().any(|(.., effect)| *effect == GroupEffect::Skips)
             || [Gap::Settings, Gap::Offsets, Gap::SizeLimit]
                 .iter()
@@ -372,6 +381,10 @@ impl Impact {
         ]
         .into_iter()
         .flatten()
+        .chain(
+            self.ends_backups
+                .then(|| "All backups end. The bucket keeps those that it has.".to_owned()),
+        )
         .chain(gaps)
         .collect()
     }
