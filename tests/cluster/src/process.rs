@@ -132,16 +132,21 @@ impl Process {
             .is_some_and(|metadata| metadata.clock().skew_ms(any).is_some())
     }
 
-    /// The images whose settings the logs may have now. A change reaches them after requests see it.
+    /// The images whose settings the logs may have now: the published one, the one before it, and later
+    /// ones. A change reaches the logs while it is published.
     pub fn images_in_effect(&self) -> Vec<Arc<MetadataImage>> {
         let Observed { metadata, images, .. } = &mut *self.probe.observed.lock();
         let Some(metadata) = metadata else { return Vec::new() };
-        let image = metadata.image();
-        if !images.last().is_some_and(|last| Arc::ptr_eq(last, &image)) {
-            images.push(image);
-        }
+        let mut position_of = |image: Arc<MetadataImage>| {
+            images.iter().position(|known| Arc::ptr_eq(known, &image)).unwrap_or_else(|| {
+                images.push(image);
+                images.len() - 1
+            })
+        };
+        let published = position_of(metadata.image());
+        position_of(metadata.committed());
         let is_complete = metadata.applied_index() >= metadata.quorum_status().applied;
-        images.drain(..images.len().saturating_sub(if is_complete { 1 } else { 2 }));
+        images.drain(..published.saturating_sub(usize::from(!is_complete)));
         images.clone()
     }
 
