@@ -48,6 +48,8 @@ pub struct RemotePrefix {
     /// A committed pointer that leads to none of them.
     pub at: RemotePartition,
     pub end: Offset,
+    /// The backups up to this number have records that the partition has lost, so they keep their own pointers.
+    pub held_number: u64,
     /// Whether a running upload may have such records. Its objects must stay, because it may be committed.
     pub may_be_uploading: bool,
 }
@@ -261,7 +263,7 @@ impl Store {
 
     async fn find_erased_segments(
         &self,
-        RemotePrefix { at, end, may_be_uploading }: &RemotePrefix,
+        RemotePrefix { at, end, may_be_uploading, .. }: &RemotePrefix,
     ) -> Result<BTreeSet<ObjectId>, RemoteError> {
         let live = retry(|| self.objects_of(at)).await?;
         let directory = directory_of(&at.name);
@@ -281,7 +283,7 @@ impl Store {
     }
 
     /// A backup keeps its pointer, with a later start. If that still leads to one of the `segments`,
-    /// all backups get the present pointer of that partition.
+    /// all backups get the present pointer of that partition. A held one loses that segment instead.
     async fn erase_from_backups(
         &self,
         erased: &ErasedObjects,
@@ -290,9 +292,10 @@ impl Store {
     ) -> Result<(), RemoteError> {
         let numbers = retry(|| self.backup_numbers()).await?;
         let mut replaced = BTreeSet::new();
+        let mut held_starts = BTreeMap::new();
         for number in numbers.iter().filter(|_| !erased.prefixes.is_empty()) {
             let Some((_, image)) = self.intact_backup(*number).await? else { continue };
-            for RemotePrefix { at, end, .. } in &erased.prefixes {
+            for RemotePrefix { at, end, held_number, .. } in &erased.prefixes {
                 let Some(partition) = image.partition(&at.name) else { continue };
                 let old = RemotePartition { log: partition.remote.starting_at(*end), ..*at };
                 let first = match self.first_segment(&old).await {
@@ -300,8 +303,12 @@ impl Store {
                     Err(error) if error.is_damage() => None,
                     first => first?,
                 };
-                if first.is_some_and(|first| segments[&at.name].contains(&first.id)) {
-                    replaced.insert(at.name);
+                match first.filter(|first| segments[&at.name].contains(&first.id)) {
+                    Some(first) if number <= held_number => {
+                        _ = held_starts.insert((*number, at.name), first.end)
+                    }
+                    Some(_) => _ = replaced.insert(at.name),
+                    None => {}
                 }
             }
         }
@@ -310,7 +317,18 @@ impl Store {
             let is_own = BucketRecord::restore_count(backup.sequence)
                 == BucketRecord::restore_count(sequence)
                 && backup.copy_of == 0;
-            let records = plan_erasure(&image, erased, &replaced, is_own);
+            let choose = |prefix: &RemotePrefix, old: RemoteLog| {
+                let RemotePrefix { at, end, held_number, .. } = *prefix;
+                // The versions in the backup of a former cluster are not comparable.
+                let is_older = !is_own || old.manifest.version < at.log.manifest.version;
+                match number > held_number && is_older && replaced.contains(&at.name) {
+                    true => at.log,
+                    false => {
+                        old.starting_at(held_starts.get(&(number, at.name)).copied().unwrap_or(end))
+                    }
+                }
+            };
+            let records = plan_erasure(&image, erased, choose);
             if !records.is_empty() {
                 image.apply_all(&records).expect("the records are planned on this image");
                 let sealed = Backup { snapshot: image.to_snapshot(), ..backup }.seal();
@@ -350,23 +368,20 @@ impl Store {
     }
 }
 
-/// The changes of the image in a backup. The versions in that of a former cluster are not comparable.
+/// The changes of the image in a backup. `choose` returns the next pointer of a partition.
 fn plan_erasure(
     image: &MetadataImage,
     erased: &ErasedObjects,
-    replaced: &BTreeSet<TopicIdPartition>,
-    is_own: bool,
+    choose: impl Fn(&RemotePrefix, RemoteLog) -> RemoteLog,
 ) -> Vec<MetadataRecord> {
     let topics =
         erased.topics.union(&erased.former_topics).filter(|id| image.stored_topic(**id).is_some());
     let mut records: Vec<_> = topics.map(|id| RemoveTopicRecord { id: *id }.into()).collect();
-    for RemotePrefix { at, end, .. } in &erased.prefixes {
+    for prefix @ RemotePrefix { at, .. } in &erased.prefixes {
         let Some(old) = image.partition(&at.name).map(|partition| partition.remote) else {
             continue;
         };
-        let is_older = !is_own || old.manifest.version < at.log.manifest.version;
-        let log =
-            if is_older && replaced.contains(&at.name) { at.log } else { old.starting_at(*end) };
+        let log = choose(prefix, old);
         let TopicIdPartition { topic_id, partition } = at.name;
         records.extend((log != old).then(|| RemoteLogRecord { topic_id, partition, log }.into()));
     }

@@ -181,6 +181,8 @@ async fn find_prefixes(
 ) -> Result<Option<Vec<RemotePrefix>>, RemoteError> {
     let mut prefixes = Vec::new();
     let may_be_uploading = erasure.brokers.iter().any(|id| image.broker(*id).is_some());
+    let held = image.bucket().held.iter().filter(|held| held.topic_id == erasure.topic_id);
+    let held_number = held.map(|held| held.number).max().unwrap_or(0);
     let partitions: Vec<_> = erasure.partitions(image).collect();
     for (name, partition, prefix) in partitions {
         let at =
@@ -190,7 +192,7 @@ async fn find_prefixes(
             return Ok(None);
         }
         if prefix.end > Offset(0) {
-            prefixes.push(RemotePrefix { at, end: prefix.end, may_be_uploading });
+            prefixes.push(RemotePrefix { at, end: prefix.end, held_number, may_be_uploading });
         }
     }
     Ok(Some(prefixes))
