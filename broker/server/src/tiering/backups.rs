@@ -52,13 +52,14 @@ pub(crate) async fn check_bucket(broker: &Broker, url: &str) -> Result<(), Strin
     checked.map_err(|_| "the store does not respond".to_owned())?.map_err(|error| error.to_string())
 }
 
-/// Fails if the newest backup is missing, belongs to another cluster, or is ahead of this broker's metadata.
-pub(super) async fn check_newest_backup(broker: &Broker, tier: &Tier) -> Result<(), OwnerError> {
+/// Returns the sequence of the newest backup. Fails if that is missing, belongs to another cluster, or is ahead of this broker's metadata.
+pub(super) async fn check_newest_backup(broker: &Broker, tier: &Tier) -> Result<u64, OwnerError> {
     let newest = tier.store.newest_own_backup(broker.metadata.image().cluster_id()).await?;
-    if newest.ok_or(OwnerError::Empty)?.sequence > broker.metadata.committed().bucket().sequence {
+    let sequence = newest.ok_or(OwnerError::Empty)?.sequence;
+    if sequence > broker.metadata.committed().bucket().sequence {
         return Err(OwnerError::Ahead);
     }
-    Ok(())
+    Ok(sequence)
 }
 
 /// Fails if the cluster must not use its bucket. It first waits for the next attempt, because the operator may just have removed the cause.

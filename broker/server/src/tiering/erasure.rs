@@ -14,7 +14,7 @@ use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 use varve_tier::erasure::{ErasedObjects, RemotePrefix};
 use varve_tier::{RemoteError, RemotePartition};
 
-use super::backups::back_up;
+use super::backups::{back_up, check_newest_backup};
 use super::commits::commit;
 use super::error::BackupError;
 use crate::broker::Broker;
@@ -31,7 +31,7 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
     tokio::join!(rewrite_segments(&broker, &tier), delete_objects(&broker, &tier));
 }
 
-/// Whether a backup has a topic with this name that the cluster no longer stores, or the bucket does not say so in time.
+/// Whether a backup has a topic with this name that the cluster no longer stores. Also true if the search fails or times out.
 pub(crate) async fn may_have_former_topics(broker: &Broker, owner: &Owner, name: &str) -> bool {
     let Some(tier) = broker.remote.tier() else { return broker.remote.url().is_some() };
     let image = broker.metadata.committed();
@@ -157,8 +157,7 @@ async fn delete_due_objects(broker: &Broker, tier: &Tier) -> Result<(), BackupEr
     if !erasures.is_empty() {
         // A backup that has begun with older pointers must not arrive afterwards. Writing one for each
         // purge would make all others expire.
-        let newest = tier.store.newest_own_backup(image.cluster_id()).await?;
-        if newest.is_none_or(|backup| backup.sequence < image.bucket().sequence) {
+        if check_newest_backup(broker, tier).await? < image.bucket().sequence {
             back_up(broker, image.bucket().sequence).await?;
         }
         let former = tier.store.find_former_topics(&names, &image).await?;

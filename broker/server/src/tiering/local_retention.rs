@@ -119,7 +119,7 @@ impl<'a> Deleter<'a> {
         let known = self.broker.metadata.committed().bucket().newest_backup;
         match self.tier.store.backup_numbers().await {
             Ok(numbers) if numbers.last() == Some(&known) => Ok(()),
-            _ => check_newest_backup(self.broker, self.tier).await,
+            _ => check_newest_backup(self.broker, self.tier).await.map(drop),
         }
     }
 }
