@@ -881,6 +881,7 @@ fn becomes_tier(handle: &PartitionHandle, log: &RemoteLog, rules: Rules) -> bool
         && log.can_become_tier()
         && !log.is_abandoned()
         && !has_diverged(handle, log)
+        && handle.reader().compacted_end() <= log.log_start
         && handle.high_watermark() >= log.committed_end()
 }
 
