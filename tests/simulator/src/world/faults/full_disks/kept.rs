@@ -9,6 +9,7 @@ use varve_protocol::vocabulary::TopicIdPartition;
 use varve_storage::{AppendOrigin, Disk};
 use varve_test::coverage::Branch;
 use varve_test::invariants::{CheckResult, Violation, violated};
+use varve_test::machine::Machine;
 
 use super::Remedy;
 use crate::world::World;
@@ -31,6 +32,8 @@ const VALUE_BYTES: usize = 6 << 10;
 const ROOM_BYTES: u64 = 896 << 10;
 /// These records need more than that room.
 const RECORDS: usize = 176;
+/// With jobs this slow, maintenance falls behind the two segments that this stage fills each second.
+const SLOW_MAINTENANCE_US: u64 = 300_000;
 /// The records of the topic when it is deleted.
 const TOPIC_RECORDS: i64 = 12;
 
@@ -117,7 +120,8 @@ impl World {
         for machine in &self.machines {
             let Ok(space) = machine.disk.space() else { continue };
             let is_low = space.free_bytes < space.total_bytes / 20;
-            if is_low || machine.disk.space_guard().refuses(AppendOrigin::Client) {
+            let is_short = is_low || machine.disk.space_guard().refuses(AppendOrigin::Client);
+            if is_short && !self.deletes_too_slowly(machine) {
                 let what = format!("broker {} has {space:?}", machine.id);
                 return violated(
                     "kept records cost no producer its room, and cause no alert",
@@ -126,6 +130,23 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Whether a broker has given the records up, but its disk removes files more slowly than this
+    /// stage writes them. Such a disk also fills without any undo.
+    fn deletes_too_slowly(&self, machine: &Machine) -> bool {
+        let topics = self.invariants.newest.image.stored_topics();
+        let own = topics.filter(|topic| {
+            [CHURNING_TOPIC, MISTAKEN_TOPIC].contains(&&*topic.name)
+                && (topic.deleted_by.is_some()
+                    || topic.partitions.iter().any(|partition| !partition.trims.is_empty())
+                    || !topic.former_retentions.is_empty())
+        });
+        let views = own
+            .flat_map(|topic| topic.topic_id_partitions())
+            .filter_map(|tp| machine.broker.as_ref()?.replica(&tp));
+        let kept_bytes: u64 = views.map(|view| view.size_bytes).sum();
+        self.profile.maintain_us >= SLOW_MAINTENANCE_US && kept_bytes < ROOM_BYTES / 4
     }
 
     fn check_mistaken_topic(&self) -> CheckResult {
