@@ -1,8 +1,10 @@
 //! `varve history` and `varve undo`.
 
 use serde_json::json;
-use varve_client::history::{OperationId, OperationState};
-use varve_client::{Admin, AdminError, ClusterEvent, DescribedOperation, ErrorCode, Subject, Undo};
+use varve_client::history::{DropReason, OperationId, OperationState};
+use varve_client::{
+    Admin, AdminError, ClusterEvent, DescribedOperation, ErrorCode, Subject, Transition, Undo,
+};
 use varve_inspect::history::{describe, last_removal, undo_state};
 use varve_inspect::impact::Impact;
 use varve_inspect::timestamp;
@@ -108,41 +110,72 @@ pub(crate) async fn undo(
     if let Some(name) = &arguments.name {
         undo = undo.topic_name(name);
     }
-    if admin.undo(&undo.clone().validate_only(true)).await.map_err(explain)?.was_undone {
-        print_text(&format!("Operation {id} is already undone."))?;
-        print_remaining(&admin, arguments.topic.as_deref()).await;
-        return Ok(());
-    }
-    let replaced = if arguments.replace { ", and delete the topic that has its name" } else { "" };
-    let topic = event.and_then(|event| match event.subject {
-        Subject::Topic { name } => Some(name),
+    let topic = event.as_ref().and_then(|event| match &event.subject {
+        Subject::Topic { name } => Some(name.as_str()),
         _ => None,
     });
-    let name = arguments.name.as_ref().or(topic.as_ref());
-    let impact = match name.filter(|_| arguments.replace) {
-        Some(name) => preview(&admin).replace_topic(name).await,
+    let checked = admin.undo(&undo.clone().validate_only(true)).await;
+    if checked.map_err(|error| explain(error, event.as_ref()))?.was_undone {
+        print_text(&format!("Operation {id} is already undone."))?;
+        print_remaining(&admin, topic).await;
+        return Ok(());
+    }
+    let replaced = arguments.name.as_deref().or(topic).filter(|_| arguments.replace);
+    let impact = match &event {
+        Some(event) => preview(&admin).undo(event, replaced).await,
         None => Impact::default(),
     };
-    let risk = Risk::wide_if(impact.has_running_consumers());
-    Confirmation::new(format!("Undo operation {id}{what}{replaced}?"), risk)
-        .with(impact)
-        .ask(connection, &admin, arguments.confirm)
-        .await?;
-    admin.undo(&undo).await.map_err(explain)?;
-    print_text(&format!("Undid operation {id}{what}."))?;
-    print_remaining(&admin, topic.as_deref()).await;
+    // A replaced topic is named, and can return too.
+    let is_wide =
+        impact.has_running_consumers() || (replaced.is_none() && impact.may_lose_records());
+    let renamed = arguments.name.as_ref().map(|name| format!(" as {name}")).unwrap_or_default();
+    let deletes = if arguments.replace { ", and delete the topic that has its name" } else { "" };
+    Confirmation::new(
+        format!("Undo operation {id}{what}{renamed}{deletes}?"),
+        Risk::wide_if(is_wide),
+    )
+    .with(impact)
+    .ask(connection, &admin, arguments.confirm)
+    .await?;
+    admin.undo(&undo).await.map_err(|error| explain(error, event.as_ref()))?;
+    print_text(&format!("Undid operation {id}{what}{renamed}."))?;
+    if event
+        .as_ref()
+        .is_some_and(|event| has_records(event) && event.transition != Transition::TopicDeleted)
+    {
+        print_note(
+            "Consumers that were behind have skipped these records, and their lag does not show that. \
+             Move them back with varve group seek.",
+        );
+    }
+    print_remaining(&admin, topic).await;
     Ok(())
 }
 
-/// The message of these rejections has its own advice.
-fn explain(error: AdminError) -> CliError {
-    match error {
-        AdminError::Rejected {
-            code: ErrorCode::TopicAlreadyExists | ErrorCode::NonEmptyGroup,
-            message: Some(message),
-            ..
-        } => CliError::failed(format!("the undo is not possible now: {message}")),
-        error => error.into(),
+fn explain(error: AdminError, event: Option<&ClusterEvent>) -> CliError {
+    let operation = event.and_then(|event| event.operation.as_ref());
+    let has_lost_room = |operation: &&DescribedOperation| {
+        matches!(
+            operation.state,
+            OperationState::Dropped {
+                reason: DropReason::DiskSpace { .. } | DropReason::PartitionLimit
+            }
+        )
+    };
+    match (error, operation.filter(has_lost_room)) {
+        (error, Some(DescribedOperation { id, .. })) => CliError::from(error).help(format!(
+            "a backup may have the records: varve cluster restore --topic TOPIC@{id} --as NAME"
+        )),
+        // Their messages have their own advice.
+        (
+            AdminError::Rejected {
+                code: ErrorCode::TopicAlreadyExists | ErrorCode::NonEmptyGroup,
+                message: Some(message),
+                ..
+            },
+            _,
+        ) => CliError::failed(format!("the undo is not possible now: {message}")),
+        (error, _) => error.into(),
     }
 }
 
@@ -151,8 +184,9 @@ async fn print_remaining(admin: &Admin, topic: Option<&str>) {
     let Some(topic) = topic else { return };
     let events = admin.history(Some(topic), 0, SEARCHED_MAX).await.unwrap_or_default();
     for (id, event) in keeping(&events).take(REMAINING_MAX) {
+        let option = if event.transition == Transition::TopicDeleted { " --as NAME" } else { "" };
         print_note(&format!(
-            "Operation {id} ({}) still keeps records; `varve undo {id}` brings them back.",
+            "Operation {id} ({}) still keeps records; `varve undo {id}{option}` brings them back.",
             describe(event)
         ));
     }
@@ -160,9 +194,17 @@ async fn print_remaining(admin: &Admin, topic: Option<&str>) {
 
 /// The operations that keep records and are not routine, newest first.
 fn keeping(events: &[ClusterEvent]) -> impl Iterator<Item = (OperationId, &ClusterEvent)> {
-    events.iter().rev().filter_map(|event| {
-        let operation = event.operation.as_ref()?;
-        (operation.keeps_records && !operation.is_routine).then_some((operation.id, event))
+    events.iter().rev().filter(|event| has_records(event)).filter_map(|event| {
+        let operation = event.operation.as_ref().filter(|operation| !operation.is_routine)?;
+        Some((operation.id, event))
+    })
+}
+
+/// The size of a deleted topic is unknown for a while after a failover.
+fn has_records(event: &ClusterEvent) -> bool {
+    event.operation.as_ref().is_some_and(|operation| {
+        operation.keeps_records
+            && (operation.kept_bytes > 0 || event.transition == Transition::TopicDeleted)
     })
 }
 

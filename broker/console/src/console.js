@@ -65,7 +65,7 @@ async function showImpact(form, delay) {
   place.textContent = "Checking what would be removed …";
   await sleep(delay);
   if (place.latestCall !== call) return;
-  const fields = new URLSearchParams([...new FormData(form)].filter(([name]) => name === "name" || name === "value"));
+  const fields = new URLSearchParams([...new FormData(form)].filter(([name]) => ["name", "value", "replace"].includes(name)));
   const page = await load(`${place.dataset.impact}&${fields}`);
   if (place.latestCall === call) place.replaceChildren(page?.querySelector(".impact") ?? "Failed to check what would be removed.");
 }
@@ -100,7 +100,7 @@ addEventListener("submit", (event) => {
 });
 
 addEventListener("input", ({ target }) => {
-  if (target.name === "value") showImpact(target.form, TYPING_MS);
+  if (target.name === "value" || target.form?.elements.replace) showImpact(target.form, TYPING_MS);
 });
 
 addEventListener("click", ({ target }) => {

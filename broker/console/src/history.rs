@@ -11,9 +11,9 @@ use varve_inspect::history::{describe, undo_state};
 use crate::content::visible;
 use crate::page::{Page, Section};
 use crate::visit::Visit;
-use crate::widgets::{Dialog, ago, empty, table};
+use crate::widgets::{Dialog, ago, empty, table, url};
 
-const OPERATIONS_SHOWN: u32 = 200;
+pub(crate) const OPERATIONS_SHOWN: u32 = 200;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -73,6 +73,7 @@ fn undo_dialog(event: &ClusterEvent, operation: &DescribedOperation) -> Markup {
             label { span { "Name" } input name="name" value=(event.subject.to_string()) required; }
             label.check { input type="checkbox" name="replace"; span { "Delete the topic that has this name now" } }
         }
+        div data-impact=(url("/ui/impact", &[("id", &operation.id.to_string())])) aria-live="polite" {}
     })
 }
 

@@ -6,7 +6,7 @@ use axum::extract::Query;
 use axum::http::{HeaderMap, header};
 use maud::{Markup, html};
 use serde::Deserialize;
-use varve_client::ConfigResource;
+use varve_client::{ClusterEvent, ConfigResource};
 use varve_inspect::impact::{Impact, cluster_name};
 
 use crate::page::Page;
@@ -20,6 +20,9 @@ pub(crate) struct ImpactQuery {
     action: String,
     name: String,
     value: String,
+    /// Of the operation that the form undoes.
+    id: Option<u64>,
+    replace: Option<String>,
 }
 
 pub(crate) async fn show(
@@ -35,9 +38,22 @@ pub(crate) async fn show(
                 let topic = ConfigResource::Topic(topic.to_owned());
                 preview.configure(&[topic], &[config_change(&query.name, &query.value)]).await
             }
-            _ => Impact::default(),
+            _ => match find_operation(&visit, query.id).await {
+                Some(event) => {
+                    preview.undo(&event, query.replace.map(|_| query.name).as_deref()).await
+                }
+                None => Impact::default(),
+            },
         };
     Page::new("What would be removed", describe(&visit, &headers, &impact).await)
+}
+
+async fn find_operation(visit: &Visit, id: Option<u64>) -> Option<ClusterEvent> {
+    let id = id?;
+    let events = visit.admin.history(None, 0, crate::history::OPERATIONS_SHOWN).await.ok()?;
+    events
+        .into_iter()
+        .find(|event| event.operation.as_ref().is_some_and(|operation| operation.id.0 == id))
 }
 
 pub(crate) async fn describe(visit: &Visit, headers: &HeaderMap, impact: &Impact) -> Markup {

@@ -78,7 +78,7 @@ pub fn last_removal<'a>(events: &'a [ClusterEvent], topic: &str) -> Option<&'a C
         let operation = event.operation.as_ref().filter(|operation| operation.undoes.is_none())?;
         let mut settings = operation.settings.iter();
         let is_removal = operation.keeps_records
-            || (operation.state == OperationState::Undone
+            || (operation.state != OperationState::Kept
                 && settings.any(|change| is_retention_setting(&change.name)))
             || matches!(event.transition, Transition::TopicDeleted | Transition::Trimmed);
         let is_own = matches!(&event.subject, Subject::Topic { name } if name == topic);

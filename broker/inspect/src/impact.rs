@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use varve_client::{
-    Admin, AdminError, ConfigChange, ConfigOperation, ConfigResource, ErrorCode, GroupListing,
-    Subject, TopicPartition,
+    Admin, AdminError, ClusterEvent, ConfigChange, ConfigOperation, ConfigResource, ErrorCode,
+    GroupListing, Subject, TopicPartition,
 };
 use varve_metadata::topic_config::{REMOTE_URL, UNDO_RETENTION};
 
@@ -56,6 +56,8 @@ pub struct Impact {
     excluded: BTreeMap<String, Amount>,
     /// The operations whose kept records are destroyed, in words.
     expired: Vec<String>,
+    /// Whether another topic takes the name of one that has records.
+    replaces_topic: bool,
     /// Whether the cluster leaves its bucket.
     ends_backups: bool,
     /// The groups whose members would overwrite restored offsets.
@@ -102,8 +104,29 @@ impl Preview<'_> {
         impact
     }
 
-    /// An undo that gives the name of this topic to a deleted one.
-    pub async fn replace_topic(&self, topic: &str) -> Impact {
+    /// The undo of an operation. `replaced` is the topic that it deletes for its name.
+    pub async fn undo(&self, event: &ClusterEvent, replaced: Option<&str>) -> Impact {
+        if let Some(topic) = replaced {
+            return self.replace_topic(topic).await;
+        }
+        let resource = match &event.subject {
+            Subject::Topic { name } => ConfigResource::Topic(name.clone()),
+            Subject::Broker { id } => ConfigResource::Broker(*id),
+            Subject::Cluster => ConfigResource::Cluster,
+            _ => return Impact::default(),
+        };
+        let Some(operation) = &event.operation else { return Impact::default() };
+        // The undo of a shorter retention leaves a longer one that somebody has set since.
+        let returns = |name: &str| !operation.keeps_records || !name.contains("retention.");
+        let settings = operation.settings.iter().filter(|change| returns(&change.name));
+        let changes = settings.map(|change| match &change.old {
+            Some(old) => ConfigChange::set(&change.name, old),
+            None => ConfigChange::delete(&change.name),
+        });
+        self.configure(&[resource], &Vec::from_iter(changes)).await
+    }
+
+    async fn replace_topic(&self, topic: &str) -> Impact {
         let mut impact = self.delete_topics(&[topic]).await;
         let mut groups = in_time(self.admin.list_groups(&[], &[])).await.unwrap_or_default();
         groups.retain(|listed| listed.state != "Empty");
@@ -114,6 +137,7 @@ impl Preview<'_> {
         };
         impact.running = survey(groups.into_iter().map(ask).collect()).await;
         impact.running.sort();
+        impact.replaces_topic = impact.may_lose_records();
         impact
     }
 
@@ -385,6 +409,10 @@ impl Impact {
             self.ends_backups
                 .then(|| "All backups end. The bucket keeps those that it has.".to_owned()),
         )
+        .chain(self.replaces_topic.then(|| {
+            "Idempotent producers that have written those records may fail, and need a restart."
+                .to_owned()
+        }))
         .chain(gaps)
         .collect()
     }

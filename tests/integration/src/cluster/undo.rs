@@ -66,11 +66,21 @@ fn a_topic_returns_although_clients_have_created_it_again() {
     assert!(!has_succeeded && text.contains("--as") && text.contains("--replace"), "{text}");
     let undone = order(&cluster, &["undo", &id, "--replace"]);
     assert!(undone.contains("Topic orders loses 3 records"), "{undone}");
-    assert!(undone.contains("`varve undo 2` brings them back"), "{undone}");
+    assert!(undone.contains("`varve undo 2 --as NAME` brings them back"), "{undone}");
     wait_for_records(&cluster, TOPIC, 20);
     assert!(order(&cluster, &["undo", "--topic", TOPIC, "--replace"]).contains("already undone"));
     order(&cluster, &["undo", "2", "--as", "newer"]);
     wait_for_records(&cluster, "newer", 3);
+}
+
+/// Regression: the undo turned compaction on without the question that the same change gets.
+#[test]
+fn an_undo_that_removes_records_needs_a_confirmation() {
+    let cluster = start(TOPIC, 3, &[("cleanup.policy", "compact")]);
+    order(&cluster, &["topic", "alter-config", TOPIC, "--set", "cleanup.policy=delete", "--yes"]);
+    produce_all(&cluster, TOPIC, None, 0..3);
+    let (has_succeeded, text) = try_order(&cluster, &["undo", "1"]);
+    assert!(!has_succeeded && text.contains("Compaction cannot be undone"), "{text}");
 }
 
 /// A consumer that is killed when the test ends.
