@@ -84,15 +84,16 @@ impl Planning<'_> {
         let Some(operation) = self.kept_operation(id) else { return };
         let trims: Vec<_> = self.image.trims_of(&operation).collect();
         self.end_operation(&operation, OperationState::Dropped { reason: reason.clone() });
-        if let Some(topic) = self.image.topic_deleted_by(&operation).cloned() {
-            let is_early = !matches!(reason, DropReason::Expired | DropReason::Purged);
-            if is_early && topic.partitions.iter().any(|partition| partition.remote.has_records()) {
-                hold_newest_backup(
-                    self,
-                    HeldBackup { since: operation.last_time, ..HeldBackup::default() },
-                );
-            }
-            return self.remove_topic(topic.id, reason);
+        let deleted = self.image.topic_deleted_by(&operation).map(|topic| topic.id);
+        let is_early = !matches!(reason, DropReason::Expired | DropReason::Purged);
+        if is_early && !operation.is_routine && (deleted.is_some() || !trims.is_empty()) {
+            hold_newest_backup(
+                self,
+                HeldBackup { since: operation.last_time, ..HeldBackup::default() },
+            );
+        }
+        if let Some(topic_id) = deleted {
+            return self.remove_topic(topic_id, reason);
         }
         if sabotage::is_on(Sabotage::ShowDroppedRecords) {
             return;

@@ -30,14 +30,14 @@ message! {
         held: Vec<HeldBackup> = Vec::new(), 1..;
     }
 
-    /// A backup with records that a partition has lost, or with a deleted topic that was dropped early.
+    /// A backup with records that a partition has lost, or with those of an operation that was dropped early.
     /// Neither it nor a later backup expires.
     #[derive(Copy, Eq)]
     pub struct HeldBackup, versions 1..=1, flexible 1 {
         number: u64 = 0, 1..;
-        /// When an upload has replaced those records, or the topic was deleted.
+        /// When an upload has replaced those records, or the time of that operation.
         since: TimestampMs = TimestampMs(0), 1..;
-        /// Zero stands for all dropped topics.
+        /// Zero stands for all dropped operations.
         topic_id: TopicId = TopicId::ZERO, 1..;
         partition: PartitionIndex = PartitionIndex(0), 1..;
     }

@@ -6,8 +6,10 @@ use clap::Subcommand;
 use futures_util::stream::{self, StreamExt};
 use serde_json::{Value, json};
 use varve_client::backups::{BackupDamage, BackupDescription, BackupTopic};
+use varve_client::history::OperationState;
 use varve_client::{Admin, BackupSource, ErrorCode, IsolationLevel, OffsetSpec, TopicPartition};
 use varve_inspect::ask_each;
+use varve_inspect::history::{self, last_removal};
 use varve_inspect::timestamp::readable;
 use varve_inspect::units::{plural, size, span};
 use varve_metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
@@ -31,6 +33,8 @@ const NOTICE_DELAY: Duration = Duration::from_secs(4);
 const FAILURES_MAX: u32 = 3;
 /// The topics that a warning names.
 const NAMED_MAX: usize = 5;
+/// The operations of a topic among which a restore looks for one that has removed records.
+const REMOVALS_SEARCHED_MAX: u32 = 1_000;
 /// The exit code for a damaged backup, as for an unhealthy cluster.
 pub(super) const DAMAGED: u8 = 10;
 
@@ -84,7 +88,7 @@ pub(crate) struct SourceArgs {
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     source: SourceArgs,
-    /// Restore only this topic, into a running cluster
+    /// Restore only this topic, into a running cluster; TOPIC@ID restores it as it was before that operation in varve history
     #[arg(long, value_name = "TOPIC", conflicts_with = "ignore_damaged_offsets")]
     topic: Option<String>,
     /// Name of the restored topic [default: its name in the backup]
@@ -479,6 +483,20 @@ async fn restore_topic(
         "{}\n\nBefore you restore:{notes}",
         describe(&backup, Some(backup.broker_count))
     ))?;
+    // A name with an ID has no history.
+    let events = admin.history(Some(name), 0, REMOVALS_SEARCHED_MAX).await.unwrap_or_default();
+    if let Some(removal) = last_removal(&events, name)
+        && let Some(operation) = removal
+            .operation
+            .as_ref()
+            .filter(|operation| operation.state != OperationState::Undone && !operation.is_routine)
+    {
+        print_note(&format!(
+            "For the topic as it was before operation {0} ({1}), use --topic {name}@{0}.",
+            operation.id,
+            history::describe(removal)
+        ));
+    }
     let question = format!("Create the topic {new_name} from backup {}?", backup.number);
     let confirm = ConfirmArgs { yes: arguments.yes, dry_run: arguments.dry_run };
     Confirmation::new(question, Risk::Named).ask(connection, admin, confirm).await?;

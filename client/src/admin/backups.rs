@@ -166,7 +166,7 @@ impl Admin {
     }
 
     /// Describes the backup from which [`Self::restore_topic`] would restore `topic` as `new_name`, with only that topic.
-    /// Without a number, that is the newest backup that has the topic. `NAME@ID` selects the topic that this operation has deleted. Changes nothing.
+    /// Without a number, that is the newest backup that has the topic. `NAME@ID` selects the topic as it was before that operation. Changes nothing.
     ///
     /// # Errors
     /// As for [`Self::describe_backup`], or why this cluster cannot create that topic.

@@ -25,7 +25,7 @@ pub use placement::{ReleasePartitions, SetStopPermit, StartMoves};
 pub use purge::{
     CompleteErasures, ConfirmBucketErasures, Purge, PurgeError, Purged, pending_purge,
 };
-pub use restore::{Restore, RestoreError, RestoreTopic, check_restore};
+pub use restore::{Restore, RestoreError, RestoreTopic, check_restore, select_topic};
 pub use security::{
     AlterCredentials, AlterQuotas, AlterRole, CreateAcls, CredentialChange, DeleteAcls,
     NAME_BYTES_MAX, QuotaChanges, SecurityError, check_security_version, is_user_name,

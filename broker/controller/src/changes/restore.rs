@@ -1,11 +1,14 @@
 //! Gives a new cluster the metadata of a backup, or a running cluster one of its topics, in one entry.
 
+use std::collections::BTreeSet;
+
 use varve_metadata::record::{
     BucketRecord, ConfigRecord, ConfigTarget, Cut, MetadataRecord, PartitionRecord,
-    ProducerIdBlockRecord, RemoteLogRecord, RemoveTopicRecord, TopicRecord,
+    ProducerIdBlockRecord, ReleaseRecord, RemoteLogRecord, RemoveTopicRecord, TopicRecord,
 };
-use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_URL};
+use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_URL, StaticConfig};
 use varve_metadata::{CONSUMER_OFFSETS, MetadataImage, TRANSACTION_STATE, TopicImage};
+use varve_protocol::history::OperationId;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{LeaderEpoch, TopicId};
@@ -206,6 +209,44 @@ impl Restore {
 /// A leader must load a restored backup. It marks it as a backup again when the in-sync replicas have its records.
 fn to_load(log: RemoteLog) -> RemoteLog {
     RemoteLog { is_backup: log.is_backup && !log.has_records(), is_exact: false, ..log }
+}
+
+/// Finds a topic in the image of a backup. `own` is that of the cluster.
+///
+/// A name stands for the topic that has it, or else for the last deleted one that had it. `NAME@ID` stands for the
+/// topic as it was before that operation. A backup that was written after the operation was dropped lacks that.
+#[must_use]
+pub fn select_topic(
+    backup: &MetadataImage,
+    own: &MetadataImage,
+    fixed: &StaticConfig,
+    selector: &str,
+) -> Option<TopicImage> {
+    let Some((name, id)) = selector.split_once('@') else {
+        let deletions = backup.history().deletions_of(selector);
+        let deleted = deletions.filter_map(|deletion| backup.topic_deleted_by(deletion));
+        return backup
+            .topic(selector)
+            .or_else(|| deleted.last())
+            .map(|topic| TopicImage::clone(topic));
+    };
+    let id = OperationId(id.parse().ok()?);
+    let stored = backup.history().get(id);
+    let own = own.history().get(id).filter(|_| own.cluster_id() == backup.cluster_id());
+    let operation = stored.or(own).filter(|_| stored.is_none_or(|stored| stored.is_kept()))?;
+    let topic_id = match operation.action.topic() {
+        Some((topic_id, former_name)) => Some(topic_id).filter(|_| former_name == name)?,
+        None => backup.topic_id(name)?,
+    };
+    let topic = backup.stored_topic(topic_id)?;
+    let configs = topic.log_configs(&backup.config_layers(None, fixed)).into_owned();
+    let trims = topic.partitions.iter().flat_map(|partition| &partition.trims);
+    let later: BTreeSet<_> =
+        trims.map(|trim| trim.operation).filter(|other| *other >= id).collect();
+    let release = |operation| MetadataRecord::from(ReleaseRecord { topic_id, operation });
+    let mut before = backup.clone();
+    before.apply_all(&Vec::from_iter(later.into_iter().map(release))).expect("the topic exists");
+    Some(TopicImage { configs, ..TopicImage::clone(before.stored_topic(topic_id)?) })
 }
 
 /// Creates a topic with the settings of one in a backup. Its objects must be in the bucket, under the new ID.

@@ -45,7 +45,7 @@ pub(crate) use self::erasure::may_have_former_topics;
 pub(crate) use self::error::BackupError;
 pub(crate) use self::restore::{RestoreOptions, restore};
 pub(crate) use self::topic_restore::{
-    TopicOrder, TopicRestores, check_topic, restore_topic, select_topic,
+    TopicOrder, TopicRestores, check_topic, find_topic, restore_topic,
 };
 pub(crate) use self::turns::UploadTurns;
 use crate::broker::Broker;

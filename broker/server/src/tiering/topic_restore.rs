@@ -11,10 +11,9 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use varve_controller::{ChangeError, RestoreTopic};
+use varve_controller::{ChangeError, RestoreTopic, select_topic};
 use varve_metadata::topic_config::topic_config;
 use varve_metadata::{MetadataImage, TopicImage};
-use varve_protocol::history::OperationId;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{TopicId, TopicIdPartition};
 use varve_runtime::random;
@@ -73,7 +72,7 @@ pub(crate) async fn check_topic(
     source: &MetadataImage,
     order: &TopicOrder,
 ) -> Result<(), BackupError> {
-    let source = pin_cleanup(metadata, source, find_topic(source, order)?);
+    let source = find_topic(metadata, source, order)?;
     let id = TopicId(random::id());
     let check = RestoreTopic { source, name: order.new_name.clone(), id, logs: None };
     Ok(metadata.submit(check).await??)
@@ -132,7 +131,7 @@ async fn run(
     let kept = from.store.kept_backups().await?;
     let image = from.store.choose_backup(order.number, &kept).await?.image()?;
     check_topic(metadata, &image, order).await?;
-    let source = pin_cleanup(metadata, &image, find_topic(&image, order)?);
+    let source = find_topic(metadata, &image, order)?;
 
     let partitions = source.topic_id_partitions().zip(&source.partitions);
     let partitions: Vec<_> = partitions
@@ -167,30 +166,20 @@ async fn run(
     Ok(())
 }
 
-fn find_topic(source: &MetadataImage, order: &TopicOrder) -> Result<TopicImage, BackupError> {
-    let topic = select_topic(source, &order.topic).map(|topic| TopicImage::clone(topic));
-    topic.ok_or_else(|| {
+/// The topic as the restore creates it.
+pub(crate) fn find_topic(
+    metadata: &MetadataHandle,
+    source: &MetadataImage,
+    order: &TopicOrder,
+) -> Result<TopicImage, BackupError> {
+    let topic = select_topic(source, &metadata.committed(), metadata.fixed(), &order.topic);
+    let topic = topic.ok_or_else(|| {
         BackupError::Refused(format!(
-            "the backup has no topic {}; without --backup, all backups are searched",
+            "the backup has no topic {}; varve cluster backup describe lists its topics",
             order.topic
         ))
-    })
-}
-
-/// The topic with this name, or else the last deleted one that had it. `NAME@ID` is the one that this operation has deleted.
-pub(crate) fn select_topic<'a>(
-    image: &'a MetadataImage,
-    selector: &str,
-) -> Option<&'a Arc<TopicImage>> {
-    let (name, wanted) = match selector.split_once('@') {
-        Some((name, id)) => (name, Some(OperationId(id.parse().ok()?))),
-        None => (selector, None),
-    };
-    let deletions = image.history().deletions_of(name);
-    let deleted = deletions
-        .filter(|deletion| wanted.is_none_or(|id| id == deletion.id))
-        .filter_map(|deletion| image.topic_deleted_by(deletion));
-    image.topic(name).filter(|_| wanted.is_none()).or_else(|| deleted.last())
+    })?;
+    Ok(pin_cleanup(metadata, source, topic))
 }
 
 /// Overrides the defaults of this cluster where those in the backup differ. They could delete the restored records.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use varve_controller::{ChangeError, RequestUploads, check_restore};
+use varve_controller::{ChangeError, RequestUploads, check_restore, select_topic};
 use varve_metadata::topic_config::{
     REMOTE_BACKUP_INTERVAL, REMOTE_COPY_DISABLE, REMOTE_UPLOAD_INTERVAL, REMOTE_URL, broker_config,
 };
@@ -25,7 +25,7 @@ use crate::remote::Tier;
 use crate::security::Caller;
 use crate::tiering::{
     BackupError, RestoreOptions, TopicOrder, accept_empty_bucket, back_up_now, check_topic,
-    check_usable, list_backups, reclaim_bucket, restore, restore_topic, select_topic, verify,
+    check_usable, find_topic, list_backups, reclaim_bucket, restore, restore_topic, verify,
 };
 
 /// Below the timeouts of clients, and of forwarded requests.
@@ -106,9 +106,8 @@ async fn perform(
             };
             let (mut backup, source) = describe(broker, caller, &tier, number).await?;
             check_topic(&broker.metadata, &source, &order()).await?;
-            let topic = select_topic(&source, &request.topic);
-            backup.topics =
-                Vec::from_iter(topic.map(|topic| restorable_topic(broker, &source, topic)));
+            let topic = find_topic(&broker.metadata, &source, &order())?;
+            backup.topics = vec![restorable_topic(broker, &source, &topic)];
             backup
         }
         action::RESTORE_TOPIC if request.number > 0 => {
@@ -207,10 +206,12 @@ async fn find_backup_with(
     let _turn = broker.remote.inspections.acquire(&caller.owner()).await;
     let store = Arc::clone(&tier.store);
     let selector = selector.to_owned();
-    let held = broker.metadata.committed().bucket().held.clone();
+    let metadata = broker.metadata.clone();
     let recent_count = broker.remote.limits.backups_kept;
     let searching = tier.run(async move {
         let kept = store.kept_backups().await?;
+        let own = metadata.committed();
+        let held = &own.bucket().held;
         // A hold keeps hundreds of backups. The last one with a dropped topic is a held one.
         let mut numbers: Vec<_> = kept.rev().collect();
         let older = numbers.get_mut(recent_count..).unwrap_or_default();
@@ -219,7 +220,11 @@ async fn find_backup_with(
         });
         for number in numbers {
             match store.intact_backup(number).await? {
-                Some((_, image)) if select_topic(&image, &selector).is_some() => return Ok(number),
+                Some((_, image))
+                    if select_topic(&image, &own, metadata.fixed(), &selector).is_some() =>
+                {
+                    return Ok(number);
+                }
                 _ => {}
             }
         }

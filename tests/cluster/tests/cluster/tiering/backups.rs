@@ -344,6 +344,30 @@ fn a_deleted_topic_is_restored_after_it_has_lost_its_room() {
     });
 }
 
+#[test]
+fn a_topic_is_restored_as_it_was_before_an_operation() {
+    check_plain(async |it| {
+        it.slow_down().await;
+        it.send(0..40).await;
+        it.back_up().await;
+        let last_id =
+            || it.cluster.newest_image().unwrap().history().iter().next_back().unwrap().id;
+        it.admin.delete_records(&[(at(), 25)]).await.unwrap().remove(0).1.unwrap();
+        let trim = last_id();
+        it.back_up().await;
+        // No backup has this deletion.
+        it.admin.delete_topic(TOPIC).await.unwrap();
+        for (operation, expected) in [(last_id(), 25..40), (trim, 0..40)] {
+            let selector = format!("{TOPIC}@{operation}");
+            let plan =
+                it.admin.plan_topic_restore(&BackupSource::default(), &selector, TOPIC).await;
+            it.admin.restore_topic(&plan.unwrap(), &selector, TOPIC).await.unwrap();
+            assert_eq!(it.read().await, numbers(expected));
+            it.admin.delete_topic(TOPIC).await.unwrap();
+        }
+    });
+}
+
 /// The restored log must not take the first batch of a producer for the one that it has sent to the former topic.
 #[test]
 fn a_running_producer_loses_nothing_in_a_restored_topic() {
