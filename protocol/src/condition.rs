@@ -51,8 +51,7 @@ variants! {
         /// `deleted_by` is the operation that has deleted the topic, or 0.
         31 => BackupHeldBack { topic: String, partition: PartitionIndex, other_count: u64, late_ms: i64, deleted_by: u64 },
         /// This partition has lost uploaded records. The backup with this number is the last one before that.
-        /// The cluster knows of `other_count` more such losses.
-        32 => LostRecordsInBackup { topic: String, partition: PartitionIndex, number: u64, other_count: u64 },
+        32 => LostRecordsInBackup { topic: String, partition: PartitionIndex, number: u64 },
     }
 }
 
@@ -283,14 +282,11 @@ impl fmt::Display for Condition {
                     id => write!(f, "; that topic is deleted, and `varve purge {id}` gives it up"),
                 }
             }
-            Self::LostRecordsInBackup { topic, partition, number, other_count } => {
+            Self::LostRecordsInBackup { topic, partition, number } => {
                 write!(
                     f,
                     "keeps backup {number}, because it may have records that {topic}/{partition} has lost"
                 )?;
-                if *other_count > 0 {
-                    f.write_str(", and there are further such losses")?;
-                }
                 write!(
                     f,
                     "; before undo.retention.ms has passed, run `varve cluster restore --topic {topic} --backup {number} --as NAME`"

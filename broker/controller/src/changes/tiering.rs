@@ -25,7 +25,7 @@ use crate::plan::plan_backup_pointers;
 use crate::planning::Planning;
 
 /// The topics that are named for one held backup. It also has the records of further ones.
-const HELD_TOPICS_MAX: usize = 4;
+const HELD_TOPICS_MAX: usize = 100;
 
 /// A leader has uploaded records, or deletes some.
 #[derive(Debug, Clone, PartialEq, Eq)]

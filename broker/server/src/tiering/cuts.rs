@@ -28,6 +28,8 @@ use crate::remote::Tier;
 const TICK: Duration = Duration::from_millis(100);
 /// A cut is reported as late only when it has run for this long, whatever the upload interval is.
 const LATE_MS_MIN: i64 = 60_000;
+/// The losses of records that health names. The logs of the leaders have all.
+const LOSSES_MAX: usize = 100;
 
 /// What the controller knows about the running cut.
 #[derive(Debug, Default)]
@@ -82,16 +84,18 @@ impl Cuts {
         let first = left_out.next().map(|topic| topic.name.to_string());
         let other_count = left_out.count() as u64;
         let left_out = first.map(|topic| Condition::NotBackedUp { topic, other_count });
-        let held = image.bucket().held.iter();
-        let mut held =
-            held.filter_map(|backup| Some((backup, image.topic_by_id(backup.topic_id)?)));
-        let lost = held.next().map(|(backup, topic)| Condition::LostRecordsInBackup {
-            topic: topic.name.to_string(),
-            partition: backup.partition,
-            number: backup.number,
-            other_count: held.count() as u64,
+        let lost = image.bucket().held.iter().filter_map(|backup| {
+            Some(Condition::LostRecordsInBackup {
+                topic: image.topic_by_id(backup.topic_id)?.name.to_string(),
+                partition: backup.partition,
+                number: backup.number,
+            })
         });
-        [left_out, self.delay(metadata, &image), lost].into_iter().flatten().collect()
+        left_out
+            .into_iter()
+            .chain(self.delay(metadata, &image))
+            .chain(lost.take(LOSSES_MAX))
+            .collect()
     }
 
     /// On the controller: how long the running cut has been due. `None` unless it is a whole interval late.
